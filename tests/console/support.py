@@ -8,7 +8,7 @@ from dataclasses import replace
 import httpx
 
 from ottla.console.app import Console
-from ottla.console.settings import CLIENT_DEFAULTS, ConsoleSettings
+from ottla.console.settings import CLIENT_DEFAULTS, REGISTRY_DEFAULTS, ConsoleSettings, RegistryTarget
 
 PATIENT = replace(CLIENT_DEFAULTS, api_timeout_ms=60_000)
 
@@ -42,3 +42,36 @@ async def values(client, path, **query):
         shown += rows(response)
     assert response.status_code == 200
     return [row[4] for row in shown]
+
+
+def form_of(response):
+    """Return what a browser would send for the page's last form, untouched."""
+    markup = response.text[response.text.rindex('<form method="post"') :]
+    form = {}
+    for tag, body in re.findall(r"(<(?:input|textarea|select)\b[^>]*>)(?:([^<]*)</textarea>)?", markup):
+        name, value = (re.search(rf'\b{attribute}="([^"]*)"', tag) for attribute in ("name", "value"))
+        if tag.startswith("<textarea"):
+            form[name[1]] = html.unescape(body).removeprefix("\n").replace("\n", "\r\n")
+        elif tag.startswith("<select"):
+            options = markup[markup.index(tag) :].partition("</select>")[0]
+            chosen = re.search(r'value="([^"]*)" selected', options) or re.search(r'value="([^"]*)"', options)
+            form[name[1]] = html.unescape(chosen[1])
+        elif "checkbox" not in tag:
+            form[name[1]] = html.unescape(value[1])
+    return form
+
+
+async def submit(client, path, **changes):
+    """Open a form and send it with `changes`. A function changes a field's text, and None leaves it out."""
+    form = form_of(await client.get(path))
+    form |= {name: change(form[name]) if callable(change) else change for name, change in changes.items()}
+    form = {name: value for name, value in form.items() if value is not None}
+    return await client.post(path, data=form, follow_redirects=True)
+
+
+def field_errors(response):
+    return {name: html.unescape(text) for name, text in re.findall(r'id="(\w+)-error"[^>]*>([^<]+)<', response.text)}
+
+
+def with_registry(url):
+    return RegistryTarget(url, settings=replace(REGISTRY_DEFAULTS, request_timeout_ms=60_000))

@@ -107,10 +107,10 @@ def test_every_page_needs_a_login_if_there_is_a_sasl_listener(tmp_path):
     ):
         for console in (server, standalone):
             for path in concrete([*VIEWS, *ACTIONS]):
-                assert request(console, path).headers["Location"].startswith("/login")
+                assert request(console, path).headers["Location"].lstrip(".").startswith("/login")
             form = {"user": "ann", "password": "secret", "mechanism": "SCRAM-SHA-256"}
             response = request(console, "/login?next=//other.example", form | {"csrf": csrf_token(console, "/login")})
-            assert response.headers["Location"] == "/"
+            assert response.headers["Location"] == "./"
             cookie, _, attributes = response.headers["Set-Cookie"].partition(";")
             assert "HttpOnly" in attributes
             assert request(console, "/topics", Cookie=cookie).status == 200

@@ -2,8 +2,10 @@
 
 import pytest
 
+from ottla.console.formats import Part
 from ottla.console.problems import Rejected
 from ottla.console.queries.comparing import Comparison
+from ottla.console.queries.fields import Fields
 
 VALUE = (
     rb'{"id": 9007199254740993, "customer": {"name": "M\u00fcller", "age": 30, "vip": true, "fax": null}, "zip": "042",'
@@ -14,7 +16,7 @@ HEADERS = (("trace.id", b"abc"), ("retries", b"2"), ("none", None))
 
 
 def matches(text, value=VALUE):
-    return Comparison(text).matches(b"order-7", value, HEADERS)
+    return Comparison(text).matches(Fields(Part(b"order-7"), Part(value), HEADERS))
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import pytest
 from ottla.client import Admin, OffsetAndMetadata, Producer, ProducerSettings, TopicPartition
 from ottla.config.mirror_mark import MirrorMark
 from ottla.console.app import Console
-from ottla.console.pages import records
+from ottla.console.pages import records, selection
 from ottla.console.queries import browsing, fetching
 from ottla.console.queries.decoding import Decoder, decoder_for
 from ottla.console.settings import ConsoleSettings
@@ -117,7 +117,7 @@ def test_a_search_yields_within_a_batch_and_ends_when_the_visitor_leaves(ottla_b
             examined.append(record.offset)
             return await super().decode(record)
 
-    monkeypatch.setattr(records, "decoder_for", lambda *_: Counting())
+    monkeypatch.setattr(selection, "decoder_for", lambda *_: Counting())
     monkeypatch.setattr(records, "PROGRESS_SECONDS", 60)
     monkeypatch.setattr(browsing, "SLICE_SECONDS", -1)
     ottla_broker.create_topic("t", partitions=1)

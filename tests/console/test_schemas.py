@@ -4,18 +4,17 @@ import asyncio
 import json
 import re
 import threading
-from dataclasses import replace
 
 import pytest
 
 from ottla.client.registry import RecordDecoder, Reference, RegistryClient, Schema, SchemaType
 from ottla.console.queries import decoding
-from ottla.console.settings import REGISTRY_DEFAULTS, RegistryTarget
+from ottla.console.settings import RegistryTarget
 from ottla.records.record import Record
 from ottla.schemas import extra
 from ottla.schemas.wire import frame, frame_in_header
 from ottla.testing import EmbeddedBroker
-from tests.console.support import rows, text_of, values, visiting
+from tests.console.support import rows, text_of, values, visiting, with_registry
 from tests.support.ports import find_free_port
 from tests.support.process import OTTLA, refused
 from tests.support.web import csrf_token, request, standalone_console
@@ -37,8 +36,7 @@ def registry(ottla_broker):
 
 @pytest.fixture
 def visit(ottla_broker, registry):
-    patient = replace(REGISTRY_DEFAULTS, request_timeout_ms=60_000)
-    return lambda url=registry.url: visiting(ottla_broker.address, registry=RegistryTarget(url, settings=patient))
+    return lambda url=registry.url: visiting(ottla_broker.address, registry=with_registry(url))
 
 
 def test_all_formats_are_decoded_and_searched_as_displayed(ottla_broker, registry, visit):

@@ -16,7 +16,20 @@ from starlette.types import Receive, Scope, Send
 
 from ottla.clock import Clock, SystemClock
 from ottla.console.guard import Guard
-from ottla.console.pages import brokers, groups, login, overview, records, schemas, security, topics, transactions
+from ottla.console.pages import (
+    brokers,
+    export,
+    groups,
+    login,
+    overview,
+    produce,
+    records,
+    resend,
+    schemas,
+    security,
+    topics,
+    transactions,
+)
 from ottla.console.problems import EXPECTED, Rejected, explain
 from ottla.console.sessions import Sessions
 from ottla.console.settings import ConsoleSettings
@@ -27,6 +40,8 @@ from ottla.errors import SaslAuthenticationFailed
 TIMEOUT_SECONDS: Final = 30
 MAX_FORM_BYTES: Final = 16 * 1024 * 1024
 MAX_LOGIN_BYTES: Final = 64 * 1024
+MAX_NEXT_LENGTH: Final = 1500
+"""The longest URL to which a login returns. Quoted again, it must fit the 4 KiB that nginx allows for headers."""
 
 VIEWS: Final[Mapping[str, Page]] = {
     "/": overview.show,
@@ -34,6 +49,7 @@ VIEWS: Final[Mapping[str, Page]] = {
     "/topics/{topic}": records.index,
     "/topics/{topic}/tail": records.tail,
     "/topics/{topic}/records/{partition}/{offset}": records.show,
+    "/topics/{topic}/export": export.download,
     "/topics/{topic}/partitions": topics.partitions,
     "/topics/{topic}/consumers": topics.consumers,
     "/topics/{topic}/settings": topics.settings,
@@ -53,7 +69,10 @@ VIEWS: Final[Mapping[str, Page]] = {
 }
 ACTIONS: Final[Mapping[str, Page]] = {
     "/topics-create": topics.create,  # any name below /topics/ could be a topic
-    "/topics/{topic}/produce": records.produce,
+    "/topics/{topic}/produce": produce.produce,
+    "/topics/{topic}/records/{partition}/{offset}/resend": resend.one,
+    "/topics/{topic}/resend": resend.matches,
+    "/resends": resend.progress,
     "/topics/{topic}/settings/{name}": topics.edit_setting,
     "/topics/{topic}/grow": topics.grow,
     "/topics/{topic}/delete": topics.delete,
@@ -126,7 +145,8 @@ async def _accept_form(visit: Visit) -> None:
 
 
 def _to_login(visit: Visit) -> Response:
-    return visit.redirect(url("/login", next=None if visit.is_post else visit.link()))
+    page = url(visit.path, **visit.request.query_params)
+    return visit.redirect(url("/login", next=None if visit.is_post or len(page) > MAX_NEXT_LENGTH else page))
 
 
 async def _read_only(visit: Visit) -> Response:

@@ -16,6 +16,8 @@ TEXT_BYTES: Final = 256 * 1024
 HEX_BYTES: Final = 16 * 1024
 MAX_INDENT: Final = 20
 VIEWS: Final = ("auto", "json", "text", "hex")
+ENVELOPE: Final = "Connect"
+MESSAGE_PACK: Final = "MessagePack"
 
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
 _JSON_ESCAPE: Final = re.compile(r"\\\\|\\u(?i:d[89ab][0-9a-f]{2}(?-i:\\u)d[c-f][0-9a-f]{2}|[0-9a-f]{4})")
@@ -58,6 +60,10 @@ def moment(timestamp_ms: int | None) -> str:
     return format_time(timestamp_ms).replace("T", " ").removesuffix("Z")
 
 
+def schema_format(schema_type: str) -> str:
+    return {"AVRO": "Avro", "PROTOBUF": "Protobuf", "JSON": "JSON Schema"}[schema_type]
+
+
 class Content(NamedTuple):
     """The first `shown` of `size` bytes as text. `view` is "null", "json", "text" or "hex"."""
 
@@ -66,6 +72,7 @@ class Content(NamedTuple):
     size: int = 0
     shown: int = 0
     problem: str = ""
+    format: str = ""
 
 
 @dataclass(slots=True)
@@ -77,12 +84,14 @@ class Part:
         encoded: The stored bytes, if they were decoded.
         schema_id: The id or GUID of the schema that they name.
         problem: Why they could not be decoded.
+        format: `ENVELOPE` or `MESSAGE_PACK`, if they were decoded from that.
     """
 
     data: bytes | None
     encoded: bytes | None = None
     schema_id: int | str | None = None
     problem: str = ""
+    format: str = ""
 
     @property
     def stored(self) -> bytes | None:
@@ -91,7 +100,7 @@ class Part:
 
 def preview_part(part: Part) -> Content:
     """Return the `preview` of what is displayed, with any reason why it is raw."""
-    return preview(part.data)._replace(problem=part.problem[:PREVIEW_BYTES])
+    return preview(part.data)._replace(problem=part.problem[:PREVIEW_BYTES], format=part.format)
 
 
 def preview(data: bytes | None) -> Content:

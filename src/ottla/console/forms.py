@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
-from typing import NamedTuple
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, NamedTuple
 
 from starlette.responses import Response
 
@@ -12,41 +12,71 @@ from ottla.console.visit import Visit
 
 
 class Field(NamedTuple):
-    """An input. `kind` is an input type or "textarea"; `choices` make it a drop-down list."""
+    """An input. `kind` is an input type, "textarea", or "note" for only a hint; `choices` make it a drop-down list.
+
+    Choices may map values to labels. A button inserts the `example`.
+    """
 
     name: str
     label: str
     kind: str = "text"
     value: str = ""
     hint: str = ""
-    choices: Sequence[str] = ()
+    choices: Sequence[str] | Mapping[str, str] = ()
     is_required: bool = False
+    example: str = ""
+
+
+class InvalidFields(Rejected):
+    """Errors by field name, each of which is shown at its input."""
+
+    def __init__(self, errors: Mapping[str, str], status: int = 400) -> None:
+        super().__init__("Nothing was sent. Correct the marked fields.", status)
+        self.errors = errors
 
 
 class Form(NamedTuple):
-    """An action on `subject`. `back` is where Cancel leads, and a `warning` marks the action as destructive."""
+    """An action on `subject`. `back` is where Cancel leads, and a `warning` marks the action as destructive.
+
+    A `note` is shown like a warning, but only informs.
+    """
 
     title: str
     back: str
     fields: Sequence[Field] = ()
     subject: str = ""
     warning: str = ""
+    note: str = ""
 
 
 async def run_form(visit: Visit, form: Form, submit: Callable[[], Awaitable[Response]]) -> Response:
     """Show the form, or submit it. After a failure it is shown again with the visitor's input."""
     if not visit.is_post:
-        return visit.render("form.html", form=form, problem=None)
+        return visit.render("form.html", form=form, problem=None, errors={})
     try:
         for field in form.fields:
             if field.is_required and not visit.text(field.name):
                 raise Rejected(f"{field.label}: a value is required")
-            if field.choices and visit.text(field.name) not in field.choices:
-                raise Rejected(f"{field.label}: expected one of {', '.join(field.choices)}")
+            if field.choices and visit.text(field.name, field.value) not in field.choices:
+                labels = field.choices.values() if isinstance(field.choices, Mapping) else field.choices
+                raise Rejected(f"{field.label}: expected one of {', '.join(labels)}")
         return await submit()
     except EXPECTED as error:
-        problem = explain(error)
-        return visit.render("form.html", problem.status, form=form, problem=problem)
+        problem, errors = explain(error), error.errors if isinstance(error, InvalidFields) else {}
+        return visit.render("form.html", problem.status, form=form, problem=problem, errors=errors)
+
+
+def encode_fields(encoders: Mapping[str, Callable[[], Any]]) -> dict[str, Any]:
+    """Call each field's encoder. Raises `InvalidFields` with all their `ValueError`s."""
+    results, errors = {}, {}
+    for name, encode in encoders.items():
+        try:
+            results[name] = encode()
+        except ValueError as error:
+            errors[name] = str(error)
+    if errors:
+        raise InvalidFields(errors)
+    return results
 
 
 def parse_pairs(label: str, text: str) -> list[tuple[str, str]]:

@@ -9,7 +9,9 @@ from typing import Final
 
 from ottla.client.admin.admin import Admin
 from ottla.clock import Clock
+from ottla.console.cursors import Cursors
 from ottla.console.queries.activity import Activity
+from ottla.console.resending import Resends
 from ottla.console.settings import ConsoleSettings
 from ottla.web.logins import LoginListener, log_in, log_in_again
 
@@ -30,7 +32,12 @@ class Session:
         self.bootstrap = bootstrap
         self.admin = admin
         self.activity = Activity(self.admin, clock)
+        self.resends = Resends(bootstrap, admin)
         self.started_at = self.used_at = self.verified_at = clock.monotonic()
+
+    async def close(self) -> None:
+        await self.resends.close()
+        await self.admin.close()
 
 
 class Sessions:
@@ -42,6 +49,7 @@ class Sessions:
         self._by_id: dict[str, Session] = {}
         admin = Admin(settings.bootstrap, cluster=replace(settings.cluster, allow_auto_create_topics=False))
         self.anonymous = Session(settings.bootstrap, admin, clock)
+        self.cursors = Cursors()
 
     async def find(self, session_id: str) -> Session:
         """Return the session of a cookie, or `anonymous`. Closes expired sessions."""
@@ -75,9 +83,9 @@ class Sessions:
     async def end(self, session: Session) -> None:
         """Forget a login and close its connections."""
         if self._by_id.pop(session.id, None) is not None:
-            await session.admin.close()
+            await session.close()
 
     async def close(self) -> None:
         """Close all connections."""
         for session in [self.anonymous, *self._by_id.values()]:
-            await session.admin.close()
+            await session.close()

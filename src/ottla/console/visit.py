@@ -56,8 +56,14 @@ _TEMPLATES: Final = Environment(
     trim_blocks=True,
     lstrip_blocks=True,
 )
-_TEMPLATES.globals.update(url=url, version=__version__)
-_TEMPLATES.filters.update(number=formats.number, size=formats.size, duration=formats.duration, moment=formats.moment)
+_TEMPLATES.globals.update(version=__version__)
+_TEMPLATES.filters.update(
+    number=formats.number,
+    size=formats.size,
+    duration=formats.duration,
+    moment=formats.moment,
+    schema_format=formats.schema_format,
+)
 
 
 class Visit:
@@ -124,29 +130,46 @@ class Visit:
         """Return a numeric parameter, or None if it is empty. Raises `Rejected`."""
         return parse_integer(name, self.text(name), minimum, maximum) if self.text(name).strip() else None
 
-    def link(self, **changes: object) -> str:
-        """Return this page's URL with changed query parameters; None removes one."""
-        return url(self.path, **{**self.request.query_params, **changes})
+    def relative(self, target: str) -> str:
+        """Turn the result of `url` into a reference from this page, which holds under any prefix that a proxy adds."""
+        depth = (self.request.scope.get("raw_path") or self.path.encode()).partition(b"?")[0].count(b"/") - 1
+        return ("/".join([".."] * depth) or ".") + target
+
+    def href(self, path: str, /, **query: object) -> str:
+        """Return a reference to a page. Templates call it as `url`."""
+        return self.relative(url(path, **query))
+
+    def link(self, path: str = "", /, **changes: object) -> str:
+        """Return a reference to this page, or to `path`, with changed query parameters; None removes one."""
+        return self.href(path or self.path, **{**self.request.query_params, **changes})
 
     def render(self, template: str, status: int = 200, **values: object) -> Response:
         """Render a template, with the notice of the preceding action if there is one."""
-        name = cookie_name(self.request, "notice")
-        notice = "" if self.is_refresh else unquote(self.request.cookies.get(name, ""))
-        response = HTMLResponse(_TEMPLATES.get_template(template).render(values, visit=self, notice=notice), status)
+        notice = "" if self.is_refresh else unquote(self.request.cookies.get(cookie_name(self.request, "notice"), ""))
+        page = _TEMPLATES.get_template(template).render(values, visit=self, url=self.href, notice=notice)
+        response = HTMLResponse(page, status)
         if notice:
-            response.delete_cookie(name)
+            self.set_cookie(response, "notice", "")
         return response
 
     def redirect(self, target: str, notice: str = "") -> Response:
         """Continue at another page, which shows `notice` once."""
-        response = RedirectResponse(target, 303)
+        response = RedirectResponse(self.relative(target), 303)
         if notice:
             self.set_cookie(response, "notice", quote(notice[:MAX_NOTICE], safe=""))
         return response
 
-    def set_cookie(self, response: Response, purpose: str, value: str) -> None:
-        is_https = self.request.headers.get("origin", "").startswith("https:")  # also true behind a TLS proxy
-        response.set_cookie(cookie_name(self.request, purpose), value, httponly=True, samesite="lax", secure=is_https)
+    def set_cookie(self, response: Response, purpose: str, value: str, path: str | None = "/") -> None:
+        """Set a cookie, or delete it if `value` is empty. Without a `path`, it belongs to this page's directory."""
+        response.set_cookie(
+            cookie_name(self.request, purpose),
+            value,
+            max_age=None if value else 0,
+            path=path,
+            httponly=True,
+            samesite="lax",
+            secure=self.request.headers.get("origin", "").startswith("https:"),  # also true behind a TLS proxy
+        )
 
 
 Page = Callable[[Visit], Awaitable[Response]]

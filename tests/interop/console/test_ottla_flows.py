@@ -5,9 +5,9 @@ import json
 import pytest
 from playwright.sync_api import expect
 
-from ottla.client import ClientProperties, TopicPartition
+from ottla.client import ClientProperties
 from ottla.client.registry import RegistryClient, RegistrySettings, Schema
-from ottla.client.sync import Admin, Consumer, Producer, ShareConsumer
+from ottla.client.sync import Admin, Producer, ShareConsumer
 from ottla.errors import TopicAuthorizationFailed
 from ottla.schemas.wire import frame
 from ottla.security.development import create_setup
@@ -122,12 +122,11 @@ def test_pages_recover_when_the_broker_returns(page, start_broker):
 
 
 def test_a_refresh_keeps_the_scroll_position(page, tmp_path):
-    with serve_with_http(tmp_path) as server, Consumer(server.address, group="billing") as consumer:
+    with serve_with_http(tmp_path) as server:
         with Admin(server.address) as admin:
             admin.create_topic("orders")
-        consumer.commit({TopicPartition("orders", 0): 0})
         page.set_viewport_size({"width": 420, "height": 800})
-        page.goto(f"{server.url}/groups/offsets?id=billing")
+        page.goto(f"{server.url}/topics/orders/partitions")
         table = page.locator("#live table")
         table.evaluate("it => { it.parentElement.scrollLeft = 100; it.id = 'replaced'; }")
         expect(page.locator("#replaced")).to_have_count(0, timeout=30_000)

@@ -114,6 +114,11 @@ class RecordDecoder:
         self._failures: Cache[int | str, _Failure] = Cache(registry.settings.cache_capacity)
         self._outage: _Failure | None = None
 
+    @property
+    def outage(self) -> str | None:
+        """Why the registry was unreachable or refused the login, if that has happened."""
+        return None if self._outage is None else self._outage.reason
+
     @hot_path
     async def decode(
         self, data: bytes | None, headers: Iterable[tuple[str, bytes | None]] = (), *, is_key: bool = False

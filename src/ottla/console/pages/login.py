@@ -7,18 +7,18 @@ import re
 from starlette.responses import Response
 
 from ottla.console.forms import Field, Form, run_form
-from ottla.console.visit import Visit, cookie_name
+from ottla.console.visit import Visit
 
 
 async def log_in(visit: Visit) -> Response:
-    is_local = re.fullmatch(r"/(?![/\\])[!-~]*", visit.text("next"))
+    is_local = re.fullmatch(r"/(?![/\\.])[!-~]*", visit.text("next"))
     response = visit.redirect(visit.text("next") if is_local else "/")
     if not visit.needs_login:
         return response
 
     async def submit() -> Response:
         session = await visit.sessions.log_in(visit.text("mechanism"), visit.text("user"), visit.text("password"))
-        visit.set_cookie(response, "session", session.id)
+        visit.set_cookie(response, "session", session.id, path=None)  # other applications behind a proxy never get it
         return response
 
     takes_tokens = "OAUTHBEARER" in visit.settings.mechanisms
@@ -33,5 +33,5 @@ async def log_in(visit: Visit) -> Response:
 async def log_out(visit: Visit) -> Response:
     await visit.sessions.end(visit.session)
     response = visit.redirect("/login")
-    response.delete_cookie(cookie_name(visit.request, "session"))
+    visit.set_cookie(response, "session", "", path=None)
     return response

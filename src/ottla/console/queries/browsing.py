@@ -11,17 +11,18 @@ import asyncio
 import math
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Final, NamedTuple
 
 from ottla.client.cluster import Cluster
-from ottla.console.formats import Content, preview_part
+from ottla.console.formats import Content, preview, preview_part
 from ottla.console.queries.comparing import Comparison
-from ottla.console.queries.decoding import Decoder
+from ottla.console.queries.decoding import Decoder, lacks_schema
 from ottla.console.queries.fetching import PARTITION_BYTES, RESPONSE_BYTES, Ranges, Run, read_ranges
+from ottla.console.queries.fields import FieldPath, Fields
 from ottla.console.queries.matching import TextFilter
 from ottla.console.queries.outcomes import Write
 from ottla.model import IsolationLevel, TopicPartition
@@ -50,15 +51,20 @@ class Search:
     isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED
     seconds: float = 3.0
     comparison: Comparison | None = None
+    columns: Sequence[FieldPath] = ()
 
     @cached_property
     def _filter(self) -> TextFilter:
         return TextFilter(self.text)
 
-    def matches(self, key: bytes | None, value: bytes | None, headers: Headers) -> bool:
-        if self.text and not self._has_text(key, value, headers):
+    @property
+    def has_filter(self) -> bool:
+        return bool(self.text or self.comparison)
+
+    def matches(self, record: Fields) -> bool:
+        if self.text and not self._has_text(record.key.data, record.value.data, record.headers):
             return False
-        return self.comparison is None or self.comparison.matches(key, value, headers)
+        return self.comparison is None or self.comparison.matches(record)
 
     def _has_text(self, key: bytes | None, value: bytes | None, headers: Headers) -> bool:
         field, matches = self.field, self._filter.matches
@@ -70,7 +76,10 @@ class Search:
 
 
 class RecordRow(NamedTuple):
-    """A record in a table. `size` is that of the stored key and value; `write` is set in a transaction."""
+    """A record in a table. `size` is that of the stored key and value; `write` is set in a transaction.
+
+    `cells` are the chosen columns, and `is_raw` means that there is a value that names no schema.
+    """
 
     timestamp_ms: int
     offset: int
@@ -79,6 +88,24 @@ class RecordRow(NamedTuple):
     value: Content
     size: int
     write: Write | None
+    cells: Sequence[Content]
+    is_raw: bool
+
+
+def row_of(run: Run, record: Record, fields: Fields, columns: Sequence[FieldPath]) -> RecordRow:
+    """Return the previews of a record of `run`."""
+    cells = [column.cell(fields) for column in columns]
+    return RecordRow(
+        record.timestamp,
+        record.offset,
+        run.partition.partition,
+        preview_part(fields.key),
+        preview_part(fields.value),
+        len(record.key or b"") + len(record.value or b""),
+        write_of(run, record),
+        [preview(None if cell is None else cell.encode(errors="backslashreplace")) for cell in cells],
+        lacks_schema(record),
+    )
 
 
 class Found(NamedTuple):
@@ -138,11 +165,9 @@ class _Scan:
         for record in reversed(run.records) if is_newest_first else run.records:
             if len(found) == space:
                 break
-            key, value = await decoder.decode(record)
-            if self._search.matches(key.data, value.data, record.headers):
-                size = len(record.key or b"") + len(record.value or b"")
-                previews = preview_part(key), preview_part(value)
-                found.append(RecordRow(record.timestamp, record.offset, number, *previews, size, write_of(run, record)))
+            fields = Fields(*await decoder.decode(record), record.headers)
+            if self._search.matches(fields):
+                found.append(row_of(run, record, fields, self._search.columns))
             if time.monotonic() > pacer.due:
                 await pacer.pause()
         self._matches.extend(reversed(found) if is_newest_first else found)
@@ -199,6 +224,19 @@ async def browse(cluster: Cluster, ranges: Ranges, search: Search, decoder: Deco
                     break
     rest = {scan.partition: scan.rest for scan in sorted(scans, key=lambda scan: scan.partition) if scan.rest}
     return Found(rows, rest, bool(rest) and len(rows) < search.limit)
+
+
+async def examine_all(
+    cluster: Cluster, ranges: Ranges, search: Search, decoder: Decoder
+) -> AsyncIterator[tuple[Run, Record, Fields | None]]:
+    """Yield every record within `ranges`, in each partition's order, with its fields if it matches."""
+    pacer = _Pacer()
+    async for run in read_ranges(cluster, ranges, search.isolation):
+        for record in run.records:
+            fields = Fields(*await decoder.decode(record), record.headers)
+            yield run, record, fields if search.matches(fields) else None
+            if time.monotonic() > pacer.due:
+                await pacer.pause()
 
 
 def write_of(run: Run, record: Record) -> Write | None:

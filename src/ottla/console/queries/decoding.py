@@ -1,4 +1,4 @@
-"""Turn binary keys and values into JSON: those of internal topics, and those in a schema registry's format."""
+"""Turn keys and values into JSON: those of internal topics, in a schema registry's format, or in a known wrapper."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from typing import Any, Final
 
 from ottla.client.registry.client import RegistryClient
 from ottla.client.registry.decoder import Decoded, RecordDecoder, json_text, named_schema
-from ottla.console.formats import Part, size
+from ottla.console.formats import ENVELOPE, MESSAGE_PACK, Part, size
+from ottla.console.queries.wrappers import connect_payload, message_pack_as_json
 from ottla.errors import UnsupportedVersion
 from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment, ConsumerProtocolSubscription
 from ottla.protocol.internal.framing import RawCoordinatorRecord, decode_versioned
@@ -28,21 +29,32 @@ MAX_FAILED_IDS: Final = 25
 
 
 class Decoder:
-    """Leaves records as they are. Subclasses decode them.
+    """Decodes what needs no schema. Subclasses decode more.
 
     Attributes:
         problem: Why the latest record that could not be decoded stays raw.
+        outage: Why the registry could not be used, if records stay raw for that reason.
     """
 
     problem = ""
+    outage = ""
 
     async def decode(self, record: Record) -> tuple[Part, Part]:
         """Return the key and the value. What cannot be decoded stays raw and carries the reason."""
-        return Part(record.key), Part(record.value)
+        return _unwrap(record.key), _unwrap(record.value)
 
     def _raw(self, data: bytes | None, problem: str, schema_id: int | str | None = None) -> Part:
         self.problem = problem
         return Part(data, None, schema_id, problem)
+
+
+def _unwrap(data: bytes | None) -> Part:
+    if data and len(data) <= MAX_DECODED_BYTES:
+        if (payload := connect_payload(data)) is not None:
+            return Part(payload, data, format=ENVELOPE)
+        if (text := message_pack_as_json(data)) is not None:
+            return Part(text, data, format=MESSAGE_PACK)
+    return Part(data)
 
 
 def decoder_for(topic: str, registry: RegistryClient | None) -> Decoder:
@@ -55,6 +67,11 @@ def decoder_for(topic: str, registry: RegistryClient | None) -> Decoder:
 def may_name_schema(data: bytes | None, headers: Headers, *, is_key: bool) -> bool:
     """Return whether a key or value looks as if a registry's serializer wrote it."""
     return _schema_id(data, headers, is_key) is not None
+
+
+def lacks_schema(record: Record) -> bool:
+    """Return whether the record has a value that names no schema."""
+    return record.value is not None and not may_name_schema(record.value, record.headers, is_key=False)
 
 
 def _schema_id(data: bytes | None, headers: Headers, is_key: bool) -> int | str | None:
@@ -77,7 +94,7 @@ class _RegistryDecoder(Decoder):
 
     async def _part(self, data: bytes | None, headers: Headers, is_key: bool) -> Part:
         if data is None or (schema_id := _schema_id(data, headers, is_key)) is None:
-            return Part(data)
+            return _unwrap(data)
         if len(data) > MAX_DECODED_BYTES:
             return self._raw(data, f"it is larger than {size(MAX_DECODED_BYTES)}; use ottla consume", schema_id)
         is_new = schema_id not in self._tried
@@ -95,6 +112,7 @@ class _RegistryDecoder(Decoder):
         result = await self._decoder.decode(data, headers, is_key=is_key)
         if isinstance(result, Decoded):
             return Part(json_text(result, data, headers, is_key=is_key, space=" "), data, result.schema_id)
+        self.outage = self._decoder.outage or ""
         return self._raw(data, result.reason, result.schema_id)
 
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Final, NamedTuple
 
+from ottla.client.admin.admin import Admin
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
 from ottla.client.consumer.fetch_buffer import describe_problem
@@ -14,8 +15,9 @@ from ottla.client.consumer.fetch_session import FetchPosition, SessionRequest, t
 from ottla.client.consumer.fetcher import TOPIC_IDS_FROM
 from ottla.client.errors import about_partition, raise_error
 from ottla.client.leaders import call_leaders
+from ottla.console.problems import raise_first
 from ottla.errors import KafkaError, RequestTimedOut, error_for_code
-from ottla.model import ZERO_TOPIC_ID, IsolationLevel, TopicPartition
+from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ZERO_TOPIC_ID, IsolationLevel, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.fetch import FetchRequest, FetchResponse, PartitionData
 from ottla.records.batch import RecordBatch
@@ -37,6 +39,26 @@ class Run(NamedTuple):
     partition: TopicPartition
     records: list[Record]
     producer_id: int | None
+
+
+def count(ranges: Ranges) -> int:
+    return sum(map(len, ranges.values()))
+
+
+async def log_ranges(admin: Admin, partitions: Iterable[TopicPartition], isolation: IsolationLevel) -> Ranges:
+    """Return the offsets that can be read. Raises `KafkaError`."""
+    starts = await list_offsets(admin, partitions, EARLIEST_TIMESTAMP, isolation)
+    ends = await list_offsets(admin, starts, LATEST_TIMESTAMP, isolation)
+    return {key: range(start, ends[key]) for key, start in starts.items()}
+
+
+async def list_offsets(
+    admin: Admin, partitions: Iterable[TopicPartition], timestamp_ms: int, isolation: IsolationLevel
+) -> dict[TopicPartition, int]:
+    """Return each partition's offset at a time. Raises `KafkaError`."""
+    results = await admin.list_offsets(dict.fromkeys(partitions, timestamp_ms), isolation)
+    raise_first(results.values())
+    return {key: result.offset for key, result in results.items() if not isinstance(result, KafkaError)}
 
 
 async def read_ranges(

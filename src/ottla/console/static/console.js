@@ -33,9 +33,14 @@ function handleKey(event) {
   awaitsSection = !awaitsSection && event.key === "g";
 }
 
+function insertExample({ for: name, example }) {
+  Object.assign(document.getElementById(name), { value: example }).focus();
+}
+
 function handleClick(event) {
   if (event.ctrlKey || event.metaKey || event.shiftKey) return;
-  if (event.target.closest("a[href^='/']:not([download])")) root.classList.add("loading");
+  if (event.target.closest("a[href]:not([href^='#'], [download])")) root.classList.add("loading");
+  else if (event.target.matches("[data-example]")) insertExample(event.target.dataset);
   else if (event.target.matches(".expand") || getSelection().isCollapsed) toggleDetails(event.target.closest(".record"));
 }
 

@@ -2,6 +2,7 @@
 import { find, formatNumber, load } from "./pages.js";
 
 const MAX_TAIL_ROWS = 500;
+const MAX_UNDECIDED = 100; // per poll, since proxies limit the length of a URL
 const IDLE_FACTOR = 5; // slow pages are polled less often, which bounds the load on the cluster
 
 const scrollable = (parent) => [parent, ...parent.querySelectorAll(".card, .tabs, pre")];
@@ -24,6 +25,7 @@ async function poll(seconds, update) {
 }
 
 async function refresh() {
+  if (!find("#live[data-refresh]")) return; // it has reached its final state
   const fresh = (await load(location.href)).querySelector("#live");
   const shown = find("#live");
   if (!fresh || !getSelection().isCollapsed || shown.matches(":active")) return;
@@ -46,7 +48,7 @@ function startTail(tail) {
     find("#tail-state").classList.toggle("good", !isPaused);
   });
   poll(() => 0.5, async () => {
-    const undecided = [...body.querySelectorAll("[data-outcome=open], [data-outcome=unknown]")];
+    const undecided = [...body.querySelectorAll("[data-outcome=open], [data-outcome=unknown]")].slice(-MAX_UNDECIDED);
     const url = `${next}&undecided=${undecided.map((badge) => badge.dataset.write).join("_")}`;
     const fresh = !isPaused && (await load(url)).querySelector("#tail");
     if (!fresh || isPaused) return;
@@ -68,7 +70,7 @@ async function reloadOnRecovery() {
 }
 
 export function startLiveUpdates() {
-  if (find("#live")) poll(() => Number(find("#live").dataset.refresh), refresh);
+  if (find("#live[data-refresh]")) poll(() => Number(find("#live").dataset.refresh ?? 60), refresh);
   if (find("#tail")) startTail(find("#tail"));
   if (find("[data-retry]")) poll(() => 2, reloadOnRecovery);
 }

@@ -11,5 +11,6 @@ export async function load(url, signal) {
   if (response.redirected) location.reload(); // the login has expired
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
   if (!response.ok) throw new Error(page.querySelector("[data-title]")?.dataset.title ?? response.statusText);
+  for (const link of page.querySelectorAll("a[href]")) link.href = new URL(link.getAttribute("href"), response.url);
   return page;
 }

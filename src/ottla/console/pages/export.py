@@ -1,0 +1,164 @@
+"""Download all matches of a search. They are streamed, so memory does not depend on their number."""
+
+from __future__ import annotations
+
+import csv
+import io
+import json
+import logging
+import re
+import time
+from collections.abc import AsyncGenerator, Iterable
+from contextlib import aclosing, suppress
+from typing import Final
+from urllib.parse import quote
+
+from starlette.requests import ClientDisconnect
+from starlette.responses import Response
+from starlette.types import Receive, Scope, Send
+
+from ottla.client.json_lines import json_line
+from ottla.client.registry.decoder import RecordDecoder
+from ottla.client.registry.decoder import explain as explain_record
+from ottla.console.formats import as_text
+from ottla.console.pages import selection
+from ottla.console.problems import EXPECTED, Rejected, explain
+from ottla.console.queries.browsing import Search, examine_all
+from ottla.console.queries.decoding import Decoder
+from ottla.console.queries.fetching import Ranges
+from ottla.console.queries.fields import Fields
+from ottla.console.visit import Visit
+from ottla.model import TopicPartition
+from ottla.records.record import Record
+from ottla.times import format_time
+
+_log = logging.getLogger("ottla.console")
+
+CHUNK_CHARACTERS: Final = 64 * 1024
+SILENCE_SECONDS: Final = 30.0
+"""After this long without a match, an empty line is sent. nginx gives up after 60 seconds of silence."""
+_NUMBER: Final = re.compile(r"-[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?")
+# Depending on its locale, a spreadsheet also starts a cell at a semicolon or tab, and then ignores our quotes.
+_FORMULA: Final = re.compile(r'((?:\A|[;\t\r\n])[ "]*+)(?=[^\S\t\r\n]*+[-+=@\uff0b\uff0d\uff1d\uff20])')
+
+
+class _JsonLines:
+    extension, media_type, heading = "jsonl", "application/jsonl", ""
+
+    def __init__(self, decoder: RecordDecoder | None) -> None:
+        self._decoder = decoder
+
+    async def line(self, partition: TopicPartition, record: Record, fields: Fields) -> str:
+        shown = record if self._decoder is None else await explain_record(self._decoder, record)
+        return json_line(partition, shown) + "\n"
+
+    def failure(self, text: str) -> str:
+        """`ottla produce` refuses this line."""
+        return json.dumps({"error": text}) + "\n"
+
+
+class _Csv:
+    extension, media_type = "csv", "text/csv"
+
+    def __init__(self, search: Search) -> None:
+        self._columns = search.columns
+        names = [column.text for column in search.columns] or ["value", "headers"]
+        self.heading = "\ufeff" + csv_line(["partition", "offset", "time", "key", *names])  # Excel needs the BOM
+
+    async def line(self, partition: TopicPartition, record: Record, fields: Fields) -> str:
+        cells = [column.cell(fields) or "" for column in self._columns]
+        if not cells:
+            headers = ", ".join([f"{name}={_as_cell(value)}" for name, value in record.headers])
+            cells = [_as_cell(fields.value.data), headers]
+        moment = format_time(record.timestamp) if record.timestamp >= 0 else ""
+        return csv_line([str(partition.partition), str(record.offset), moment, _as_cell(fields.key.data), *cells])
+
+    def failure(self, text: str) -> str:
+        return csv_line([text])
+
+
+def csv_line(cells: Iterable[str]) -> str:
+    """Return a row in which an apostrophe precedes whatever a spreadsheet could take for a formula."""
+    line = io.StringIO()
+    csv.writer(line).writerow([cell if _NUMBER.fullmatch(cell) else _FORMULA.sub(r"\1'", cell) for cell in cells])
+    return line.getvalue()
+
+
+def _as_cell(data: bytes | None) -> str:
+    text = "" if data is None else as_text(data, len(data))
+    return (data or b"").hex(" ") if text is None else text
+
+
+async def download(visit: Visit) -> Response:
+    topic = await visit.admin.describe_topic(visit.text("topic"))
+    search = selection.search_of(visit)
+    output = _output(visit, search)
+    ranges = await selection.selected_ranges(visit, selection.chosen_partitions(visit, topic), search.isolation)
+    chunks = _chunks(visit, ranges, search, output)
+    first = await anext(chunks)  # up to here, a failure such as a missing ACL still gets its page
+    return _Download(visit, f"{topic.name}.{output.extension}", output, first, chunks)
+
+
+def _output(visit: Visit, search: Search) -> _JsonLines | _Csv:
+    name = visit.text("format", "jsonl")
+    if name == "decoded":
+        if (registry := selection.registry_of(visit)) is None:
+            raise Rejected("Decoding needs a schema registry. The Schemas page says how to get one.")
+        return _JsonLines(RecordDecoder(registry))
+    if name not in ("jsonl", "csv"):
+        raise Rejected(f"format: expected jsonl, decoded or csv, got {name[:40]!r}")
+    return _Csv(search) if name == "csv" else _JsonLines(None)
+
+
+async def _chunks(visit: Visit, ranges: Ranges, search: Search, output: _JsonLines | _Csv) -> AsyncGenerator[str]:
+    """Yield a first chunk as soon as one record has been read."""
+    needs_fields = search.has_filter or isinstance(output, _Csv)
+    decoder = selection.decoder_of(visit) if needs_fields else Decoder()
+    lines, size, due, is_first = [output.heading], 0, 0.0, True
+    async for run, record, fields in examine_all(visit.admin.cluster, ranges, search, decoder):
+        if fields is not None:
+            lines.append(await output.line(run.partition, record, fields))
+            size += len(lines[-1])
+        if size >= CHUNK_CHARACTERS or time.monotonic() >= due:
+            yield "".join(lines) or ("" if is_first else "\n")
+            lines, size, due, is_first = [], 0, time.monotonic() + SILENCE_SECONDS, False
+    yield "".join(lines)
+    if decoder.outage:
+        raise Rejected(f"some records could not be decoded: {decoder.outage}")
+
+
+class _Download(Response):
+    """After a failure, the file ends with a line that says so, and the response is broken off.
+
+    Either alone is not enough: nginx speaks HTTP/1.0 to us by default, where a broken response looks complete.
+    """
+
+    def __init__(
+        self, visit: Visit, name: str, output: _JsonLines | _Csv, first: str, rest: AsyncGenerator[str]
+    ) -> None:
+        headers = {"Content-Disposition": f'attachment; filename="{quote(name)}"', "X-Accel-Buffering": "no"}
+        super().__init__(headers=headers, media_type=output.media_type)
+        del self.headers["content-length"]
+        self._visit, self._name, self._output, self._first, self._rest = visit, name, output, first, rest
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        with suppress(ClientDisconnect):
+            await self._visit.while_connected(self._stream(send))
+
+    async def _stream(self, send: Send) -> None:
+        async def write(text: str, *, is_last: bool = False) -> None:
+            body = text.encode(errors="backslashreplace")
+            await send({"type": "http.response.body", "body": body, "more_body": not is_last})
+
+        async with aclosing(self._rest):
+            await send({"type": "http.response.start", "status": 200, "headers": self.raw_headers})
+            await write(self._first)
+            try:
+                async for chunk in self._rest:
+                    await write(chunk)
+            except EXPECTED as error:
+                text = f"The export is incomplete: {explain(error).detail}"
+                _log.warning("%s: %s", self._name, text)
+                await write(self._output.failure(text))
+            else:
+                await write("", is_last=True)

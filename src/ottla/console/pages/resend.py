@@ -1,0 +1,147 @@
+"""Resend one record, edited or not, or all matches of a search."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from starlette.responses import Response
+
+from ottla.client.admin.rules import check_not_internal
+from ottla.client.metadata import TopicInfo
+from ottla.console.editing import Editor, HeaderEditor, editor_for
+from ottla.console.formats import Part
+from ottla.console.forms import Field, Form, InvalidFields, encode_fields, run_form
+from ottla.console.pages import produce, selection
+from ottla.console.pages.topics import check_not_mirror
+from ottla.console.problems import EXPECTED, explain
+from ottla.console.queries.browsing import write_of
+from ottla.console.queries.decoding import may_name_schema
+from ottla.console.queries.outcomes import Outcome, Outcomes, find_outcomes
+from ottla.console.queries.writing import stored_schema
+from ottla.console.resending import Phase, Plan
+from ottla.console.visit import Visit, url
+from ottla.model import IsolationLevel
+from ottla.records.record import Headers
+
+PATIENCE_SECONDS: Final = 1.0
+"""How long a request waits for a job, so that a short one needs no page of progress."""
+_ALLOW_RAW: Final = Field("allow_raw", "Send it even if it has no schema and the topic has one", "checkbox")
+
+
+async def one(visit: Visit) -> Response:
+    source = await visit.admin.describe_topic(visit.text("topic"))
+    run = await selection.named_record(visit, source)
+    record = run.records[0]
+    parts = dict(zip(("key", "value"), await selection.decoder_of(visit).decode(record), strict=True))
+    editors = {name: await _editor(visit, name, part, record.headers) for name, part in parts.items()}
+    header_editor = HeaderEditor(record.headers)
+    outcomes = await find_outcomes(visit.admin, source.name, filter(None, [write_of(run, record)]))
+
+    async def submit() -> Response:
+        target = await _target(visit)
+        for name, editor in editors.items():
+            if visit.form.get(f"{name}_form", editor.hint) != editor.hint:  # the registry has come or gone
+                raise InvalidFields({name: "It was shown in another form than it has now. Open this page again."})
+        edited = encode_fields(
+            {name: partial(editor.result, visit.text(name, editor.text)) for name, editor in editors.items()}
+            | {"headers": partial(header_editor.result, visit.text("headers", header_editor.text))}
+        )
+        value, headers = None if visit.text("tombstone") else edited["value"], edited["headers"]
+        is_raw = value is not None and not may_name_schema(value, headers, is_key=False)
+        if is_raw and not visit.text(_ALLOW_RAW.name) and await selection.has_schema(visit, target.name):
+            raise InvalidFields({_ALLOW_RAW.name: f"{target.name} has a schema, so its consumers may fail on this."})
+        return await produce.send(visit, target, edited["key"], value, headers)
+
+    fields = [Field("target", "Send to topic", value=source.name, is_required=True)]
+    for name, editor in editors.items():
+        fields.append(Field(name, name.title(), "textarea" if editor.encode else "note", editor.text, editor.hint))
+        fields.append(Field(f"{name}_form", "", "hidden", editor.hint))
+    fields.append(produce.TOMBSTONE)
+    if header_editor.is_editable:
+        fields.append(Field("headers", "Headers", "textarea", header_editor.text, "One NAME=VALUE per line."))
+    else:
+        fields.append(Field("headers", "Headers", "note", hint="They are too many to edit, and are sent as stored."))
+    fields += [produce.PARTITION, *([_ALLOW_RAW] if visit.settings.registry else [])]
+    subject = f"{source.name}, partition {run.partition.partition}, offset {record.offset}"
+    back = url(visit.path.removesuffix("/resend"))
+    return await run_form(visit, Form("Resend record", back, fields, subject, note=_uncommitted(outcomes)), submit)
+
+
+async def _editor(visit: Visit, name: str, part: Part, headers: Headers) -> Editor:
+    registry, schema = selection.registry_of(visit), None
+    if registry is not None and part.encoded is not None and part.schema_id is not None:
+        schema = await stored_schema(registry, part.encoded, headers, name)
+    return editor_for(part, schema, headers, is_key=name == "key")
+
+
+def _uncommitted(outcomes: Outcomes) -> str:
+    if all(outcome is Outcome.COMMITTED for outcome in outcomes.values()):
+        return ""
+    return "This record's transaction is not known to be committed, but every consumer will get the copy."
+
+
+async def _target(visit: Visit) -> TopicInfo:
+    """Return the topic to send to, which is never created on the way. Raises `InvalidFields`."""
+    try:
+        name = visit.text("target").strip()
+        target = await visit.admin.describe_topic(name)
+        check_not_internal(name, "writing to")
+        await check_not_mirror(visit, target)
+    except EXPECTED as error:
+        problem = explain(error)
+        raise InvalidFields({"target": problem.detail}, problem.status) from None
+    return target
+
+
+async def matches(visit: Visit) -> Response:
+    source = await visit.admin.describe_topic(visit.text("topic"))
+    search, partitions = selection.search_of(visit), selection.chosen_partitions(visit, source)
+    description = _describe(visit, source)
+
+    async def submit() -> Response:
+        target = await _target(visit)
+        keeps_partitions = bool(visit.text("keep_partitions"))
+        if keeps_partitions and partitions[-1].partition >= len(target.partitions):
+            problem = f"{target.name} has no partition {partitions[-1].partition}."
+            raise InvalidFields({"keep_partitions": problem})
+        ranges = await selection.selected_ranges(visit, partitions, IsolationLevel.READ_COMMITTED)
+        plan = Plan(source, ranges, search, description, target.name, keeps_partitions)
+        job = visit.session.resends.start(plan, selection.decoder_of(visit))
+        await job.wait(PATIENCE_SECONDS)
+        return visit.redirect(url("/resends", id=job.id))
+
+    fields = [
+        Field("target", "Send to topic", hint="Keys, values and headers are sent as stored.", is_required=True),
+        Field("keep_partitions", "Keep each record's partition", "checkbox", hint="Otherwise its key decides."),
+    ]
+    back = url(f"/topics/{source.name}", **visit.request.query_params)
+    return await run_form(visit, Form("Preview resend", back, fields, description), submit)
+
+
+def _describe(visit: Visit, source: TopicInfo) -> str:
+    words = [f"The committed records of {source.name}"]
+    if visit.text("partition").strip():
+        words.append(f"in partition {visit.text('partition')}")
+    if visit.text("from") in ("offset", "time"):
+        words.append(f"from {visit.text('from')} {visit.text('at')}")
+    if visit.text("q"):
+        words.append(f"that contain “{visit.text('q')}”" + (f" in the {visit.text('in')}" if visit.text("in") else ""))
+    if visit.text("where").strip():
+        words.append(f"where {visit.text('where')}")
+    return " ".join(words)
+
+
+async def progress(visit: Visit) -> Response:
+    job = visit.session.resends.find(visit.text("id"))
+    if visit.is_post:
+        if visit.form.get("action") == "send":
+            job.send()
+        else:
+            job.stop()
+        await job.wait(PATIENCE_SECONDS)
+        return visit.redirect(url("/resends", id=job.id))
+    has_raw = job.phase is Phase.READY and job.without_schema > 0
+    lacks_schema = has_raw and await selection.has_schema(visit, job.plan.target)
+    outcomes = {row.write: Outcome.COMMITTED for row in job.rows}
+    return visit.render("resend.html", job=job, lacks_schema=lacks_schema, outcomes=outcomes)

@@ -1,0 +1,152 @@
+"""Select fields of a record by paths such as `customer.name`, `key.id` or `headers.trace-id`."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from decimal import Decimal, InvalidOperation
+from functools import cached_property
+from typing import Any, Final
+
+from ottla.console.formats import ENVELOPE, Part, as_text
+from ottla.console.problems import Rejected
+from ottla.records.record import Headers
+
+MAX_COLUMNS: Final = 12
+QUOTED: Final = r'"(?:[^"\\]|\\.)*+"'
+_STEP: Final = re.compile(rf'\[(\d{{1,9}})\]|\.({QUOTED})|\.([^."\[\]]+)')
+_COLUMN: Final = re.compile(rf"(?:{QUOTED}|[^,])++")
+_PARTS: Final = ("key", "value", "headers")
+_JSON: Final = json.JSONDecoder(parse_float=Decimal, parse_int=Decimal, parse_constant=str)  # nothing is rounded
+
+
+class Fields:
+    """A record as it is displayed. Its key and value are parsed when a field is first needed."""
+
+    def __init__(self, key: Part, value: Part, headers: Headers) -> None:
+        self.key = key
+        self.value = value
+        self.headers = headers
+
+    @cached_property
+    def parsed_key(self) -> list[Any]:
+        return _parse(self.key.data)
+
+    @cached_property
+    def parsed_value(self) -> list[Any]:
+        return _parse(self.value.data)
+
+
+class FieldPath:
+    """A field of the value, or one that starts with `key`, `value` or `headers`."""
+
+    def __init__(self, text: str, label: str) -> None:
+        """Raises `Rejected`, whose message starts with `label`."""
+        self.text = text
+        rest = re.sub(r"^\$?(?=[.\[])", "value", text)
+        steps = list(_STEP.finditer(f".{rest}"))
+        if "".join(step[0] for step in steps) != f".{rest}":
+            raise Rejected(f'{label}: expected names such as order.items[0]."unit.price", got {text[:80]!r}')
+        path = [
+            int(index) if index else name or unquote(quoted, label)
+            for index, quoted, name in map(re.Match.groups, steps)
+        ]
+        self._part, self._steps = (steps[0][3], path[1:]) if steps[0][3] in _PARTS else ("value", path)
+
+    def select(self, record: Fields, *, flatten: bool = True) -> list[object]:
+        """Return what the path leads to. With `flatten`, an array at its end stands for its elements."""
+        steps = self._steps
+        if self._part == "headers":  # names such as `trace.id` need no quotes
+            wanted = ".".join(map(str, steps))
+            roots = [root for name, data in record.headers if name == wanted for root in _parse(data)]
+            return _select(roots, (), flatten)
+        is_key = self._part == "key"
+        found = _select(record.parsed_key if is_key else record.parsed_value, steps, flatten)
+        part = record.key if is_key else record.value
+        if not found and part.format == ENVELOPE and steps[:1] in (["payload"], ["schema"]):
+            return _select(_parse(part.stored), steps, flatten)
+        return found
+
+    def cell(self, record: Fields) -> str | None:
+        """Return the field as a column shows it, or None if the record lacks it."""
+        found = self.select(record, flatten=False)
+        return spelled(found[0] if len(found) == 1 else found) if found else None
+
+
+def parse_columns(text: str) -> list[FieldPath]:
+    """Parse paths that commas separate. Raises `Rejected`."""
+    names = [name.strip() for name in _COLUMN.findall(text) if name.strip()]
+    if len(names) > MAX_COLUMNS:
+        raise Rejected(f"Columns: expected at most {MAX_COLUMNS}, got {len(names)}")
+    return [FieldPath(name, "Columns") for name in names]
+
+
+def field_names(record: Fields) -> Iterator[str]:
+    """Yield the paths of the value's fields that are not objects, and those of the headers."""
+    pending = [("", root) for root in record.parsed_value]
+    while pending:
+        path, node = pending.pop()
+        if isinstance(node, dict):
+            pending += [(f"{path}.{_as_step(name, path)}", item) for name, item in reversed(node.items())]
+        elif path:
+            yield path[1:]
+    yield from dict.fromkeys(f"headers.{_as_step(name, 'headers')}" for name, _ in record.headers)
+
+
+def _as_step(name: str, parent: str) -> str:
+    is_plain = re.fullmatch(r"\w[\w-]*", name) and (parent or name not in _PARTS)
+    return name if is_plain else json.dumps(name, ensure_ascii=False)
+
+
+def unquote(text: str, label: str) -> str:
+    """Parse a JSON string. Raises `Rejected`."""
+    try:
+        return str(json.loads(text))
+    except ValueError:
+        raise Rejected(f"{label}: {text[:80]} is not a valid JSON string") from None
+
+
+def spelled(field: object) -> str:
+    """Return a string as it is, and anything else as JSON."""
+    try:
+        return field if isinstance(field, str) else _as_json(field)
+    except RecursionError:
+        return ""
+
+
+def _as_json(field: object) -> str:
+    if isinstance(field, dict):
+        return "{" + ", ".join([f"{_as_json(name)}: {_as_json(item)}" for name, item in field.items()]) + "}"
+    if isinstance(field, list):
+        return "[" + ", ".join([_as_json(item) for item in field]) + "]"
+    return str(field) if isinstance(field, Decimal) else json.dumps(field, ensure_ascii=False)
+
+
+def _parse(data: bytes | None) -> list[Any]:
+    """Return the JSON value or else the text of `data`, or nothing if it is binary."""
+    if data is None:
+        return [None]
+    with suppress(ValueError, RecursionError, InvalidOperation):
+        return [_JSON.decode(data.decode())]
+    text = as_text(data, len(data))
+    return [] if text is None else [text]
+
+
+def _select(roots: Sequence[object], path: Sequence[str | int], flatten: bool) -> list[object]:
+    """Return the fields at `path`, in their order. On the way, an array without an index stands for its elements."""
+    found = []
+    pending = [(root, 0) for root in reversed(roots)]
+    while pending:
+        node, depth = pending.pop()
+        step = path[depth] if depth < len(path) else None
+        if isinstance(node, list) and isinstance(step, int):
+            pending += [(item, depth + 1) for item in node[step : step + 1]]
+        elif isinstance(node, list) and (step is not None or (node and flatten)):
+            pending += [(item, depth) for item in reversed(node)]
+        elif step is None:
+            found.append(node)
+        elif isinstance(node, dict) and step in node:
+            pending.append((node[step], depth + 1))
+    return found

@@ -1,0 +1,54 @@
+"""The schemas with which keys and values are written."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+
+from ottla.client.registry.client import RegistryClient, load_schema, unless_missing
+from ottla.client.registry.decoder import named_schema
+from ottla.console.formats import schema_format
+from ottla.records.record import Headers
+from ottla.schemas.json_text import load_value
+from ottla.schemas.model import ParsedSchema
+
+
+@dataclass(frozen=True)
+class WriterSchema:
+    """A schema by its id or GUID, and for Protobuf one of its messages."""
+
+    id: int | str
+    label: str
+    parsed: ParsedSchema
+    message: str | None = None
+
+    def payload(self, text: str) -> bytes:
+        """Encode a JSON document, without the schema's id. Raises `InvalidValue`."""
+        return self.parsed.encode(load_value(text), from_json=True, message=self.message)
+
+    def example(self) -> str:
+        """Return JSON to start from. Raises `InvalidValue` for a Protobuf schema without a message."""
+        from ottla.schemas.examples import example_of  # needs the `schemas` extra
+
+        return json.dumps(example_of(self.parsed, self.message), indent=2, ensure_ascii=False)
+
+
+async def subject_schema(registry: RegistryClient, topic: str, part: str) -> WriterSchema | None:
+    """Return the latest schema for a topic's "key" or "value". Raises `RegistryError` or `InvalidSchema`."""
+    found = await unless_missing(registry.version(f"{topic}-{part}"))
+    if found is None:
+        return None
+    label = f"{found.subject}, version {found.version} ({schema_format(found.schema.type)})"
+    return WriterSchema(found.id, label, await registry.parse(found.schema, subject=found.subject))
+
+
+async def stored_schema(registry: RegistryClient, data: bytes, headers: Headers, part: str) -> WriterSchema | None:
+    """Return the schema that a key or value was written with. Raises `RegistryError` or `ValueError`."""
+    named = named_schema(data, headers, part == "key")
+    found = None if named is None else await unless_missing(load_schema(registry, named[0], None))
+    if named is None or found is None:
+        return None
+    (schema_id, payload), (schema, parsed) = named, found
+    parsed.decode(payload)  # binary data may only look as if it had a schema id
+    label = f"schema {schema_id} ({schema_format(schema.type)})"
+    return WriterSchema(schema_id, label, parsed, parsed.message_of(payload))

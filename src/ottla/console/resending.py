@@ -1,0 +1,251 @@
+"""Resend a search's matches. A job first finds their offsets, and after a confirmation sends exactly those records.
+
+Both phases may outlast a request, so they run in the background. An offset stays pending until its record has been
+acknowledged, refused or found missing, so that confirming twice or continuing after a failure sends nothing again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+from array import array
+from collections import defaultdict
+from collections.abc import Coroutine, Iterable
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import Any, Final
+
+from ottla.client.admin.admin import Admin
+from ottla.client.metadata import TopicInfo
+from ottla.client.producer.batch import Delivery
+from ottla.client.producer.producer import Producer, ProducerSettings
+from ottla.console.problems import EXPECTED, Problem, Rejected, explain
+from ottla.console.queries.browsing import RecordRow, Search, examine_all, row_of
+from ottla.console.queries.decoding import Decoder, lacks_schema
+from ottla.console.queries.fetching import Ranges, count, log_ranges, read_ranges
+from ottla.errors import CorruptMessage, InvalidRecord, KafkaError, MessageTooLarge, RecordListTooLarge
+from ottla.model import IsolationLevel, TopicPartition
+from ottla.records.record import Record
+
+_log = logging.getLogger("ottla.console")
+
+PRODUCER: Final = ProducerSettings(
+    linger_ms=0, max_block_ms=5_000, delivery_timeout_ms=20_000, max_request_size=20 * 1024 * 1024
+)
+MAX_MATCHES: Final = 1_000_000
+MAX_JOBS: Final = 4
+"""For each login."""
+CHUNK_RECORDS: Final = 1000
+PREVIEW_ROWS: Final = 20
+MAX_LISTED_REFUSALS: Final = 50
+_REFUSALS: Final = (MessageTooLarge, RecordListTooLarge, InvalidRecord, CorruptMessage)
+"""Errors that concern single records, and would only recur."""
+
+
+class Phase(StrEnum):
+    SEARCHING = "searching"
+    ABANDONED = "abandoned"
+    READY = "ready"
+    SENDING = "sending"
+    STOPPED = "stopped"
+    DONE = "done"
+
+
+@dataclass(frozen=True)
+class Plan:
+    """Which records go where. `description` names the filter for the visitor."""
+
+    source: TopicInfo
+    ranges: Ranges
+    search: Search
+    description: str
+    target: str
+    keeps_partitions: bool
+
+
+class Resend:
+    """One job and its progress.
+
+    Attributes:
+        without_schema: How many matching values name no schema.
+        missing: How many matches were deleted before they could be sent.
+        refusals: The first of the `refused` records, as partition, offset and reason.
+    """
+
+    def __init__(self, bootstrap: str, admin: Admin, plan: Plan, decoder: Decoder) -> None:
+        self.id = secrets.token_urlsafe(12)
+        self.plan = plan
+        self.phase = Phase.SEARCHING
+        self.problem: Problem | None = None
+        self.undecoded = ""
+        self.rows: list[RecordRow] = []
+        self.offsets = count(plan.ranges)
+        self.examined = self.matches = self.without_schema = self.sent = self.missing = self.refused = 0
+        self.refusals: list[tuple[int, int, str]] = []
+        self._bootstrap = bootstrap
+        self._admin = admin
+        self._pending: defaultdict[TopicPartition, array[int]] = defaultdict(lambda: array("q"))
+        self._stops = False
+        self._start(self._find(decoder), Phase.ABANDONED)
+
+    @property
+    def is_running(self) -> bool:
+        return self.phase in (Phase.SEARCHING, Phase.SENDING)
+
+    @property
+    def left(self) -> int:
+        return self.matches - self.sent - self.missing - self.refused
+
+    def send(self) -> None:
+        """Start or continue sending. In any other phase, this does nothing."""
+        if self.phase in (Phase.READY, Phase.STOPPED):
+            self.phase, self.problem, self._stops = Phase.SENDING, None, False
+            self._start(self._send_all(), Phase.STOPPED)
+
+    def stop(self) -> None:
+        """Stop once the result of every record that was sent is known."""
+        self._stops = True
+
+    async def wait(self, seconds: float) -> None:
+        """Give the current phase some time to end."""
+        await asyncio.wait([self._task], timeout=seconds)
+
+    async def close(self) -> None:
+        self._task.cancel()
+        await asyncio.wait([self._task])
+
+    def _start(self, work: Coroutine[Any, Any, None], unfinished: Phase) -> None:
+        def finish(task: asyncio.Task[None]) -> None:
+            error = None if task.cancelled() else task.exception()
+            if isinstance(error, EXPECTED):
+                self.problem = explain(error)
+            elif error is not None:
+                _log.error("resending failed", exc_info=error)
+                self.problem = Problem(500, "Internal error", "The console's log has the details.")
+            if self.is_running:
+                self.phase = unfinished
+            if unfinished is Phase.STOPPED:
+                self._log_result()
+
+        self._task = asyncio.create_task(work)
+        self._task.add_done_callback(finish)
+
+    def _log_result(self) -> None:
+        _log.log(
+            logging.INFO if self.sent == self.matches else logging.WARNING,
+            "resent %d of %d records from %s to %s; %d were refused and %d no longer exist",
+            *(self.sent, self.matches, self.plan.source.name, self.plan.target, self.refused, self.missing),
+        )
+
+    async def _find(self, decoder: Decoder) -> None:
+        search = replace(self.plan.search, isolation=IsolationLevel.READ_COMMITTED)
+        async for run, record, fields in examine_all(self._admin.cluster, self.plan.ranges, search, decoder):
+            if self._stops:
+                return
+            self.examined += 1
+            if fields is None:
+                continue
+            if self.matches == MAX_MATCHES:
+                raise Rejected(f"More than {MAX_MATCHES:,} records match. Narrow the search.")
+            self.matches += 1
+            self.without_schema += lacks_schema(record)
+            self._pending[run.partition].append(record.offset)
+            if len(self.rows) < PREVIEW_ROWS:
+                self.rows.append(row_of(run, record, fields, search.columns))
+        self.undecoded = decoder.problem
+        self.phase = Phase.READY if self.matches else Phase.DONE
+
+    async def _send_all(self) -> None:
+        source = self.plan.source
+        if (await self._admin.describe_topic(source.name)).topic_id != source.topic_id:
+            raise Rejected(f"{source.name} was deleted and created again since the preview.")
+        async with Producer(self._bootstrap, settings=PRODUCER, cluster=self._admin.cluster.settings) as producer:
+            for partition, offsets in self._pending.items():
+                while offsets:
+                    if self._stops:
+                        return
+                    await self._send_chunk(producer, partition, offsets)
+        self.phase = Phase.DONE
+
+    async def _send_chunk(self, producer: Producer, partition: TopicPartition, offsets: array[int]) -> None:
+        """Send the first of `offsets`, and remove those that need no other attempt."""
+        chunk = offsets[:CHUNK_RECORDS]
+        unsettled = set(chunk)
+        number = partition.partition if self.plan.keeps_partitions else None
+        deliveries = {}
+        try:
+            log = (await log_ranges(self._admin, [partition], IsolationLevel.READ_UNCOMMITTED))[partition]
+            wanted = range(max(chunk[0], log.start), min(chunk[-1] + 1, log.stop))
+            async for run in read_ranges(self._admin.cluster, {partition: wanted}):
+                for record in run.records:
+                    if record.offset in unsettled:
+                        try:
+                            deliveries[record.offset] = await self._send(producer, record, number)
+                        except _REFUSALS as error:
+                            self._refuse(partition, record.offset, error)
+                            unsettled.remove(record.offset)
+            self.missing += len(unsettled) - len(deliveries)
+            unsettled = set(deliveries)
+        finally:
+            failure = await self._settle(partition, deliveries.items(), unsettled)
+            offsets[: len(chunk)] = array("q", sorted(unsettled))
+        if failure is not None:
+            raise failure
+
+    async def _send(self, producer: Producer, record: Record, partition: int | None) -> Delivery:
+        return await producer.send(
+            self.plan.target, record.value, key=record.key, partition=partition, headers=record.headers
+        )
+
+    async def _settle(
+        self, partition: TopicPartition, deliveries: Iterable[tuple[int, Delivery]], unsettled: set[int]
+    ) -> KafkaError | None:
+        """Count the results, and return the first error that another attempt may overcome."""
+        failure = None
+        for offset, delivery in deliveries:
+            try:
+                await delivery
+                self.sent += 1
+            except _REFUSALS as error:
+                self._refuse(partition, offset, error)
+            except KafkaError as error:
+                failure = failure or error
+                continue
+            unsettled.remove(offset)
+        return failure
+
+    def _refuse(self, partition: TopicPartition, offset: int, error: KafkaError) -> None:
+        self.refused += 1
+        if len(self.refusals) < MAX_LISTED_REFUSALS:
+            self.refusals.append((partition.partition, offset, f"{error} [{error.name}]"))
+
+
+class Resends:
+    """The jobs of one login."""
+
+    def __init__(self, bootstrap: str, admin: Admin) -> None:
+        self._bootstrap = bootstrap
+        self._admin = admin
+        self._jobs: dict[str, Resend] = {}
+
+    def start(self, plan: Plan, decoder: Decoder) -> Resend:
+        """Start a search, in place of the oldest idle job if necessary. Raises `Rejected`."""
+        if len(self._jobs) >= MAX_JOBS:
+            idle = [job for job in self._jobs.values() if not job.is_running]
+            if not idle:
+                raise Rejected(f"{MAX_JOBS} resends are running. Wait for one of them.", 429)
+            del self._jobs[min(idle, key=lambda job: job.phase is Phase.STOPPED).id]
+        job = Resend(self._bootstrap, self._admin, plan, decoder)
+        self._jobs[job.id] = job
+        return job
+
+    def find(self, job_id: str) -> Resend:
+        """Raises `Rejected`."""
+        if job_id not in self._jobs:
+            raise Rejected("This resend is no longer known. If it was started, the console's log has its result.", 404)
+        return self._jobs[job_id]
+
+    async def close(self) -> None:
+        for job in list(self._jobs.values()):
+            await job.close()

@@ -1,0 +1,91 @@
+"""Connect's envelope, MessagePack, and fields as columns."""
+
+import asyncio
+import html
+import json
+import re
+import tracemalloc
+
+import msgpack
+import pytest
+
+from ottla.console.queries.wrappers import connect_payload, message_pack_as_json
+from tests.console.support import rows, values, visiting
+
+
+def envelope(payload):
+    return f'{{"schema": {{"type": "struct", "name": "shop.Envelope", "doc": "{"x" * 300}"}}, "payload": {payload}}}'
+
+
+@pytest.mark.parametrize(
+    ("data", "payload"),
+    [
+        (envelope('{"n": 1.10, "big": 12345678901234567890.5}'), '{"n": 1.10, "big": 12345678901234567890.5}'),
+        ('{"payload":"é","schema":null}\n', '"é"'),
+        ('{"schema": {"type": "string"}, "payload": 1, "other": 2}', None),
+        ('{"schema": "orders-v2", "payload": 1}', None),
+        ('{"payload": 1, "payload": 2}', None),
+        ('{"schema": null, "payload": 1} trailing', None),
+        ('{"schema": null, "payload": ' + "[" * 100_000, None),
+    ],
+    ids=range(7),
+)
+def test_only_a_whole_envelope_is_unwrapped_and_its_digits_stay(data, payload):
+    assert connect_payload(data.encode()) == (payload and payload.encode())
+
+
+def test_message_pack_becomes_json():
+    value = {"n": 2**63, 7: [1.5, None], "b": b"\0", "t": msgpack.Timestamp(1), "x": msgpack.ExtType(5, b"a")}
+    assert json.loads(message_pack_as_json(msgpack.packb(value))) == {
+        **{"n": 2**63, "7": [1.5, None], "b": "AA==", "t": "1970-01-01T00:00:01+00:00"},
+        "x": {"extension": 5, "data": "YQ=="},
+    }
+
+
+@pytest.mark.parametrize("data", [b"\x05", b"\x80", b"\x91\x01\x01", b"\x92\x01", b"\x81\x90\x01", b"\x91" * 5000])
+def test_other_binary_data_is_not_message_pack(data):
+    assert message_pack_as_json(data) is None
+
+
+def test_claimed_lengths_allocate_nothing():
+    data = (b"\xdd" + (50_000).to_bytes(4)) * 200 + b"\x01" * 50_000
+    tracemalloc.start()
+    try:
+        assert message_pack_as_json(data) is None
+        assert tracemalloc.get_traced_memory()[1] < 10 * len(data)
+    finally:
+        tracemalloc.stop()
+
+
+def test_wrapped_records_are_shown_searched_and_split_into_columns(ottla_broker):
+    ottla_broker.create_topic("t", partitions=1)
+    change = '{"after": {"id": 7, "unit.price": 1.10, "tags": [{"n": 1}, {"n": 2}]}, "key": "<b>"}'
+    ottla_broker.produce("t", envelope(change), key=envelope('{"id": 7}'), headers=[("trace", b"a")])
+    ottla_broker.produce("t", msgpack.packb({"after": {"id": 8}}))
+    ottla_broker.produce("t", None)
+
+    async def check():
+        async with visiting(ottla_broker.address) as client:
+            assert await values(client, "/topics/t") == [
+                *(f"Connect {change}", 'MessagePack {"after": {"id": 8}}', "tombstone")
+            ]
+            assert await values(client, "/topics/t", q="shop.Envelope") == []
+            for where, matches in (("after.id > 6", 2), ("key.id = 7", 1), ("payload.after.id = 7", 1)):
+                assert len(await values(client, "/topics/t", where=where)) == matches
+            page = await client.get("/topics/t?from=oldest")
+            offered = re.findall(r'href="([^"]*columns=[^"]*)">([^<]*)', page.text)
+            names = [html.unescape(name) for _, name in offered]
+            assert names == ["after.id", 'after."unit.price"', "after.tags", '"key"', "headers.trace"]
+            assert rows(await client.get(page.url.join(html.unescape(offered[1][0]))))[0][4] == "1.10"
+            page = await client.get(
+                "/topics/t", params={"from": "oldest", "columns": ", ".join([*names, "after.tags.n"])}
+            )
+            assert [row[4:-1] for row in rows(page)] == [
+                ["7", "1.10", '[{"n": 1}, {"n": 2}]', "<b>", "a", "[1, 2]"],
+                ["8", *"–––––"],
+                ["tombstone", *"–––––"],
+            ]
+            assert "<b>" not in page.text
+            assert (await client.get("/topics/t?columns=a..b")).status_code == 400
+
+    asyncio.run(check())

@@ -1,0 +1,135 @@
+"""Exports of a search."""
+
+import asyncio
+import csv
+import io
+import json
+import re
+import subprocess
+from contextlib import aclosing
+
+import pytest
+
+from ottla.client.registry import RegistryClient, Schema
+from ottla.console.app import Console
+from ottla.console.pages import export
+from ottla.console.pages.export import csv_line
+from ottla.console.queries import fetching
+from ottla.console.settings import ConsoleSettings
+from ottla.schemas.wire import frame
+from tests.console.support import PATIENT, visiting, with_registry
+from tests.support.ports import find_free_port
+from tests.support.process import OTTLA
+
+
+def test_produce_reads_an_export_back(ottla_broker):
+    ottla_broker.create_topic("t", partitions=2)
+    registry = RegistryClient(ottla_broker.registry_url)
+    encoded = frame(asyncio.run(registry.register("t-value", Schema('"string"'))), b"\6hit")
+    for value, key in (
+        (encoded, b"\xff"),
+        (b"miss", None),
+        (b'{"n": 1.10, "s": "hit\xe2\x80\xa8"}', b""),
+        (None, b"hit"),
+    ):
+        ottla_broker.produce("t", value, key=key, partition=1, headers=[("a", None), ("a", b"\xff")])
+
+    async def download(name):
+        async with visiting(ottla_broker.address, registry=with_registry(registry.url)) as client:
+            return (await client.get("/topics/t/export", params={"q": "hit", "format": name})).content
+
+    command = [*OTTLA, "produce", "copy", "--input", "json", "-b", ottla_broker.address]
+    subprocess.run(command, input=asyncio.run(download("jsonl")), check=True, capture_output=True)
+    copies, originals = (
+        [(one.timestamp_ms, one.key, one.value, one.headers) for one in ottla_broker.records(topic)]
+        for topic in ("copy", "t")
+    )
+    assert copies == [originals[0], *originals[2:]]
+    first = json.loads(asyncio.run(download("decoded")).split(b"\n")[0])
+    assert (first["value"], first["value_schema"]["type"]) == ("hit", "AVRO")
+
+
+@pytest.mark.parametrize(
+    "cell",
+    ["=1+1", "+A1", "-2+3", "@SUM(A1)", " =1", "\t=1", "\r=1", "a;=1", 'a;"=1', "a\n@x", "\uff1d1", "\xa0=1", '"=1'],
+)
+@pytest.mark.parametrize("separator", ",;\t")
+def test_no_cell_is_a_formula_with_any_separator(cell, separator):
+    for row in csv.reader(io.StringIO(csv_line(["0", cell]), newline=""), delimiter=separator):
+        assert not [one for one in row if re.match(r"\s*[-+=@\uff1d]", one)]
+
+
+def test_csv_has_the_chosen_columns(ottla_broker):
+    ottla_broker.create_topic("t", partitions=1)
+    ottla_broker.produce("t", '{"n": -1.50, "=s": "=é, \\"x\\""}', key=b"\xff\0")
+
+    async def download(**query):
+        async with visiting(ottla_broker.address) as client:
+            response = await client.get("/topics/t/export", params={"format": "csv", **query})
+            assert response.headers["content-disposition"] == 'attachment; filename="t.csv"'
+            return [row[3:] for row in csv.reader(io.StringIO(response.content.decode("utf-8-sig")))]
+
+    assert asyncio.run(download(columns="n, =s, absent")) == [
+        ["key", "n", "'=s", "absent"],
+        ["ff 00", "-1.50", '\'=é, "x"', ""],
+    ]
+    assert asyncio.run(download(q="nothing")) == [["key", "value", "headers"]]
+
+
+async def stream(broker, query, on_chunk, *, leaves=None, **settings):
+    """Return an export's ASGI messages."""
+    messages = []
+
+    async def receive():
+        await (leaves or asyncio.Event()).wait()
+        return {"type": "http.disconnect"}
+
+    async def send(message):
+        messages.append(message)
+        await on_chunk(message)
+
+    request = {"type": "http", "method": "GET", "path": "/topics/t/export", "query_string": query}
+    async with aclosing(Console(ConsoleSettings(broker.address, PATIENT, **settings))) as console:
+        await console(request | {"headers": [(b"host", b"localhost")], "server": ("", 1)}, receive, send)
+    return messages
+
+
+@pytest.fixture
+def one_record_at_a_time(ottla_broker, monkeypatch):
+    monkeypatch.setattr(fetching, "PARTITION_BYTES", 1)
+    monkeypatch.setattr(export, "SILENCE_SECONDS", 0)
+    ottla_broker.create_topic("t", partitions=1)
+    for number in range(5):
+        ottla_broker.produce("t", frame(1, str(number).encode()))
+
+
+def test_an_export_reads_no_further_than_the_visitor(ottla_broker, one_record_at_a_time):
+    async def check():
+        leaves = asyncio.Event()
+
+        async def stall(message):
+            if message.get("body"):
+                leaves.set()
+                await asyncio.Event().wait()
+
+        await stream(ottla_broker, b"", stall, leaves=leaves)
+
+    asyncio.run(check())
+    assert len(ottla_broker.requests("Fetch")) == 1
+
+
+def test_a_failure_ends_the_file_with_an_error_and_breaks_the_response(ottla_broker, one_record_at_a_time):
+    async def deny(message):
+        ottla_broker.faults.error("Fetch", "TOPIC_AUTHORIZATION_FAILED")
+
+    last = asyncio.run(stream(ottla_broker, b"", deny))[-1]
+    assert last["more_body"]
+    assert "incomplete" in json.loads(last["body"])["error"]
+    assert asyncio.run(stream(ottla_broker, b"", deny))[0]["status"] == 403
+
+
+def test_a_search_without_its_registry_is_incomplete_and_never_silent(ottla_broker, one_record_at_a_time):
+    down = with_registry(f"http://127.0.0.1:{find_free_port()}")
+    *waiting, last = asyncio.run(stream(ottla_broker, b"q=absent", lambda _: asyncio.sleep(0), registry=down))[1:]
+    assert b"".join(message["body"] for message in waiting) == b"\n" * 4
+    assert b"could not be decoded" in last["body"]

@@ -1,0 +1,42 @@
+"""Columns, draining a dead-letter topic, and lag on a small screen."""
+
+import json
+
+from playwright.sync_api import expect
+
+from ottla.client import OffsetAndMetadata, TopicPartition
+from tests.interop.console.actions import HTML, column, follow, is_within_screen, submit
+
+
+def test_a_dead_letter_topic_is_examined_and_drained(page, console, admin, producer, topic):
+    admin.create_topic(f"{topic}-retry", partitions=1)
+    for number, error in enumerate(["timeout", HTML, "timeout"]):
+        value = {"schema": {"type": "struct"}, "payload": {"after": {"id": number}, HTML: HTML}}
+        producer.send(topic, json.dumps(value).encode(), headers=[("error", error.encode())])
+    page.goto(f"{console.url}/topics/{topic}")
+    for name in ("after.id", "headers.error", json.dumps(HTML)):
+        page.get_by_text("Add a column").click()
+        follow(page, name)
+    expect(column(page, 6)).to_have_text(["timeout", HTML, "timeout"])
+    expect(column(page, 7)).to_have_text([HTML] * 3)
+    submit(page, "Apply", {"Field": "headers.error = timeout"})
+    follow(page, "Resend…")
+    submit(page, "Preview resend", {"Send to topic": f"{topic}-retry"})
+    expect(column(page, 5)).to_have_text(["0", "2"])
+    assert page.locator("#injected").count() == 0
+    submit(page, "Resend 2 records")
+    expect(page.get_by_role("status")).to_contain_text("All matches were sent")
+    follow(page, f"{topic}-retry")
+    expect(column(page, 5)).to_contain_text(['{"after": {"id": 2}', '{"after": {"id": 0}'])
+
+
+def test_lag_is_visible_on_a_small_screen(page, console, admin, producer, topic):
+    group = f"a-service-with-a-rather-long-name-{topic}"
+    producer.send(topic, b"x")
+    admin.groups.commit(group, {TopicPartition(topic, 0): OffsetAndMetadata(0)})
+    page.set_viewport_size({"width": 420, "height": 800})
+    for path in ("/", f"/groups?q={group}", f"/topics/{topic}/consumers", f"/groups/offsets?id={group}"):
+        page.goto(console.url + path)
+        headings = page.locator("th", has_text="lag")
+        expect(headings.first).to_be_visible()
+        assert all(map(is_within_screen, headings.all()))
