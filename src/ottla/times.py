@@ -39,6 +39,11 @@ def other_unit(timestamp_ms: int) -> str | None:
     return next((name for name, scale in _OTHER_UNITS.items() if timestamp_ms // scale in _CENTURY_SECONDS), None)
 
 
+def looks_like_seconds(timestamp_ms: int) -> bool:
+    """Return whether a record's timestamp is a time of this century in seconds."""
+    return timestamp_ms in _CENTURY_SECONDS
+
+
 def check_timestamp(name: str, timestamp_ms: int) -> None:
     """Raise `InvalidTime` if an argument that selects records by time seems to be in another unit."""
     if unit := other_unit(timestamp_ms):

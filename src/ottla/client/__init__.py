@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from ottla.client.list_offsets import OffsetAndTimestamp
     from ottla.client.metadata import BrokerAddress, PartitionInfo, TopicInfo
     from ottla.client.partitioner import Partitioner
-    from ottla.client.producer.batch import Delivery, RecordMetadata, Written
+    from ottla.client.producer.delivery import Delivery, RecordMetadata, Written
     from ottla.client.producer.producer import Producer, ProducerSettings
     from ottla.client.properties import ClientProperties
     from ottla.client.serializers import Deserializer, Serializer
@@ -73,7 +73,7 @@ _MODULES: Final = {
     "Consumer": "consumer.consumer",
     "ConsumerBatch": "consumer.records",
     "ConsumerRecord": "consumer.records",
-    "Delivery": "producer.batch",
+    "Delivery": "producer.delivery",
     "Deserializer": "serializers",
     "FetchSettings": "consumer.fetcher",
     "GroupMetadata": "group.offsets",
@@ -86,12 +86,12 @@ _MODULES: Final = {
     "Producer": "producer.producer",
     "ProducerSettings": "producer.producer",
     "RebalanceListener": "group.membership",
-    "RecordMetadata": "producer.batch",
+    "RecordMetadata": "producer.delivery",
     "Serializer": "serializers",
     "ShareConsumer": "share.consumer",
     "ShareRecord": "share.records",
     "TopicInfo": "metadata",
-    "Written": "producer.batch",
+    "Written": "producer.delivery",
 }
 
 __getattr__ = lazy_exports(__name__, _MODULES)

@@ -11,14 +11,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
 from ottla.client.connection import Connection, ConnectionSettings, Dialer, Identity, format_address
 from ottla.client.errors import ClientClosed, ClusterUnreachable, ConnectionLost
+from ottla.client.loop_guard import LoopGuard
 from ottla.client.metadata import BrokerAddress, TopicInfo, newest_epochs, parse_bootstrap, topic_info
 from ottla.client.retry import REFUSED_LOGIN, Backoff, Reaction, reaction_to
 from ottla.client.validation import NON_NEGATIVE, check_settings
@@ -116,6 +116,8 @@ class Cluster:
         self.brokers: dict[int, BrokerAddress] = {}
         self.topics: dict[str, TopicInfo] = {}
         self.topic_errors: dict[str, KafkaError] = {}
+        self.idle_topics: Callable[[float], Iterable[str]] = lambda now: ()
+        """Given the loop time, names the topics that refreshes may omit until they are looked up again."""
         self.api_timeout_ms = self.settings.api_timeout_ms
         addresses = bootstrap.split(",") if isinstance(bootstrap, str) else list(bootstrap)
         _check_security(addresses, self.settings.connection)
@@ -133,8 +135,7 @@ class Cluster:
         self._refreshing: asyncio.Task[None] | None = None
         self._age_timer: asyncio.TimerHandle | None = None
         self._refreshing_since: float | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._loop_hook: object = None
+        self.loop_guard = LoopGuard()
         self._is_closed = False
         self.generation = 0
         """Counts closes, so that a call that was pending at one does not continue after `reopen`."""
@@ -158,30 +159,20 @@ class Cluster:
     def reopen(self) -> None:
         """After `close`, let new calls reconnect, on any event loop."""
         if self._is_closed:
-            self._is_closed, self._loop, self._bootstrap_lock = False, None, asyncio.Lock()
-            self._loop_hook = None
+            self._is_closed, self._bootstrap_lock = False, asyncio.Lock()
+            self.loop_guard.reset()
 
     @property
     def is_closed(self) -> bool:
         return self._is_closed
 
+    @property
+    def is_connected(self) -> bool:
+        return any(one is not None and one.is_open for one in (self._bootstrap_connection, *self._connections.values()))
+
     def check_loop(self) -> None:
         """Raise `RuntimeError` on any event loop but the first, where a call would wait forever."""
-        # This runs for every record, and `get_running_loop` makes a system call on Python 3.11. A loop's generator
-        # hook (PEP 525) identifies it too: it is installed only on the loop's thread and only while the loop runs.
-        hook = sys.get_asyncgen_hooks().firstiter
-        if hook is self._loop_hook and hook is not None:
-            return
-        loop = asyncio.get_running_loop()
-        if self._loop is None:
-            self._loop = loop
-        elif loop is not self._loop:
-            raise RuntimeError(
-                "this client belongs to another event loop; create one per loop and process, "
-                "or share an ottla.client.sync client between threads"
-            )
-        if getattr(hook, "__self__", None) is loop:
-            self._loop_hook = hook
+        self.loop_guard.check()
 
     def check_open(self) -> None:
         """Raise `ClientClosed` after `close`, or `RuntimeError` on another event loop."""
@@ -516,6 +507,9 @@ class Cluster:
             self._rebootstrap()
         self.check_open()
         self._schedule_refresh()  # before the request, so that a failure does not end periodic refreshes
+        for name in self.idle_topics(loop.time()):
+            self._wanted.discard(name)
+            self.topics.pop(name, None)
         names = sorted(self._wanted)
         self.update(await self.ask_metadata(names, allow_auto_create=self._creates_topics))
         self._refreshing_since = None

@@ -93,6 +93,9 @@ class LoopThread:
         is_green = not inspect.isbuiltin(_thread.start_new_thread)  # patched by gevent or eventlet
         self._loop = _Loop(cast("selectors.BaseSelector", _GreenSelector()) if is_green else None)
         self._pid = _getpid()
+        self.is_inherited = False
+        """True in a forked child. Cheaper than `is_alive`, for checks that run for every record."""
+        self._tasks: set[asyncio.Task[object]] = set()
         self._thread_id = _start_thread(self._serve)
 
     def _serve(self) -> None:
@@ -130,6 +133,16 @@ class LoopThread:
             work.close()
             raise
         return asyncio.run_coroutine_threadsafe(work, self._loop)
+
+    def start(self, work: Callable[[], Coroutine[Any, Any, object]]) -> None:
+        """Start a coroutine without waiting for it. Safe in a finalizer, which may run on any thread."""
+        if self.is_alive:
+            self._loop.call_soon_threadsafe(self._keep, work)
+
+    def _keep(self, work: Callable[[], Coroutine[Any, Any, object]]) -> None:
+        task = self._loop.create_task(work())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
 
     def run(self, work: Coroutine[Any, Any, T], callbacks: CallbackQueue | None = None) -> T:
         """Run a coroutine and return its result, serving `callbacks` meanwhile. Ctrl-C cancels it."""
@@ -205,8 +218,16 @@ class CallbackQueue:
 _loops: list[LoopThread] = []
 """Inherited loops stay referenced: finalizing one would modify the epoll instance shared with the parent process."""
 _lock = threading.Lock()
+
+
+def _after_fork() -> None:
+    for loop in _loops:
+        loop.is_inherited = True
+    _lock.release()
+
+
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_lock.release)
+    os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_after_fork)
 
 
 def shared_loop() -> LoopThread:

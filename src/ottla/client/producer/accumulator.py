@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from ottla.client.producer.batch import Delivery, PartitionQueue, ProducerBatch, Written, max_record_bytes
+from ottla.client.producer.batch import PartitionQueue, ProducerBatch, max_record_bytes
+from ottla.client.producer.delivery import Delivery, Written
 from ottla.errors import KafkaError, MessageTooLarge
 from ottla.model import TopicPartition
 from ottla.records.batch import HEADER_BYTES
@@ -20,6 +21,9 @@ from ottla.records.compression import Codec
 from ottla.records.record import Headers
 
 NOTHING_WRITTEN: Final = Written()
+
+_new: Final[Any] = object.__new__
+_DELIVERY: Final[Any] = Delivery
 
 
 class AccumulatorSettings(NamedTuple):
@@ -39,6 +43,7 @@ class Accumulator:
 
     def __init__(self, settings: AccumulatorSettings, on_due: Callable[[], None]) -> None:
         self._settings = settings
+        self._batch_size = settings.batch_size
         self._on_due = on_due
         self._free_bytes = settings.buffer_memory
         self._lingering: deque[tuple[float, ProducerBatch]] = deque()
@@ -66,6 +71,20 @@ class Accumulator:
     def free_bytes(self) -> int:
         return self._free_bytes
 
+    @property
+    def pending_count(self) -> int:
+        """The number of records in incomplete batches."""
+        return sum(batch.count for batch in self.unsettled)
+
+    def deadline_for(self, accepted_at: float) -> float:
+        """Return the loop time at which a record that was accepted at `accepted_at` expires."""
+        return accepted_at + self._settings.delivery_timeout_ms / 1000
+
+    def check_accepting(self) -> None:
+        """Raise the error given to `refuse`, if any."""
+        if self._refusal is not None:
+            raise self._refusal.with_traceback(None)  # or the traceback would grow with every call
+
     def refuse(self, error: KafkaError) -> None:
         """Make all further appends raise `error`, including those blocked on memory."""
         self._refusal = error
@@ -75,18 +94,19 @@ class Accumulator:
         self, queue: PartitionQueue, timestamp_ms: int, key: bytes | None, value: bytes | None, headers: Headers
     ) -> Delivery | None:
         """Append a record, or return None if the buffer is full. Raises `MessageTooLarge`."""
-        if self._refusal is not None:
-            raise self._refusal.with_traceback(None)  # or the traceback would grow with every call
+        self.check_accepting()
         size_bytes = max_record_bytes(key, value, headers)
         batch = queue.open
-        if batch is None or batch.size_bytes + size_bytes > self._settings.batch_size:
+        if batch is None or batch.size_bytes + size_bytes > self._batch_size:
             batch = self._next_batch(queue, size_bytes)
             if batch is None:
                 return None
         index = batch.builder.append(timestamp_ms, key, value, headers)
         batch.count = index + 1
         batch.size_bytes += size_bytes
-        return Delivery(batch, index, timestamp_ms)
+        delivery: Delivery = _new(_DELIVERY)  # compiled code sets the slots faster than `__init__` does
+        delivery._batch, delivery._index, delivery._timestamp_ms = batch, index, timestamp_ms
+        return delivery
 
     def _next_batch(self, queue: PartitionQueue, record_bytes: int) -> ProducerBatch | None:
         settings = self._settings
@@ -105,7 +125,7 @@ class Accumulator:
         self._free_bytes -= reserved_bytes
         now = asyncio.get_running_loop().time()
         builder = BatchBuilder(codec=settings.codec, level=settings.level)
-        batch = ProducerBatch(queue, builder, reserved_bytes, now + settings.delivery_timeout_ms / 1000)
+        batch = ProducerBatch(queue, builder, reserved_bytes, self.deadline_for(now))
         queue.open = batch
         self._unsettled[batch] = None
         self._linger(now, batch)
@@ -115,6 +135,10 @@ class Accumulator:
         """Wait until a batch releases its memory."""
         self._memory_released.clear()
         await self._memory_released.wait()
+
+    def wake_waiters(self) -> None:
+        """End `wait_for_memory` although no batch has completed."""
+        self._memory_released.set()
 
     def flush(self) -> None:
         """Make everything due."""
@@ -157,7 +181,15 @@ class Accumulator:
             partition = batch.queue.partition
             self.written[partition] = self.written.get(partition, NOTHING_WRITTEN).and_batch(batch, result)
             batch.done.set_result(result)
+        batch.release_records()  # the application may keep a `Delivery` for long
         self._memory_released.set()
+
+    def reject(self, topic: str, count: int, error: KafkaError) -> ProducerBatch:
+        """Return a failed batch that stands for records that were accepted but never reached a partition."""
+        batch = ProducerBatch(PartitionQueue(TopicPartition(topic, -1)), BatchBuilder(), 0, 0.0)
+        batch.count = count
+        self.settle(batch, error)
+        return batch
 
     def mark_due(self, queue: PartitionQueue) -> None:
         """Notify the sender that the partition has a batch to send."""

@@ -22,6 +22,8 @@ from ottla.protocol.messages.produce import BatchIndexAndErrorMessage
 
 MAX_FENCED_ATTEMPTS: Final = 3
 """How often a batch is retried with a new epoch after INVALID_PRODUCER_EPOCH."""
+CONFIRMED_SECONDS: Final = 60.0
+"""How long after an acknowledgement the leader surely has the producer's state, which expires after a day."""
 
 
 class BatchCompletion:
@@ -47,6 +49,8 @@ class BatchCompletion:
     def succeed(self, batch: ProducerBatch, base_offset: int) -> None:
         """Complete a written batch. `base_offset` is -1 if unknown."""
         batch.queue.in_flight.remove(batch)
+        batch.queue.last_error = None
+        batch.queue.confirmed_until = asyncio.get_running_loop().time() + CONFIRMED_SECONDS
         if not batch.done.done():  # it may have expired in flight
             self._settle(batch, base_offset)
         self._maybe_drained(batch.queue)
@@ -63,6 +67,8 @@ class BatchCompletion:
         queue = batch.queue
         queue.in_flight.remove(batch)
         queue.is_draining = True
+        queue.last_error = error
+        queue.confirmed_until = 0.0
         batch.attempts += 1
         now = asyncio.get_running_loop().time()
         if reaction_to(error) is Reaction.REFRESH and not has_moved:
@@ -113,8 +119,8 @@ class BatchCompletion:
 
     # ---- batches in any state
 
-    def expire(self) -> None:
-        """Fail batches older than delivery.timeout.ms.
+    def expire(self, cause: KafkaError | None = None) -> None:
+        """Fail batches older than delivery.timeout.ms. `cause` is why no request can be sent, if that is known.
 
         In-flight batches stay tracked until their response, which shows whether the sequence has a gap.
         """
@@ -122,13 +128,28 @@ class BatchCompletion:
         for batch in self._accumulator.unsettled:
             if batch.deadline > now:
                 break
+            partition = batch.queue.partition
+            reason = self._cluster.topic_errors.get(partition.topic) or cause or batch.queue.last_error
+            detail = "" if reason is None else f" (last error: {reason})"
+            self._drop(batch, DeliveryExpired(f"{partition}: not delivered within delivery.timeout.ms{detail}"))
+
+    def fail_blocked(self, error: KafkaError, node_id: int | None, patience_seconds: float) -> None:
+        """Fail the batches for a broker, or for all, that are not in flight and older than `patience_seconds`."""
+        deadline = self._accumulator.deadline_for(asyncio.get_running_loop().time() - patience_seconds)
+        for batch in self._accumulator.unsettled:
             queue = batch.queue
-            if batch not in queue.in_flight:
-                queue.remove(batch)
-                queue.has_sequence_gap = queue.has_sequence_gap or batch.base_sequence != NO_SEQUENCE
-                if queue.has_sequence_gap and not queue.in_flight:
-                    self._sequencing.renew_epoch(queue)
-            self._settle(batch, DeliveryExpired(f"{queue.partition}: not delivered within delivery.timeout.ms"))
+            is_blocked = node_id in (None, self._cluster.leader_of(queue.partition)) and batch not in queue.in_flight
+            if is_blocked and batch.deadline <= deadline:
+                self._drop(batch, error)
+
+    def _drop(self, batch: ProducerBatch, error: KafkaError) -> None:
+        queue = batch.queue
+        if batch not in queue.in_flight:
+            queue.remove(batch)
+            queue.has_sequence_gap = queue.has_sequence_gap or batch.base_sequence != NO_SEQUENCE
+            if queue.has_sequence_gap and not queue.in_flight:
+                self._sequencing.renew_epoch(queue)
+        self._settle(batch, error)
 
     def give_up_all(self, error: KafkaError) -> None:
         """Fail all batches and reject new records."""

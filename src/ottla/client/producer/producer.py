@@ -11,28 +11,30 @@ request dominates in Python.
 from __future__ import annotations
 
 import asyncio
+import atexit
 import logging
-import operator
-import random
-from collections import deque
-from collections.abc import AsyncIterator, Iterable, Mapping
+import os
+from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from types import MappingProxyType, TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self, cast
+from weakref import WeakSet
 
-from ottla.client.arguments import HeadersLike, as_headers
+from ottla.client.arguments import HeadersLike
 from ottla.client.cluster import Cluster, ClusterSettings
 from ottla.client.errors import BufferFull, ClientClosed
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
-from ottla.client.metadata import TopicInfo
-from ottla.client.partitioner import Partitioner, StickyChoice, partition_for_key
+from ottla.client.partitioner import Partitioner
 from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
-from ottla.client.producer.batch import Delivery, PartitionQueue, ProducerBatch, RecordMetadata, Written
+from ottla.client.producer.batch import ProducerBatch
+from ottla.client.producer.delivery import Delivery, RecordMetadata, Written
+from ottla.client.producer.failures import MAX_FAILED_BATCHES, Failures, first_unreported, records_text  # noqa: F401
 from ottla.client.producer.idempotence import Sequencing
+from ottla.client.producer.router import LAST_TIMESTAMP_MS, OutgoingRecord, Router, TopicQueues  # noqa: F401
 from ottla.client.producer.sender import Sender, SenderSettings
 from ottla.client.producer.serializing import TopicSerializers, split
-from ottla.client.serializers import PreparedSerializer, Serializer, as_bytes, checked
+from ottla.client.serializers import PreparedSerializer, Serializer, checked
 from ottla.client.validation import (
     NON_NEGATIVE,
     POSITIVE,
@@ -43,24 +45,23 @@ from ottla.client.validation import (
     hot_path,
 )
 from ottla.clock import Clock, SystemClock
-from ottla.errors import KafkaError, RetriableError, UnknownTopicOrPartition
+from ottla.errors import KafkaError, RequestTimedOut, RetriableError
 from ottla.model import TopicPartition
 from ottla.records.compression import Codec, deflate
-from ottla.records.record import Headers
 
 if TYPE_CHECKING:
     from ottla.client.producer.transactions import TransactionManager
 
 MAX_IDEMPOTENT_IN_FLIGHT: Final = 5
 """Brokers detect duplicates only among a producer's last five batches."""
-MAX_FAILED_BATCHES: Final = 1024
-"""How many failed batches are kept in case their deliveries are awaited before the next flush."""
 CLEANUP_TIMEOUT_SECONDS: Final = 10.0
 """How long a flush or abort may delay an exception that is leaving a `with` block."""
-LAST_TIMESTAMP_MS: Final = 2**63 - 1
+MIN_LOOKUP_SECONDS: Final = 5.0
+"""How long a lookup may wait for a silent broker if `max_block_ms` is shorter, so that a first send can succeed."""
 ACKS: Final = {"all": -1, "-1": -1, "0": 0, "1": 1, -1: -1, 0: 0, 1: 1}
 
 _log = logging.getLogger(__name__)
+_unclosed: WeakSet[Producer] = WeakSet()
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,30 +112,6 @@ class ProducerSettings:
         )
 
 
-class TopicQueues:
-    """The partition queues of one topic."""
-
-    __slots__ = ("info", "queues", "sticky")
-
-    def __init__(self, info: TopicInfo, sticky: StickyChoice) -> None:
-        self.info = info
-        self.queues = [PartitionQueue(TopicPartition(info.name, row.partition)) for row in info.partitions]
-        self.sticky = sticky
-
-    def update(self, info: TopicInfo) -> None:
-        """Apply newer metadata, adding queues for new partitions."""
-        self.info = info
-        have = len(self.queues)
-        self.queues += [PartitionQueue(TopicPartition(info.name, row.partition)) for row in info.partitions[have:]]
-
-    def draw(self) -> int:
-        """Pick a new partition for keyless records, preferring partitions with a leader."""
-        partitions = [row.partition for row in self.info.partitions if row.leader >= 0]
-        if not partitions:
-            partitions = list(range(len(self.info.partitions)))
-        return self.sticky.draw(partitions, [self.queues[partition].length for partition in partitions])
-
-
 @checked_arguments
 class Producer:
     """Sends records to any Kafka-compatible cluster. Tasks on one event loop may share it.
@@ -165,18 +142,14 @@ class Producer:
     ) -> None:
         self._settings = settings = settings or ProducerSettings()
         (plain_key, prepared_key), (plain_value, prepared_value) = split(key_serializer), split(value_serializer)
-        self._key_serializer = checked(plain_key)
-        self._value_serializer = checked(plain_value)
         is_plain = prepared_key is None and prepared_value is None
         self._topic_serializers = None if is_plain else TopicSerializers(prepared_key, prepared_value)
-        self._partitioner = partitioner
-        self._clock = clock or SystemClock()
         self._cluster = Cluster(bootstrap, cluster, creates_topics=True)
         acks = _acks(settings.acks)
         self._accumulator = Accumulator(
             AccumulatorSettings(
                 batch_size=settings.batch_size,
-                linger_ms=min(settings.linger_ms, settings.delivery_timeout_ms / 2),
+                linger_ms=float(min(settings.linger_ms, settings.delivery_timeout_ms / 2)),
                 buffer_memory=settings.buffer_memory,
                 max_request_size=settings.max_request_size,
                 delivery_timeout_ms=settings.delivery_timeout_ms,
@@ -205,9 +178,21 @@ class Producer:
             self._transactions,
             self._on_failure,
         )
-        self._topics: dict[str, TopicQueues] = {}
-        self._failed: deque[ProducerBatch] = deque()
-        self._unreported: KafkaError | None = None
+        self._router = Router(
+            self._cluster.topics,
+            self._cluster.loop_guard,
+            self._accumulator,
+            stick_bytes=settings.batch_size,
+            wall_ms=(clock or SystemClock()).wall_ms,
+            key_serializer=checked(plain_key),
+            value_serializer=checked(plain_value),
+            partitioner=partitioner,
+        )
+        self._cluster.idle_topics = self._router.idle_topics
+        self._is_simple = is_plain and self._transactions is None
+        self._failures = Failures()
+        self._pid = os.getpid()
+        _unclosed.add(self)
 
     # ---- lifecycle
 
@@ -246,10 +231,12 @@ class Producer:
         self._accumulator.refuse(ClientClosed())
         self._accumulator.close()
         try:
+            _unclosed.discard(self)
             await self._sender.close()
             if self._transactions is not None:
                 await self._transactions.close()
         finally:
+            self._failures.log_unnoticed()
             await self._cluster.close()
 
     async def __aenter__(self) -> Self:
@@ -267,14 +254,39 @@ class Producer:
             await self.close()
             return
         failed_before = self.failed_count
-        if isinstance(error, asyncio.CancelledError | KeyboardInterrupt | RetriableError):
-            await self.abandon()  # the caller wants to stop now, or has already waited for the cluster
+        if self._stops_at_once(error):
+            await self.abandon()
         else:
-            with suppress(KafkaError, TimeoutError):
-                async with asyncio.timeout(CLEANUP_TIMEOUT_SECONDS):
-                    await self.close()
+            await self._within_cleanup_time(self.close())
         if self.failed_count > failed_before:
             error.add_note(f"the producer closed with {self.failed_count - failed_before} undelivered records")
+
+    def _stops_at_once(self, error: BaseException) -> bool:
+        """Return whether the caller wants to stop now, or has already waited for the cluster."""
+        return isinstance(error, asyncio.CancelledError | KeyboardInterrupt | RetriableError)
+
+    async def _within_cleanup_time(self, flushing: Awaitable[None]) -> None:
+        """Await a flush whose error has no caller to go to."""
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CLEANUP_TIMEOUT_SECONDS):
+                    await flushing
+        except KafkaError as error:
+            _log.warning("not all records were delivered: %s", error)
+
+    def __del__(self) -> None:
+        self._report_unclosed()
+
+    def _report_unclosed(self) -> None:
+        """Log what is lost because the producer was dropped, or the process ends, without `close`."""
+        pid, self._pid = getattr(self, "_pid", 0), 0
+        if pid == os.getpid():  # not a second time, and not for a copy in a forked child
+            self._failures.log_unnoticed()
+            if count := self._pending_count():
+                _log.warning("a producer was not closed, so %s may not have been delivered", records_text(count))
+
+    def _pending_count(self) -> int:
+        return self._accumulator.pending_count
 
     # ---- records
 
@@ -289,7 +301,7 @@ class Producer:
         headers: HeadersLike = (),
         timestamp_ms: int | None = None,
     ) -> Delivery:
-        """Add a record to its batch, waiting up to `max_block_ms` for metadata and for buffer space.
+        """Add a record to its batch, waiting up to `max_block_ms` for metadata and buffer space.
 
         In a transaction, a `KafkaError` or the cancellation of this call prevents the commit.
 
@@ -302,7 +314,7 @@ class Producer:
             timestamp_ms: The record's timestamp; by default the current time.
 
         Returns:
-            A `Delivery` to await. If it is never awaited, `flush` raises its error.
+            A `Delivery` to await. If it is never awaited, its error is logged, and raised by `flush`.
 
         Raises:
             ValueError: The timestamp is out of range.
@@ -314,6 +326,15 @@ class Producer:
             KafkaError: The producer is closed, or it or its transaction has failed.
             Exception: A serializer failed, for example with `RegistryError`. The record is not sent.
         """
+        if self._is_simple and not self._sender.is_woken:
+            placed = self._router.send(topic, value, key, partition, headers, timestamp_ms)
+            return placed if type(placed) is Delivery else await self._place_blocking(cast(OutgoingRecord, placed))
+        return await self._send_in_steps(topic, value, key, partition, headers, timestamp_ms)
+
+    async def _send_in_steps(
+        self, topic: str, value: Any, key: Any, partition: int | None, headers: HeadersLike, timestamp_ms: int | None
+    ) -> Delivery:
+        """`Router.send` with what may have to happen between its steps."""
         self._cluster.check_loop()
         transactions = self._transactions
         transaction = 0 if transactions is None else transactions.start_send()
@@ -322,42 +343,17 @@ class Producer:
                 await asyncio.sleep(0)  # let the sender run even if the application never yields
             if self._topic_serializers is not None:
                 key, value = await self._topic_serializers.apply(topic, key, value)
-            queues = self._topics.get(topic)
-            if queues is None or queues.info is not self._cluster.topics.get(topic):
-                queues = await self._queues_of(topic)
-            if value is not None and (type(value) is not bytes or self._value_serializer is not as_bytes):
-                value = self._value_serializer(value)
-            if key is not None and (type(key) is not bytes or self._key_serializer is not as_bytes):
-                key = self._key_serializer(key)
-            is_sticky = partition is None and key is None and self._partitioner is None
-            if partition is None:
-                partition = queues.sticky.partition
-                if not is_sticky or partition < 0:
-                    partition = self._partition_for(queues, key, value)
-            if not 0 <= partition < len(queues.queues):
-                raise UnknownTopicOrPartition(
-                    f"topic {topic!r} has {len(queues.queues)} partitions; partition {partition} does not exist"
-                )
-            if timestamp_ms is None:
-                timestamp_ms = self._clock.wall_ms()
-            elif not 0 <= (timestamp_ms := operator.index(timestamp_ms)) <= LAST_TIMESTAMP_MS:
-                raise ValueError(f"timestamp_ms is {timestamp_ms}; expected 0 to {LAST_TIMESTAMP_MS}")
-            headers = as_headers(headers) if headers else ()
+            record = self._router.record(topic, value, key, partition, headers, timestamp_ms)
             if transactions is not None:
+                record.transaction = transaction
                 transactions.check_writable(transaction)
-            queue = queues.queues[partition]
-            delivery = self._accumulator.append(queue, timestamp_ms, key, value, headers)
-            if delivery is None:
-                delivery = await self._append_blocking(transaction, queue, timestamp_ms, key, value, headers)
+            return self._router.place(record) or await self._place_blocking(record)
         except BaseException as error:
             self._on_send_failure(transaction, error)
             raise
         finally:
             if transactions is not None:
                 transactions.end_send(transaction)
-        if is_sticky and queues.sticky.count(len(value or b""), batch_is_full=bool(queue.waiting) or not queue.open):
-            queues.draw()
-        return delivery
 
     @hot_path
     async def send_and_wait(
@@ -394,11 +390,9 @@ class Producer:
         unsettled = list(self._accumulator.unsettled)
         while unsettled:
             await asyncio.wait([batch.done for batch in unsettled])
-            error = error or _first_unreported(unsettled)  # a concurrent flush may have cleared `_failed`
+            error = error or first_unreported(unsettled)  # a concurrent flush may have taken it
             unsettled = [part for batch in unsettled for part in batch.parts]
-        error = self._unreported or _first_unreported(self._failed) or error
-        self._unreported = None
-        self._failed.clear()
+        error = self._failures.take_error() or error
         if error is None and self._transactions is not None:
             error = self._transactions.error
         if error is not None:
@@ -423,7 +417,7 @@ class Producer:
             UnknownTopicOrPartition: The topic does not exist.
         """
         queues = await self._queues_of(topic, patience_ms)
-        return [queue.partition for queue in queues.queues]
+        return [queue.partition for queue in queues.queues[: queues.count]]
 
     @property
     def delivered_count(self) -> int:
@@ -465,7 +459,7 @@ class Producer:
             RuntimeError: The previous transaction has not ended.
             KafkaError: The producer was fenced or the coordinator is unavailable.
         """
-        await self._require_transactions().begin(self._sender.discard)
+        await self._require_transactions().begin(self._discard)
 
     async def send_offsets_to_transaction(
         self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata], group: GroupMetadata | str
@@ -503,7 +497,7 @@ class Producer:
             RuntimeError: No transaction is open, or the outcome of its commit is unknown.
             KafkaError: The producer was fenced or the coordinator is unavailable.
         """
-        await self._require_transactions().abort(self._sender.discard)
+        await self._require_transactions().abort(self._discard)
 
     async def _abort_quietly(self) -> None:
         """Abort if possible. Otherwise the next `begin_transaction` or the transaction timeout does it."""
@@ -521,45 +515,47 @@ class Producer:
 
     async def _queues_of(self, topic: str, patience_ms: float | None = None) -> TopicQueues:
         patience_ms = self._settings.max_block_ms if patience_ms is None else patience_ms
-        info = await self._cluster.topic(conform("topic", topic, str), patience_ms)
-        queues = self._topics.get(topic)
-        if queues is None:
-            sticky = StickyChoice(self._settings.batch_size, random.random)
-            queues = self._topics[topic] = TopicQueues(info, sticky)
-        else:
-            queues.update(info)
+        async with _lookup_timeout(topic, patience_ms):
+            await self._cluster.topic(conform("topic", topic, str), patience_ms)
+        queues = self._router.queues_of(topic)
+        assert queues is not None
         return queues
 
-    def _partition_for(self, queues: TopicQueues, key: bytes | None, value: bytes | None) -> int:
-        if self._partitioner is not None:
-            return self._partitioner(queues.info.name, key, value, len(queues.queues))
-        if key is not None:
-            return partition_for_key(key, len(queues.info.partitions))
-        return queues.draw()
+    async def _look_up(self, record: OutgoingRecord) -> None:
+        """Wait until the record's topic and partition are known. Raises `UnknownTopicOrPartition`."""
+        topic, partition = record.topic, record.partition
+        queues = await self._queues_of(topic)
+        if partition is not None and partition >= queues.count:  # the topic may have grown
+            async with _lookup_timeout(topic, self._settings.max_block_ms):
+                await self._cluster.refresh()
+            await self._queues_of(topic)
+        self._router.check_partition(record)
 
-    async def _append_blocking(
-        self,
-        transaction: int,
-        queue: PartitionQueue,
-        timestamp_ms: int,
-        key: bytes | None,
-        value: bytes | None,
-        headers: Headers,
-    ) -> Delivery:
-        try:
-            async with asyncio.timeout(self._settings.max_block_ms / 1000):
-                while True:
-                    delivery = self._accumulator.append(queue, timestamp_ms, key, value, headers)
-                    if delivery is not None:
-                        return delivery
-                    await self._accumulator.wait_for_memory()
-                    if self._transactions is not None:
-                        self._transactions.check_writable(transaction)
-        except TimeoutError:
-            raise BufferFull(
-                f"{queue.partition}: no buffer space within {self._settings.max_block_ms} ms; "
-                f"buffer.memory is {self._settings.buffer_memory} bytes"
-            ) from None
+    async def _place_blocking(self, record: OutgoingRecord) -> Delivery:
+        deadline = asyncio.get_running_loop().time() + self._settings.max_block_ms / 1000
+        while True:
+            self._accumulator.check_accepting()
+            if self._router.is_routable(record):
+                try:
+                    async with asyncio.timeout_at(deadline):
+                        await self._accumulator.wait_for_memory()
+                except TimeoutError:
+                    raise self._buffer_full(record.topic) from None
+            else:
+                await self._look_up(record)
+            if self._transactions is not None:
+                self._transactions.check_writable(record.transaction)
+            if delivery := self._router.place(record):
+                return delivery
+
+    def _buffer_full(self, topic: str) -> BufferFull:
+        return BufferFull(
+            f"{topic}: no buffer space within {self._settings.max_block_ms} ms; "
+            f"buffer.memory is {self._settings.buffer_memory} bytes"
+        )
+
+    async def _discard(self, error: KafkaError) -> None:
+        await self._sender.discard(error)
 
     def _wake_sender(self) -> None:
         self._sender.wake()
@@ -572,11 +568,25 @@ class Producer:
         assert batch.error is not None
         if self._transactions is not None:
             self._transactions.fail(batch.error)
-        elif self._unreported is None:
-            batch.release_records()
-            self._failed.append(batch)
-            if len(self._failed) > MAX_FAILED_BATCHES:
-                self._unreported = self._failed.popleft().unreported_error
+        else:
+            self._failures.add(batch)
+
+
+@atexit.register
+def _report_at_exit() -> None:
+    for producer in list(_unclosed):
+        producer._report_unclosed()
+
+
+@asynccontextmanager
+async def _lookup_timeout(topic: str, patience_ms: float) -> AsyncIterator[None]:
+    """Limit the wait for a broker that does not respond. The extra time lets a lookup end with its own error."""
+    seconds = max(patience_ms / 1000 + 1, MIN_LOOKUP_SECONDS)
+    try:
+        async with asyncio.timeout(seconds):
+            yield
+    except TimeoutError:
+        raise RequestTimedOut(f"topic {topic!r}: no metadata within {seconds:g} s; see max.block.ms") from None
 
 
 def topic_serializers(producer: Producer) -> TopicSerializers | None:
@@ -588,14 +598,10 @@ async def partition_count(producer: Producer, topic: str) -> int:
     """Look up a topic as part of a send. For callers that run the partitioner themselves."""
     transaction = 0 if producer._transactions is None else producer._transactions.number
     try:
-        return len((await producer._queues_of(topic)).queues)
+        return (await producer._queues_of(topic)).count
     except (KafkaError, asyncio.CancelledError) as error:
         producer._on_send_failure(transaction, error)
         raise
-
-
-def _first_unreported(batches: Iterable[ProducerBatch]) -> KafkaError | None:
-    return next((error for batch in batches if (error := batch.unreported_error) is not None), None)
 
 
 def _acks(acks: int | str) -> int:

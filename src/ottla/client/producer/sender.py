@@ -8,6 +8,7 @@ flight. `Readiness` obtains leaders, connections and the producer id in the back
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
@@ -21,7 +22,7 @@ from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batch import PartitionQueue, ProducerBatch
 from ottla.client.producer.completion import BatchCompletion, errors_of_records, refused_with
 from ottla.client.producer.idempotence import Sequencing
-from ottla.client.retry import Reaction, reaction_to
+from ottla.client.retry import REFUSED_LOGIN, Reaction, reaction_to
 from ottla.errors import DuplicateSequenceNumber, KafkaError, MessageTooLarge, UnknownServerError, error_for_code
 from ottla.model import NO_OFFSET, ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
@@ -41,10 +42,18 @@ if TYPE_CHECKING:
 
 TOPIC_IDS_FROM: Final = 13
 """The first version of Produce that names topics by id (KIP-516)."""
+LOGIN_PATIENCE_SECONDS: Final = 5.0
+"""How long records wait while logins are refused, which an identity provider's restart may cause."""
+
+_log = logging.getLogger(__name__)
 
 
 class Readiness:
-    """Obtains the prerequisites for sending. Calls `wake` after each attempt and `give_up` on a fatal error."""
+    """Obtains the prerequisites for sending. Calls `wake` after each attempt.
+
+    `on_refusal` gets an error that retrying is unlikely to cure, with the broker that it concerns, if any. `give_up`
+    gets one that ends the producer.
+    """
 
     def __init__(
         self,
@@ -53,7 +62,11 @@ class Readiness:
         *,
         wake: Callable[[], None],
         give_up: Callable[[KafkaError], None],
+        on_refusal: Callable[[KafkaError, int | None], None] = lambda error, node_id: None,
     ) -> None:
+        self.last_error: KafkaError | None = None
+        """Why the latest attempt failed, until a connection succeeds."""
+        self._on_refusal = on_refusal
         self._cluster = cluster
         self._sequencing = sequencing
         self._wake = wake
@@ -77,6 +90,7 @@ class Readiness:
 
     def has_producer_id(self) -> bool:
         """Return whether batches can be sequenced. If not, start requesting a producer id."""
+        self._sequencing.follow(self._cluster.cluster_id)
         if not self._sequencing.needs_id:
             return True
         if self._identifying is None:
@@ -109,8 +123,9 @@ class Readiness:
     async def _connect(self, node_id: int) -> None:
         try:
             await self._cluster.connection_to(node_id)
+            self.last_error = None
         except KafkaError as error:
-            await self._react_to(error)
+            await self._react_to(error, node_id)
         finally:
             del self._connecting[node_id]
             self._wake()
@@ -122,12 +137,14 @@ class Readiness:
             self._refreshing = None
             self._wake()
 
-    async def _react_to(self, error: KafkaError) -> None:
-        """Fail the producer on a fatal error; otherwise back off and refresh metadata."""
+    async def _react_to(self, error: KafkaError, node_id: int | None = None) -> None:
+        """Back off and refresh metadata. Later records try again, since credentials and permissions may be mended."""
+        if isinstance(error, REFUSED_LOGIN) and not isinstance(self.last_error, REFUSED_LOGIN):
+            _log.warning("the producer cannot log in: %s", error)
+        self.last_error = error
         if reaction_to(error) is Reaction.GIVE_UP:
-            self._give_up(error)
-        else:
-            await self._refresh_after_pause()
+            self._on_refusal(error, node_id)
+        await self._refresh_after_pause()
 
     async def _refresh_after_pause(self) -> None:
         loop = asyncio.get_running_loop()
@@ -137,8 +154,9 @@ class Readiness:
         try:
             await self._cluster.refresh()
             self._failures = 1
-        except KafkaError:
+        except KafkaError as error:
             self._failures += 1
+            self.last_error = self.last_error or error
         self._refresh_at = loop.time() + self._cluster.retry_delay_seconds(self._failures)
 
     async def _request_producer_id(self) -> None:
@@ -147,6 +165,7 @@ class Readiness:
         try:
             response = await self._cluster.call(ApiKey.INIT_PRODUCER_ID, request, InitProducerIdResponse)
             raise_error(response.error_code)
+            self._sequencing.follow(self._cluster.cluster_id)
             self._sequencing.identify(response.producer_id, response.producer_epoch)
         except KafkaError as error:
             await self._react_to(error)
@@ -189,7 +208,9 @@ class Sender:
         self._sequencing = sequencing
         self._transactions = transactions
         self._requests: set[asyncio.Future[Any]] = set()
-        self._readiness = Readiness(cluster, self._sequencing, wake=self.wake, give_up=self._give_up)
+        self._readiness = Readiness(
+            cluster, self._sequencing, wake=self.wake, give_up=self._give_up, on_refusal=self._on_refusal
+        )
         self._completion = BatchCompletion(
             cluster, accumulator, self._sequencing, refresh=self._readiness.refresh, on_failure=on_failure
         )
@@ -218,6 +239,9 @@ class Sender:
     def _give_up(self, error: KafkaError) -> None:
         self._completion.give_up_all(error)
 
+    def _on_refusal(self, error: KafkaError, node_id: int | None) -> None:
+        self._completion.fail_blocked(error, node_id, LOGIN_PATIENCE_SECONDS if isinstance(error, REFUSED_LOGIN) else 0)
+
     # ---- one pass
 
     def _pump(self) -> None:
@@ -228,7 +252,7 @@ class Sender:
             self._watch_expiry()
         if self._transactions is not None and self._transactions.error is not None:
             self._completion.fail_all(self._transactions.error)
-        elif self._readiness.has_producer_id():
+        elif self._accumulator.earliest_deadline is not None and self._readiness.has_producer_id():
             try:
                 self._send_due()
             except Exception as error:  # raised into the event loop, it would leave callers waiting
@@ -255,7 +279,7 @@ class Sender:
                 del self._accumulator.due[queue]
             elif queue.retry_at > now:
                 later = queue.retry_at if later is None else min(later, queue.retry_at)
-            elif not self._must_wait(queue):
+            elif not self._must_wait(queue, now):
                 connection = self._readiness.connection_to_leader(queue.partition)
                 if connection is None or self._in_flight[connection] >= self._settings.max_in_flight:
                     continue
@@ -267,14 +291,15 @@ class Sender:
                 requests.setdefault(connection, []).append(batch)
         return requests, later
 
-    def _must_wait(self, queue: PartitionQueue) -> bool:
+    def _must_wait(self, queue: PartitionQueue, now: float) -> bool:
         if self._transactions is not None and not self._transactions.admits(queue.partition):
             return True
         if not queue.in_flight:
             return False
-        if self._transactions is not None and queue.in_flight[0].base_sequence == 0:
-            return True  # if the first batch is retried, a broker without producer state could accept the second
-        return queue.is_draining or not (self._settings.is_idempotent or self._settings.acks == 0)
+        if not self._settings.is_idempotent:
+            return queue.is_draining or self._settings.acks != 0
+        # A broker without producer state accepts any sequence, so a second batch could overtake a rejected first one.
+        return queue.is_draining or queue.in_flight[0].base_sequence == 0 or now >= queue.confirmed_until
 
     def _send(self, connection: Connection, batches: list[ProducerBatch]) -> None:
         topics: dict[str, TopicProduceData] = {}
@@ -397,5 +422,5 @@ class Sender:
 
     def _expire(self) -> None:
         self._expiry_timer = None
-        self._completion.expire()
+        self._completion.expire(self._readiness.last_error)
         self.wake()

@@ -20,7 +20,9 @@ from ottla.client.group.coordinator import TRANSACTION, CoordinatorLink
 from ottla.client.group.offsets import NON_MEMBER, GroupMetadata, OffsetAndMetadata, with_metadata
 from ottla.client.metadata import by_topic
 from ottla.client.producer.idempotence import Sequencing
+from ottla.client.retry import REFUSED_LOGIN
 from ottla.errors import (
+    ClusterAuthorizationFailed,
     InvalidProducerEpoch,
     InvalidProducerIdMapping,
     InvalidTxnState,
@@ -58,6 +60,8 @@ EPOCH_BUMP_FROM: Final = 3
 GROUP_METADATA_FROM: Final = 3
 
 FATAL_ERRORS: Final = (ProducerFenced, InvalidProducerIdMapping, TransactionalIdAuthorizationFailed)
+_MENDABLE: Final = (*REFUSED_LOGIN, ClusterAuthorizationFailed, TransactionalIdAuthorizationFailed)
+"""Errors after which InitProducerId may be sent again."""
 
 
 Discard = Callable[[KafkaError], Awaitable[None]]
@@ -127,10 +131,20 @@ class TransactionManager:
 
     def start_send(self) -> int:
         """Make the commit wait until `end_send`, and return the transaction's number."""
+        number = self.open_number()
+        self._active_sends += 1
+        return number
+
+    def open_number(self) -> int:
+        """Return the number of the open transaction, or raise if there is none. Any thread may call this."""
+        number = self.number
         if self.state is not State.OPEN:
             self._require("send", State.OPEN)
-        self._active_sends += 1
-        return self.number
+        return number
+
+    def is_open(self, number: int) -> bool:
+        """Return whether transaction `number` has begun, and its end has not."""
+        return number == self.number and self.state is State.OPEN
 
     def end_send(self, number: int) -> None:
         if number == self.number:
@@ -191,7 +205,7 @@ class TransactionManager:
             response = await self._link.call(ApiKey.INIT_PRODUCER_ID, request, InitProducerIdResponse)
             raise_error(response.error_code)
         except KafkaError as error:
-            if not error.retriable:
+            if not error.retriable and not isinstance(error, _MENDABLE):
                 self.fail(error, is_fatal=True)
             raise
         self._uses_kip_890 = _supports_kip_890(connection)
@@ -211,8 +225,8 @@ class TransactionManager:
                 await self._abort(discard)
             self._require("begin a transaction", State.READY)
             await self.initialize()
-            self.state = State.OPEN
             self.number += 1
+            self.state = State.OPEN
             self._active_sends, self._is_abandoned, self._is_commit_requested = 0, False, False
 
     # ---- partitions and offsets
@@ -353,7 +367,8 @@ class TransactionManager:
         self._committing = None
         error = ClientClosed() if task.cancelled() else task.exception()
         if isinstance(error, KafkaError):
-            if error.retriable or isinstance(error, ClientClosed):
+            # A login may be refused on a reconnect, after the coordinator has received an earlier attempt.
+            if error.retriable or isinstance(error, (ClientClosed, *REFUSED_LOGIN)):
                 raise CommitOutcomeUnknown(f"the transaction may or may not be committed: {error}") from error
             self.state = State.FLUSHING
             self.fail(error, is_fatal=isinstance(error, InvalidProducerEpoch))
@@ -378,7 +393,7 @@ class TransactionManager:
             # With KIP-98, the coordinator has no transaction to abort if the first registration failed.
             never_began = isinstance(error, InvalidTxnState) and self._needs_epoch and not self._uses_kip_890
             if not never_began:
-                self.fail(error, is_fatal=not error.retriable)
+                self.fail(error, is_fatal=not error.retriable and not isinstance(error, REFUSED_LOGIN))
                 raise
         self._reset()
 

@@ -10,14 +10,14 @@
 
 Threads may share a client; each process needs its own. Network I/O runs on one background event loop. Serializers,
 deserializers, partitioners, iterables and plain listener methods run on the calling thread, so they may block or use
-any client. Switching threads costs more than a record, so use `send_many` and `next_batch` for throughput.
+any client. Switching threads costs more than a record, so use `enqueue` instead of `send` for throughput.
 """
 
 from typing import TYPE_CHECKING
 
 from ottla.client.loop_thread import LoopThread, shared_loop
 from ottla.client.sync.consumer import Consumer
-from ottla.client.sync.producer import Producer
+from ottla.client.sync.producer import BlockingDelivery, Producer
 from ottla.client.sync.share import ShareConsumer
 from ottla.lazy_exports import lazy_exports
 
@@ -25,6 +25,15 @@ if TYPE_CHECKING:
     from ottla.client.sync.admin import Admin
     from ottla.client.sync.registry import RegistryClient
 
-__all__ = ["Admin", "Consumer", "LoopThread", "Producer", "RegistryClient", "ShareConsumer", "shared_loop"]
+__all__ = [
+    "Admin",
+    "BlockingDelivery",
+    "Consumer",
+    "LoopThread",
+    "Producer",
+    "RegistryClient",
+    "ShareConsumer",
+    "shared_loop",
+]
 
 __getattr__ = lazy_exports(__name__, {"Admin": "admin", "RegistryClient": "registry"})

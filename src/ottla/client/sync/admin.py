@@ -26,7 +26,8 @@ T = TypeVar("T")
 
 
 class _Operations(Facade[T]):
-    def __init__(self, loop: LoopThread, target: T) -> None:
+    def __init__(self, loop: LoopThread, target: T, owner: object = None) -> None:
+        self._owner = owner  # which would otherwise be closed in `Admin(address).groups.list_groups()`
         self._loop = loop
         self._target = target
 
@@ -146,42 +147,42 @@ class Admin(Client[async_admin.Admin]):
     @cached_property
     def acls(self) -> BlockingAcls:
         """See `ottla.client.Admin.acls`."""
-        return BlockingAcls(self._loop, self._target.acls)
+        return BlockingAcls(self._loop, self._target.acls, self)
 
     @cached_property
     def groups(self) -> BlockingGroups:
         """See `ottla.client.Admin.groups`."""
-        return BlockingGroups(self._loop, self._target.groups)
+        return BlockingGroups(self._loop, self._target.groups, self)
 
     @cached_property
     def quorum(self) -> BlockingQuorum:
         """See `ottla.client.Admin.quorum`."""
-        return BlockingQuorum(self._loop, self._target.quorum)
+        return BlockingQuorum(self._loop, self._target.quorum, self)
 
     @cached_property
     def replicas(self) -> BlockingReplicas:
         """See `ottla.client.Admin.replicas`."""
-        return BlockingReplicas(self._loop, self._target.replicas)
+        return BlockingReplicas(self._loop, self._target.replicas, self)
 
     @cached_property
     def share_groups(self) -> BlockingShareGroups:
         """See `ottla.client.Admin.share_groups`."""
-        return BlockingShareGroups(self._loop, self._target.share_groups)
+        return BlockingShareGroups(self._loop, self._target.share_groups, self)
 
     @cached_property
     def tokens(self) -> BlockingTokens:
         """See `ottla.client.Admin.tokens`."""
-        return BlockingTokens(self._loop, self._target.tokens)
+        return BlockingTokens(self._loop, self._target.tokens, self)
 
     @cached_property
     def transactions(self) -> BlockingTransactions:
         """See `ottla.client.Admin.transactions`."""
-        return BlockingTransactions(self._loop, self._target.transactions)
+        return BlockingTransactions(self._loop, self._target.transactions, self)
 
     @cached_property
     def users(self) -> BlockingUsers:
         """See `ottla.client.Admin.users`."""
-        return BlockingUsers(self._loop, self._target.users)
+        return BlockingUsers(self._loop, self._target.users, self)
 
     def describe_acls(self, selection: AclFilter | None = None) -> list[Acl]:
         """The same as `acls.describe`."""

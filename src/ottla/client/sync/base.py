@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
+import logging
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator
+from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial, wraps
 from types import TracebackType
-from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, Self, TypeVar, overload
+from typing import Any, Concatenate, Final, Generic, NoReturn, ParamSpec, Self, TypeVar, overload
 
 from ottla.client.loop_thread import LoopThread
 from ottla.client.validation import hot_path
@@ -17,6 +19,13 @@ P = ParamSpec("P")
 T = TypeVar("T")
 TargetT = TypeVar("TargetT")
 OpenedT = TypeVar("OpenedT", bound=AbstractAsyncContextManager[Any])
+
+RELEASE_SECONDS: Final = 5.0
+"""Limits the closing of a dropped client, for which no thread is left to run a listener."""
+
+_log = logging.getLogger(__name__)
+_dropped: set[str] = set()
+"""The kinds of client for which a missing `close` has been logged."""
 
 
 async def opened(make: type[OpenedT], *arguments: object, **options: object) -> OpenedT:
@@ -74,12 +83,36 @@ def _evaluated(argument: object) -> object:
     return list(argument) if isinstance(argument, Iterable) and not isinstance(argument, Collection) else argument
 
 
+async def _close_dropped(name: str, target: Any, release: Callable[[Any], Awaitable[None]]) -> None:
+    cluster = getattr(target, "_cluster", None)
+    if cluster is not None and cluster.is_closed:
+        return
+    if cluster is not None and cluster.is_connected and name not in _dropped:
+        _dropped.add(name)
+        _log.warning("closing a dropped %s; use `with` or `close`, and share one client between requests", name)
+    try:
+        await release(target)
+    except Exception as error:
+        _log.warning("closing a dropped %s: %s", name, error)
+
+
 class Client(Facade[TargetT], ABC):
-    """A client that is closed at the end of a `with` block."""
+    """A client that is closed at the end of a `with` block, or in the background if it is dropped while open."""
 
     @abstractmethod
     def close(self) -> None:
         """Close the client. In a forked child this does nothing, since the connections belong to the parent."""
+
+    def __del__(self) -> None:
+        if (target := vars(self).get("_target")) is not None:
+            self._loop.start(partial(_close_dropped, type(self).__name__, target, self._release))
+
+    @staticmethod
+    async def _release(target: Any) -> None:
+        """Close as after an exception, which commits no unfinished work."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RELEASE_SECONDS):
+                await target.__aexit__(RuntimeError, RuntimeError("the client was dropped"), None)
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a client cannot be pickled; pass its address and create a client in each process")

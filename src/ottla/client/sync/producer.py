@@ -3,23 +3,30 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import operator
+import os
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from types import TracebackType
 from typing import Any, Final, TypeVar
+from weakref import WeakSet
 
-from ottla.client.arguments import HeadersLike, as_headers
+from ottla.client.arguments import HeadersLike, as_headers, poll_timeout_ms
 from ottla.client.cluster import ClusterSettings
+from ottla.client.errors import ClientClosed
 from ottla.client.loop_thread import LoopThread, shared_loop
 from ottla.client.partitioner import Partitioner
 from ottla.client.producer import producer as async_producer
-from ottla.client.producer.batch import Delivery, RecordMetadata, Written, discard_acknowledged
+from ottla.client.producer.delivery import Delivery, RecordMetadata, Written, discard_acknowledged
 from ottla.client.producer.producer import ProducerSettings
+from ottla.client.producer.queueing import QueueingProducer
+from ottla.client.producer.router import OutgoingRecord
 from ottla.client.producer.serializing import Serialized
 from ottla.client.serializers import PreparedSerializer, Serializer, as_bytes, checked
 from ottla.client.sync.base import Client, blocking, opened, within
-from ottla.client.validation import checked_arguments, conform, hot_path, wrong_type
+from ottla.client.validation import check_callback, checked_arguments, conform, hot_path, wrong_type
 from ottla.clock import Clock
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
@@ -30,11 +37,76 @@ FEED_RECORD_BYTES: Final = 64
 
 T = TypeVar("T")
 
+_producers: WeakSet[QueueingProducer] = WeakSet()
+
+
+@atexit.register
+def _flush_at_exit() -> None:
+    """Producers stay open, because exit handlers that run later may use them."""
+
+    async def flush() -> None:
+        await asyncio.gather(*(producer.flush_at_exit() for producer in list(_producers)))
+
+    if _producers:
+        shared_loop().run(flush())
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_producers.clear)
+
+
+class BlockingDelivery:
+    """The pending result of `Producer.enqueue`. Any thread may use it."""
+
+    __slots__ = ("_producer", "_record")
+
+    def __init__(self, producer: Producer, record: OutgoingRecord) -> None:
+        self._producer = producer
+        self._record = record
+
+    @property
+    def is_done(self) -> bool:
+        """Whether the record was acknowledged or has failed."""
+        delivery = self._record.delivery
+        return delivery is not None and delivery.is_done
+
+    def result(self, timeout_ms: float | None = None) -> RecordMetadata:
+        """Wait for the acknowledgement. An error that this raises is not raised again by `flush`.
+
+        Args:
+            timeout_ms: How long to wait; by default until the record is acknowledged or has failed.
+
+        Returns:
+            The record's partition, offset and timestamp.
+
+        Raises:
+            KafkaError: The delivery failed.
+            TimeoutError: The time has passed. The record may still be delivered.
+        """
+        limit_ms = poll_timeout_ms(timeout_ms)
+        delivery = self._record.delivery
+        if delivery is not None and delivery.is_done:
+            return delivery._collect()
+        return self._producer._loop.run(self._wait(None if limit_ms is None else limit_ms / 1000))
+
+    async def _wait(self, seconds: float | None) -> RecordMetadata:
+        async with asyncio.timeout(seconds):
+            return await (await self._producer._target.delivery_of(self._record))
+
+    def add_done_callback(self, callback: Callable[[BlockingDelivery], object]) -> None:
+        """Register a callback. `flush` still raises an error that only a callback has seen.
+
+        Args:
+            callback: Called with this delivery on the clients' background thread, so it must not block.
+        """
+        check_callback("callback", callback)
+        self._producer._target.when_placed(self._record, lambda it: it.add_done_callback(lambda _: callback(self)))
+
 
 class _Feed:
     """Streams the values of one `send_many` call to the loop without a thread switch per record."""
 
-    def __init__(self, loop: LoopThread, producer: async_producer.Producer, topic: str) -> None:
+    def __init__(self, loop: LoopThread, producer: QueueingProducer, topic: str) -> None:
         self._loop = loop
         self._producer = producer
         self._topic = topic
@@ -75,6 +147,7 @@ class _Feed:
         async with self._lock:
             self._is_scheduled = False
             try:
+                await self._producer.catch_up(self._topic)
                 while self._values and self._error is None:
                     value, partition = self._values.popleft()
                     self._deliveries.append(await self._producer.send(self._topic, value, partition=partition))
@@ -102,7 +175,7 @@ class _Feed:
 
 
 @checked_arguments
-class Producer(Client[async_producer.Producer]):
+class Producer(Client[QueueingProducer]):
     """A blocking `ottla.client.Producer`, which documents the arguments. It connects on creation.
 
     Raises:
@@ -129,7 +202,7 @@ class Producer(Client[async_producer.Producer]):
         }
         self._target = self._loop.run(
             opened(
-                async_producer.Producer,
+                QueueingProducer,
                 bootstrap,
                 settings=settings,
                 key_serializer=_unless_serialized(key_serializer),
@@ -139,6 +212,8 @@ class Producer(Client[async_producer.Producer]):
                 clock=clock,
             )
         )
+        self._is_plain = key_serializer is None and value_serializer is None and partitioner is None
+        self._on_loop(_producers.add, self._target)
 
     start = blocking(async_producer.Producer.start)
     flush = blocking(async_producer.Producer.flush)
@@ -176,20 +251,73 @@ class Producer(Client[async_producer.Producer]):
         timestamp_ms: int | None = None,
     ) -> RecordMetadata:
         """Send a record and wait for its acknowledgement. See `ottla.client.Producer.send_and_wait`."""
-        key = None if key is None else _serialize(self._serializer(topic, is_key=True), key)
-        value = None if value is None else _serialize(self._serializer(topic, is_key=False), value)
-        headers = as_headers(headers) if headers else ()
-        if partition is None and self._partitioner is not None:
-            count = self._loop.run(async_producer.partition_count(self._target, topic))
-            partition = _choose(self._partitioner, topic, key, value, count)
-        return self._loop.run(
-            self._target.send_and_wait(
-                topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
+        value, key, partition = self._run_user_code(topic, value, key, partition)
+        pairs = as_headers(headers) if headers else ()
+
+        async def send() -> RecordMetadata:
+            await self._target.catch_up(topic)
+            return await self._target.send_and_wait(
+                topic, value, key=key, partition=partition, headers=pairs, timestamp_ms=timestamp_ms
             )
-        )
+
+        return self._loop.run(send())
 
     send_and_wait = send
     """The same as `send`."""
+
+    @hot_path
+    def enqueue(
+        self,
+        topic: str,
+        value: Any,
+        *,
+        key: Any = None,
+        partition: int | None = None,
+        headers: HeadersLike = (),
+        timestamp_ms: int | None = None,
+    ) -> BlockingDelivery:
+        """Accept a record and return without waiting for the cluster. Takes the arguments of `send`.
+
+        This blocks only while the buffer is full, or for a topic's first record if a partitioner or serializer needs
+        a lookup.
+
+        Returns:
+            The delivery. Unless its `result` raises the record's error, `flush`, `close` or the commit does.
+
+        Raises:
+            TypeError: An argument has an unsupported type.
+            ValueError: The timestamp is out of range.
+            BufferFull: No buffer space became free within `max_block_ms`.
+            RuntimeError: The producer is transactional and no transaction is open.
+            KafkaError: The producer is closed or has failed.
+        """
+        target = self._target
+        if target.is_closing or self._loop.is_inherited:
+            self._loop.check_usable()
+            raise ClientClosed
+        if self._is_plain:
+            record = target.router.record(topic, value, key, partition, headers, timestamp_ms)
+        else:
+            value, key, partition = self._run_user_code(topic, value, key, partition)
+            record = target.router.serialized_record(topic, value, key, partition, headers, timestamp_ms)
+        if target.transactions is not None:
+            record.transaction = target.transactions.open_number()
+        if not target.inbox.offer(record):
+            self._loop.run(target.wait_for_space(record))
+            target.inbox.put(record)
+        return BlockingDelivery(self, record)
+
+    def _run_user_code(
+        self, topic: str, value: Any, key: Any, partition: int | None
+    ) -> tuple[bytes | None, bytes | None, int | None]:
+        """Return a record's value, key and partition. Serializers and the partitioner run on the calling thread."""
+        key = None if key is None else _serialize(self._serializer(topic, is_key=True), key)
+        value = None if value is None else _serialize(self._serializer(topic, is_key=False), value)
+        if partition is None and self._partitioner is not None:
+            count = self._target.cached_partition_count(topic)
+            count = count or self._loop.run(async_producer.partition_count(self._target, topic))
+            partition = _choose(self._partitioner, topic, key, value, count)
+        return value, key, partition
 
     @hot_path
     def send_many(self, topic: str, values: Iterable[Any]) -> int:
@@ -231,6 +359,7 @@ class Producer(Client[async_producer.Producer]):
 
     def call(self, work: Callable[[async_producer.Producer], Coroutine[Any, Any, T]]) -> T:
         """Run `work` with the asyncio producer and return its result."""
+        self._loop.run(self._target.catch_up())
         return self._loop.run(work(self._target))
 
     def close(self) -> None:
@@ -242,6 +371,18 @@ class Producer(Client[async_producer.Producer]):
         """Blocking form of `ottla.client.Producer.abandon`."""
         if self._loop.is_alive:
             self._loop.run(self._target.abandon())
+
+    @staticmethod
+    async def _release(target: Any) -> None:
+        await target.close()
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        if error is None:
+            self.close()
+        elif self._loop.is_alive:  # a failed flush must not replace the exception, or delay it for long
+            self._loop.run(self._target.__aexit__(kind, error, traceback))
 
 
 def _choose(partitioner: Partitioner, topic: str, key: bytes | None, value: bytes | None, count: int) -> int:

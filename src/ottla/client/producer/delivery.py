@@ -1,0 +1,146 @@
+"""What a producer reports about its records.
+
+A `Delivery` only points into its batch, so records need no future of their own. It follows the record when a batch is
+split, and raises the record's own error if the broker names one (KIP-467).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Generator
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from ottla.client.validation import check_callback
+from ottla.errors import KafkaError
+from ottla.model import NO_OFFSET
+
+if TYPE_CHECKING:
+    from ottla.client.producer.batch import ProducerBatch
+
+
+class RecordMetadata(NamedTuple):
+    """The location of a written record. `offset` is -1 with acks=0 or if the broker only reported a duplicate."""
+
+    topic: str
+    partition: int
+    offset: int
+    timestamp_ms: int
+
+
+class Written(NamedTuple):
+    """Totals of the records delivered to a partition. The offsets are None with acks=0."""
+
+    records: int = 0
+    size_bytes: int = 0
+    """The size of the batches as sent."""
+    first_offset: int | None = None
+    last_offset: int | None = None
+
+    def and_batch(self, batch: ProducerBatch, base_offset: int) -> Written:
+        """Return the totals including `batch`, written at `base_offset`."""
+        records = self.records + batch.count
+        size_bytes = self.size_bytes + (0 if batch.data is None else len(batch.data))
+        if base_offset < 0:
+            return self._replace(records=records, size_bytes=size_bytes)
+        last_offset = base_offset + batch.count - 1
+        if self.first_offset is None or self.last_offset is None:
+            return Written(records, size_bytes, base_offset, last_offset)
+        return Written(records, size_bytes, min(self.first_offset, base_offset), max(self.last_offset, last_offset))
+
+
+class Delivery:
+    """The pending result of `Producer.send`. Awaiting it returns `RecordMetadata` or raises the record's error."""
+
+    __slots__ = ("_batch", "_index", "_timestamp_ms")
+
+    def __init__(self, batch: ProducerBatch, index: int, timestamp_ms: int) -> None:
+        self._batch = batch
+        self._index = index
+        self._timestamp_ms = timestamp_ms
+
+    def __await__(self) -> Generator[Any, None, RecordMetadata]:
+        while True:
+            batch, index = self._find()
+            batch.awaited.add(index)
+            if batch.done.done():
+                return self.result()
+            try:
+                with suppress(KafkaError):  # the record may have an error of its own
+                    yield from asyncio.shield(batch.done).__await__()
+            except asyncio.CancelledError:
+                batch.awaited.discard(index)
+                raise
+
+    @property
+    def is_done(self) -> bool:
+        """Whether the record was acknowledged or has failed."""
+        return self._find()[0].done.done()
+
+    def result(self) -> RecordMetadata:
+        """Get the result without waiting.
+
+        Returns:
+            The record's partition, offset and timestamp.
+
+        Raises:
+            KafkaError: The delivery failed.
+            asyncio.InvalidStateError: The delivery is not done yet.
+        """
+        batch, index = self._find()
+        batch.is_watched |= batch.done.done()
+        if batch.record_errors is not None and index in batch.record_errors:
+            raise batch.record_errors[index]
+        base_offset = batch.done.result()
+        topic, partition = batch.queue.partition
+        offset = base_offset + index if base_offset >= 0 else NO_OFFSET
+        append_time_ms = batch.log_append_time_ms
+        return RecordMetadata(topic, partition, offset, self._timestamp_ms if append_time_ms < 0 else append_time_ms)
+
+    def _collect(self) -> RecordMetadata:
+        """Like `result`, but counts as awaiting the delivery."""
+        batch, index = self._find()
+        if batch.error is not None:
+            batch.awaited.add(index)
+        return self.result()
+
+    def add_done_callback(self, callback: Callable[[Delivery], object]) -> None:
+        """Register a callback, which is much cheaper than a task that awaits the delivery.
+
+        `flush` still raises an error that only a callback has seen.
+
+        Args:
+            callback: Called on the event loop with this delivery. Its exceptions go to the loop's exception handler.
+        """
+        check_callback("callback", callback)
+        batch = self._find()[0]
+        batch.is_watched = True
+
+        def batch_is_done(_: asyncio.Future[int]) -> None:
+            if batch.parts:
+                self.add_done_callback(callback)
+            else:
+                callback(self)
+
+        batch.done.add_done_callback(batch_is_done)
+
+    def _find(self) -> tuple[ProducerBatch, int]:
+        """Return the record's current batch and index, following splits."""
+        batch, index = self._batch, self._index
+        while batch.parts:
+            first, second = batch.parts
+            batch, index = (first, index) if index < first.count else (second, index - first.count)
+        return batch, index
+
+
+def discard_acknowledged(deliveries: deque[Delivery]) -> None:
+    """Remove the leading deliveries of acknowledged batches, which is much cheaper than awaiting each."""
+    acknowledged: ProducerBatch | None = None
+    while deliveries:
+        batch = deliveries[0]._batch
+        if batch is not acknowledged:
+            if not batch.done.done() or batch.error is not None or batch.parts:
+                return
+            acknowledged = batch
+        deliveries.popleft()

@@ -1,0 +1,233 @@
+"""The asyncio producer behind the blocking one. It also takes records from other threads, for `enqueue`.
+
+Such a record passes through the `Inbox` into a batch. If it needs metadata or buffer space first, it waits in its
+topic's backlog, where it counts against `buffer_memory` and delays no other topic. Calls that must come after enqueued
+records, such as a flush or a commit, first empty the inbox.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from ottla.client.errors import ClientClosed, DeliveryExpired, TransactionAborted
+from ottla.client.producer.batch import ProducerBatch
+from ottla.client.producer.delivery import Delivery
+from ottla.client.producer.inbox import Inbox, size_of
+from ottla.client.producer.producer import Producer
+from ottla.client.producer.router import OutgoingRecord
+from ottla.errors import InvalidTopicException, KafkaError, UnknownServerError
+
+NO_TRANSACTION: Final = -1
+
+Backlog = deque[tuple[OutgoingRecord, float]]
+"""A topic's waiting records, each with its delivery deadline."""
+
+
+class QueueingProducer(Producer):
+    """Must be created on its event loop."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        schedule = partial(asyncio.get_running_loop().call_soon_threadsafe, self._drain)
+        self.inbox = Inbox(self._router, self._accumulator, schedule)
+        self.router = self._router
+        self.transactions = self._transactions
+        self.is_closing = False
+        self._backlogs: dict[str, Backlog] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._requests: deque[tuple[OutgoingRecord, Callable[[Delivery], object]]] = deque()
+        self._watchers: dict[OutgoingRecord, list[Callable[[Delivery], object]]] = {}
+
+    # ---- for application threads
+
+    def cached_partition_count(self, topic: str) -> int:
+        """Return a topic's number of partitions, or 0 if it must be looked up."""
+        info = self._cluster.topics.get(topic)
+        return 0 if info is None else len(info.partitions)
+
+    def when_placed(self, record: OutgoingRecord, callback: Callable[[Delivery], object]) -> None:
+        """Have the loop call `callback` once the record has a `Delivery`."""
+        self._requests.append((record, callback))
+        self.inbox.wake()
+
+    async def wait_for_space(self, record: OutgoingRecord) -> None:
+        """Wait until the inbox may take this record. Raises `BufferFull`."""
+        self._drain()
+        try:
+            async with asyncio.timeout(self._settings.max_block_ms / 1000):
+                while self._backlogs and self.inbox.backlog_bytes + size_of(record) > self._accumulator.free_bytes:
+                    await self._accumulator.wait_for_memory()
+        except TimeoutError:
+            error = self._buffer_full(record.topic)
+            self._on_send_failure(record.transaction, error)
+            raise error from None
+        if self.is_closing:
+            raise ClientClosed
+
+    async def delivery_of(self, record: OutgoingRecord) -> Delivery:
+        """Wait until an enqueued record is in a batch, or has failed."""
+        self._drain()
+        if record.delivery is not None:
+            return record.delivery
+        placed: asyncio.Future[Delivery] = asyncio.get_running_loop().create_future()
+        self._watchers.setdefault(record, []).append(placed.set_result)
+        return await asyncio.shield(placed)
+
+    async def catch_up(self, topic: str | None = None) -> None:
+        """Wait until the records that were enqueued so far, for one topic or all, are in batches or have failed."""
+        self._drain()
+        for record in [backlog[-1][0] for name, backlog in self._backlogs.items() if topic in (None, name)]:
+            await self.delivery_of(record)
+
+    async def flush_at_exit(self) -> None:
+        """Deliver what an application has enqueued but not flushed. What remains is logged later."""
+        if self._transactions is None and self._pending_count():
+            await self._within_cleanup_time(self.flush())
+
+    # ---- calls that follow enqueued records
+
+    async def flush(self) -> None:
+        self.send_buffered()
+        await self.catch_up()
+        await super().flush()
+
+    def send_buffered(self) -> None:
+        self._drain()
+        super().send_buffered()
+
+    async def commit_transaction(self) -> None:
+        self._drain()
+        await super().commit_transaction()
+
+    async def abort_transaction(self) -> None:
+        self._drain()
+        await super().abort_transaction()
+
+    async def close(self) -> None:
+        self.is_closing = True
+        try:
+            self._drain()
+            if self._transactions is None:
+                await self.catch_up()
+        except BaseException:
+            await self.abandon()
+            raise
+        await super().close()
+
+    async def abandon(self) -> None:
+        self.is_closing = True
+        self._drain()
+        self._fail_backlogs(DeliveryExpired("the producer was closed before delivery"))
+        await super().abandon()
+
+    async def _discard(self, error: KafkaError) -> None:
+        self._fail_backlogs(error)
+        await super()._discard(error)
+
+    def _stops_at_once(self, error: BaseException) -> bool:
+        """Never for enqueued records, whose caller has moved on. A second Ctrl-C ends the wait."""
+        return False
+
+    def _pending_count(self) -> int:
+        return super()._pending_count() + len(self.inbox.records) + sum(map(len, self._backlogs.values()))
+
+    # ---- from the inbox to a batch
+
+    def _drain(self) -> None:
+        number = 0
+        if (transactions := self._transactions) is not None:
+            is_writable = transactions.is_open(transactions.number) and transactions.error is None
+            number = transactions.number if is_writable else NO_TRANSACTION
+        requests = [self._requests.popleft() for _ in range(len(self._requests))]
+        self.inbox.drain(number, self._backlogs, self._divert)
+        for record, callback in requests:
+            if record.delivery is None:
+                self._watchers.setdefault(record, []).append(callback)
+            else:
+                callback(record.delivery)
+        if self._requests:
+            self.inbox.wake()
+
+    def _divert(self, record: OutgoingRecord) -> None:
+        if self._transactions is not None:
+            if not self._transactions.is_open(record.transaction):  # another thread ended it meanwhile
+                error = TransactionAborted("the transaction was ending when the record was enqueued")
+                self._failures.add(self._reject([record], error))
+                return
+            self._transactions.start_send()
+        backlog = self._backlogs.get(record.topic)
+        if backlog is None:
+            backlog = self._backlogs[record.topic] = deque()
+            task = asyncio.get_running_loop().create_task(self._work_off(backlog))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+        backlog.append((record, self._accumulator.deadline_for(asyncio.get_running_loop().time())))
+        self.inbox.backlog_bytes += size_of(record)
+
+    async def _work_off(self, backlog: Backlog) -> None:
+        looked_up = -math.inf  # the deadline of the last record that was waiting when a lookup began
+        while backlog:
+            record, deadline = backlog[0]
+            try:
+                if self._transactions is not None:
+                    self._transactions.check_writable(record.transaction)
+                self._accumulator.check_accepting()
+                if delivery := self._router.place(record):
+                    self._leave(backlog)
+                    self._announce(record, delivery)
+                elif not self._router.is_routable(record):
+                    if deadline <= looked_up:
+                        self._router.check_partition(record)
+                    looked_up = backlog[-1][1]
+                    await self._look_up(record)
+                elif asyncio.get_running_loop().time() < deadline:
+                    await self._accumulator.wait_for_memory()
+                else:
+                    raise DeliveryExpired(f"{record.topic}: no buffer space within delivery.timeout.ms")
+            except Exception as error:
+                is_alone = self._router.queues_of(record.topic) is not None
+                self._fail(backlog, 1 if is_alone else len(backlog), _as_kafka_error(error))
+
+    def _leave(self, backlog: Backlog) -> OutgoingRecord:
+        record = backlog.popleft()[0]
+        if not backlog:
+            del self._backlogs[record.topic]
+        self.inbox.backlog_bytes -= size_of(record)
+        if self._transactions is not None:
+            self._transactions.end_send(record.transaction)
+        self._accumulator.wake_waiters()
+        return record
+
+    def _fail(self, backlog: Backlog, count: int, error: KafkaError) -> None:
+        self._on_failure(self._reject([self._leave(backlog) for _ in range(count)], error))
+
+    def _fail_backlogs(self, error: KafkaError) -> None:
+        for task in self._tasks:
+            task.cancel()
+        for backlog in list(self._backlogs.values()):
+            self._fail(backlog, len(backlog), error)
+
+    def _reject(self, records: list[OutgoingRecord], error: KafkaError) -> ProducerBatch:
+        batch = self._accumulator.reject(records[0].topic, len(records), error)
+        for index, record in enumerate(records):
+            self._announce(record, Delivery(batch, index, record.timestamp_ms))
+        return batch
+
+    def _announce(self, record: OutgoingRecord, delivery: Delivery) -> None:
+        record.delivery = delivery
+        record.key = record.value = None
+        for callback in self._watchers.pop(record, ()):
+            callback(delivery)
+
+
+def _as_kafka_error(error: Exception) -> KafkaError:
+    if isinstance(error, KafkaError):
+        return error
+    if isinstance(error, ValueError):
+        return InvalidTopicException(f"invalid topic name: {error}")
+    return UnknownServerError(f"the producer failed: {error!r}")

@@ -1,0 +1,227 @@
+"""The work that a producer does for every record: checking it, choosing its partition and appending it to a batch.
+
+Nothing here waits. `Producer` takes over when a record needs metadata or buffer space.
+"""
+
+from __future__ import annotations
+
+import logging
+import operator
+import random
+from collections.abc import Callable
+from typing import Any, Final
+
+from ottla.client.arguments import as_headers
+from ottla.client.loop_guard import LoopGuard
+from ottla.client.metadata import TopicInfo
+from ottla.client.partitioner import StickyChoice
+from ottla.client.producer.accumulator import Accumulator
+from ottla.client.producer.batch import PartitionQueue
+from ottla.client.producer.delivery import Delivery
+from ottla.client.serializers import as_bytes
+from ottla.client.validation import conform
+from ottla.errors import UnknownTopicOrPartition
+from ottla.model import TopicPartition
+from ottla.records.hashing import partition_for_key
+from ottla.records.record import Headers
+from ottla.times import looks_like_seconds
+
+LAST_TIMESTAMP_MS: Final = 2**63 - 1
+IDLE_SECONDS: Final = 300.0
+"""How long an unused topic stays in metadata requests (Kafka's metadata.max.idle.ms)."""
+
+_log: Final = logging.getLogger(__name__)
+
+
+class OutgoingRecord:
+    """A checked and serialized record on its way to a batch."""
+
+    def __init__(
+        self,
+        topic: str,
+        key: bytes | None,
+        value: bytes | None,
+        partition: int | None,
+        headers: Headers,
+        timestamp_ms: int,
+    ) -> None:
+        self.topic = topic
+        self.key = key
+        self.value = value
+        self.partition = partition
+        self.headers = headers
+        self.timestamp_ms = timestamp_ms
+        self.transaction = 0
+        """The number of the transaction in which it was sent."""
+        self.delivery: Delivery | None = None
+        """Set for a record of `Inbox` once it is in a batch."""
+
+
+class TopicQueues:
+    """The partition queues of one topic."""
+
+    def __init__(self, info: TopicInfo, sticky: StickyChoice) -> None:
+        self.info = info
+        self.queues: list[PartitionQueue] = []
+        """Never shortened: if the topic is recreated with fewer partitions, the others may still hold batches."""
+        self.count = 0
+        self.sticky = sticky
+        self.idle_since: float | None = None
+        self.update(info)
+
+    def update(self, info: TopicInfo) -> None:
+        """Apply newer metadata, adding queues for new partitions."""
+        self.info = info
+        self.count = len(info.partitions)
+        self.queues += [PartitionQueue(TopicPartition(info.name, at)) for at in range(len(self.queues), self.count)]
+        if self.sticky.partition >= self.count:
+            self.draw()
+
+    def draw(self) -> int:
+        """Pick a new partition for keyless records, preferring partitions with a leader."""
+        partitions = [row.partition for row in self.info.partitions if row.leader >= 0]
+        if not partitions:
+            partitions = list(range(self.count))
+        return self.sticky.draw(partitions, [self.queues[partition].length for partition in partitions])
+
+
+class Router:
+    """Puts the records of one producer into batches. `metadata` is the cluster's cache of topics."""
+
+    def __init__(
+        self,
+        metadata: dict[str, TopicInfo],
+        loop_guard: LoopGuard,
+        accumulator: Accumulator,
+        *,
+        stick_bytes: int,
+        wall_ms: Callable[[], int],
+        key_serializer: Callable[[Any], bytes | None],
+        value_serializer: Callable[[Any], bytes | None],
+        partitioner: Callable[[str, bytes | None, bytes | None, int], Any] | None,
+    ) -> None:
+        self._metadata = metadata
+        self._loop_guard = loop_guard
+        self._accumulator = accumulator
+        self._stick_bytes = stick_bytes
+        self._wall_ms = wall_ms
+        self._key_serializer = key_serializer
+        self._value_serializer = value_serializer
+        self._takes_bytes = key_serializer is as_bytes and value_serializer is as_bytes
+        self._partitioner = partitioner
+        self._topics: dict[str, TopicQueues] = {}
+        self._has_warned_of_seconds = False
+
+    def send(
+        self, topic: Any, value: Any, key: Any, partition: Any, headers: Any, timestamp_ms: Any
+    ) -> Delivery | OutgoingRecord:
+        """`record` and `place` in one call, which is cheaper. Returns the record if it has to wait."""
+        self._loop_guard.check()
+        record = self.record(topic, value, key, partition, headers, timestamp_ms)
+        delivery = self.place(record)
+        return record if delivery is None else delivery
+
+    def record(
+        self, topic: Any, value: Any, key: Any, partition: Any, headers: Any, timestamp_ms: Any
+    ) -> OutgoingRecord:
+        """Check and serialize the arguments of `Producer.send`, on any thread."""
+        if value is not None and not (self._takes_bytes and isinstance(value, bytes)):
+            value = self._value_serializer(value)
+        if key is not None and not (self._takes_bytes and isinstance(key, bytes)):
+            key = self._key_serializer(key)
+        return self.serialized_record(topic, value, key, partition, headers, timestamp_ms)
+
+    def serialized_record(
+        self, topic: Any, value: bytes | None, key: bytes | None, partition: Any, headers: Any, timestamp_ms: Any
+    ) -> OutgoingRecord:
+        """Like `record`, for a caller that has run the serializers."""
+        name: str = topic if isinstance(topic, str) else conform("topic", topic, str)
+        return OutgoingRecord(
+            name,
+            key,
+            value,
+            None if partition is None else operator.index(partition),
+            as_headers(headers) if headers else (),
+            self._wall_ms() if timestamp_ms is None else self._checked_timestamp(name, operator.index(timestamp_ms)),
+        )
+
+    def _checked_timestamp(self, topic: str, timestamp_ms: int) -> int:
+        """Seconds only draw a warning, because a copy of a record must keep its timestamp."""
+        if not 0 <= timestamp_ms <= LAST_TIMESTAMP_MS:
+            raise ValueError(f"timestamp_ms is {timestamp_ms}; expected 0 to {LAST_TIMESTAMP_MS}")
+        if not self._has_warned_of_seconds and looks_like_seconds(timestamp_ms):
+            self._has_warned_of_seconds = True
+            _log.warning(
+                "%s: timestamp_ms %d is in 1970, so retention may delete the record; is it seconds?",
+                topic,
+                timestamp_ms,
+            )
+        return timestamp_ms
+
+    def queues_of(self, topic: str) -> TopicQueues | None:
+        """Return a topic's queues, or None if its metadata is not cached."""
+        info = self._metadata.get(topic)
+        queues = self._topics.get(topic)
+        if queues is not None and queues.info is info:
+            return queues
+        if info is None or not info.partitions:
+            return None
+        if queues is None:
+            queues = self._topics[topic] = TopicQueues(info, StickyChoice(self._stick_bytes, random.random))
+        else:
+            queues.update(info)
+        return queues
+
+    def is_routable(self, record: OutgoingRecord) -> bool:
+        """Return whether the record's topic and partition are in the cached metadata."""
+        queues, partition = self.queues_of(record.topic), record.partition
+        return queues is not None and (partition is None or 0 <= partition < queues.count)
+
+    def check_partition(self, record: OutgoingRecord) -> None:
+        """Raise `UnknownTopicOrPartition` if the cached metadata has the record's topic, but not its partition."""
+        queues = self.queues_of(record.topic)
+        if queues is not None and not self.is_routable(record):
+            raise UnknownTopicOrPartition(
+                f"topic {record.topic!r} has {queues.count} partitions; partition {record.partition} does not exist"
+            )
+
+    def place(self, record: OutgoingRecord) -> Delivery | None:
+        """Append a record to its batch. Returns None if it is not routable or the buffer is full."""
+        queues = self.queues_of(record.topic)
+        if queues is None:
+            return None
+        queues.idle_since = None
+        partition, key, value = record.partition, record.key, record.value
+        if partition is None:
+            if self._partitioner is not None:
+                partition = operator.index(self._partitioner(record.topic, key, value, queues.count))
+                record.partition = partition
+            elif key is not None:
+                partition = partition_for_key(key, queues.count)
+            else:
+                return self._place_keyless(queues, record)
+        if not 0 <= partition < queues.count:
+            return None
+        return self._accumulator.append(queues.queues[partition], record.timestamp_ms, key, value, record.headers)
+
+    def _place_keyless(self, queues: TopicQueues, record: OutgoingRecord) -> Delivery | None:
+        sticky, value = queues.sticky, record.value
+        queue = queues.queues[sticky.partition if sticky.partition >= 0 else queues.draw()]
+        delivery = self._accumulator.append(queue, record.timestamp_ms, None, value, record.headers)
+        size_bytes = 0 if value is None else len(value)
+        if delivery is not None and sticky.count(size_bytes, batch_is_full=len(queue.waiting) > 0):
+            queues.draw()
+        return delivery
+
+    def idle_topics(self, now: float) -> list[str]:
+        """Return the topics that have had no batch for `IDLE_SECONDS`, as far as earlier calls could tell."""
+        busy = {batch.queue.partition.topic for batch in self._accumulator.unsettled}
+        idle = []
+        for topic, queues in self._topics.items():
+            if topic in busy:
+                queues.idle_since = None
+            elif queues.idle_since is None:
+                queues.idle_since = now
+            elif now - queues.idle_since >= IDLE_SECONDS and topic in self._metadata:
+                idle.append(topic)
+        return idle
