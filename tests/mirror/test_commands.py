@@ -60,17 +60,17 @@ def test_status_shows_the_lag_with_and_without_the_source(orders):
     append(orders.source, b"d", b"e")
     orders.target.advance(600)
     (row,) = orders.status()
-    assert (row["state"], row["end_offset"], row["source_end_offset"], row["lag"]) == ("copying", 3, 5, 2)
+    assert (row["state"], row["end_offset"], row["source_end_offset"], row["lag"]) == ("idle", 3, 5, 2)
+    assert "is `ottla mirror run` running?" in row["problem"]
     assert row["lag_seconds"] >= 600
 
     orders.source.stop()
     result = orders.ottla(
         "mirror", "status", "-b", orders.target.address, "--source-property", "default.api.timeout.ms=1"
     )
-    assert result.code == 0
-    assert result.out.splitlines()[1].startswith("orders\tcopying\t1\t0\t")
+    assert result.code == 3
+    assert result.out.splitlines()[1].startswith("orders\tunverified\t1\t0\t")
     assert "the lag is that of the copier's last report" in result.err
-    assert "is `ottla mirror run` running?" in result.err
 
 
 def test_a_terminal_shows_a_progress_bar(orders, monkeypatch):

@@ -162,7 +162,8 @@ def test_a_target_without_an_authorizer_is_not_promoted_unnoticed(ottla):
         pair = Pair(source, target, ottla)
         source.create_topic("orders", 1)
         admin.acls.create([ANN])
-        assert "the target has no authorizer" in pair.copy("--dry-run").out
+        dry_run = pair.run("--dry-run")
+        assert (dry_run.code, "the target has no authorizer" in dry_run.out) == (1, True)
         for result in (pair.run(), pair.try_to_promote()):
             assert result.code == 1
             assert "the target has no authorizer" in result.err
@@ -221,7 +222,7 @@ def test_groups_that_the_source_hides_are_not_left_behind_unnoticed(ottla):
         source.create_topic("orders", 1)
         commit(source, "billing", 0)
         admin.acls.create([BOB, Acl("User:bob", Operation.ALL, Resource.CLUSTER, CLUSTER_NAME)])
-        assert "listing all needs Describe" in pair.copy("--dry-run").out
+        assert "listing all needs Describe" in pair.run("--dry-run").out
         assert "grant Describe on the source's cluster" in pair.run().err
         result = pair.try_to_promote("--skip", "acls", "--skip", "quotas")
         assert result.code == 1

@@ -9,7 +9,7 @@ import pytest
 
 from ottla.client import ProducerSettings, sync
 from ottla.client.admin.configs import ConfigResource
-from ottla.mirror import copier, lane
+from ottla.mirror import copier, lane, resume
 from ottla.mirror.model import MirrorError, wall_ms
 from ottla.records.builder import empty_batch
 from ottla.testing import EmbeddedBroker
@@ -142,7 +142,7 @@ def late(pair, monkeypatch):
     pair.source.create_topic("orders", 1, configs=COMPACTED)
     pair.source.produce("orders", "secret", key="a")
     pair.copy()
-    for module in (copier, lane):
+    for module in (copier, lane, resume):
         monkeypatch.setattr(module, "wall_ms", lambda: wall_ms() + 2 * DAY * 1000)
     return pair
 
@@ -158,6 +158,8 @@ def remove_a_tombstone(broker):
 
 def test_a_missed_tombstone_stops_a_compacted_topic(late):
     remove_a_tombstone(late.source)
+    assert late.status()[0]["state"] == "stopped"
+    assert (late.run("--dry-run").code, late.run("--dry-run", "--accept-compaction").code) == (1, 0)
     for _ in range(2):
         result = late.run()
         assert (result.code, values(late.target)) == (1, [b"secret"])
@@ -294,9 +296,10 @@ def test_an_old_message_format_stops_the_copy(pair):
     pair.source.create_topic("orders", 1)
     body = struct.pack(">bbqii", 1, 0, wall_ms(), -1, 3) + b"old"
     replace_segment(pair.source, batch(b"a") + struct.pack(">qiI", 1, len(body) + 4, zlib.crc32(body)) + body)
-    result = pair.run()
-    assert (result.code, values(pair.target)) == (1, [b"a"])
-    assert "offset 1 is in a message format from before Kafka 0.11" in result.err
+    for result in (pair.run("--dry-run"), pair.run(), pair.try_to_promote()):
+        assert result.code == 1
+        assert "offset 1 is in a message format from before Kafka 0.11" in result.err
+    assert values(pair.target) == [b"a"]
 
 
 def test_records_that_the_target_has_lost_are_not_skipped(orders):

@@ -2,14 +2,27 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from ottla.errors import PolicyViolation
 from ottla.model import NO_OFFSET
+
+SILENCE_SECONDS: Final = 30.0
+"""A running copier reports more often than this."""
 
 
 class MirrorState:
     """The state in the topic's mark, and the copier's last report, which is kept only in memory."""
 
-    __slots__ = ("_caught_up_at", "is_copying", "is_promoting", "metadata_problem", "problem", "source_end")
+    __slots__ = (
+        "_caught_up_at",
+        "is_copying",
+        "is_promoting",
+        "metadata_problem",
+        "problem",
+        "reported_at",
+        "source_end",
+    )
 
     def __init__(self) -> None:
         self.is_copying = False
@@ -20,6 +33,8 @@ class MirrorState:
         """Why the copier has stopped this partition."""
         self.metadata_problem: str | None = None
         """Why the copier fails to copy group offsets, settings, ACLs or quotas. It tells a topic's first partition."""
+        self.reported_at: float | None = None
+        """When a copier last reported, in monotonic seconds, unless it has left since."""
         self._caught_up_at: float | None = None
 
     def follow(self, setting: str) -> None:
@@ -38,6 +53,9 @@ class MirrorState:
         self.source_end, self.problem = source_end, None
         if high_watermark >= source_end or self._caught_up_at is None:
             self._caught_up_at = now
+
+    def is_unattended(self, now: float) -> bool:
+        return self.reported_at is None or now - self.reported_at > SILENCE_SECONDS
 
     def lag_seconds(self, now: float) -> float:
         """Return the time since the copy was last complete, or else since the first report or call."""

@@ -25,6 +25,7 @@ class MirrorMark(NamedTuple):
         state: `COPYING` or `PROMOTING`.
         complete_ms: For a compacted topic, a time at which the copy had missed no tombstone or marker.
         diverged: The partitions of a compacted topic whose records the source has lost.
+        is_first_pass: Whether the copy has never been complete. Left out once false, so that older brokers can read it.
     """
 
     cluster_id: str
@@ -33,10 +34,14 @@ class MirrorMark(NamedTuple):
     state: str = COPYING
     complete_ms: int = 0
     diverged: tuple[int, ...] = ()
+    is_first_pass: bool = False
 
     def format(self) -> str:
         """Return the setting's value."""
-        return json.dumps({"version": VERSION, **self._asdict()}, separators=(",", ":"))
+        fields = {"version": VERSION, **self._asdict()}
+        if not self.is_first_pass:
+            del fields["is_first_pass"]
+        return json.dumps(fields, separators=(",", ":"))
 
     @classmethod
     def parse(cls, text: str) -> MirrorMark:
@@ -53,7 +58,7 @@ class MirrorMark(NamedTuple):
         except TypeError:
             raise _invalid() from None
         has_texts = all(isinstance(one, str) for one in (mark.cluster_id, mark.topic_id, mark.address))
-        has_numbers = all(isinstance(one, int) for one in (mark.complete_ms, *mark.diverged))
+        has_numbers = all(isinstance(one, int) for one in (mark.complete_ms, mark.is_first_pass, *mark.diverged))
         if not has_texts or not has_numbers or mark.state not in (COPYING, PROMOTING):
             raise _invalid()
         return mark

@@ -11,9 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from ottla.client.admin.admin import NewTopic
 from ottla.config.mirror_mark import COPYING, MirrorMark
-from ottla.config.topic_settings import MIRROR
 from ottla.errors import (
     ClusterAuthorizationFailed,
     InvalidProducerIdMapping,
@@ -22,19 +20,21 @@ from ottla.errors import (
     OffsetNotAvailable,
     OffsetOutOfRange,
     PolicyViolation,
-    TopicAlreadyExists,
     TopicAuthorizationFailed,
 )
 from ottla.mirror.access import AccessCopier
+from ottla.mirror.comparison import UP_TO_DATE, judge_conflicts
+from ottla.mirror.creation import create_mirror
+from ottla.mirror.first_pass import end_open_transactions
 from ottla.mirror.groups import GroupCopier
 from ottla.mirror.lane import Lane, PartitionCopy
 from ottla.mirror.model import Messages, MirrorError, Selection, SourceUnreachable, chunks, some, wall_ms
 from ottla.mirror.producer_ids import TargetInUse, highest_id, separate_producer_ids
-from ottla.mirror.resume import DIVERGED, PARTITIONS_PER_CHECK, Pair, ResumePoint, Stop, find_resume_points
+from ottla.mirror.resume import DIVERGED, PARTITIONS_PER_CHECK, ResumePoint, Stop, Verdict, find_resume_points, pairs_of
 from ottla.mirror.settings import copy_settings, failures_of, report_left_out
 from ottla.mirror.side import Copy, Side
 from ottla.mirror.survey import Mirror, Original, Survey, check_selection, check_target, read_mirrors, take_survey
-from ottla.model import TopicId, TopicPartition, format_uuid
+from ottla.model import TopicId, TopicPartition
 from ottla.protocol.mirror import CopiedPartition
 
 TICK_SECONDS: Final = 0.1
@@ -42,7 +42,9 @@ RETRY_SECONDS: Final = 0.5
 SURVEY_SECONDS: Final = 5.0
 """How often new topics and partitions are looked for, and group offsets copied."""
 SETTINGS_SECONDS: Final = 30.0
-"""How often settings, ACLs and quotas are copied."""
+"""How often settings, ACLs and quotas are copied, and the target's ordinary topics compared."""
+FAILING_SECONDS: Final = 30.0
+"""How long a partition's errors are retried before they are also reported to the target."""
 PATIENCE_SECONDS: Final = 300.0
 """How long a run that stops at the end may make no progress."""
 BUFFER_BYTES: Final = 24 * 1024 * 1024
@@ -108,6 +110,9 @@ class Copier:
         self._followed: set[TopicId] = set()
         """The mirrors that this run has given their settings."""
         self._topic_failures: dict[str, str] = {}
+        self._conflicts: dict[TopicId, str | None] = {}
+        """What the target's ordinary topics lacked when they were last compared."""
+        self._compared_at = 0.0
         self._foreign_ids: dict[PartitionCopy, int] = {}
         self._copied_bytes = 0
         self._has_caught_up = self._is_promoted = False
@@ -146,6 +151,7 @@ class Copier:
                 failures = await self._groups.copy(self._healthy()) + await self._access.copy()
                 await self._report_metadata(failures)
                 problems += failures
+            await self._report_exit()
         topics = {key.topic for key in self._copies}
         return Summary(len(topics), len(self._copies), self._copied_bytes, self._is_promoted, problems)
 
@@ -201,6 +207,7 @@ class Copier:
             self._on_progress(done, total)
             self._has_caught_up = all(copy.has_reached_goal for copy in running)
             if self._has_caught_up and running and not self._stops_at_end:
+                self._surveyed_at = 0.0  # the survey stores that the first pass is over
                 self._messages.inform("the copy has caught up, and follows the source")
 
     def _is_done(self) -> bool:
@@ -213,7 +220,8 @@ class Copier:
 
     async def _follow(self, survey: Survey, *, is_first: bool = False) -> None:
         """Create and grow mirrors, and bring the set of partitions in line with a survey."""
-        promoted = {*survey.conflicts.values(), *(mirror.topic.topic_id for mirror in survey.mirrors.values())}
+        promoted = {one.topic.topic_id for one in survey.conflicts.values()}
+        promoted |= {mirror.topic.topic_id for mirror in survey.mirrors.values()}
         if not survey.copying and promoted & self._followed:
             self._is_promoted = True
             return
@@ -227,6 +235,7 @@ class Copier:
                     name, f"{name} is not copied: the target's ACLs hide it from this user; grant it access"
                 )
             await self._adopt()
+        await self._judge_conflicts()
         self._track_partitions()
         for problem in self._problems() if not self._stops_at_end else ():
             self._messages.warn(problem)
@@ -238,16 +247,22 @@ class Copier:
             return False
         await separate_producer_ids(self._target, await highest_id(self._source), self._messages)
         for topic in (original.topic for original in originals):
-            mark = MirrorMark(
-                self._source.cluster_id, format_uuid(topic.topic_id), self._source.address, complete_ms=wall_ms()
-            )
-            new = NewTopic(topic.name, len(topic.partitions), configs={MIRROR: mark.format()})
-            result = (await self._target.admin.create_topics([new]))[topic.name]
-            if isinstance(result, KafkaError) and not isinstance(result, TopicAlreadyExists):
-                if result.retriable:
-                    raise result
-                self._topic_failures[topic.name] = f"{topic.name} cannot be created on the target: {result}"
+            if problem := await create_mirror(self._source, self._target, topic):
+                self._topic_failures[topic.name] = f"{topic.name} {problem}"
         return True
+
+    async def _judge_conflicts(self) -> None:
+        known = set(self._followed)  # promoted during this run
+        if time.monotonic() < self._compared_at + SETTINGS_SECONDS:
+            known.update(self._conflicts)
+        else:
+            self._compared_at = time.monotonic()
+        new = {name: one for name, one in self._survey.conflicts.items() if one.topic.topic_id not in known}
+        for name, problem in (await judge_conflicts(self._source, self._target, new)).items():
+            topic_id = new[name].topic.topic_id
+            if problem is None and topic_id not in self._conflicts:
+                self._messages.warn(f"{name} is not copied: {UP_TO_DATE}")
+            self._conflicts[topic_id] = problem
 
     async def _adopt(self) -> None:
         """Copy a mirror's settings before its records, which the target's defaults might compact."""
@@ -274,9 +289,11 @@ class Copier:
         for name, mirror in self._continuable().items():
             original = self._survey.originals[name]
             retention_ms = None if self._accepts_compaction else original.delete_retention_ms
-            for key, target_id in mirror.partitions.items() if mirror.topic.topic_id in self._followed else ():
-                pair = Pair(key, original.topic.topic_id, target_id, original.delete_retention_ms is not None)
-                if key in previous and previous[key].pair.target_id == target_id:
+            if mirror.topic.topic_id not in self._followed:
+                continue
+            for pair in pairs_of(original, mirror):
+                key = pair.key
+                if key in previous and previous[key].pair.target_id == pair.target_id:
                     copy = self._copies[key] = previous.pop(key)
                     copy.pair, copy.delete_retention_ms = pair, retention_ms
                 else:
@@ -297,11 +314,22 @@ class Copier:
             if original.delete_retention_ms is not None:
                 interval_ms = 0 if is_last else max(original.delete_retention_ms // 10, MARK_INTERVAL_MS)
                 mark = self._with_progress(mirror, mark, interval_ms)
+            if mark.is_first_pass and self._was_complete(mirror, is_last=is_last):
+                mark = mark._replace(is_first_pass=False)
             if mark != mirror.mark or len(original.topic.partitions) > len(mirror.topic.partitions):
                 changes.append(mirror.change(mark, len(original.topic.partitions)))
         with suppress(InvalidUpdateVersion):  # another copier or a promotion came first
             await self._target.change_mirrors(changes)
         return bool(changes)
+
+    def _was_complete(self, mirror: Mirror, *, is_last: bool) -> bool:
+        """Whether each partition has caught up at some time, or has reached the end that this run was to stop at."""
+        return all(
+            (copy := self._copies.get(key)) is not None
+            and copy.pair.target_id == target_id
+            and (copy.was_complete or (is_last and copy.has_reached_goal))
+            for key, target_id in mirror.partitions.items()
+        )
 
     def _with_progress(self, mirror: Mirror, mark: MirrorMark, interval_ms: int) -> MirrorMark:
         copies = [
@@ -324,18 +352,30 @@ class Copier:
         leader_of = self._source.cluster.leader_of
         waiting = sorted(self._waiting(), key=lambda copy: leader_of(copy.pair.key) or 0)
         for chunk in chunks(waiting, PARTITIONS_PER_CHECK):
-            points = await find_resume_points(self._source, self._target, [copy.pair for copy in chunk])
+            points = await find_resume_points(self._source, self._target, [copy.current_pair for copy in chunk])
             for copy in chunk:
                 point, leader = points[copy.pair.key], leader_of(copy.pair.key)
+                if isinstance(point, ResumePoint) and point.is_overtaken:
+                    point = await self._skip_expired(copy, point)
                 if not isinstance(point, ResumePoint):
                     self.on_released(copy, point, None)
                 elif leader is not None:
                     if copy.goal < 0:
-                        copy.first_offset, copy.goal = max(point.end, point.source_start), point.source_end
+                        copy.first_offset, copy.goal = point.next_offset, point.source_end
+                        copy.began_empty = point.is_empty
                         self._progressed_at = time.monotonic()
                     copy.end = point.end
                     copy.has_reached_goal |= copy.first_offset < copy.goal <= point.end  # by another copier
                     self._lane(leader).add(copy, point)
+
+    async def _skip_expired(self, copy: PartitionCopy, point: ResumePoint) -> Verdict:
+        verdict = await end_open_transactions(self._source, self._target, copy.pair, point)
+        if isinstance(verdict, ResumePoint):
+            self._messages.warn(
+                f"{copy.pair.key}: the source deleted offsets {point.end} to {point.source_start - 1} during the first "
+                "copy, which now starts where the source does"
+            )
+        return verdict
 
     def _lane(self, node_id: int) -> Lane:
         if node_id not in self._lanes:
@@ -357,18 +397,22 @@ class Copier:
         if isinstance(cause, Stop):
             copy.stop, self._surveyed_at = cause, 0.0  # the survey reports and stores it
         elif isinstance(cause, TopicAuthorizationFailed | ClusterAuthorizationFailed):
-            copy.denial = f"the mirror lacks a permission{where}: {cause}"
+            copy.obstacle = f"the mirror lacks a permission{where}: {cause}"
             if self._stops_at_end:
-                copy.stop = Stop(copy.denial)
+                copy.stop = Stop(copy.obstacle)
             else:
-                self._messages.warn(f"retrying {copy.pair.key.topic}: {copy.denial}")
+                self._messages.warn(f"retrying {copy.pair.key.topic}: {copy.obstacle}")
         elif isinstance(cause, PolicyViolation) and side is self._target and not copy.is_refused:
             copy.is_refused, self._surveyed_at = True, 0.0  # probably a promotion
-        elif isinstance(cause, OffsetOutOfRange) and side is self._target:
-            self._messages.warn("another copier seems to write to the target, which is harmless but slow")
+        elif isinstance(cause, OffsetOutOfRange):  # on the source, the next resume point explains it
+            if side is self._target:
+                self._messages.warn("another copier seems to write to the target, which is harmless but slow")
         elif not isinstance(cause, OffsetNotAvailable | InvalidProducerIdMapping):
             subject = "" if cause.retriable else f" {copy.pair.key.topic}"
             self._messages.warn(f"retrying{subject} after an error{where}: {cause}")
+            copy.failing_since = copy.failing_since or time.monotonic()
+            if time.monotonic() >= copy.failing_since + FAILING_SECONDS:
+                copy.obstacle = f"the copier keeps retrying after an error{where}: {cause}"[:MAX_PROBLEM_CHARS]
 
     def on_foreign_id(self, copy: PartitionCopy, producer_id: int) -> None:
         self._foreign_ids[copy] = producer_id
@@ -402,9 +446,9 @@ class Copier:
             *(f"{some(keys)} stopped: {reason}" for (_, reason), keys in stopped.items()),
             *(f"{name} is not copied: {problem}" for name, problem in survey.problems.items()),
             *(
-                f"{name} is not copied: on the target it is not a mirror; delete it there, or use --exclude-topic"
-                for name, topic_id in survey.conflicts.items()
-                if topic_id not in self._followed
+                f"{name} is not copied: {problem}"
+                for name, conflict in survey.conflicts.items()
+                if (problem := self._conflicts.get(conflict.topic.topic_id))
             ),
             *self._topic_failures.values(),
         ]
@@ -417,10 +461,16 @@ class Copier:
                 if (copy := self._copies.get(key)) is None:
                     problem = self._survey.problems.get(name, self._topic_failures.get(name))
                 else:
-                    problem = copy.denial if copy.stop is None else copy.stop.reason
+                    problem = copy.obstacle if copy.stop is None else copy.stop.reason
                 if problem is not None:
                     reports[key] = Copy(target_id, CopiedPartition(problem=problem))
         await self._target.send(reports)
+
+    async def _report_exit(self) -> None:
+        """Tell the leaders, so that `ottla mirror status` does not count on this copier."""
+        report = CopiedPartition(is_leaving=True)
+        with suppress(KafkaError):  # they notice the silence
+            await self._target.send({key: Copy(copy.pair.target_id, report) for key, copy in self._copies.items()})
 
     # ---- metadata
 

@@ -28,9 +28,8 @@ from ottla.errors import (
     RequestTimedOut,
 )
 from ottla.mirror.model import wall_ms
-from ottla.mirror.resume import DIVERGED, Pair, ResumePoint, Stop, old_format
+from ottla.mirror.resume import DIVERGED, Pair, ResumePoint, Stop, missed_deletions, old_format
 from ottla.mirror.side import Copy, Fetched, Side, has_topic_ids_in_produce, records_of
-from ottla.mirror.survey import COPY_AGAIN
 from ottla.model import FIRST_RESERVED_PRODUCER_ID, NO_OFFSET, TopicPartition
 from ottla.protocol.messages.fetch import PartitionData
 from ottla.protocol.mirror import CopiedPartition
@@ -61,9 +60,12 @@ class PartitionCopy:
         first_offset: Where this run began; -1 until then.
         goal: The source's end at that time.
         has_reached_goal: Whether the target has confirmed that offset.
+        began_empty: Whether the target had no record of it when this run began.
+        was_complete: Whether it has had all the source's records at some time in this run.
         is_in_lane: False while the resume point has to be found.
         is_refused: Whether the target has refused a copy as not allowed.
-        denial: The missing permission that it is waiting for.
+        obstacle: The missing permission or lasting error that it is waiting out.
+        failing_since: When its errors began, in monotonic seconds.
         stop: Why it cannot continue.
     """
 
@@ -74,10 +76,18 @@ class PartitionCopy:
     first_offset: int = -1
     goal: int = -1
     has_reached_goal: bool = False
+    began_empty: bool = False
+    was_complete: bool = False
     is_in_lane: bool = False
     is_refused: bool = False
-    denial: str | None = None
+    obstacle: str | None = None
+    failing_since: float | None = None
     stop: Stop | None = None
+
+    @property
+    def current_pair(self) -> Pair:
+        """The mark knows of a first pass only for a whole topic, and not of one for a partition added later."""
+        return self.pair._replace(is_first_pass=True) if self.began_empty and not self.was_complete else self.pair
 
 
 class Supervisor(Protocol):
@@ -133,6 +143,8 @@ class Lane:
         self._cursors: dict[TopicPartition, _Cursor] = {}
         self._positions: dict[TopicPartition, FetchPosition] = {}
         self._epochs: dict[TopicPartition, int] = {}
+        self._passed_over: dict[TopicPartition, None] = {}
+        """The partitions that the last responses left behind, in the order of their turns to be fetched first."""
         self._has_partitions = asyncio.Event()
         self._has_new_partitions = False
         self._report_at = 0.0
@@ -142,7 +154,7 @@ class Lane:
 
     def add(self, copy: PartitionCopy, point: ResumePoint) -> None:
         """Start copying a partition from its resume point."""
-        key, offset = copy.pair.key, max(point.end, point.source_start)
+        key, offset = copy.pair.key, point.next_offset
         self._cursors[key] = _Cursor(copy, point.end, point.source_start, point.source_end, point.is_empty)
         self._positions[key] = self._source.position(key, copy.pair.source_id, offset, PARTITION_BYTES)
         self._epochs[key] = point.epoch
@@ -154,6 +166,7 @@ class Lane:
         key = copy.pair.key
         if key in self._cursors and self._cursors[key].copy is copy:
             del self._cursors[key], self._positions[key], self._epochs[key]
+            self._passed_over.pop(key, None)
             copy.is_in_lane = False
 
     def _release(self, cursor: _Cursor, cause: Stop | KafkaError, side: Side) -> None:
@@ -193,6 +206,8 @@ class Lane:
             for key, row in fetched.partitions.items():
                 if key in cursors and self._is_current(cursors[key]):
                     self._take(cursors[key], row, asked_ms, shipments)
+            if not fetched.is_throttled:
+                self._take_turns(fetched)
             if time.monotonic() >= self._report_at and not fetched.is_throttled:
                 self._report_at = time.monotonic() + REPORT_SECONDS
                 await self._report_idle(
@@ -214,10 +229,21 @@ class Lane:
         if self._has_new_partitions:  # only a full response is sure to describe them
             self._has_new_partitions = False
             self._session.reset()
-        plan, max_bytes = self._session.plan(self._positions), self._supervisor.fetch_bytes
+        positions = {key: self._positions[key] for key in self._passed_over} | self._positions
+        plan, max_bytes = self._session.plan(positions), self._supervisor.fetch_bytes
         fetched = await self._source.fetch(connection, plan, max_bytes, MAX_WAIT_MS, self._epochs)
         self._session.accept(fetched.session_id)
         return fetched
+
+    def _take_turns(self, fetched: Fetched) -> None:
+        """Without a session the source serves partitions in our order, and an oversized batch only to the first."""
+        if self._passed_over:
+            del self._passed_over[next(iter(self._passed_over))]
+        for key, row in fetched.partitions.items():
+            if key in self._positions and row.high_watermark > self._positions[key].offset:
+                self._passed_over.setdefault(key)
+            else:
+                self._passed_over.pop(key, None)
 
     def _take(self, cursor: _Cursor, row: PartitionData, asked_ms: int, shipments: _Shipments) -> None:
         key, records = cursor.copy.pair.key, records_of(row)
@@ -294,7 +320,9 @@ class Lane:
             elif self._is_current(cursor):
                 copy = cursor.copy
                 copy.end, copy.complete_ms = sent.report.fill_to, max(copy.complete_ms, complete_ms or 0)
-                copy.has_reached_goal, copy.denial = copy.end >= copy.goal, None
+                copy.was_complete |= complete_ms is not None
+                copy.has_reached_goal = copy.end >= copy.goal
+                copy.obstacle = copy.failing_since = None
                 self._supervisor.on_copied(len(sent.records or b""))
         shipments.clear()  # frees the response while the lane waits for the next
 
@@ -309,15 +337,7 @@ class Lane:
 
 
 def _missed_deletions(cursor: _Cursor) -> Stop | None:
-    """At a gap: whether compaction can have removed a tombstone or marker that applies to records in the copy."""
-    retention_ms = cursor.copy.delete_retention_ms
-    if retention_ms is None or cursor.is_empty or wall_ms() - cursor.copy.complete_ms <= retention_ms:
-        return None
-    return Stop(
-        f"the copy is more than delete.retention.ms ({retention_ms}) behind, and the source has compacted records that "
-        f"it lacks, so deleted keys and aborted transactions could survive; the copy is kept; {COPY_AGAIN}, or "
-        "continue with --accept-compaction"
-    )
+    return None if cursor.is_empty else missed_deletions(cursor.copy.delete_retention_ms, cursor.copy.complete_ms)
 
 
 def _size_bytes(shipments: _Shipments) -> int:

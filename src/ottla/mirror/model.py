@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Final, TypeVar
@@ -80,6 +80,14 @@ def some(names: Iterable[object]) -> str:
     texts = [str(name) for name in names]
     others = len(texts) - NAMES_SHOWN
     return ", ".join(texts[:NAMES_SHOWN]) + (f" and {others:,} more" if others > 0 else "")
+
+
+def by_reason(reasons: Mapping[T, str]) -> dict[str, list[T]]:
+    """Group topics or partitions, so that a common reason is given once."""
+    subjects: dict[str, list[T]] = {}
+    for subject, reason in reasons.items():
+        subjects.setdefault(reason, []).append(subject)
+    return subjects
 
 
 def chunks(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:

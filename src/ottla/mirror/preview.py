@@ -7,11 +7,15 @@ from typing import NamedTuple
 
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled, UnsupportedVersion
 from ottla.mirror.access import PERMISSIONS, read_acls, read_quotas
+from ottla.mirror.comparison import UP_TO_DATE, compare
 from ottla.mirror.groups import is_share_group
-from ottla.mirror.model import ACLS, QUOTAS, Selection, chunks
+from ottla.mirror.hazards import future_timestamps, refused_groups, refused_topics, unreadable_records
+from ottla.mirror.model import ACLS, QUOTAS, Selection, by_reason, chunks, some
 from ottla.mirror.producer_ids import check_producers, highest_id
+from ottla.mirror.resume import ResumePoint
 from ottla.mirror.settings import left_out
 from ottla.mirror.side import TOPICS_PER_REQUEST, Side
+from ottla.mirror.status import CHECK_ATTEMPTS, attended_topics
 from ottla.mirror.survey import Survey, check_selection, check_target, take_survey
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 
@@ -34,14 +38,17 @@ class Omission(NamedTuple):
 
 
 class Preview(NamedTuple):
+    """`failures` are those of the omissions that would make a run fail."""
+
     topics: list[PlannedTopic]
     groups: list[str]
     acls: int
     quotas: int
     not_copied: list[Omission]
+    failures: list[Omission]
 
 
-async def preview(source: Side, target: Side, selection: Selection) -> Preview:
+async def preview(source: Side, target: Side, selection: Selection, *, accepts_compaction: bool = False) -> Preview:
     """Make the checks of a run and list its work. Raises as `Copier.run`."""
     await check_target(target)
     survey = await take_survey(source, target, selection)
@@ -49,22 +56,42 @@ async def preview(source: Side, target: Side, selection: Selection) -> Preview:
     survey.check_not_promoted()
     if survey.new:
         await check_producers(target, await highest_id(source))
-    omissions = [Omission("topic", name, problem) for name, problem in survey.problems.items()]
-    omissions += [Omission("topic", name, "on the target it is not a mirror") for name in survey.conflicts]
+    if accepts_compaction:
+        survey.originals = {name: one.accepting_compaction() for name, one in survey.originals.items()}
+    attended = await attended_topics(target, survey.copying.values())
+    found = await compare(source, target, survey, attempts=CHECK_ATTEMPTS, attended=attended)
+    failures = [Omission("topic", name, problem) for name, problem in found.blocked.items()]
+    omissions = [Omission("topic", name, UP_TO_DATE) for name in found.promoted]
+    stops = found.problems()
+    copied = {key: one.end for key, one in found.verdicts.items() if isinstance(one, ResumePoint)}
+    timestamps: dict[str, str] = {}
     for chunk in chunks(list(survey.originals), TOPICS_PER_REQUEST):
-        for name, settings in (await source.topic_settings(chunk)).items():
-            for setting in () if isinstance(settings, KafkaError) else left_out(settings):
-                omissions.append(Omission("setting", f"{name}: {setting}", "it does not apply to Ottla"))
+        described = (await source.topic_settings(chunk)).items()
+        settings = {name: one for name, one in described if not isinstance(one, KafkaError)}
+        for name, one in settings.items():
+            omissions += [
+                Omission("setting", f"{name}: {text}", "it does not apply to Ottla") for text in left_out(one)
+            ]
+        refused = await refused_topics(source, target, survey, settings)
+        failures += [Omission("topic", name, f"it {problem}") for name, problem in refused.items()]
+        stops = await unreadable_records(source, survey, settings, copied) | stops
+        timestamps |= await future_timestamps(source, target, settings)
+    failures += [Omission("records", some(keys), reason) for reason, keys in by_reason(stops).items()]
+    omissions += [Omission("timestamps", some(names), reason) for reason, names in by_reason(timestamps).items()]
     groups = [one for one in await source.admin.groups.list_groups() if selection.has_group(one.group_id)]
     omissions += [
         Omission("share group", one.group_id, "set its start offsets on the target before it consumes")
         for one in groups
         if is_share_group(one)
     ]
-    acls, quotas = await _count_access(source, target, selection, omissions)
+    acls, quotas = await _count_access(source, target, selection, failures)
     omissions += await _secrets_and_transactions(source)
     copied_groups = [one.group_id for one in groups if not is_share_group(one)]
-    return Preview(await _planned_topics(source, target, survey), copied_groups, acls, quotas, omissions)
+    if copied_groups and (reason := await refused_groups(target)):
+        failures.append(Omission("group", some(copied_groups), f"on the target, {reason}"))
+    return Preview(
+        await _planned_topics(source, target, survey), copied_groups, acls, quotas, failures + omissions, failures
+    )
 
 
 async def _planned_topics(source: Side, target: Side, survey: Survey) -> list[PlannedTopic]:

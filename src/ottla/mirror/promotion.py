@@ -16,9 +16,10 @@ from typing import Final, NamedTuple
 from ottla.config.mirror_mark import COPYING, PROMOTING
 from ottla.errors import InvalidTxnState, InvalidUpdateVersion, KafkaError, RequestTimedOut
 from ottla.mirror.access import AccessCopier
+from ottla.mirror.comparison import Comparison, compare, describe
 from ottla.mirror.groups import GroupCopier
 from ottla.mirror.model import Messages, MirrorError, Selection, chunks, some
-from ottla.mirror.resume import DIVERGED, PARTITIONS_PER_CHECK, Pair, ResumePoint, Stop, find_resume_points
+from ottla.mirror.resume import ResumePoint, Stop
 from ottla.mirror.settings import copy_settings, failures_of
 from ottla.mirror.side import PARTITIONS_PER_REQUEST, Side
 from ottla.mirror.status import PartitionStatus, read_status, selected_mirrors, source_ends
@@ -29,7 +30,6 @@ from ottla.protocol.mirror import PartitionState
 QUIET_SECONDS: Final = 2.0
 """How long the source must receive no record."""
 CHECK_ATTEMPTS: Final = 20
-RETRY_SECONDS: Final = 0.2
 
 
 class AbortedTransaction(NamedTuple):
@@ -68,6 +68,7 @@ class Promotion:
         self._messages = messages
         self._is_forced = is_forced
         self._problems: list[str] = []
+        self._checked = Survey({})
         self._same_history: dict[TopicPartition, TopicId] = {}
         """The partitions whose offsets mean the same in both clusters."""
 
@@ -81,7 +82,11 @@ class Promotion:
         await self._wait_for_leaders(partitions, _is_settled)
         ends = {} if source is None else await self._finish_with_source(source, mirrors)
         status = await read_status(self._target, mirrors.values(), ends)
-        if source is not None and not self._is_forced and (late := [row for row in status if row.lag]):
+        if (
+            source is not None
+            and not self._is_forced
+            and (late := [row for row in status if row.lag and row[:2] in ends])
+        ):
             names = some(TopicPartition(row.topic, row.partition) for row in late)
             self._problems.append(f"the source received records during the promotion, which were not copied: {names}")
         aborted = await self._abort_transactions(list(partitions))
@@ -112,11 +117,12 @@ class Promotion:
         before = await source_ends(source, survey.copying)
         if before and not self._is_forced:
             await asyncio.sleep(quiet_seconds)
-        problems = [f"{name}: {survey.problems[name]}" for name in survey.copying if name in survey.problems]
-        problems += await self._compare(source, survey, before)
-        if survey.copying and (absent := [one.topic.name for one in survey.new]):
-            self._messages.warn(f"the source has topics that are not mirrored: {some(absent)}")
-        self._require_none(problems)
+            survey = await take_survey(source, self._target, self._selection)
+        found = await compare(source, self._target, survey, attempts=1 if self._is_forced else CHECK_ATTEMPTS)
+        self._checked = survey
+        self._note_same_history(found)
+        problems = describe(found.blocked) + describe(found.pending) + describe(found.problems())
+        self._require_none(problems + await _unfinished(source, found, before))
         if topics := [name for name in survey.copying if name in survey.originals]:
             access = AccessCopier(source, self._target, self._selection)
             groups = GroupCopier(source, self._target, self._selection, self._messages)
@@ -126,52 +132,17 @@ class Promotion:
                 principals = some(sorted({acl.principal for acl in access.extra_acls}))
                 self._messages.warn(f"the target has ACLs that the source lacks or has revoked, for {principals}")
 
-    async def _compare(self, source: Side, survey: Survey, before: Mapping[TopicPartition, int]) -> list[str]:
-        """Describe how the mirrors differ from their originals."""
-        found: dict[str, list[object]] = {}
-        pairs = []
-        for name, mirror in survey.mirrors.items():
-            if (original := survey.originals.get(name)) is None:
+    def _note_same_history(self, found: Comparison) -> None:
+        for name, mirror in found.survey.mirrors.items():
+            if name not in found.survey.originals:
                 continue
-            if mirror.mark.state == PROMOTING:  # it was checked, and may have markers of its own by now
-                self._same_history |= {
-                    key: topic_id
-                    for key, topic_id in mirror.partitions.items()
-                    if key.partition not in mirror.mark.diverged
-                }
-                continue
-            if len(original.topic.partitions) > len(mirror.topic.partitions):
-                found.setdefault("the source has more partitions; run `ottla mirror run`", []).append(name)
-            is_compacted = original.delete_retention_ms is not None
-            pairs += [Pair(key, original.topic.topic_id, one, is_compacted) for key, one in mirror.partitions.items()]
-        points = await self._resume_points(source, pairs)
-        stable = await source.admin.list_offsets(dict.fromkeys(points, LATEST_TIMESTAMP), IsolationLevel.READ_COMMITTED)
-        for pair in pairs:
-            key, point = pair.key, points[pair.key]
-            if key.partition in survey.mirrors[key.topic].mark.diverged:
-                point = DIVERGED
-            if isinstance(point, ResumePoint) or (isinstance(point, Stop) and not point.has_diverged):
-                self._same_history[key] = pair.target_id
-            last_stable = stable[key]
-            stable_offset = last_stable if isinstance(last_stable, KafkaError) else last_stable.offset
-            if reason := _why_incomplete(point, before.get(key), stable_offset):
-                found.setdefault(reason, []).append(key)
-        return [f"{some(names)}: {reason}" for reason, names in found.items()]
-
-    async def _resume_points(
-        self, source: Side, pairs: list[Pair]
-    ) -> dict[TopicPartition, ResumePoint | Stop | KafkaError]:
-        points: dict[TopicPartition, ResumePoint | Stop | KafkaError] = {}
-        for attempt in range(1 if self._is_forced else CHECK_ATTEMPTS):
-            if attempt:
-                await asyncio.sleep(RETRY_SECONDS)
-                await source.refresh()
-                await self._target.refresh()
-            for chunk in chunks(pairs, PARTITIONS_PER_CHECK):
-                points |= await find_resume_points(source, self._target, chunk)
-            if not (pairs := [pair for pair in pairs if isinstance(points[pair.key], KafkaError)]):
-                break
-        return points
+            for key, topic_id in mirror.partitions.items():
+                verdict = found.verdicts.get(key)  # none if its promotion has begun
+                has_diverged = key.partition in mirror.mark.diverged or (
+                    isinstance(verdict, Stop) and verdict.has_diverged
+                )
+                if not has_diverged and not isinstance(verdict, KafkaError):
+                    self._same_history[key] = topic_id
 
     # ---- 2. to 5.
 
@@ -217,6 +188,7 @@ class Promotion:
         try:
             failures = await groups.copy(self._same_history, is_final=True)
             ends = await source_ends(source, mirrors)
+            self._problems += await self._late_changes(source, ends)
         except (KafkaError, MirrorError) as error:
             failures, ends = [f"the final group offsets were not copied: {error}"], {}
         self._require_none(failures)
@@ -228,6 +200,19 @@ class Promotion:
                 f"{some(groups.active)}"
             )
         return ends
+
+    async def _late_changes(self, source: Side, ends: Mapping[TopicPartition, int]) -> list[str]:
+        """Describe what the source has created since the check, and the partitions whose end it does not report."""
+        checked, late = self._checked.source_topics, []
+        for name, topic in (await source.refresh()).items():
+            is_known = name in checked and checked[name].topic_id == topic.topic_id
+            if self._selection.has_topic(name) and not (
+                is_known and len(checked[name].partitions) == len(topic.partitions)
+            ):
+                late.append(name)
+        problems = dict.fromkeys(late, "the source created or grew it during the promotion, which was not copied")
+        unknown = [key for key in self._same_history if key not in ends]
+        return describe(problems) + describe(dict.fromkeys(unknown, "its last records on the source were not checked"))
 
     async def _abort_transactions(self, partitions: list[TopicPartition]) -> list[AbortedTransaction]:
         """No coordinator of the target knows them, so they would block `read_committed` consumers for good."""
@@ -253,11 +238,21 @@ def _is_settled(state: PartitionState) -> bool:
     return not state.is_copying and state.high_watermark == state.log_end
 
 
-def _why_incomplete(point: ResumePoint | Stop | KafkaError, end_before: int | None, stable: int | KafkaError) -> str:
-    if isinstance(point, Stop):
-        return point.reason
-    if isinstance(point, KafkaError) or isinstance(stable, KafkaError):
-        return f"the copy cannot be checked: {point if isinstance(point, KafkaError) else stable}"
+async def _unfinished(source: Side, found: Comparison, before: Mapping[TopicPartition, int]) -> list[str]:
+    """Describe the partitions that could continue, but are not at the end of a quiet source."""
+    points = {key: one for key, one in found.verdicts.items() if isinstance(one, ResumePoint)}
+    stable = await source.admin.list_offsets(dict.fromkeys(points, LATEST_TIMESTAMP), IsolationLevel.READ_COMMITTED)
+    reasons = {}
+    for key, point in points.items():
+        last_stable = stable[key]
+        if isinstance(last_stable, KafkaError):
+            reasons[key] = f"the copy cannot be checked: {last_stable}"
+        elif reason := _why_incomplete(point, before.get(key), last_stable.offset):
+            reasons[key] = reason
+    return describe(reasons)
+
+
+def _why_incomplete(point: ResumePoint, end_before: int | None, stable: int) -> str:
     if max(point.source_end, stable) != end_before:
         return "producers still write to the source; stop them"
     if point.end < point.source_end:

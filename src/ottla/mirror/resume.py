@@ -6,15 +6,17 @@ because the copy has the target's leader epochs, which say nothing about the sou
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final, NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple, TypeAlias
 
 from ottla.errors import KafkaError, OffsetNotAvailable
+from ottla.mirror.model import chunks, wall_ms
 from ottla.mirror.side import NO_RETRIES, Side
-from ottla.mirror.survey import COPY_AGAIN
+from ottla.mirror.survey import COPY_AGAIN, Mirror, Original, Survey
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, NO_LEADER_EPOCH, TopicId, TopicPartition
 from ottla.protocol.mirror import FILLER_OFFSETS, PartitionState
 from ottla.records.batch import CURRENT_MAGIC, MAGIC_AT, RecordBatch
+from ottla.records.span import measure_batches
 
 PARTITIONS_PER_CHECK: Final = 64
 """Bounds the batches that are in memory at once."""
@@ -27,6 +29,16 @@ class Pair(NamedTuple):
     source_id: TopicId
     target_id: TopicId
     is_compacted: bool
+    is_first_pass: bool = False
+    """Whether the copy has never been complete, so that records which the source has deleted are no loss."""
+
+
+def pairs_of(original: Original, mirror: Mirror) -> list[Pair]:
+    is_compacted = original.delete_retention_ms is not None
+    return [
+        Pair(key, original.topic.topic_id, target_id, is_compacted, mirror.mark.is_first_pass)
+        for key, target_id in mirror.partitions.items()
+    ]
 
 
 class ResumePoint(NamedTuple):
@@ -37,7 +49,13 @@ class ResumePoint(NamedTuple):
     source_end: int
     epoch: int = NO_LEADER_EPOCH
     is_empty: bool = False
-    """Whether no record has been copied yet."""
+    """Whether no record has been copied yet, or none that the source still has."""
+    is_overtaken: bool = False
+    """Whether the source has deleted the records that follow those of a first pass."""
+
+    @property
+    def next_offset(self) -> int:
+        return max(self.end, self.source_start)
 
 
 class Stop(NamedTuple):
@@ -46,6 +64,8 @@ class Stop(NamedTuple):
     reason: str
     has_diverged: bool = False
 
+
+Verdict: TypeAlias = ResumePoint | Stop | KafkaError
 
 DIVERGED: Final = Stop(
     "the source has lost or replaced records that were copied, as after an unclean election or a restore; the copy is "
@@ -56,29 +76,82 @@ DIVERGED: Final = Stop(
 
 def old_format(offset: int) -> Stop:
     return Stop(
-        f"offset {offset} is in a message format from before Kafka 0.11, which cannot be mirrored; trim the topic on "
-        "the source, or leave it out with --exclude-topic"
+        f"offset {offset} is in a message format from before Kafka 0.11, which cannot be mirrored; leave the topic out "
+        "with --exclude-topic, or save those records, of which the source has the only copy, and then trim them"
     )
 
 
+def overtaken(point: ResumePoint) -> Stop:
+    return Stop(
+        f"the source deleted offsets {point.end} to {point.source_start - 1} before they were copied; the copy is "
+        f"kept; {COPY_AGAIN}"
+    )
+
+
+def missed_deletions(retention_ms: int | None, complete_ms: int) -> Stop | None:
+    """At a gap: whether compaction can have removed a tombstone or marker that applies to records in the copy."""
+    if retention_ms is None or wall_ms() - complete_ms <= retention_ms:
+        return None
+    return Stop(
+        f"the copy is more than delete.retention.ms ({retention_ms}) behind, and the source has compacted records that "
+        f"it lacks, so deleted keys and aborted transactions could survive; continue with --accept-compaction, or copy "
+        f"it anew: {COPY_AGAIN}"
+    )
+
+
+async def find_obstacles(
+    source: Side, survey: Survey, points: Mapping[Pair, ResumePoint]
+) -> dict[TopicPartition, Stop]:
+    """Read the source's next batch for each resume point, and return the partitions that would stop at it."""
+    stops = {}
+    for chunk in chunks(list(points), PARTITIONS_PER_CHECK):
+        batches = await source.batches_at({pair.key: (pair.source_id, points[pair].next_offset) for pair in chunk})
+        for pair in chunk:
+            key, point, batch = pair.key, points[pair], batches[pair.key]
+            if isinstance(batch, KafkaError):
+                continue
+            if is_old_format(batch):
+                stops[key] = old_format(point.next_offset)
+            elif not point.is_empty and measure_batches(memoryview(batch), point.end, point.epoch).has_gaps:
+                retention_ms, mark = survey.originals[key.topic].delete_retention_ms, survey.mirrors[key.topic].mark
+                if stop := missed_deletions(retention_ms, mark.complete_ms):
+                    stops[key] = stop
+    return stops
+
+
+def is_old_format(batch: bytes) -> bool:
+    return bool(batch) and batch[MAGIC_AT] != CURRENT_MAGIC
+
+
+def is_same_batch(copy: bytes | KafkaError, original: bytes | KafkaError) -> bool:
+    """Compare two results of `Side.batches_at`, either of which may have been compacted. Raises their errors."""
+    if isinstance(original, bytes) and is_old_format(original):
+        return False
+    ours, theirs = _batch(copy), _batch(original)
+    return ours is not None and theirs is not None and _is_same(ours, theirs, may_be_compacted=True)
+
+
 async def find_resume_points(
-    source: Side, target: Side, pairs: Sequence[Pair]
-) -> dict[TopicPartition, ResumePoint | Stop | KafkaError]:
-    """Check at most `PARTITIONS_PER_CHECK` partitions. An error means that the check should be repeated."""
-    results: dict[TopicPartition, ResumePoint | Stop | KafkaError] = {}
+    source: Side, target: Side, pairs: Sequence[Pair], *, is_observer: bool = False, reads_batches: bool = True
+) -> dict[TopicPartition, Verdict]:
+    """Check at most `PARTITIONS_PER_CHECK` partitions. An error means that the check should be repeated.
+
+    For an observer, the copy ends with what is durable. Without `reads_batches`, only offsets are compared.
+    """
+    results: dict[TopicPartition, Verdict] = {}
     states: dict[TopicPartition, PartitionState] = {}
     for key, state in (await target.describe({one.key: one.target_id for one in pairs}, NO_RETRIES)).items():
         if isinstance(state, KafkaError):
             results[key] = state
-        elif state.high_watermark < state.log_end:
+        elif state.high_watermark < state.log_end and not is_observer:
             results[key] = OffsetNotAvailable("the target has not flushed the last copy yet")
         else:
-            states[key] = state
+            states[key], state.log_end = state, state.high_watermark
     filled = [one for one in pairs if one.key in states and states[one.key].log_start < states[one.key].log_end]
     copied = await target.batches_at({one.key: (one.target_id, states[one.key].log_end - 1) for one in filled})
     # A new leader withholds its high watermark until that has caught up (KIP-207), so a lower one is a loss.
     ends = await source.offsets(list(states), LATEST_TIMESTAMP, NO_RETRIES)
-    wanted = {one.key: (one.source_id, states[one.key].log_end - 1) for one in filled}
+    wanted = {one.key: (one.source_id, states[one.key].log_end - 1) for one in filled if reads_batches}
     originals = await source.batches_at(
         {key: where for key, where in wanted.items() if isinstance(end := ends[key], int) and where[1] < end}
     )
@@ -88,7 +161,10 @@ async def find_resume_points(
         if key in states:
             try:
                 point = ResumePoint(states[key].log_end, _offset(starts[key]), _offset(ends[key]))
-                results[key] = _judge(pair, states[key], point, _batch(copied.get(key)), originals.get(key))
+                copy = _batch(copied.get(key))
+                results[key] = verdict = _judge_offsets(pair, states[key], point, copy)
+                if reads_batches and isinstance(verdict, ResumePoint) and verdict.end > verdict.source_start:
+                    results[key] = _judge_batches(pair, verdict, copy, originals.get(key))
             except KafkaError as error:
                 results[key] = error
     return results
@@ -106,21 +182,22 @@ def _batch(result: bytes | KafkaError | None) -> RecordBatch | None:
     return RecordBatch(result) if result else None
 
 
-def _judge(
-    pair: Pair, state: PartitionState, point: ResumePoint, copy: RecordBatch | None, read: bytes | KafkaError | None
+def _judge_offsets(
+    pair: Pair, state: PartitionState, point: ResumePoint, copy: RecordBatch | None
 ) -> ResumePoint | Stop:
     if point.source_end < point.end:
         return DIVERGED
     if not point.end or (not state.log_start and copy is not None and _is_leading_filler(copy)):
-        point = point._replace(is_empty=True)
-    elif point.end < point.source_start:
-        return Stop(
-            f"the source deleted offsets {point.end} to {point.source_start - 1} before they were copied; the copy is "
-            f"kept; {COPY_AGAIN}"
-        )
-    if point.end <= point.source_start:
-        return point
-    if isinstance(read, bytes) and read and read[MAGIC_AT] != CURRENT_MAGIC:
+        return point._replace(is_empty=True)
+    if point.end < point.source_start:
+        return point._replace(is_empty=True, is_overtaken=True) if pair.is_first_pass else overtaken(point)
+    return point
+
+
+def _judge_batches(
+    pair: Pair, point: ResumePoint, copy: RecordBatch | None, read: bytes | KafkaError | None
+) -> ResumePoint | Stop:
+    if isinstance(read, bytes) and is_old_format(read):
         return old_format(point.end - 1)
     original = _batch(read)
     if original is None or original.base_offset >= point.end:  # the source has no batch there

@@ -1,26 +1,41 @@
-"""`ottla mirror status`: how far each mirror is, according to the target and, if it responds, the source."""
+"""`ottla mirror status`: how far each mirror is, and what keeps the copy from being complete."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
+from ottla.config.mirror_mark import COPYING
 from ottla.errors import KafkaError
+from ottla.mirror.comparison import Comparison, compare
 from ottla.mirror.model import MirrorError, Selection, some
+from ottla.mirror.resume import ResumePoint, Stop
 from ottla.mirror.side import NO_RETRIES, Side
-from ottla.mirror.survey import Mirror, check_target, reach_source, read_mirrors
+from ottla.mirror.survey import Mirror, check_target, reach_source, read_mirrors, take_survey
 from ottla.model import LATEST_TIMESTAMP, TopicPartition, format_uuid
+
+STOPPED: Final = "stopped"
+IDLE: Final = "idle"
+MISSING: Final = "missing"
+UNAVAILABLE: Final = "unavailable"
+UNVERIFIED: Final = "unverified"
+
+IDLE_SECONDS: Final = 30.0
+"""How long a complete copy without a copier still counts as copying."""
+CHECK_ATTEMPTS: Final = 3
+_NO_COPIER: Final = "the copy lacks records, and no copier is working on it; is `ottla mirror run` running?"
 
 
 class PartitionStatus(NamedTuple):
     """One mirrored partition. Unknown values are None.
 
     Attributes:
+        state: That of its mark, or one of this module's constants.
         end_offset: The target's high watermark.
         source_end_offset: The source's, now or at the copier's last report.
         lag: The offsets in between.
         lag_seconds: How long ago a copier last found the partition complete.
-        problem: Why it is stopped or unavailable, or else why group offsets, settings, ACLs or quotas are not copied.
+        problem: Why it is not being copied, or else why group offsets, settings, ACLs or quotas are not copied.
     """
 
     topic: str
@@ -74,14 +89,14 @@ async def read_status(
     rows = []
     for key, state in sorted(states.items(), key=lambda item: item[0]):
         if isinstance(state, KafkaError):
-            rows.append(PartitionStatus(*key, "unavailable", None, ends.get(key), None, None, str(state)))
+            rows.append(PartitionStatus(*key, UNAVAILABLE, None, ends.get(key), None, None, str(state)))
             continue
         is_reported = state.source_end >= 0
         end = ends.get(key, state.source_end if is_reported else None)
         rows.append(
             PartitionStatus(
                 *key,
-                state="stopped" if state.problem and state.is_copying else marks[key.topic].state,
+                state=STOPPED if state.problem and state.is_copying else marks[key.topic].state,
                 end_offset=state.high_watermark,
                 source_end_offset=end,
                 lag=None if end is None else max(end - state.high_watermark, 0),
@@ -89,4 +104,55 @@ async def read_status(
                 problem=state.problem or state.metadata_problem,
             )
         )
+    return rows
+
+
+async def check_status(source: Side, target: Side, selection: Selection) -> list[PartitionStatus]:
+    """Describe every selected partition that the source or a mirror has. Raises `MirrorError` or `KafkaError`."""
+    survey = await take_survey(source, target, selection)
+    attended = await attended_topics(target, survey.copying.values())
+    found = await compare(source, target, survey, attempts=CHECK_ATTEMPTS, attended=attended)
+    ends = await source_ends(source, {name: one for name, one in survey.mirrors.items() if name not in survey.copying})
+    ends |= {key: one.source_end for key, one in found.verdicts.items() if isinstance(one, ResumePoint)}
+    problems = found.problems()
+    rows = []
+    for row in await read_status(target, survey.mirrors.values(), ends):
+        key = TopicPartition(row.topic, row.partition)
+        if row.topic in found.blocked or isinstance(found.verdicts.get(key), Stop):
+            rows.append(row._replace(state=STOPPED, problem=found.blocked.get(row.topic) or problems[key]))
+        elif key in problems:
+            rows.append(row._replace(state=UNAVAILABLE, problem=problems[key]))
+        else:
+            rows.append(_without_copier(row) if key in found.verdicts and row.topic not in attended else row)
+    return sorted([*rows, *_missing(found)], key=lambda row: row[:2])
+
+
+async def attended_topics(target: Side, mirrors: Collection[Mirror]) -> set[str]:
+    """Return the mirrors that a copier has reported on lately. An older broker says only whether one ever has."""
+    states = await target.describe({key: topic_id for one in mirrors for key, topic_id in one.partitions.items()})
+    return {
+        key.topic
+        for key, one in states.items()
+        if not isinstance(one, KafkaError) and not one.is_unattended and (one.source_end >= 0 or one.problem)
+    }
+
+
+def _without_copier(row: PartitionStatus) -> PartitionStatus:
+    if row.state == STOPPED and row.lag == 0:  # the cause that a copier reported has passed
+        row = row._replace(state=COPYING, problem=None)
+    if row.state != COPYING:
+        return row
+    if row.lag:
+        return row._replace(state=IDLE, problem=_NO_COPIER)
+    return row._replace(state=IDLE) if row.lag_seconds is None or row.lag_seconds > IDLE_SECONDS else row
+
+
+def _missing(found: Comparison) -> list[PartitionStatus]:
+    """Describe the source's partitions that the target has no mirror of."""
+    rows = []
+    for name, problem in (found.pending | found.blocked).items():
+        mirror, original = found.survey.mirrors.get(name), found.survey.source_topics.get(name)
+        first = 0 if mirror is None else len(mirror.topic.partitions)
+        count = 0 if original is None else len(original.partitions)
+        rows += [PartitionStatus(name, one, MISSING, None, None, None, None, problem) for one in range(first, count)]
     return rows

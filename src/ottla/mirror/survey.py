@@ -10,14 +10,16 @@ from ottla.client.admin.configs import ConfigEntry
 from ottla.client.metadata import TopicInfo
 from ottla.config.mirror_mark import COPYING, MirrorMark
 from ottla.config.topic_settings import FORMAT, JAFKA_FORMAT, MIRROR
-from ottla.config.values import ConfigError
+from ottla.config.values import INT64_MAX, ConfigError
 from ottla.errors import KafkaError, NetworkException, UnknownTopicOrPartition
 from ottla.mirror.model import MirrorError, Selection, SourceUnreachable, some
 from ottla.mirror.side import Side
 from ottla.model import TopicId, TopicPartition, format_uuid
 from ottla.protocol.mirror import ChangedTopic
 
-COPY_AGAIN: Final = "to copy the topic again, delete it on the target"
+COPY_AGAIN: Final = (
+    "it may be the only copy of some records, so save those before you delete it on the target to copy the topic again"
+)
 _POLICY: Final = "cleanup.policy"
 _DELETE_RETENTION: Final = "delete.retention.ms"
 
@@ -45,6 +47,17 @@ class Original(NamedTuple):
     topic: TopicInfo
     delete_retention_ms: int | None
 
+    def accepting_compaction(self) -> Original:
+        """Return it as if its tombstones were kept forever, so that none can seem to have been missed."""
+        return self if self.delete_retention_ms is None else self._replace(delete_retention_ms=INT64_MAX)
+
+
+class Conflict(NamedTuple):
+    """A topic of the source, and the target's ordinary topic of that name."""
+
+    original: TopicInfo
+    topic: TopicInfo
+
 
 @dataclass(slots=True)
 class Survey:
@@ -53,14 +66,16 @@ class Survey:
     Attributes:
         mirrors: The target's mirrors.
         originals: The source's topics that can be copied, whether or not they have a mirror yet.
-        conflicts: The source's topics that exist on the target as ordinary topics, with their ids there.
+        conflicts: The source's topics that exist on the target as ordinary topics.
         problems: Why a mirror cannot be continued, or another topic cannot be copied.
+        source_topics: All of those that the source has.
     """
 
     mirrors: dict[str, Mirror]
     originals: dict[str, Original] = field(default_factory=dict)
-    conflicts: dict[str, TopicId] = field(default_factory=dict)
+    conflicts: dict[str, Conflict] = field(default_factory=dict)
     problems: dict[str, str] = field(default_factory=dict)
+    source_topics: dict[str, TopicInfo] = field(default_factory=dict)
 
     @property
     def new(self) -> list[Original]:
@@ -80,7 +95,8 @@ class Survey:
         if self.conflicts:
             raise MirrorError(
                 f"the target already has {some(self.conflicts)}, not as mirrors: it was promoted, or source and target "
-                "are swapped. Otherwise delete these topics there, or leave them out with --exclude-topic"
+                "are swapped. Otherwise leave these topics out with --exclude-topic, or delete those that hold no "
+                "records there; a promoted topic has the only copy of its new ones"
             )
 
 
@@ -109,7 +125,7 @@ async def read_mirrors(target: Side) -> tuple[dict[str, TopicInfo], dict[str, Mi
             del topics[name]
         elif isinstance(settings, KafkaError):
             raise type(settings)(f"the settings of {name} on the target cannot be read: {settings}")
-        elif text := _value(settings, MIRROR):
+        elif text := value_of(settings, MIRROR):
             try:
                 mirrors[name] = Mirror(topics[name], MirrorMark.parse(text), text)
             except ConfigError as error:
@@ -134,6 +150,7 @@ async def take_survey(source: Side, target: Side, selection: Selection) -> Surve
     _check_clusters(source, target, mirrors)
     survey = Survey({name: mirror for name, mirror in mirrors.items() if selection.has_topic(name)})
     selected = [name for name in topics if selection.has_topic(name)]
+    survey.source_topics = {name: topics[name] for name in selected}
     described = await source.topic_settings(selected, [_POLICY, _DELETE_RETENTION, FORMAT, MIRROR])
     for name, settings in described.items():
         if isinstance(settings, KafkaError):
@@ -141,12 +158,12 @@ async def take_survey(source: Side, target: Side, selection: Selection) -> Surve
         elif _source_of(settings) == target.cluster_id:
             raise MirrorError(f"source and target are swapped: {name} on {source.address} mirrors {target.address}")
         elif name in existing and name not in mirrors:
-            survey.conflicts[name] = existing[name].topic_id
+            survey.conflicts[name] = Conflict(topics[name], existing[name])
         elif problem := _problem(topics[name], settings, mirrors.get(name)):
             survey.problems[name] = problem
         else:
-            is_compacted = "compact" in _value(settings, _POLICY)
-            retention_ms = int(_value(settings, _DELETE_RETENTION) or 0) if is_compacted else None
+            is_compacted = "compact" in value_of(settings, _POLICY)
+            retention_ms = int(value_of(settings, _DELETE_RETENTION) or 0) if is_compacted else None
             survey.originals[name] = Original(topics[name], retention_ms)
     for name in survey.mirrors.keys() - topics.keys():
         survey.problems[name] = "the source has deleted the topic, or hides it from this user; the copy is kept"
@@ -163,8 +180,8 @@ def _check_clusters(source: Side, target: Side, mirrors: Mapping[str, Mirror]) -
         if mirror.mark.cluster_id != source.cluster_id:
             raise MirrorError(
                 f"{name} on the target mirrors the cluster {mirror.mark.cluster_id} at {mirror.mark.address}, but "
-                f"{source.address} is the cluster {source.cluster_id}. A target has one source: promote or delete its "
-                "mirrors first"
+                f"{source.address} is the cluster {source.cluster_id}. A target has one source: promote its mirrors "
+                "first, or use another target"
             )
 
 
@@ -173,17 +190,17 @@ def _problem(topic: TopicInfo, settings: Mapping[str, ConfigEntry], mirror: Mirr
         return f"the source has deleted the topic and created it again; the copy of the old one is kept; {COPY_AGAIN}"
     if mirror is not None and len(mirror.topic.partitions) > len(topic.partitions):
         return f"the source has fewer partitions than the copy, which is kept; {COPY_AGAIN}"
-    if _value(settings, FORMAT) == JAFKA_FORMAT:
+    if value_of(settings, FORMAT) == JAFKA_FORMAT:
         return "a topic in Jafka's format cannot be mirrored; leave it out with --exclude-topic"
     return None
 
 
 def _source_of(settings: Mapping[str, ConfigEntry]) -> str | None:
     try:
-        return MirrorMark.parse(_value(settings, MIRROR)).cluster_id
+        return MirrorMark.parse(value_of(settings, MIRROR)).cluster_id
     except ConfigError:
         return None
 
 
-def _value(settings: Mapping[str, ConfigEntry], name: str) -> str:
+def value_of(settings: Mapping[str, ConfigEntry], name: str) -> str:
     return (settings[name].value or "") if name in settings else ""

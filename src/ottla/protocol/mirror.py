@@ -26,7 +26,8 @@ class CopiedPartition(Struct):
     """The copier's report. Without `expected_end` or a problem, the partition is only described.
 
     A copy is refused unless the log ends at `expected_end`. `fill_to` is where the log must end if that is past the
-    batches. `probe_offset` requests `is_blank`. An empty `metadata_problem` clears the last one.
+    batches. `probe_offset` requests `is_blank`. An empty `metadata_problem` clears the last one. `is_leaving` says
+    that the copier is about to exit.
     """
 
     expected_end: int = int64(default=-1)
@@ -36,6 +37,7 @@ class CopiedPartition(Struct):
     probe_offset: int = int64(default=-1)
     problem: str | None = string(nullable="0+", default=None)
     metadata_problem: str | None = string(nullable="0+", default=None)
+    is_leaving: bool = boolean(tag=0)
 
 
 class ChangedTopic(Struct):
@@ -58,7 +60,8 @@ class MirrorRequest(Message, versions="0", flexible="0+"):
 class PartitionState(Struct):
     """A partition as its leader sees it. `source_end` is -1 until a copier has reported to this leader.
 
-    `is_blank` means that no batch lies between `probe_offset` and the high watermark.
+    `is_blank` means that no batch lies between `probe_offset` and the high watermark. `is_unattended` means that no
+    copier has reported lately.
     """
 
     is_mirror: bool = boolean()
@@ -71,6 +74,7 @@ class PartitionState(Struct):
     lag_ms: int = int64(default=-1)
     problem: str | None = string(nullable="0+", default=None)
     metadata_problem: str | None = string(nullable="0+", default=None)
+    is_unattended: bool = boolean(tag=0)
 
 
 class MirrorResponse(Message, versions="0", flexible="0+"):

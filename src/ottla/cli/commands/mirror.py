@@ -29,19 +29,18 @@ from ottla.cli.common.output import (
 from ottla.cli.common.progress import Progress, progress_bar
 from ottla.config.mirror_mark import COPYING
 from ottla.errors import KafkaError
+from ottla.mirror.comparison import describe
 from ottla.mirror.copier import Copier, Summary
 from ottla.mirror.model import Messages, MirrorError, Selection, SourceUnreachable, some
 from ottla.mirror.preview import Preview, preview
 from ottla.mirror.promotion import QUIET_SECONDS, Incomplete, Promoted, Promotion
 from ottla.mirror.side import Side
-from ottla.mirror.status import PartitionStatus, read_status, selected_mirrors, source_ends
+from ottla.mirror.status import IDLE, UNVERIFIED, PartitionStatus, check_status, read_status, selected_mirrors
 from ottla.mirror.survey import Mirror, reach_source
 from ottla.model import TopicPartition
 
 LOST_SOURCE_SECONDS: Final = 5.0
 """How long `status` and `promote --force` wait for a source that may be lost."""
-IDLE_SECONDS: Final = 30.0
-"""A running copier reports more often than this, once it has caught up."""
 
 
 @click.group()
@@ -76,7 +75,7 @@ def _run(work: Awaitable[int]) -> None:
 @source_options
 @selection_options
 @click.option("--until", type=click.Choice(["end"]), help="Stop at the offsets that the source has now.")
-@click.option("--dry-run", is_flag=True, help="List what would be copied and what cannot be.")
+@click.option("--dry-run", is_flag=True, help="List what would be copied, and exit with 1 if a run would fail.")
 @click.option(
     "--accept-compaction", is_flag=True, help="Continue compacted topics that may have missed tombstones and markers."
 )
@@ -103,8 +102,9 @@ def run_mirror(
     async def work() -> int:
         async with aclosing(source.side()) as original, aclosing(Side(bootstrap, cluster_settings())) as target:
             if dry_run:
-                _print_preview(await preview(original, target, selection), as_json=as_json)
-                return DONE
+                found = await preview(original, target, selection, accepts_compaction=accept_compaction)
+                _print_preview(found, as_json=as_json)
+                return FAILED if found.failures else DONE
             with _progress() as on_progress:
                 copier = Copier(
                     original,
@@ -150,10 +150,19 @@ def _progress() -> Iterator[Callable[[int, int], None]]:
 
 
 def _print_preview(found: Preview, *, as_json: bool) -> None:
+    problems = [f"{one.name} ({one.kind}): {one.reason}" for one in found.failures]
+    for problem in problems:
+        say_error(problem)
     if as_json:
         topics, omissions = [one._asdict() for one in found.topics], [one._asdict() for one in found.not_copied]
-        work = {**found._asdict(), "topics": topics, "not_copied": omissions}
-        print_json({**Summary(0, 0, 0, is_promoted=False, problems=[])._asdict(), "preview": work})
+        work = {
+            "topics": topics,
+            "groups": found.groups,
+            "acls": found.acls,
+            "quotas": found.quotas,
+            "not_copied": omissions,
+        }
+        print_json({**Summary(0, 0, 0, is_promoted=False, problems=problems)._asdict(), "preview": work})
         return
     rows = [(one.topic, "create" if one.is_new else "continue", one.partitions, one.offsets) for one in found.topics]
     print_table(["topic", "action", "partitions", "offsets to copy"], rows)
@@ -170,49 +179,58 @@ def _print_preview(found: Preview, *, as_json: bool) -> None:
 @json_option
 @bootstrap_option
 def status(*, source: SourceOptions, selection: Selection, by_partition: bool, as_json: bool, bootstrap: str) -> None:
-    """Show how far each mirror is behind its source. Exits with 1 if something cannot be copied.
+    """Show how far each mirror is behind its source. Exits with 1 if something is not being copied.
 
-    By default the source is looked for where the last copier found it. If it does not respond, the lag is that of the
-    copier's last report.
+    It compares both clusters, so give it the topic options of `ottla mirror run`. By default the source is looked for
+    where the last copier found it. If it does not respond, the exit code is 3, and the lag that of the last report.
     """
 
     async def work() -> int:
         async with aclosing(Side(bootstrap, cluster_settings())) as target:
             mirrors = await selected_mirrors(target, selection)
-            rows = await read_status(target, mirrors.values(), await _live_ends(source, mirrors))
+            rows, code = await _check_status(source, target, selection, mirrors)
         if as_json:
             print_json([row._asdict() for row in rows])
         elif not rows:
             say("there are no mirrors")
         else:
             _print_status(rows, by_partition=by_partition)
-        problems: dict[str, list[TopicPartition]] = {}
-        for row in rows:
-            if row.problem is not None:
-                problems.setdefault(row.problem, []).append(TopicPartition(row.topic, row.partition))
-        for problem, keys in problems.items():
-            say_error(f"{some(keys)}: {problem}")
-        if rows and all(row.lag_seconds is None or row.lag_seconds > IDLE_SECONDS for row in rows):
+        problems = describe({TopicPartition(row.topic, row.partition): row.problem for row in rows if row.problem})
+        for problem in problems:
+            say_error(problem)
+        if any(row.state == IDLE and not row.problem for row in rows):
             say("no copier has found these mirrors complete lately; is `ottla mirror run` running?")
-        return FAILED if problems else DONE
+        return code or (FAILED if problems else DONE)
 
     _run(work())
 
 
-async def _live_ends(options: SourceOptions, mirrors: Mapping[str, Mirror]) -> dict[TopicPartition, int]:
+async def _check_status(
+    options: SourceOptions, target: Side, selection: Selection, mirrors: Mapping[str, Mirror]
+) -> tuple[list[PartitionStatus], int]:
+    """Return the rows, and the exit code that applies if the clusters could not be compared."""
     try:
         async with _source_of(options, mirrors) as source:
-            return {} if source is None else await asyncio.wait_for(source_ends(source, mirrors), LOST_SOURCE_SECONDS)
+            if source is None and not mirrors:
+                return [], DONE
+            if source is None:
+                raise MirrorError("the source's address is unknown; name it with --source")
+            async with asyncio.timeout(LOST_SOURCE_SECONDS):
+                await reach_source(source)
+            return await check_status(source, target, selection), DONE
     except (KafkaError, MirrorError, TimeoutError) as error:
-        say(f"the lag is that of the copier's last report: {str(error) or 'the source does not respond'}")
-        return {}
+        cause = str(error) or "the source does not respond"
+        say_error(f"the copy cannot be verified, and the lag is that of the copier's last report: {cause}")
+        rows = await read_status(target, mirrors.values(), {})
+        code = UNREACHABLE if isinstance(error, SourceUnreachable | TimeoutError) else FAILED
+        return [row._replace(state=UNVERIFIED) if row.state == COPYING else row for row in rows], code
 
 
 @asynccontextmanager
 async def _source_of(options: SourceOptions, mirrors: Mapping[str, Mirror]) -> AsyncIterator[Side | None]:
-    """Yield the source that the options name, or else the marks. It is None without a mirror or an address."""
+    """Yield the source that the options name, or else the marks. It is None without an address."""
     address = options.address or next((one.mark.address for one in mirrors.values()), None)
-    if not mirrors or not address:
+    if not address:
         yield None
         return
     async with aclosing(options.side(address)) as source:
@@ -227,7 +245,7 @@ def _print_status(rows: Sequence[PartitionStatus], *, by_partition: bool) -> Non
     table = []
     for topic, group in groupby(rows, lambda row: row.topic):
         partitions = list(group)
-        state = next((row.state for row in partitions if row.state != COPYING), COPYING)
+        state = max(partitions, key=lambda row: (row.state not in (COPYING, IDLE), row.state != COPYING)).state
         lags = [row.lag for row in partitions if row.lag is not None]
         table.append(
             (topic, state, len(partitions), sum(lags) if len(lags) == len(partitions) else None, _seconds(partitions))
@@ -259,7 +277,8 @@ def promote(
 ) -> None:
     """Check that the copy is complete, copy the final group offsets, and make the mirrors writable.
 
-    Stop the source's producers and consumers first. By default the source is looked for where the last copier found it.
+    Stop the source's producers and consumers first. Every selected topic of the source needs a mirror, so give it the
+    options of `ottla mirror run`. By default the source is looked for where the last copier found it.
     A promotion cannot be undone. If it is interrupted, run it again.
     """
 
@@ -268,7 +287,7 @@ def promote(
             mirrors = await selected_mirrors(target, selection)
             result, lost = Promoted([], [], [], []), None
             async with _source_of(source, mirrors) as original:
-                if mirrors:
+                if mirrors or (original is not None and not force):  # it may have topics that were never copied
                     lost = await _why_lost(original, is_forced=force)
                     promotion = Promotion(
                         None if lost else original, target, selection, Messages(say, warn), is_forced=force
@@ -301,7 +320,8 @@ async def _why_lost(source: Side | None, *, is_forced: bool) -> str | None:
     try:
         if source is None:
             raise MirrorError("the source's address is unknown")
-        await asyncio.wait_for(reach_source(source), LOST_SOURCE_SECONDS if is_forced else None)
+        async with asyncio.timeout(LOST_SOURCE_SECONDS if is_forced else None):
+            await reach_source(source)
     except (KafkaError, MirrorError, TimeoutError) as error:
         if is_forced:
             return str(error) or "the source does not respond"

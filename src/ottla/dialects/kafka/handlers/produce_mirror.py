@@ -96,7 +96,8 @@ def _decode(request: ProduceRequest, payload: bytes, context: RequestContext) ->
 
 
 def _is_report(copied: CopiedPartition) -> bool:
-    return copied.expected_end >= 0 or copied.problem is not None or copied.metadata_problem is not None
+    has_problem = copied.problem is not None or copied.metadata_problem is not None
+    return copied.expected_end >= 0 or has_problem or copied.is_leaving
 
 
 def _change_metadata(mirror: MirrorRequest, context: RequestContext) -> Steps[None]:
@@ -158,6 +159,9 @@ class _Entry:
         """Append the batches or store the problems, if the request has either."""
         copied = self._copied
         try:
+            if _is_report(copied):
+                now = self._context.broker.clock.monotonic()
+                copying_state(self._partition()).reported_at = None if copied.is_leaving else now
             if copied.metadata_problem is not None:
                 copying_state(self._partition()).metadata_problem = copied.metadata_problem or None
             if copied.problem is not None:
@@ -186,4 +190,5 @@ class _Entry:
             state.is_mirror, state.is_copying = True, mirror.is_copying
             state.source_end, state.problem = mirror.source_end, mirror.problem
             state.metadata_problem = mirror.metadata_problem if mirror.is_copying else None
+            state.is_unattended = mirror.is_unattended(broker.clock.monotonic())
             state.lag_ms = int(mirror.lag_seconds(broker.clock.monotonic()) * 1000)

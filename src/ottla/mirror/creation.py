@@ -1,0 +1,33 @@
+"""Creates a mirror on the target, or finds out whether the target would."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from ottla.client.admin.admin import NewTopic
+from ottla.client.metadata import TopicInfo
+from ottla.config.mirror_mark import MirrorMark
+from ottla.config.topic_settings import MIRROR
+from ottla.errors import InvalidConfig, InvalidReplicationFactor, KafkaError, TopicAlreadyExists
+from ottla.mirror.model import wall_ms
+from ottla.mirror.side import Side
+from ottla.model import format_uuid
+
+
+async def create_mirror(
+    source: Side, target: Side, original: TopicInfo, settings: Mapping[str, str] | None = None, *, is_dry: bool = False
+) -> str | None:
+    """Return why the target refuses the mirror, if it does. Raises a `KafkaError` that is worth a retry."""
+    mark = MirrorMark(source.cluster_id, format_uuid(original.topic_id), source.address, complete_ms=wall_ms())
+    for is_first_pass in (True, False):  # an older broker does not know that field
+        configs = {**(settings or {}), MIRROR: mark._replace(is_first_pass=is_first_pass).format()}
+        new = NewTopic(original.name, len(original.partitions), configs=configs)
+        result = (await target.admin.create_topics([new], validate_only=is_dry))[original.name]
+        if not isinstance(result, InvalidConfig):
+            break
+    if not isinstance(result, KafkaError) or isinstance(result, TopicAlreadyExists):
+        return None
+    if result.retriable:
+        raise result
+    remedy = "; check its default.replication.factor" if isinstance(result, InvalidReplicationFactor) else ""
+    return f"cannot be created on the target: {result}{remedy}"
