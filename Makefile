@@ -30,6 +30,7 @@ KAFKAJS_REGISTRY := .cache/interop/js-registry/node_modules/.package-lock.json
 PROZESS := .cache/interop/prozess/node_modules/.package-lock.json
 JAFKA := .cache/interop/jafka/classes/JafkaClient.class
 KAFKA := .cache/kafka-4.4.0
+KAFKA_3 := .cache/kafka-3.9.1
 JAVA := .cache/interop/java/WordCount.class
 CONNECT := .cache/interop/connect/.complete
 OLDEST_JAVA := .cache/interop/oldest-java/.complete
@@ -139,6 +140,9 @@ $(JAFKA): $(wildcard tests/interop/clients/jafka/*)
 $(KAFKA)/complete: tools/kafka-home
 	@tools/kafka-home $(KAFKA) 4.4.0 && touch $@
 
+$(KAFKA_3)/complete: tools/kafka-home
+	@tools/kafka-home $(KAFKA_3) 3.9.1 && touch $@
+
 $(JAVA): $(KAFKA)/complete $(wildcard tests/interop/clients/java/*)
 	@javac -cp "$(KAFKA)/libs/*" -d $(@D) tests/interop/clients/java/*.java
 
@@ -188,8 +192,8 @@ interop: $(INSTALLED) clients ## run third-party clients against the broker; nee
 test-cluster: $(INSTALLED) clients ## test clusters on real PostgreSQL and SeaweedFS; needs the programs that .ci/run installs
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 300 tests/cluster
 
-suites: $(FRANZ_TESTS) $(LIBRDKAFKA)/tests/test-runner $(FLINK)/NumberRecords.class
-suites: $(INSTALLED) $(KAFKA)/complete $(NODE_RDKAFKA) $(KAFKA_PYTHON) ## run third-party clients' test suites and a Flink job on Ottla and Apache Kafka
+suites: $(FRANZ_TESTS) $(LIBRDKAFKA)/tests/test-runner $(FLINK)/NumberRecords.class $(KAFKA_3)/complete
+suites: $(INSTALLED) $(KAFKA)/complete $(NODE_RDKAFKA) $(KAFKA_PYTHON) ## run third-party clients' test suites and a Flink job on Ottla and Apache Kafka, and mirror a Kafka 3.9
 	@for broker in ottla kafka; do echo "ottla: suites on $$broker" && KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=$$broker \
 		$(BIN)/python -m pytest -q --timeout 1800 -m 'not soak' tests/interop/suites || exit 1; done
 

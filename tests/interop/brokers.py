@@ -129,16 +129,17 @@ class OttlaBroker(BrokerProcess):
 
 
 class KafkaBroker(BrokerProcess):
-    """Apache Kafka 4.4 in one process."""
+    """Apache Kafka in one process, by default 4.4."""
 
-    def __init__(self, folder: Path, *settings: str) -> None:
+    def __init__(self, folder: Path, *settings: str, home: Path = KAFKA_HOME) -> None:
         super().__init__(folder)
+        self._home = home
         self._settings = settings
         self._port = find_free_port(2)
         self.address = f"127.0.0.1:{self._port}"
 
     def command(self) -> list[str]:
-        return [str(ROOT / "tools/kafka-start"), str(KAFKA_HOME), str(self.data), str(self._port), *self._settings]
+        return [str(ROOT / "tools/kafka-start"), str(self._home), str(self.data), str(self._port), *self._settings]
 
     def is_ready(self, printed: str) -> bool:
         return is_open("127.0.0.1", self._port)
