@@ -10,6 +10,7 @@ import signal
 import pytest
 
 pytest.register_assert_rewrite(
+    "tests.client.producer.send_conformance",
     "tests.client.producer.transaction_conformance",
     "tests.engine.conformance",
     "tests.client.share_conformance",

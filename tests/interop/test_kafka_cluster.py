@@ -9,6 +9,7 @@ import pytest
 from ottla.client import Admin, Consumer, GroupSettings, IsolationLevel, Producer, ProducerSettings, TopicPartition
 from ottla.client.admin import NewTopic
 from ottla.errors import GroupIdNotFound
+from tests.client.producer.send_conformance import SendConformance
 from tests.client.producer.transaction_conformance import TransactionConformance
 from tests.interop.brokers import OTTLA, KafkaCluster
 from tests.support.polling import until
@@ -68,6 +69,10 @@ def test_admin_calls_follow_a_reassignment(address):
             assert [one.last_sequence for one in (await admin.replicas.producers([partition]))[partition]] == [2]
 
     asyncio.run(work())
+
+
+class TestSendOnKafka(SendConformance):
+    pass
 
 
 class TestTransactionsOnKafka(TransactionConformance):
