@@ -6,7 +6,7 @@ import json
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -93,3 +93,14 @@ def started(system: System, folder: Path | None = None) -> Iterator[Target]:
             yield target
             if folder is None:
                 server.kill()
+
+
+@contextmanager
+def own_broker(system: System, options: Sequence[str] = ()) -> Iterator[Target]:
+    """Run one of Ottla's systems with more options, for loads that do not need the load generator."""
+    with (
+        tempfile.TemporaryDirectory(prefix=f"bench-{system.name}-") as scratch,
+        running([*system.command(Path(scratch), 0), *options], Path(scratch) / "log") as server,
+    ):
+        yield Target(Path(), server.wait_until_ready(), server)
+        server.kill()

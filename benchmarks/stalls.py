@@ -1,0 +1,221 @@
+"""How long each kind of work keeps other clients waiting, with ten times the usual amount of data.
+
+A second connection sends ApiVersions without a pause. The figure is the most CPU time that the broker's event loop used
+during one of these requests, so other load on the machine hardly affects it.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import Any, Final
+from urllib.request import ProxyHandler, build_opener
+
+from benchmarks.report import Sheet, progress
+from benchmarks.systems import SYSTEMS
+from benchmarks.target import LoadFailed, Target, own_broker
+from benchmarks.wire import TIMEOUT_S, Connection, Frame, produce_request
+from ottla.model import MAX_TIMESTAMP
+from ottla.protocol.apis import API, ApiKey
+from ottla.records.compression import Codec
+from tests.support import wire
+from tests.support.batches import batch
+from tests.support.ports import find_free_port
+from tests.support.share import build
+
+SIZE: Final = 10_000
+"""The number of partitions, groups, transactional ids, ACLs and quotas. There are ten times as many producer ids."""
+WIDTH: Final = 100
+"""Partitions in a topic."""
+PIPELINED: Final = 250
+SYSTEM: Final = "ottla-os"
+SETTINGS: Final = (
+    "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "super.users=User:ANONYMOUS",
+    "log.retention.check.interval.ms=2000",
+    "log.initial.task.delay.ms=0",
+    "log.flush.offset.checkpoint.interval.ms=2000",
+    "log.cleaner.backoff.ms=2000",
+    "offsets.retention.check.interval.ms=2000",
+    "producer.id.expiration.check.interval.ms=2000",
+    "transaction.remove.expired.transaction.cleanup.interval.ms=2000",
+    "metadata.log.max.snapshot.interval.ms=20000",
+)
+BACKGROUND_SECONDS: Final = 21.0
+VERSIONS: Final = {"PRODUCE": 12, "FETCH": 12, "OFFSET_COMMIT": 9, "OFFSET_FETCH": 9}
+"""The last that identify topics by name."""
+TOPICS: Final = [f"t{number}" for number in range(SIZE // WIDTH)]
+NAMES: Final = [f"n{number}" for number in range(SIZE)]
+
+Work = Callable[[], object]
+
+
+def _frame(api: str, **fields: Any) -> Frame:
+    declared = API[ApiKey[api]]
+    return Frame(build(declared.request, fields), VERSIONS.get(api, declared.max_version))
+
+
+def _batches(topics: Iterable[str], partitions: int, records: bytes) -> Frame:
+    wanted = {topic: dict.fromkeys(range(partitions), records) for topic in topics}
+    return Frame(wire.produce_request(wanted), VERSIONS["PRODUCE"])
+
+
+def _each_partition(topics: Iterable[str] = TOPICS, **fields: Any) -> list[dict[str, Any]]:
+    """Return a `topics` array with the field names of all APIs; `build` ignores those of the others."""
+    rows = [{"partition": it, "partition_index": it, **fields} for it in range(WIDTH)]
+    return [{"name": name, "topic": name, "partitions": rows} for name in topics]
+
+
+class _Audit:
+    def __init__(self, target: Target, connection: Connection, http_port: int) -> None:
+        self._target = target
+        self._connection = connection
+        self._http_port = http_port
+
+    def send(self, frames: Iterable[Frame]) -> None:
+        frames = iter(frames)
+        while chunk := list(islice(frames, PIPELINED)):
+            self._connection.send(*chunk)
+            responses = [self._connection.receive() for _ in chunk]
+            if len(responses[0]) < 1000 and getattr(chunk[0].decode(responses[0]), "error_code", 0):
+                raise LoadFailed(f"a request failed: {chunk[0].decode(responses[0])}")
+
+    def call(self, api: str, **fields: Any) -> tuple[str, Work]:
+        return API[ApiKey[api]].name, partial(self.send, [_frame(api, timeout_ms=TIMEOUT_S * 1000, **fields)])
+
+    def scrape(self) -> None:
+        with build_opener(ProxyHandler({})).open(
+            f"http://127.0.0.1:{self._http_port}/metrics", None, TIMEOUT_S
+        ) as page:
+            page.read()
+
+    def compressed(self) -> Iterator[tuple[str, Work]]:
+        topic = self._target.create_topic("compressed", WIDTH)
+        large = batch(*[b'{"state":"ok"},' * 700] * 2000, codec=Codec.ZSTD)
+        many = batch(*[b"ok"] * 200_000, codec=Codec.ZSTD, headers=tuple((f"h{it}", b"ab") for it in range(12)))
+        yield (
+            f"Produce, {WIDTH} batches that decompress to 20 MB",
+            partial(self.send, [_batches([topic], WIDTH, large)]),
+        )
+        for name, timestamp in (("a time", 0), ("the newest record", MAX_TIMESTAMP)):
+            _, work = self.call("LIST_OFFSETS", replica_id=-1, topics=_each_partition([topic], timestamp=timestamp))
+            yield f"ListOffsets for {name} in those", work
+        topic = self._target.create_topic("many", 1)
+        yield "Produce, one batch of 200,000 records with 12 headers", partial(self.send, [_batches([topic], 1, many)])
+        yield (
+            "ListOffsets in it",
+            self.call("LIST_OFFSETS", topics=_each_partition([topic], timestamp=MAX_TIMESTAMP))[1],
+        )
+        self.send([self._commit("lagging", ["many", "compressed"])])
+        yield "Metrics scrape, with a group's lag in both", self.scrape
+
+    def partitions(self) -> Iterator[tuple[str, Work]]:
+        indexes = [{"topic": name, "name": name, "partitions": list(range(WIDTH))} for name in TOPICS]
+        new = [{"name": name, "num_partitions": WIDTH, "replication_factor": 1} for name in TOPICS]
+        yield self.call("CREATE_TOPICS", topics=new)
+        yield "Produce", partial(self.send, [_batches(TOPICS, WIDTH, batch(bytes(1000)))])
+        yield self.call("FETCH", replica_id=-1, topics=_each_partition(partition_max_bytes=1 << 20), session_epoch=0)
+        yield self.call("METADATA", topics=None)
+        yield self.call("DESCRIBE_TOPIC_PARTITIONS", topics=[])
+        yield self.call("LIST_OFFSETS", topics=_each_partition(timestamp=0))
+        yield self.call("OFFSET_FOR_LEADER_EPOCH", topics=_each_partition(leader_epoch=0))
+        yield self.call("DESCRIBE_LOG_DIRS", topics=None)
+        yield self.call("DESCRIBE_CONFIGS", resources=[{"resource_type": 2, "resource_name": it} for it in TOPICS])
+        yield self.call("ELECT_LEADERS", topic_partitions=indexes)
+        yield self.call("LIST_PARTITION_REASSIGNMENTS", topics=None)
+        yield self.call("DELETE_RECORDS", topics=_each_partition(offset=0))
+        change = {
+            "resource_type": 4,
+            "resource_name": "",
+            "configs": [{"name": "log.retention.ms", "value": "9999999"}],
+        }
+        yield self.call("INCREMENTAL_ALTER_CONFIGS", resources=[change])
+
+    def groups(self) -> Iterator[tuple[str, Work]]:
+        yield "OffsetCommit", partial(self.send, [self._commit("wide", TOPICS)])
+        yield self.call("OFFSET_FETCH", groups=[{"group_id": "wide", "topics": None}])
+        member = {"group_id": "joined", "member_id": "m", "rebalance_timeout_ms": 60_000, "topic_partitions": []}
+        yield self.call("CONSUMER_GROUP_HEARTBEAT", subscribed_topic_names=TOPICS, **member)
+        yield self.call("CONSUMER_GROUP_DESCRIBE", group_ids=["joined"])
+        self.send(self._commit(name, TOPICS[:1], 1) for name in NAMES)
+        yield self.call("LIST_GROUPS")
+        yield self.call("DESCRIBE_GROUPS", groups=NAMES)
+
+    def producers(self) -> Iterator[tuple[str, Work]]:
+        fields = {"producer_epoch": 0, "base_sequence": 0}
+        self.send(Frame(produce_request("many", [0], producer_id=it, **fields), 12) for it in range(10 * SIZE))
+        yield self.call("DESCRIBE_PRODUCERS", topics=[{"name": "many", "partition_indexes": [0]}])
+        self._find_coordinator(1)
+        self.send(_frame("INIT_PRODUCER_ID", transactional_id=name, transaction_timeout_ms=60_000) for name in NAMES)
+        yield self.call("LIST_TRANSACTIONS")
+        yield self.call("DESCRIBE_TRANSACTIONS", transactional_ids=NAMES)
+
+    def security(self) -> Iterator[tuple[str, Work]]:
+        acl = {"resource_type": 2, "resource_pattern_type": 3, "host": "*", "operation": 3, "permission_type": 3}
+        yield self.call("CREATE_ACLS", creations=[{"resource_name": it, "principal": "User:a", **acl} for it in NAMES])
+        yield self.call("DESCRIBE_ACLS", **_ANY_ACL)
+        quota = [{"key": "producer_byte_rate", "value": 1e9}]
+        entries = [{"entity": [{"entity_type": "user", "entity_name": name}], "ops": quota} for name in NAMES]
+        yield self.call("ALTER_CLIENT_QUOTAS", entries=entries)
+        yield self.call("DESCRIBE_CLIENT_QUOTAS")
+
+    def everything(self) -> Iterator[tuple[str, Work]]:
+        yield "Metrics scrape", self.scrape
+        yield "Retention, expirations, checkpoints and a metadata snapshot", partial(time.sleep, BACKGROUND_SECONDS)
+        yield self.call("DELETE_ACLS", filters=[_ANY_ACL])
+        yield self.call("DELETE_GROUPS", groups_names=NAMES)
+        yield self.call("DELETE_TOPICS", topics=[{"name": name} for name in TOPICS])
+
+    def _commit(self, group: str, topics: list[str], partitions: int = WIDTH) -> Frame:
+        if group == "lagging":
+            self._find_coordinator(0)
+        rows = [{"partition_index": it, "committed_offset": 0} for it in range(partitions)]
+        return _frame("OFFSET_COMMIT", group_id=group, topics=[{"name": name, "partitions": rows} for name in topics])
+
+    def _find_coordinator(self, key_type: int) -> None:
+        """Have the coordinator's topic created."""
+        self.send([_frame("FIND_COORDINATOR", key_type=key_type, coordinator_keys=["any"])])
+        time.sleep(1)
+
+
+_ANY_ACL: Final = {
+    **dict.fromkeys(("resource_type_filter", "pattern_type_filter", "operation", "permission_type"), 1),
+    **dict.fromkeys(("resource_name_filter", "principal_filter", "host_filter")),
+}
+
+
+def _longest_wait_ms(target: Target, work: Work) -> float:
+    schedstat, probe, longest = Path(f"/proc/{target.server.process.pid}/schedstat"), _frame("API_VERSIONS"), 0
+    with Connection(target.address) as other, ThreadPoolExecutor(1) as thread:
+        running = thread.submit(work)
+        before = int(schedstat.read_text().split()[0])
+        while not running.done():
+            other.send(probe)
+            other.receive()
+            after = int(schedstat.read_text().split()[0])
+            longest, before = max(longest, after - before), after
+            time.sleep(0.001)
+        running.result()
+    return longest / 1e6
+
+
+def measure_stalls() -> Sheet:
+    sheet, http_port = Sheet(f"Longest wait of another client with {SIZE:,} of everything, ms of CPU"), find_free_port()
+    options = ["--http", f"127.0.0.1:{http_port}", *(word for setting in SETTINGS for word in ("-o", setting))]
+    with own_broker(SYSTEMS[SYSTEM], options) as target, Connection(target.address) as connection:
+        audit = _Audit(target, connection, http_port)
+        for part in audit.compressed, audit.partitions, audit.groups, audit.producers, audit.security, audit.everything:
+            for name, work in part():
+                sheet.put(SYSTEM, name, wait_ms := _longest_wait_ms(target, work))
+                progress(f"{name}: {wait_ms:.0f} ms")
+        print(*(line for line in target.server.printed.splitlines() if "stalled" in line), sep="\n", file=sys.stderr)
+    return sheet
+
+
+if __name__ == "__main__":
+    print(measure_stalls().format())
