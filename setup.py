@@ -69,6 +69,8 @@ COMPILED: Final = (
     "broker/runtime/histogram.py",
     "broker/runtime/loop.py",
     "broker/runtime/purgatory.py",
+    "broker/runtime/response_memory.py",
+    "broker/runtime/stalls.py",
     "broker/runtime/time_slices.py",
     "broker/security/authorizer.py",
     "broker/topics.py",

@@ -140,13 +140,17 @@ class Timers:
                 callback = due.popleft().take()
                 if callback is not None:
                     ran += 1
-                    callback()
+                    self.run(callback)
         finally:
             for timer in due:
                 if timer.is_pending:
                     timer.is_queued = True
                     heapq.heappush(self._heap, timer)
         return ran
+
+    def run(self, callback: Callable[[], None]) -> None:
+        """Run one due callback. The driver overrides this to measure it."""
+        callback()
 
     def note_cancelled(self) -> None:
         """Count a cancelled entry of the heap (called by `Timer.cancel`); rebuild the heap when most are cancelled."""

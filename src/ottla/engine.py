@@ -244,11 +244,12 @@ class LogDirectoryInfo(NamedTuple):
 @final
 @mypyc_attr(acyclic=True)
 class ReadLimit:
-    """The size and offset limits of a read."""
+    """The size and offset limits of a read. With `prefers_span`, even a small result should stay in its file."""
 
-    __slots__ = ("at_least_one_batch", "max_bytes", "up_to_offset")
+    __slots__ = ("at_least_one_batch", "max_bytes", "prefers_span", "up_to_offset")
 
-    def __init__(self, max_bytes: int, up_to_offset: int, at_least_one_batch: bool) -> None:
+    def __init__(self, max_bytes: int, up_to_offset: int, at_least_one_batch: bool, prefers_span: bool = False) -> None:
+        self.prefers_span = prefers_span
         self.max_bytes = max_bytes
         self.up_to_offset = up_to_offset
         self.at_least_one_batch = at_least_one_batch

@@ -75,6 +75,8 @@ class Server:
         loop = asyncio.get_running_loop()
         self.timers = LoopTimers(loop, self.clock)
         self._offload = LoopOffload(loop)
+        self._offload.stalls = self.timers.stalls
+        self.request_memory: RequestMemory | None = None
         self._engine = self._create_engine(filesystem)
         self._broker: Broker | None = None
 
@@ -184,6 +186,7 @@ class Server:
             create_peers=parts.create_peers,
             leadership=parts.leadership,
             timers=self.timers,
+            stalls=self.timers.stalls,
             health=parts.health,
             clock=self.clock,
             is_read_only=self._is_read_only,
@@ -210,8 +213,8 @@ class Server:
 
     async def _bind(self, broker: Broker) -> None:
         idle = IdleConnections(self.timers, self.clock, self.config.connections_max_idle_ms / 1000)
-        dialects = Dialects(broker, self._engine.jafka_logs, self.admission)
-        memory = RequestMemory(self.config, self.timers, self.clock)
+        memory = self.request_memory = RequestMemory(self.config, self.timers, self.clock, broker.heap)
+        dialects = Dialects(broker, self._engine.jafka_logs, self.admission, memory.buffers)
         gate = ConnectionGate(broker.config, self.timers, self.clock, HostNames(self._offload).resolve)
         broker.metadata.settings.watch(gate.configure)
         gate.follow(broker.image.client_quotas)
@@ -228,6 +231,7 @@ class Server:
                 gate=gate,
                 idle=idle,
                 memory=memory,
+                responses=broker.responses,
                 offload=self._offload,
                 clock=self.clock,
                 sockets=SocketSettings.from_config(broker.config),

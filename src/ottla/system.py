@@ -210,6 +210,14 @@ def retain_freed_memory() -> None:
     bytes(_RETAINED_BYTES)
 
 
+def release_freed_memory() -> None:
+    """Make glibc return the free pages in the middle of its heap to the kernel. Does nothing elsewhere."""
+    with suppress(ImportError, AttributeError, OSError):
+        import ctypes
+
+        ctypes.CDLL(None).malloc_trim(0)
+
+
 def anonymous_file() -> int:
     """Return the descriptor of a new file without a name, in memory if possible. Raises `OSError`."""
     if hasattr(os, "memfd_create"):

@@ -45,13 +45,32 @@ async def test_large_requests_wait_for_memory_instead_of_failing(room):
 
 
 @on_broker(SETTINGS | {"queued.max.request.bytes": str(2 * MIB)}, clock=ManualClock)
+async def test_many_producers_stay_near_the_limit_and_all_finish(room, monkeypatch):
+    await room.create("t")
+    budget, used = memory(room), []
+    update = budget.update
+    monkeypatch.setattr(budget, "update", lambda *arguments: (update(*arguments), used.append(budget.used_bytes)))
+    producers = [WireBroker(room.address, await room.connect()) for _ in range(20)]
+
+    async def produce(producer):
+        return [await producer.append("t", bytes(900_000), timestamps=[room.wall_ms()]) for _ in range(2)]
+
+    offsets = await asyncio.gather(*map(produce, producers))
+    assert sorted(offset for pair in offsets for offset in pair) == list(range(40))
+    assert 2 * MIB < max(used) < 6 * MIB
+    assert (budget.used_bytes, budget.evictions) == (0, 0)
+
+
+@on_broker(SETTINGS | {"queued.max.request.bytes": str(2 * MIB)}, clock=ManualClock)
 async def test_a_stalled_large_request_loses_its_place(room):
     await room.create("t")
     stalled = await room.connect()
     stalled.write((3 * MIB + 1).to_bytes(4, "big") + bytes(3 * MIB))
     await until(lambda: memory(room).used_bytes > 3 * MIB)
     waiting = asyncio.create_task(room.append("t", bytes(5 * MIB), timestamps=[room.wall_ms()]))
-    await until(lambda: memory(room).used_bytes > 5 * MIB + 5)
+    await until(lambda: memory(room)._paused)
+    assert memory(room).used_bytes < 3 * MIB + 100_000
+    assert await WireBroker(room.address, await room.connect()).bounds("t") == (0, 0)  # small requests pass
     room.running.advance(11)
     assert await stalled.is_ended()
     assert await waiting == 0

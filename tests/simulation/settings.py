@@ -23,6 +23,8 @@ BROKER = {
     "log.segment.delete.delay.ms": (0, 5_000),
     "log.cleaner.dedupe.buffer.size": (100, 200),  # a few keys
     "log.index.interval.bytes": (1, 200),
+    "queued.max.request.bytes": (256, 4_096),
+    "ottla.queued.max.response.bytes": (1_024, 20_000),
     "metadata.log.segment.ms": (5_000, HOUR * 1000),
     "metadata.max.retention.ms": (5_000, HOUR * 1000),
     "metadata.log.max.snapshot.interval.ms": (3_000, MINUTE * 1000),

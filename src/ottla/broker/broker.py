@@ -21,9 +21,12 @@ from ottla.broker.metadata.image import MetadataView, TopicImage
 from ottla.broker.metadata.topic_names import check_not_internal
 from ottla.broker.partition import Partition
 from ottla.broker.read_only import refuse_change
+from ottla.broker.runtime.heap import PEAK_BYTES, HeapTrimmer
 from ottla.broker.runtime.peers import Peers
 from ottla.broker.runtime.purgatory import Purgatory
+from ottla.broker.runtime.response_memory import ENTRY_BYTES, ResponseMemory
 from ottla.broker.runtime.retries import Retries
+from ottla.broker.runtime.stalls import Stalls
 from ottla.broker.runtime.time_slices import TimeSlices
 from ottla.broker.security.authorizer import Authorizer
 from ottla.broker.topics import Topic, Topics
@@ -84,6 +87,7 @@ class Broker:
         leadership: Leadership | None = None,
         is_read_only: bool = False,
         health: Health | None = None,
+        stalls: Stalls | None = None,
     ) -> None:
         """With `is_read_only`, every change to stored data is rejected with `PolicyViolation`."""
         self.metadata = metadata
@@ -95,11 +99,15 @@ class Broker:
         self.health = Health() if health is None else health
         self._retries = Retries("metadata", self.health, timers, clock, _log)
         self.offload = offload
-        self.time_slices = TimeSlices(timers, clock)
+        self.time_slices = TimeSlices(timers, clock, stalls)
+        self.heap = HeapTrimmer(timers, clock, offload)
+        response_bytes = self.config.integer("ottla.queued.max.response.bytes")
+        self.responses = ResponseMemory(response_bytes, timers, clock, self.time_slices, self.heap)
         self.fetch_sessions = FetchSessions(
             clock,
             lambda: 1 + random_below(MAX_SESSION_ID),
             slots=self.config.integer("max.incremental.fetch.session.cache.slots"),
+            max_entries=response_bytes // ENTRY_BYTES,
         )
         self.authorizer: Authorizer | None = None
         if self.config.text("authorizer.class.name"):
@@ -113,7 +121,12 @@ class Broker:
         self._shares: ShareManager | None = None
         self.topics = Topics(log, metadata, self.leadership)
         self.fetches = FetchReader(
-            membership.node_id, self.topics.resolve, Purgatory(timers), clock, self.config.fetch_max_bytes
+            membership.node_id,
+            self.topics.resolve,
+            Purgatory(timers),
+            clock,
+            self.config.fetch_max_bytes,
+            self.responses,
         )
         self.peers = create_peers(self)
         self.coordinators = Coordinators(self, state, self.leadership, self.peers)
@@ -167,6 +180,12 @@ class Broker:
 
         timeout_ms = self.config.integer("share.coordinator.write.timeout.ms")
         return PeerCalls(self.peers, self.timers, self.clock, timeout_ms, is_wanted)
+
+    def abandon_fetch_session(self, session_id: int) -> None:
+        """Note that the connection of a fetch session has closed."""
+        if self.fetch_sessions.entry_count * ENTRY_BYTES > PEAK_BYTES:
+            self.heap.note_peak()
+        self.fetch_sessions.abandon(session_id)
 
     def on_disconnect(self, connection: object) -> None:
         """Close the share sessions of a connection."""

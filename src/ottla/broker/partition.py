@@ -287,7 +287,13 @@ class Partition:
         return self._log.offsets(self.topic_partition)
 
     def read(
-        self, offset: int, max_bytes: int, isolation: IsolationLevel, *, at_least_one_batch: bool
+        self,
+        offset: int,
+        max_bytes: int,
+        isolation: IsolationLevel,
+        *,
+        at_least_one_batch: bool,
+        prefers_span: bool = False,
     ) -> PartitionRead:
         """Read whole batches from the one that holds `offset`, as far as `isolation` allows.
 
@@ -303,7 +309,8 @@ class Partition:
         if offset == end:
             read.is_caught_up = True
             return read
-        result = self._log.read(self.topic_partition, offset, ReadLimit(max(max_bytes, 0), end, at_least_one_batch))
+        limit = ReadLimit(max(max_bytes, 0), end, at_least_one_batch, prefers_span)
+        result = self._log.read(self.topic_partition, offset, limit)
         read.is_caught_up = offset > end
         read.spans = result.spans
         read.size_bytes = result.size_bytes

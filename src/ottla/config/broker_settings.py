@@ -471,8 +471,7 @@ KAFKA_BROKER_SETTINGS: Final = table(
     Setting("producer.purgatory.purge.interval.requests", INT, 1000, None, MEDIUM, READ_ONLY,
             doc="Number of delayed produce requests between purges of the purgatory. " + notes.NO_PURGE),
     Setting("queued.max.request.bytes", LONG, -1, None, MEDIUM, READ_ONLY,
-            doc="Bytes of incomplete requests above which large requests are received one at a time; -1 means 256 "
-                "MiB."),
+            doc="Bytes of received requests above which large requests are received one at a time; -1 means 64 MiB."),
     Setting("queued.max.requests", INT, 500, at_least(1), HIGH, READ_ONLY,
             doc="Requests that may wait for a handler before sockets are no longer read. " + notes.OWN_BUFFERS),
     Setting("quota.window.num", INT, 11, at_least(1), LOW, READ_ONLY,
@@ -895,6 +894,9 @@ OTTLA_SETTINGS: Final = table(
     Setting("ottla.lite.keep.alive", BOOLEAN, False, None, LOW, READ_ONLY,
             doc="Whether a `LITE` connection stays open after a response. Off by default, since clients may read "
                 "until the end of the stream."),
+    Setting("ottla.queued.max.response.bytes", LONG, 67_108_864, at_least(1024), MEDIUM, READ_ONLY,
+            doc="Memory for requests in progress and unsent responses. Near it, fetches return less and large "
+                "responses wait. Fetch sessions may take the same amount again."),
     Setting("ottla.scram.initial.users", PASSWORD, None, None, MEDIUM, READ_ONLY,
             doc="SCRAM users to create at startup if there are none, such as "
                 "`SCRAM-SHA-512=[name=admin,password=secret]`."),

@@ -10,6 +10,7 @@ from ottla.config.listeners import JAFKA, JAFKA_HTTP, LITE, Listener
 from ottla.dialects.kafka.admission import Admission
 from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.session import Dialect
+from ottla.protocol.connection import ReceiveBuffers
 from ottla.random_ids import random_below
 
 if TYPE_CHECKING:
@@ -22,12 +23,14 @@ class Dialects:
 
     __slots__ = ("_broker", "_jafka", "_jafka_logs", "_kafka")
 
-    def __init__(self, broker: Broker, jafka_logs: Callable[[], ByteLogs], admission: Admission) -> None:
+    def __init__(
+        self, broker: Broker, jafka_logs: Callable[[], ByteLogs], admission: Admission, buffers: ReceiveBuffers
+    ) -> None:
         """`jafka_logs` returns the Jafka log store. It is called only if a Jafka listener is configured."""
         self._broker = broker
         self._jafka_logs = jafka_logs
         self._jafka: JafkaHandlers | None = None
-        self._kafka = KafkaDialect(broker, broker.config.socket_request_max_bytes, admission)
+        self._kafka = KafkaDialect(broker, broker.config.socket_request_max_bytes, admission, buffers)
 
     def of(self, listener: Listener) -> Dialect:
         """Return the dialect of a listener."""

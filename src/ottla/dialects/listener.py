@@ -12,6 +12,7 @@ import socket
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, Self
 
+from ottla.broker.runtime.response_memory import ResponseMemory
 from ottla.clock import Clock, Timer, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.values import Value
@@ -153,6 +154,7 @@ class Listener:
         offload: Offload,
         clock: Clock,
         sockets: SocketSettings,
+        responses: ResponseMemory | None = None,
     ) -> None:
         self.name = name
         self.host = ""
@@ -161,6 +163,7 @@ class Listener:
         self._gate = gate
         self._idle = idle
         self._memory = memory
+        self._responses = responses
         self._offload = offload
         self._clock = clock
         self._socket_settings = sockets
@@ -182,6 +185,7 @@ class Listener:
             gate=self._gate,
             idle=self._idle,
             memory=self._memory,
+            responses=self._responses,
             offload=self._offload,
             clock=self._clock,
             sockets=self._socket_settings,
@@ -241,7 +245,7 @@ class Listener:
         stream.begin(self.dialect.connect(stream, peer))
 
     def _new_stream(self) -> Stream:
-        return Stream(self._on_accepted, self._on_closed, self._offload, self._clock, self._memory)
+        return Stream(self._on_accepted, self._on_closed, self._offload, self._clock, self._memory, self._responses)
 
     def _on_accepted(self, stream: Stream, transport: asyncio.Transport) -> None:
         host, port = (transport.get_extra_info("peername") or ("", 0))[:2]

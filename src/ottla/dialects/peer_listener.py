@@ -33,6 +33,7 @@ from ottla.dialects.tls import TlsDialect
 from ottla.dialects.work_queue import WorkQueue
 from ottla.errors import NetworkException
 from ottla.protocol.apis import ApiKey
+from ottla.protocol.connection import ReceiveBuffers
 from ottla.security.sasl.scram import CredentialStore, ScramServer
 from ottla.security.sasl.server import ServerMechanism
 from ottla.security.tls.certificates import LOCAL_HOSTS, KeyPair
@@ -76,13 +77,14 @@ def create_peer_listener(
     )
     timers, clock, workers = broker.timers, broker.clock, WorkQueue(offload)
     mechanisms = {MECHANISM: ServerMechanism(partial(ScramServer, MECHANISM, peers), 0)}
-    sasl = SaslDialect(_PeerDialect(broker, leadership), mechanisms, workers)
+    memory = RequestMemory(config, timers, clock)
+    sasl = SaslDialect(_PeerDialect(broker, leadership, memory.buffers), mechanisms, workers)
     return Listener(
         config.listeners[0].name,
         TlsDialect(sasl, ServerTls(config, config.listeners[0]), broker, workers),
         gate=ConnectionGate(config, timers, clock, HostNames(offload).resolve),
         idle=IdleConnections(timers, clock, config.connections_max_idle_ms / 1000),
-        memory=RequestMemory(config, timers, clock),
+        memory=memory,
         offload=offload,
         clock=clock,
         sockets=SocketSettings(),
@@ -90,8 +92,8 @@ def create_peer_listener(
 
 
 class _PeerDialect(KafkaDialect):
-    def __init__(self, broker: Broker, leadership: ClusterLeadership) -> None:
-        super().__init__(broker)
+    def __init__(self, broker: Broker, leadership: ClusterLeadership, buffers: ReceiveBuffers) -> None:
+        super().__init__(broker, buffers=buffers)
         self.router.pipelines_all = True
         self.router.admission.attach(_PeerRequests(leadership))
 

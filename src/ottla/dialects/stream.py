@@ -2,25 +2,27 @@
 
 This is the only module that does socket I/O. It chooses how output is sent:
 
-* Small parts are joined into one write.
+* Small parts and spans are joined into writes of a limited size.
 * A large file span is sent with `sendfile` while the transport's buffer is empty. When the socket is full, one copied
   chunk goes through the transport, so that `resume_writing` signals when to continue.
 * With TLS, spans are read and encrypted chunk by chunk, as the socket accepts them.
 * A span that is not in the page cache is first read on a worker thread, so the disk never blocks the loop.
 
 The transport's high-water mark is zero. A slow reader therefore costs the unsent part of one response plus references
-to later spans, and the session sees `is_congested` meanwhile.
+to later spans, which `ResponseMemory` counts, and the session sees `is_congested` meanwhile.
 """
 
 from __future__ import annotations
 
 import asyncio
 import errno
+import logging
 import os
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, cast
 
+from ottla.broker.runtime.response_memory import SPAN_BYTES, ResponseMemory
 from ottla.clock import Clock
 from ottla.dialects.request_memory import RequestMemory
 from ottla.dialects.session import Encryption, Part, Session
@@ -31,9 +33,12 @@ SENDFILE_FROM_BYTES: Final = 32 * 1024
 """Smaller spans are cheaper to read and join into one write."""
 UNCOPIED_FROM_BYTES: Final = 128 * 1024
 """From this size, a separate write of records in memory costs less than joining them with their header."""
+GATHER_BYTES: Final = 128 * 1024
 CHUNK_BYTES: Final = 64 * 1024
 WARM_BYTES: Final = 1024 * 1024
 EARLY_BYTES: Final = 4096
+
+_log = logging.getLogger(__name__)
 
 
 class Stream(asyncio.BufferedProtocol):
@@ -58,12 +63,15 @@ class Stream(asyncio.BufferedProtocol):
         "_position",
         "_queue",
         "_ready",
+        "_responses",
         "_sending",
         "_session",
         "_socket",
         "_socket_fd",
         "_transport",
+        "_unsent",
         "_waits_for_memory",
+        "_wants_input",
         "last_active",
     )
 
@@ -74,7 +82,11 @@ class Stream(asyncio.BufferedProtocol):
         offload: Offload,
         clock: Clock,
         memory: RequestMemory | None = None,
+        responses: ResponseMemory | None = None,
     ) -> None:
+        self._responses = responses
+        self._unsent = 0  # the memory of all output since the connection became congested
+        self._wants_input = False  # the session has asked for more since the last read
         self._memory = memory
         self._buffered = 0  # as last reported to `memory`
         self._waits_for_memory = False
@@ -115,7 +127,10 @@ class Stream(asyncio.BufferedProtocol):
         if self._session is None:
             self._early = bytearray(EARLY_BYTES)
             return memoryview(self._early)
-        return self._session.get_buffer()
+        buffer = self._session.get_buffer()
+        if self._memory is not None and self._memory.is_full:
+            return buffer[: self._memory.read_bytes(self._buffered)]
+        return buffer
 
     def buffer_updated(self, nbytes: int) -> None:
         session = self._session
@@ -124,6 +139,7 @@ class Stream(asyncio.BufferedProtocol):
             self.pause_reading()
             return
         self.last_active = self._clock.monotonic()
+        self._wants_input = False
         session.received(nbytes)
         self._account(session.buffered_bytes())
 
@@ -142,6 +158,7 @@ class Stream(asyncio.BufferedProtocol):
         self._is_lost = self._is_closing = True
         self._release_all()
         self._account(0)
+        self._hold(0)
         if self._session is not None:
             self._session.lost()
         self._on_lost(self)
@@ -165,7 +182,25 @@ class Stream(asyncio.BufferedProtocol):
             session.received(taken)
             self._account(session.buffered_bytes())
 
-    # -- request memory -------------------------------------------------------------------------------------------
+    # -- memory ---------------------------------------------------------------------------------------------------
+
+    @property
+    def is_receiving(self) -> bool:
+        return self._wants_input and self._is_reading and not self._waits_for_memory
+
+    def give_up_memory(self) -> None:
+        _log.warning(
+            "closing a connection that is slow to read %d bytes: ottla.queued.max.response.bytes is exceeded",
+            self._unsent,
+            extra={"peer": None if self._transport is None else self._transport.get_extra_info("peername")},
+        )
+        self.abort()
+        self._hold(0)
+
+    def _hold(self, unsent: int) -> None:
+        if (unsent or self._unsent) and self._responses is not None:
+            self._unsent = unsent
+            self._responses.hold(self, unsent)
 
     def wait_for_memory(self, must_wait: bool) -> None:
         """Stop or resume reading, independently of the session's own flow control."""
@@ -182,6 +217,7 @@ class Stream(asyncio.BufferedProtocol):
         if self._transport is None or self._transport.is_closing():
             return
         if self._is_reading and not self._waits_for_memory:
+            self.last_active = self._clock.monotonic()  # the client was not silent, but unheard
             self._transport.resume_reading()
         else:
             self._transport.pause_reading()
@@ -200,8 +236,15 @@ class Stream(asyncio.BufferedProtocol):
         """Queue bytes for sending."""
         if self._is_paused or self._is_warming or self._queue:
             self._queue.append(data)
-        elif self._transport is not None and not self._is_closing:
+        elif self._transport is None or self._is_closing:
+            return
+        elif self._encryption is None or len(data) <= GATHER_BYTES:
             self._transmit(data)
+        else:
+            self._queue.append(data)
+            self._send()
+        if self.is_congested and not self._is_closing:
+            self._hold(self._unsent + len(data))
 
     def write_parts(self, parts: Sequence[Part]) -> None:
         """Queue parts for sending, in order. Spans are released even if they are never sent."""
@@ -214,6 +257,8 @@ class Stream(asyncio.BufferedProtocol):
         self._queue.extend(parts)
         if not (self._is_paused or self._is_warming):
             self._send()
+        if self.is_congested and not self._is_closing:
+            self._hold(self._unsent + _memory_of(parts))
 
     def pause_reading(self) -> None:
         if self._is_reading:
@@ -221,6 +266,10 @@ class Stream(asyncio.BufferedProtocol):
             self._update_reading()
 
     def resume_reading(self) -> None:
+        if not self._wants_input:
+            self._wants_input = True
+            if self._buffered:
+                self.last_active = self._clock.monotonic()
         if self._buffered and self._session is not None:  # it may have handled buffered requests since the last read
             self._account(self._session.buffered_bytes())
         if self._has_input_ended:
@@ -263,6 +312,7 @@ class Stream(asyncio.BufferedProtocol):
             return
         self.last_active = self._clock.monotonic()
         self._send()
+        self._hold(self._unsent if self.is_congested else 0)
         if self.is_congested:
             return
         if self._is_closing:
@@ -273,17 +323,25 @@ class Stream(asyncio.BufferedProtocol):
     def _send(self) -> None:
         """Send from the queue until it is empty, the socket is full, or a thread must read first."""
         gathered: list[bytes | memoryview] = []
+        gathered_bytes = 0
         queue = self._queue
         while queue and not self._is_paused:
             part = queue[0]
-            if isinstance(part, memoryview) and len(part) >= UNCOPIED_FROM_BYTES:
-                self._write_header(b"".join(gathered))
-                gathered = []
-                self._transmit(part)
-                queue.popleft()
+            if gathered_bytes >= GATHER_BYTES:
+                self._write(gathered)
+                gathered, gathered_bytes = [], 0
+                if self._transport is not None and self._transport.is_closing():
+                    return
                 continue
             if isinstance(part, (bytes, memoryview)):
+                if len(part) >= UNCOPIED_FROM_BYTES:
+                    self._write_header(b"".join(gathered))
+                    gathered, gathered_bytes = [], 0
+                    if not self._send_memory(part):
+                        return
+                    continue
                 gathered.append(part)
+                gathered_bytes += len(part)
                 queue.popleft()
                 continue
             if part is not self._sending and part is not self._ready:
@@ -299,17 +357,29 @@ class Stream(asyncio.BufferedProtocol):
                     part.report_error(error)
                     self.abort()
                     return
+                gathered_bytes += part.size_bytes
                 part.release()
                 queue.popleft()
                 continue
             if gathered:
                 self._write_header(b"".join(gathered))
-                gathered = []
+                gathered, gathered_bytes = [], 0
                 continue  # the write may have filled the socket
             if not self._send_file(part):
                 return
             queue.popleft()
         self._write(gathered)
+
+    def _send_memory(self, part: bytes | memoryview) -> bool:
+        """Send the first part in the queue, or with TLS one chunk of it. Returns False if the transport has failed."""
+        assert self._transport is not None
+        if self._encryption is None:
+            self._queue.popleft()
+            self._transmit(part)
+        else:
+            self._queue[0] = memoryview(part)[UNCOPIED_FROM_BYTES:]
+            self._transmit(memoryview(part)[:UNCOPIED_FROM_BYTES])
+        return not self._transport.is_closing()
 
     def _write(self, gathered: list[bytes | memoryview]) -> None:
         if len(gathered) == 1:
@@ -422,6 +492,13 @@ def _read_chunk(span: FileSpan, size_bytes: int, position: int) -> bytes:
     except OSError as error:
         span.report_error(error)
         return b""
+
+
+def _memory_of(parts: Iterable[Part]) -> int:
+    size_bytes = 0
+    for part in parts:
+        size_bytes += len(part) if isinstance(part, (bytes, memoryview)) else SPAN_BYTES
+    return size_bytes
 
 
 def _release(parts: Iterable[Part]) -> None:

@@ -16,11 +16,12 @@ from ottla.broker.runtime.histogram import Histogram
 from ottla.dialects.kafka.admission import Admission
 from ottla.dialects.kafka.request_monitor import RequestMonitor
 from ottla.dialects.listener import Listener
+from ottla.dialects.request_memory import RequestMemory
 from ottla.engines.base import Engine, StorageOperation
 from ottla.metrics.groups import collect_groups
 from ottla.metrics.lag import LagReader
 from ottla.metrics.mirrors import collect_mirrors
-from ottla.metrics.network import collect_listeners, collect_requests
+from ottla.metrics.network import collect_listeners, collect_memory, collect_requests
 from ottla.metrics.scrape import Family, FormattedSeries, Scrape
 from ottla.metrics.topics import collect_topics
 from ottla.metrics.transactions import TransactionMetrics
@@ -36,6 +37,8 @@ READY: Final = Family("ottla_ready", "1 if the broker can serve its clients.")
 PROBLEMS: Final = Family("ottla_problems", "Current problems; absent if there are none.", ("kind", "severity"))
 BROKERS: Final = Family("kafka_brokers", "Live brokers in the cluster.")
 LOOP_LAG: Final = Family("ottla_event_loop_lag_seconds", "Delay of a timer that is due four times a second.")
+STALLS: Final = Family("ottla_stalls_total", "Times that one piece of work blocked all clients for 100 ms.", ("cause",))
+STALL_TIME: Final = Family("ottla_stall_seconds_total", "The duration of those stalls.", ("cause",))
 DISK_SIZE: Final = Family("ottla_disk_size_bytes", "Size of a log directory's volume.", ("directory",))
 DISK_FREE: Final = Family("ottla_disk_free_bytes", "Usable space on a log directory's volume.", ("directory",))
 STORAGE: Final[dict[StorageOperation, Family]] = {
@@ -52,6 +55,7 @@ class MonitoredServer(Protocol):
     listeners: list[Listener]
     secure_listeners: SecureListeners | None
     control: ControlPlane | None
+    request_memory: RequestMemory | None
 
     @property
     def broker(self) -> Broker: ...
@@ -97,15 +101,19 @@ class BrokerMetrics:
 
     async def _probe_loop(self) -> None:
         loop = asyncio.get_running_loop()
+        stalls = self._broker.time_slices.stalls
         while True:
-            due_at = loop.time() + LOOP_PROBE_SECONDS
+            due_at, started_at = loop.time() + LOOP_PROBE_SECONDS, stalls.begin() + LOOP_PROBE_SECONDS
             await asyncio.sleep(LOOP_PROBE_SECONDS)
             self._histograms[LOOP_LAG].observe(max(0.0, loop.time() - due_at))
+            if stalls.is_stall(started_at):  # in work that is not measured, or in many short pieces
+                stalls.report(started_at, "other")
 
     async def _render(self) -> bytes:
         scrape = Scrape(self._broker.time_slices, self._formatted)
         collect_requests(scrape, self.clients)
         collect_listeners(scrape, self._server.listeners, self._server.secure_listeners)
+        collect_memory(scrape, self._server.request_memory, self._broker)
         await collect_groups(scrape, self._broker, self._lag)
         unstable = await collect_topics(scrape, self._broker)  # after the groups, so that no commit exceeds its end
         self._transactions.collect(scrape, unstable)
@@ -122,6 +130,10 @@ class BrokerMetrics:
         for labels, count in problems.items():
             scrape.add(PROBLEMS, count, *labels)
         scrape.add(BROKERS, len(broker.membership.brokers(self._server.listeners[0].name)))
+        stalls = broker.time_slices.stalls
+        for cause, count in stalls.counts.items():
+            scrape.add(STALLS, count, cause)
+            scrape.add(STALL_TIME, stalls.seconds[cause], cause)
         for family, histogram in self._histograms.items():
             scrape.add_histogram(family, histogram)
         for directory in self._administration.log_directories():

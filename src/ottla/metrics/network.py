@@ -5,8 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from ottla.broker.broker import Broker
+from ottla.broker.runtime.response_memory import ENTRY_BYTES
 from ottla.dialects.kafka.request_monitor import RequestMonitor
 from ottla.dialects.listener import Listener
+from ottla.dialects.request_memory import RequestMemory
 from ottla.metrics.scrape import Family, Scrape
 from ottla.protocol.apis import API
 
@@ -23,6 +26,17 @@ FAILURES: Final = Family(
 )
 EXPIRY: Final = Family("ottla_certificate_expiry_timestamp_seconds", "When the certificate expires.", _LISTENER)
 RELOAD_FAILURES: Final = Family("ottla_certificate_reload_failures_total", "Failed certificate reloads.", _LISTENER)
+MEMORY: Final = Family("ottla_client_memory_bytes", "Memory held for clients.", ("use",))
+EVICTIONS: Final = Family("ottla_client_memory_evictions_total", "Connections closed or fetches cut short.", ("use",))
+
+
+def collect_memory(scrape: Scrape, requests: RequestMemory | None, broker: Broker) -> None:
+    if requests is not None:
+        scrape.add(MEMORY, requests.used_bytes, "requests")
+        scrape.add(EVICTIONS, requests.evictions, "requests")
+    scrape.add(MEMORY, broker.responses.held_bytes + broker.responses.claimed_bytes, "responses")
+    scrape.add(EVICTIONS, broker.responses.evictions, "responses")
+    scrape.add(MEMORY, broker.fetch_sessions.entry_count * ENTRY_BYTES, "fetch_sessions")
 
 
 def collect_requests(scrape: Scrape, monitor: RequestMonitor) -> None:

@@ -61,22 +61,26 @@ class InvalidFrame(ValueError):
 class ReceiveBuffers:
     """The receive buffers of one event loop: a shared scratch buffer and a pool of large ones."""
 
-    __slots__ = ("_pool", "_pool_bytes", "scratch")
+    __slots__ = ("_pool", "_pool_bytes", "is_frugal", "scratch")
 
     def __init__(self) -> None:
         self.scratch = memoryview(bytearray(SCRATCH_BYTES))
         self._pool: list[memoryview] = []
         self._pool_bytes = 0
+        self.is_frugal = False
+        """Set while memory is short: new buffers are then mapped, so that they take only what is received."""
 
     def take(self, size_bytes: int) -> memoryview:
         """Return a buffer of at least `size_bytes`, from the pool if one fits without waste."""
+        if self.is_frugal:
+            return _new_buffer(size_bytes, SMALLEST_RESTING_BYTES)
         pool = self._pool
         for i in range(len(pool) - 1, -1, -1):  # the most recent is the most likely to be in the CPU cache
             held = len(pool[i])
             if size_bytes <= held <= 4 * size_bytes + MORE_BYTES:
                 self._pool_bytes -= held
                 return pool.pop(i)
-        return _new_buffer(size_bytes)
+        return _new_buffer(size_bytes, RESTING_BYTES)
 
     def give_back(self, buffer: memoryview) -> None:
         """Return a buffer to the pool, invalidating its views."""
@@ -89,9 +93,9 @@ class ReceiveBuffers:
             self._pool_bytes -= len(self._pool.pop(0))
 
 
-def _new_buffer(size_bytes: int) -> memoryview:
+def _new_buffer(size_bytes: int, mapped_above_bytes: int) -> memoryview:
     """Allocate a writable buffer. Large ones are mapped, so the kernel zeroes them lazily."""
-    if size_bytes <= RESTING_BYTES:
+    if size_bytes <= mapped_above_bytes:
         return memoryview(bytearray(size_bytes))
     return memoryview(mmap(-1, size_bytes, MAP_PRIVATE | MAP_ANONYMOUS))
 
@@ -102,7 +106,7 @@ class FrameReader:
     A change of `limit_bytes` applies to frames whose size has not been read yet.
     """
 
-    __slots__ = ("_at", "_buffers", "_end", "_expected", "_own", "_source", "limit_bytes", "minimum_bytes")
+    __slots__ = ("_at", "_buffers", "_end", "_expected", "_is_lazy", "_own", "_source", "limit_bytes", "minimum_bytes")
 
     def __init__(
         self, buffers: ReceiveBuffers, limit_bytes: int = MAX_FRAME_BYTES, minimum_bytes: int = MIN_REQUEST_BYTES
@@ -111,6 +115,7 @@ class FrameReader:
         self.minimum_bytes = minimum_bytes
         self._buffers = buffers
         self._own: memoryview | None = None  # holds the beginning of a frame, or is borrowed for one read
+        self._is_lazy = False  # the pages of `_own` beyond `_end` have never been written
         self._expected = 0  # the last frame's size with its prefix, if it exceeded the scratch buffer
         self._source = _NO_VIEW  # unconsumed bytes are at [_at, _end)
         self._at = 0
@@ -127,7 +132,7 @@ class FrameReader:
         own = self._own
         if own is None:
             return 0
-        return len(own) if len(own) <= RESTING_BYTES else self._end
+        return self._end if self._is_lazy else len(own)
 
     def get_buffer(self) -> memoryview:
         """Return a non-empty buffer to receive into."""
@@ -136,7 +141,7 @@ class FrameReader:
             if not self._expected:
                 self._source = scratch = self._buffers.scratch
                 return scratch
-            self._own = self._source = own = self._buffers.take(self._expected)
+            self._own = self._source = own = self._take(self._expected)
         elif self._end == len(own):
             self._keep_tail()
             own = self._source
@@ -204,7 +209,7 @@ class FrameReader:
         left = self._end - self._at
         self._own, self._source = None, _NO_VIEW
         if left:
-            self._own = self._source = self._buffers.take(left + MORE_BYTES)
+            self._own = self._source = self._take(left + MORE_BYTES)
             self._source[:left] = own[self._at : self._end]
         self._at, self._end = 0, left
         return frame
@@ -220,6 +225,11 @@ class FrameReader:
         """Drop what was received; the reader is not used afterwards."""
         self._release_buffer()
 
+    def _take(self, size_bytes: int) -> memoryview:
+        buffers = self._buffers
+        self._is_lazy = size_bytes > (SMALLEST_RESTING_BYTES if buffers.is_frugal else RESTING_BYTES)
+        return buffers.take(size_bytes)
+
     def _release_buffer(self) -> None:
         """Release the private buffer once all received bytes are consumed."""
         self._at = self._end = 0
@@ -233,8 +243,8 @@ class FrameReader:
         left = self._end - self._at
         capacity = self._wanted_bytes(left)
         own = self._own
-        if own is None or len(own) < capacity:
-            larger = self._buffers.take(capacity)
+        if own is None or len(own) < capacity or (self._at and (self._is_lazy or self._buffers.is_frugal)):
+            larger = self._take(capacity)
             larger[:left] = self._source[self._at : self._end]
             if own is not None:
                 self._buffers.give_back(own)

@@ -70,7 +70,11 @@ class SessionConsumer(Client):
         response = await self.call("FETCH", isolation_level=1, min_bytes=1, max_wait_ms=2_000, topics=topics, **session)
         check_exists(partitions[0])
         check(response.error_code)
-        for result in (result for topic in response.responses for result in topic.partitions):
+        results = [result for topic in response.responses for result in topic.partitions]
+        if "ottla.queued.max.response.bytes" in self.world.settings and any(result.records for result in results):
+            results = [result for result in results if result.records or result.error_code]  # the rest may not have fit
+            stable = {partitions[result.partition_index]: 0 for result in results}
+        for result in results:
             one = partitions[result.partition_index]
             self.positions[one], _ = await self.observe_fetch(one, self.sent[one], result, ends[one])
             del stable[one]

@@ -13,6 +13,7 @@ from ottla.broker.broker import Broker
 from ottla.broker.fetch.plan import FetchEntry, FetchPlan
 from ottla.broker.partition import PartitionRead
 from ottla.broker.runtime.purgatory import Waiting
+from ottla.broker.runtime.response_memory import Claim
 from ottla.clock import Timer
 from ottla.errors import KafkaError
 from ottla.model import ZERO_TOPIC_ID, TopicPartition
@@ -25,6 +26,7 @@ class ValueFetch:
     """One fetch. `on_done` gets the count and the encoded values once, possibly before `__init__` returns.
 
     The result is limited to `max_bytes`, counting four extra bytes per value, but always includes the first value.
+    It ends early if memory is short.
     """
 
     def __init__(
@@ -50,6 +52,7 @@ class ValueFetch:
         self._on_done = on_done
         self._waiting: Waiting[FetchPlan] | None = None
         self._next_step: Timer | None = None
+        self._claim = Claim(broker.responses)
         self._count_before = 0
         """The number of values found before the wait."""
         self._collect()
@@ -62,6 +65,7 @@ class ValueFetch:
 
     def cancel(self) -> None:
         """Abandon the fetch."""
+        self._claim.release()
         if self._waiting is not None:
             self._waiting.cancel()
         if self._next_step is not None:
@@ -81,16 +85,22 @@ class ValueFetch:
         try:
             is_more = self._read_chunk()
         except KafkaError as error:
+            self._claim.release()
             self._on_done(0, error)
             return
-        if is_more:
+        if is_more and (not self._count or self._claim.try_grow(len(self._parts[-1]))):
             self._next_step = self._broker.timers.call_at(self._broker.clock.monotonic(), self._step)
-        elif not self._begin_wait():
+            return
+        self._claim.release()
+        if is_more:
+            self._left_bytes = 0
+        if not self._begin_wait():
             if self._count_before:
                 self._deadline = 0.0
                 self._collect()
             else:
-                self._on_done(self._count, b"".join(self._parts))
+                values, self._parts = b"".join(self._parts), []
+                self._on_done(self._count, values)
 
     def _read_chunk(self) -> bool:
         """Add one chunk's values and return whether to read another.

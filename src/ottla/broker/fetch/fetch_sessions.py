@@ -130,14 +130,22 @@ class FetchSessions:
     """The cache of sessions.
 
     `slots` is max.incremental.fetch.session.cache.slots, `eviction_seconds` comes from
-    min.incremental.fetch.session.eviction.ms.
+    min.incremental.fetch.session.eviction.ms. `max_entries` limits the partitions of all sessions together.
     """
 
-    __slots__ = ("_clock", "_eviction_seconds", "_new_id", "_sessions", "_slots")
+    __slots__ = ("_clock", "_eviction_seconds", "_max_entries", "_new_id", "_sessions", "_slots", "entry_count")
 
     def __init__(
-        self, clock: Clock, new_id: Callable[[], int], *, slots: int = 1000, eviction_seconds: float = 120.0
+        self,
+        clock: Clock,
+        new_id: Callable[[], int],
+        *,
+        slots: int = 1000,
+        eviction_seconds: float = 120.0,
+        max_entries: int = 2**31,
     ) -> None:
+        self._max_entries = max_entries
+        self.entry_count = 0
         self._clock = clock
         self._new_id = new_id
         self._slots = slots
@@ -177,7 +185,12 @@ class FetchSessions:
             raise InvalidFetchSessionEpoch
         if session.uses_topic_ids != uses_topic_ids:
             raise FetchSessionTopicIdError
+        self.entry_count -= len(session.entries)
         session.update(requested, forgotten)
+        self.entry_count += len(session.entries)
+        if self.entry_count > self._max_entries:  # the client starts over, and then gets no session
+            self._remove(session_id)
+            raise FetchSessionIdNotFound
         del self._sessions[session_id]
         if not session.entries:
             return FetchContext(None, is_incremental=False)
@@ -185,6 +198,11 @@ class FetchSessions:
         session.last_used = self._clock.monotonic()
         session.epoch = next_epoch(session.epoch)
         return FetchContext(session, is_incremental=True)
+
+    def abandon(self, session_id: int) -> None:
+        """Note that a session's connection has closed. Its client rarely resumes it, so it goes if memory matters."""
+        if self.entry_count > self._max_entries // 16:
+            self._remove(session_id)
 
     def discard_response(self, context: FetchContext) -> int:
         """Return the session id for a response that omits its partitions. A new session is closed, as in Kafka."""
@@ -196,14 +214,24 @@ class FetchSessions:
     def _maybe_create(self, requested: dict[PartitionKey, FetchEntry], uses_topic_ids: bool) -> FetchSession | None:
         """Create a session, unless the request is empty or no slot can be freed."""
         now = self._clock.monotonic()
-        if not requested or not self._free_slot(len(requested), now):
+        if not requested or not self._free_entries(len(requested), now) or not self._free_slot(len(requested), now):
             return None
         session_id = self._new_id()
         while session_id in self._sessions or not 0 < session_id <= MAX_SESSION_ID:
             session_id = self._new_id()
         session = FetchSession(session_id, requested, now, uses_topic_ids=uses_topic_ids)
         self._sessions[session_id] = session
+        self.entry_count += len(requested)
         return session
+
+    def _free_entries(self, entry_count: int, now: float) -> bool:
+        """Return whether this many partitions fit, evicting stale sessions if necessary."""
+        while self.entry_count + entry_count > self._max_entries:
+            oldest = next(iter(self._sessions.values()), None)
+            if oldest is None or now - oldest.last_used <= self._eviction_seconds:
+                return False
+            self._remove(oldest.session_id)
+        return True
 
     def _free_slot(self, entry_count: int, now: float) -> bool:
         """Return whether a slot is free, evicting a stale session or an old and smaller one if necessary."""
@@ -223,4 +251,6 @@ class FetchSessions:
 
     def _remove(self, session_id: int) -> None:
         if session_id in self._sessions:
-            self._sessions.pop(session_id).tracker.release()
+            session = self._sessions.pop(session_id)
+            self.entry_count -= len(session.entries)
+            session.tracker.release()

@@ -8,6 +8,9 @@ diverging epoch, or a read stopped at the end of an older segment. Available byt
 even if the request's limit is exhausted. A partition that is unknown from the start does not end the wait for the
 others, because its consumer would otherwise poll without pause. No record data is held during a wait.
 
+Small reads are copied, which is faster than sending them from their files. A slow consumer would keep the copies in
+memory, so past a quarter of its allowance a response gets spans, and at the allowance it ends.
+
 A pending read (`engine.ReadResult.pending`) counts as empty and is repeated when its data has been loaded.
 """
 
@@ -20,11 +23,13 @@ from typing import Final, final
 from ottla.broker.fetch.plan import ChangeTracker, FetchEntry, FetchPlan
 from ottla.broker.partition import NO_OFFSETS, Partition, PartitionRead, unknown_read
 from ottla.broker.runtime.purgatory import Purgatory, Waiting
+from ottla.broker.runtime.response_memory import SPAN_BYTES, ResponseMemory
 from ottla.broker.runtime.time_slices import Steps
 from ottla.clock import Clock
 from ottla.errors import InconsistentTopicId, KafkaError, NotLeaderOrFollower, UnknownLeaderEpoch
 from ottla.model import NO_LEADER_EPOCH, IsolationLevel
 
+UNLIMITED: Final = 1 << 40
 READS_PER_STEP: Final = 32
 IDLE_PER_READ: Final = 64
 """How many idle entries count as one read when a step is measured out."""
@@ -39,9 +44,21 @@ Reply = Callable[[list[PartitionRead]], None]
 class _Pass:
     """One pass over a plan: the reads so far, the remaining byte limit and whether the response is due."""
 
-    __slots__ = ("available_bytes", "has_known", "has_records", "is_due", "left_bytes", "plan", "reads")
+    __slots__ = (
+        "allowance",
+        "available_bytes",
+        "has_known",
+        "has_records",
+        "is_due",
+        "left_bytes",
+        "memory_bytes",
+        "plan",
+        "reads",
+    )
 
-    def __init__(self, plan: FetchPlan, *, may_wait: bool) -> None:
+    def __init__(self, plan: FetchPlan, allowance: int, *, may_wait: bool) -> None:
+        self.allowance = allowance
+        self.memory_bytes = 0
         self.plan = plan
         self.reads: list[PartitionRead] = []
         self.left_bytes = plan.max_bytes
@@ -64,7 +81,9 @@ class _Pass:
         self.has_known = True
         if read.size_bytes:
             self.has_records = True
-            self.left_bytes = max(0, self.left_bytes - read.size_bytes)
+            for span in read.spans:
+                self.memory_bytes += len(span) if isinstance(span, (bytes, memoryview)) else SPAN_BYTES
+            self.left_bytes = max(0, self.left_bytes - read.size_bytes) if self.memory_bytes < self.allowance else 0
         self.available_bytes += _available_bytes(entry, read)
         if _ends_wait(read) or self.available_bytes >= self.plan.min_bytes:
             self.is_due = True
@@ -126,13 +145,30 @@ class DelayedFetch:
 class FetchReader:
     """Reads plans, and delays those that find too little data."""
 
-    __slots__ = ("_clock", "_find_partition", "_max_bytes", "_node_id", "_purgatory", "_watches")
+    __slots__ = (
+        "_clock",
+        "_find_partition",
+        "_long_passes",
+        "_max_bytes",
+        "_memory",
+        "_node_id",
+        "_purgatory",
+        "_watches",
+    )
 
     def __init__(
-        self, node_id: int, find_partition: FindPartition, purgatory: Purgatory[FetchPlan], clock: Clock, max_bytes: int
+        self,
+        node_id: int,
+        find_partition: FindPartition,
+        purgatory: Purgatory[FetchPlan],
+        clock: Clock,
+        max_bytes: int,
+        memory: ResponseMemory | None = None,
     ) -> None:
         """`max_bytes` limits every response, whatever its plan asks for."""
         self._max_bytes = max_bytes
+        self._memory = memory
+        self._long_passes = 0  # in progress; their reads are not counted as held yet
         self._node_id = node_id
         self._find_partition = find_partition
         self._purgatory = purgatory
@@ -143,7 +179,7 @@ class FetchReader:
     def fetch(self, plan: FetchPlan, reply: Reply) -> list[PartitionRead] | Waiting[FetchPlan]:
         """Return the reads if the response is due; otherwise return the wait, after which `reply` receives them."""
         self._begin(plan)
-        first = self._read(_Pass(plan, may_wait=True))
+        first = self._read(self._new_pass(plan, may_wait=True))
         if first.must_wait:
             return self._wait(plan, DelayedFetch(self, first, partial(self._reply, plan, reply)))
         plan.close()
@@ -154,9 +190,7 @@ class FetchReader:
     ) -> Steps[list[PartitionRead] | Waiting[FetchPlan]]:
         """As `fetch`, for long plans. After a wait, `ready` is called and must run `read_in_steps`."""
         self._begin(plan)
-        first = _Pass(plan, may_wait=True)
-        while self._read_step(first):
-            yield
+        first = yield from self._read_long(plan, may_wait=True)
         if not first.must_wait:
             plan.close()
             return first.reads
@@ -167,9 +201,7 @@ class FetchReader:
 
     def read_in_steps(self, plan: FetchPlan) -> Steps[list[PartitionRead]]:
         """Return the reads of a long plan whose wait has ended."""
-        last = _Pass(plan, may_wait=False)
-        while self._read_step(last):
-            yield
+        last = yield from self._read_long(plan, may_wait=False)
         plan.close()
         return last.reads
 
@@ -188,11 +220,25 @@ class FetchReader:
         return waiting
 
     def _reply(self, plan: FetchPlan, reply: Reply) -> None:
-        last = self._read(_Pass(plan, may_wait=False))
+        last = self._read(self._new_pass(plan, may_wait=False))
         plan.close()
         reply(last.reads)
 
     # -- reading --------------------------------------------------------------------------------------------------
+
+    def _new_pass(self, plan: FetchPlan, *, may_wait: bool) -> _Pass:
+        allowance = UNLIMITED if self._memory is None else self._memory.allowance(1 + self._long_passes)
+        return _Pass(plan, allowance, may_wait=may_wait)
+
+    def _read_long(self, plan: FetchPlan, *, may_wait: bool) -> Steps[_Pass]:
+        current = self._new_pass(plan, may_wait=may_wait)
+        self._long_passes += 1
+        try:
+            while self._read_step(current):
+                yield
+        finally:
+            self._long_passes -= 1
+        return current
 
     def _read(self, current: _Pass) -> _Pass:
         while self._read_step(current):
@@ -215,14 +261,18 @@ class FetchReader:
                 current.add(entry, plan.probe)  # it was read with the same limits
                 plan.probe = None
             else:
-                read = self.read_entry(entry, plan, min(entry.max_bytes, current.left_bytes), not current.has_records)
+                max_bytes = min(entry.max_bytes, current.left_bytes)
+                prefers_span = 4 * current.memory_bytes >= current.allowance
+                read = self.read_entry(entry, plan, max_bytes, not current.has_records, prefers_span)
                 current.add(entry, read)
                 if plan.has_session or not current.is_due:
                     self.watch(entry, plan, read)
                 budget -= IDLE_PER_READ
         return False
 
-    def read_entry(self, entry: FetchEntry, plan: FetchPlan, max_bytes: int, at_least_one_batch: bool) -> PartitionRead:
+    def read_entry(
+        self, entry: FetchEntry, plan: FetchPlan, max_bytes: int, at_least_one_batch: bool, prefers_span: bool = False
+    ) -> PartitionRead:
         """Read one partition. Errors are returned in the result."""
         try:
             partition = self._find_partition(entry)
@@ -248,7 +298,13 @@ class FetchReader:
             idle = None if watch is None else watch.find_idle_read(entry.fetch_offset, plan.isolation)
             if idle is not None:
                 return idle
-            return partition.read(entry.fetch_offset, max_bytes, plan.isolation, at_least_one_batch=at_least_one_batch)
+            return partition.read(
+                entry.fetch_offset,
+                max_bytes,
+                plan.isolation,
+                at_least_one_batch=at_least_one_batch,
+                prefers_span=prefers_span,
+            )
         except KafkaError as error:
             read = PartitionRead(NO_OFFSETS, error.with_traceback(None))
             read.leader_id = self._node_id if partition.is_led else partition.leader_id

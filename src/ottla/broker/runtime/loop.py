@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from ottla.broker.runtime.async_fsync import AsyncFsync
+from ottla.broker.runtime.stalls import Stalls
 from ottla.broker.runtime.time_slices import Steps, T, TimeSlices
 from ottla.clock import Clock, Timer, Timers
 from ottla.engine import Sync
@@ -26,11 +27,12 @@ SHORTEST_SECONDS: Final = 0.001
 class LoopOffload:
     """The `engine.Offload` of an event loop. Threads start on demand."""
 
-    __slots__ = ("_executor", "_is_closed", "_kernel", "_loop", "_synced_by_threads")
+    __slots__ = ("_executor", "_is_closed", "_kernel", "_loop", "_synced_by_threads", "stalls")
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._is_closed = False
+        self.stalls = Stalls()
         self._kernel = AsyncFsync(loop)
         self._synced_by_threads = 0
         self._executor = ThreadPoolExecutor(THREADS, thread_name_prefix="ottla-blocking")
@@ -70,19 +72,26 @@ class LoopOffload:
             work()
         except BaseException as raised:
             error = raised
-        self._loop.call_soon_threadsafe(done, error)
+        self._loop.call_soon_threadsafe(self._complete, done, error)
+
+    def _complete(self, done: Callable[[BaseException | None], None], error: BaseException | None) -> None:
+        started_at = self.stalls.begin()
+        done(error)
+        if self.stalls.is_stall(started_at):
+            self.stalls.report_callback(started_at, done)
 
 
 class LoopTimers(Timers):
     """The timer heap, driven by the loop using the given clock."""
 
-    __slots__ = ("_armed_for", "_clock", "_due_at", "_handle", "_loop")
+    __slots__ = ("_armed_for", "_clock", "_due_at", "_handle", "_loop", "stalls")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, clock: Clock) -> None:
         super().__init__()
         self._loop = loop
         self._clock = clock
         self._handle: asyncio.TimerHandle | None = None
+        self.stalls = Stalls()
         self._armed_for = 0.0
         self._due_at = 0.0  # on the loop's clock, which tests do not move
 
@@ -91,6 +100,12 @@ class LoopTimers(Timers):
         if self._handle is None or deadline < self._armed_for:
             self._arm(deadline)
         return timer
+
+    def run(self, callback: Callable[[], None]) -> None:
+        started_at = self.stalls.begin()
+        callback()
+        if self.stalls.is_stall(started_at):
+            self.stalls.report_callback(started_at, callback)
 
     def close(self) -> None:
         """Cancel the loop timer."""

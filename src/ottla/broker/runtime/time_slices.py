@@ -14,6 +14,7 @@ import gc
 from collections.abc import Callable, Generator
 from typing import Any, Final, TypeVar, cast
 
+from ottla.broker.runtime.stalls import Stalls
 from ottla.clock import Clock, Timers
 
 SLICE_SECONDS: Final = 0.01
@@ -57,9 +58,11 @@ class TimeSlices:
         "_pause_ends_at",
         "_timers",
         "_waiting",
+        "stalls",
     )
 
-    def __init__(self, timers: Timers, clock: Clock) -> None:
+    def __init__(self, timers: Timers, clock: Clock, stalls: Stalls | None = None) -> None:
+        self.stalls = Stalls() if stalls is None else stalls
         self._timers = timers
         self._clock = clock
         self._is_begun = False
@@ -95,9 +98,18 @@ class TimeSlices:
             self._begin(self._clock.monotonic())
         self._waiting.setdefault(resume)
 
-    def run(self, steps: Steps[T], done: Callable[[T], None], failed: Callable[[Exception], None]) -> LongWork:
-        """Start `steps` now, and call `done` or `failed` when they end, possibly before returning."""
-        work = LongWork(self, steps, done, failed)
+    def run(
+        self,
+        steps: Steps[T],
+        done: Callable[[T], None],
+        failed: Callable[[Exception], None],
+        report_stall: Callable[[float], None] | None = None,
+    ) -> LongWork:
+        """Start `steps` now, and call `done` or `failed` when they end, possibly before returning.
+
+        `report_stall` gets the start of a stall. Without it, the stall is reported under the name of the steps.
+        """
+        work = LongWork(self, steps, done, failed, report_stall)
         work.resume()
         return work
 
@@ -155,7 +167,7 @@ class TimeSlices:
 class LongWork:
     """Steps in progress, created by `TimeSlices.run`."""
 
-    __slots__ = ("_done", "_failed", "_is_long", "_steps", "_time_slices", "is_over")
+    __slots__ = ("_done", "_failed", "_is_long", "_report_stall", "_steps", "_time_slices", "is_over")
 
     def __init__(
         self,
@@ -163,7 +175,9 @@ class LongWork:
         steps: Steps[Any],
         done: Callable[[Any], None],
         failed: Callable[[Exception], None],
+        report_stall: Callable[[float], None] | None,
     ) -> None:
+        self._report_stall = report_stall
         self._time_slices = time_slices
         self._steps = steps
         self._done = done
@@ -173,6 +187,16 @@ class LongWork:
 
     def resume(self) -> None:
         """Run at least one step, and more until the slice ends or the steps wait."""
+        stalls = self._time_slices.stalls
+        started_at = stalls.begin()
+        self._run()
+        if stalls.is_stall(started_at):
+            if self._report_stall is None:
+                stalls.report_callback(started_at, self._steps)
+            else:
+                self._report_stall(started_at)
+
+    def _run(self) -> None:
         try:
             while True:
                 subscribe = next(self._steps)

@@ -33,6 +33,7 @@ class Conversation(ABC):
         "_peer",
         "_steps",
         "_time_slices",
+        "_work_bytes",
         "channel",
         "pending",
     )
@@ -40,6 +41,7 @@ class Conversation(ABC):
     def __init__(self, handlers: JafkaHandlers, buffer: memoryview, channel: Channel, peer: Peer) -> None:
         self._time_slices = handlers.topics.broker.time_slices
         self._steps: Steps[None] | None = None  # the request in progress
+        self._work_bytes = 0  # its size
         self.channel = channel
         self.pending = bytearray()
         """Received bytes that are not parsed yet."""
@@ -65,6 +67,8 @@ class Conversation(ABC):
 
     def resume(self) -> None:
         """Handle complete requests until the time slice ends or the channel is congested."""
+        stalls = self._time_slices.stalls
+        started_at = stalls.begin()
         try:
             self._handle_requests()
         except (Malformed, KafkaError) as error:
@@ -73,12 +77,16 @@ class Conversation(ABC):
         except Exception as error:
             _log.error("connection closed after an internal error", exc_info=error, extra={"peer": self._peer.host})
             self.end()
+        if stalls.is_stall(started_at):
+            stalls.report(started_at, "jafka", self._peer.host)
 
     def _handle_requests(self) -> None:
         is_first = True
         while not self._is_syncing and (self._steps is not None or self._may_begin()):
             if self._steps is None:
+                pending_bytes = len(self.pending)
                 self._steps = self.take_next()
+                self._work_bytes = pending_bytes - len(self.pending)
             if self._steps is None:
                 if not self._is_over:
                     self.channel.resume_reading()
@@ -117,7 +125,7 @@ class Conversation(ABC):
             self.channel.write(response)
 
     def buffered_bytes(self) -> int:
-        return len(self.pending)
+        return len(self.pending) + (0 if self._steps is None else self._work_bytes)
 
     def ended(self) -> bool:
         """Close on EOF: all requests have been handled, unless the client is not reading its responses."""

@@ -14,6 +14,7 @@ from ottla.acls import Operation
 from ottla.broker.adapters.jafka_topics import ByteLog, JafkaTopics
 from ottla.broker.metadata.topic_names import check_not_internal, is_legal_topic_name
 from ottla.broker.partition import Partition
+from ottla.broker.runtime.response_memory import Claim
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.security.authorizer import require_anonymous
 from ottla.dialects.jafka.codec import (
@@ -34,6 +35,7 @@ from ottla.dialects.jafka.codec import (
 )
 from ottla.engine import Ticket
 from ottla.errors import InvalidTopicException, OffsetOutOfRange, UnknownTopicOrPartition
+from ottla.records.jafka import SIZE_BYTES
 
 ANY_PARTITION: Final = -1
 LATEST: Final = -1
@@ -68,14 +70,12 @@ class JafkaHandlers:
         """
         if isinstance(request, Produce):
             yield from self.produce(request, host)
-        elif isinstance(request, Fetch):
-            return (yield from self._fetch(request, host, self._max_response_bytes))
+        elif isinstance(request, Fetch | MultiFetch):
+            return (yield from self._read_within_memory(request, host))
         elif isinstance(request, MultiProduce):
             for produce in request.produces:
                 yield from self.produce(produce, host)
                 yield
-        elif isinstance(request, MultiFetch):
-            return (yield from self._multi_fetch(request.fetches, host))
         elif isinstance(request, Offsets):
             yield from self.topics.wait_for_conversion_time(request.topic)
             self._require(host, Operation.DESCRIBE, request.topic)
@@ -117,17 +117,32 @@ class JafkaHandlers:
             number = self._random_below(len(topic.partitions)) if topic is not None else 0
         return self.topics.partition(request.topic, number)
 
-    def _multi_fetch(self, requests: Sequence[Fetch], host: str) -> Steps[bytes]:
+    def _read_within_memory(self, request: Fetch | MultiFetch, host: str) -> Steps[bytes]:
+        claim = Claim(self.topics.broker.responses)
+        try:
+            if isinstance(request, Fetch):
+                response = yield from self._fetch(request, host, self._max_response_bytes, claim)
+            else:
+                response = yield from self._multi_fetch(request.fetches, host, claim)
+        except Exception:
+            claim.release()
+            raise
+        claim.release()
+        return response
+
+    def _multi_fetch(self, requests: Sequence[Fetch], host: str, claim: Claim) -> Steps[bytes]:
         """Run fetches in order, within one shared response size limit."""
         responses: list[bytes] = []
         left_bytes = self._max_response_bytes
         for request in requests:
-            responses.append((yield from self._fetch(request, host, left_bytes)))
+            responses.append((yield from self._fetch(request, host, left_bytes, claim)))
             left_bytes = max(0, left_bytes - len(responses[-1]))
+            if not claim.try_grow(min(len(responses[-1]), READ_BYTES)):  # `_read` has claimed the rest
+                left_bytes = 0
             yield
         return encode_several(responses)
 
-    def _fetch(self, request: Fetch, host: str, left_bytes: int) -> Steps[bytes]:
+    def _fetch(self, request: Fetch, host: str, left_bytes: int, claim: Claim) -> Steps[bytes]:
         yield from self.topics.wait_for_conversion_time(request.topic)
         self._require(host, Operation.READ, request.topic)
         if not is_legal_topic_name(request.topic):
@@ -139,7 +154,7 @@ class JafkaHandlers:
             log = self.topics.log(topic.partition(request.partition))
             if request.max_bytes < 0:
                 return encode_messages(ErrorCode.INVALID_FETCH_SIZE, b"")
-            messages = yield from _read(log, request.offset, min(request.max_bytes, left_bytes))
+            messages = yield from _read(log, request.offset, min(request.max_bytes, left_bytes), claim)
         except UnknownTopicOrPartition:
             return encode_messages(ErrorCode.WRONG_PARTITION, b"")
         except OffsetOutOfRange:
@@ -176,12 +191,16 @@ def _check_name(topic: str) -> None:
         raise InvalidTopicException(f"invalid topic name {topic!r}")
 
 
-def _read(log: ByteLog, position: int, max_bytes: int) -> Steps[bytes]:
-    """Read in chunks. Raises like `ByteLog.read`, but stops early if the data is deleted meanwhile."""
+def _read(log: ByteLog, position: int, max_bytes: int, claim: Claim) -> Steps[bytes]:
+    """Read in chunks. Raises like `ByteLog.read`, but stops early if the data is deleted or memory is short."""
     parts = [log.read(position, min(max_bytes, READ_BYTES))]
     left_bytes = max_bytes - len(parts[0])
     while left_bytes > 0 and len(parts[-1]) == READ_BYTES:
         yield
+        if not claim.try_grow(READ_BYTES):
+            if len(parts) * READ_BYTES >= SIZE_BYTES + int.from_bytes(parts[0][:SIZE_BYTES]):
+                break
+            yield from claim.grow(READ_BYTES)  # without a whole message, a client takes its fetch size for too small
         position += len(parts[-1])
         try:
             parts.append(log.read(position, min(left_bytes, READ_BYTES)))

@@ -28,11 +28,15 @@ class KafkaDialect:
     __slots__ = ("_broker", "_buffers", "_is_throttling", "_max_request_bytes", "router")
 
     def __init__(
-        self, broker: Broker, max_request_bytes: int = MAX_FRAME_BYTES, admission: Admission | None = None
+        self,
+        broker: Broker,
+        max_request_bytes: int = MAX_FRAME_BYTES,
+        admission: Admission | None = None,
+        buffers: ReceiveBuffers | None = None,
     ) -> None:
         self._broker = broker
         self.router = Router(admission)
-        self._buffers = ReceiveBuffers()
+        self._buffers = ReceiveBuffers() if buffers is None else buffers
         self._max_request_bytes = max_request_bytes
         self._import_in(IMPORT_AFTER_SECONDS)
         self._is_throttling = False

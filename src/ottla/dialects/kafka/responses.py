@@ -70,6 +70,7 @@ class RequestContext:
         self.quota: ConnectionQuota | None = None
         """None until the cluster has a client quota."""
         self.is_disconnected = False
+        self.fetch_session_id = 0
         self.stats: ConnectionStats | None = None
         """None unless metrics are enabled."""
         self.api_key = -1
@@ -113,13 +114,15 @@ class RequestContext:
 class DeferredResponse:
     """A response that the handler completes later. The session listens for it."""
 
-    __slots__ = ("_on_complete", "_steps", "cancel", "finish_now", "frame", "is_complete", "response")
+    __slots__ = ("_on_complete", "_steps", "cancel", "finish_now", "frame", "held_bytes", "is_complete", "response")
 
     def __init__(self) -> None:
         self.cancel: Callable[[], None] | None = None
         """Called when the connection is lost first."""
         self.finish_now: Callable[[], None] | None = None
         """Called at shutdown, to complete the response with what is available."""
+        self.held_bytes = 0
+        """The memory that the request keeps while it waits."""
         self.is_complete = False
         self.response: Message | None = None
         self.frame: Sequence[Part] = ()

@@ -17,7 +17,7 @@ from collections.abc import Generator, Sequence
 from functools import partial
 from typing import Final, cast, final
 
-from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.runtime.time_slices import LongWork, Steps
 from ottla.clock import Timer
 from ottla.dialects.kafka.admission import Exchange
 from ottla.dialects.kafka.errors import CloseConnection
@@ -26,8 +26,9 @@ from ottla.dialects.kafka.handlers.fetch_decoding import FetchArguments
 from ottla.dialects.kafka.handlers.produce_fast_path import RUN_REQUESTS, AppendedRun, append_run
 from ottla.dialects.kafka.responses import Authenticator, DeferredResponse, HandlerResult, RequestContext, Settled
 from ottla.dialects.kafka.router import Route, Router
+from ottla.dialects.request_memory import LARGE_REQUEST_BYTES
 from ottla.dialects.session import Channel, Part
-from ottla.protocol.apis import ApiKey
+from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import DecodeError, Message, TooManyElements, decode, decode_in_steps
 from ottla.protocol.connection import FrameReader, InvalidFrame
 from ottla.protocol.headers import (
@@ -57,7 +58,8 @@ MAX_ELEMENTS: Final = 1_000_000
 """The limit on array elements in one request: each takes a few hundred bytes while it is handled."""
 
 _FETCH: Final = int(ApiKey.FETCH)
-_FAST_PATH_HEADER: Final = RequestHeader(int(ApiKey.PRODUCE), -1, -1, None)
+_PRODUCE: Final = int(ApiKey.PRODUCE)
+_FAST_PATH_HEADER: Final = RequestHeader(_PRODUCE, -1, -1, None)
 
 _log = logging.getLogger(__name__)
 
@@ -79,11 +81,13 @@ class KafkaSession:
 
     __slots__ = (
         "_admission",
+        "_api_key",
         "_channel",
         "_context",
         "_delay",
         "_extra_requests",
         "_fast_exchange",
+        "_held_bytes",
         "_is_advancing",
         "_is_authenticating",
         "_is_closed",
@@ -95,12 +99,14 @@ class KafkaSession:
         "_out",
         "_parked",
         "_reader",
+        "_responses",
         "_router",
         "_routes",
         "_slots",
         "_time_slices",
         "_unchecked_bytes",
         "_work",
+        "_work_bytes",
     )
 
     def __init__(self, router: Router, context: RequestContext, channel: Channel, reader: FrameReader) -> None:
@@ -116,6 +122,10 @@ class KafkaSession:
         self._fast_exchange = Exchange(context, _FAST_PATH_HEADER, 0)  # shared by all runs; no interceptor sees it
         self._parked: memoryview | None = None  # a frame that waits for all earlier responses
         self._time_slices = context.broker.time_slices
+        self._responses = context.broker.responses
+        self._held_bytes = 0  # of all slots
+        self._work_bytes = 0  # the size of the request that is processed in steps
+        self._api_key = -1  # of the latest request on either path
         self._unchecked_bytes = 0
         self._is_yielding = False  # until the next event-loop iteration
         self._work: DeferredResponse | None = None  # of the request that is processed in steps
@@ -140,7 +150,7 @@ class KafkaSession:
         self._advance()
 
     def buffered_bytes(self) -> int:
-        return self._reader.allocated_bytes
+        return self._reader.allocated_bytes + self._work_bytes
 
     def ended(self) -> bool:
         """Kafka clients never half-close, so end of input means that the client is gone."""
@@ -161,6 +171,7 @@ class KafkaSession:
 
     def lost(self) -> None:
         self._is_closed = True
+        self._hold(-self._held_bytes)
         slots, self._slots = self._slots, deque()
         for slot in slots:
             _discard(slot.exchange, slot.deferred)
@@ -172,8 +183,30 @@ class KafkaSession:
         if self._context.authenticator is not None:
             self._context.authenticator.close()
         self._context.is_disconnected = True
+        self._context.broker.abandon_fetch_session(self._context.fetch_session_id)
         self._context.broker.on_disconnect(self._context)
         self._admission.on_disconnect(self._context)
+
+    # -- memory and stalls ----------------------------------------------------------------------------------------
+
+    def give_up_memory(self) -> None:
+        """Respond to a waiting Fetch now. Other waits end with their flush."""
+        for slot in list(self._slots):
+            if slot.deferred.finish_now is not None and not slot.deferred.is_complete:
+                slot.deferred.finish_now()
+
+    def _hold(self, more_bytes: int) -> None:
+        if more_bytes and self._held_bytes + more_bytes >= 0:  # a lost connection has released everything
+            before = self._held_bytes
+            self._held_bytes += more_bytes
+            if max(before, self._held_bytes) > self._responses.exempt_bytes:
+                self._responses.hold(self, self._held_bytes)
+
+    def _report_stall(self, started_at: float) -> None:
+        context = self._context
+        api = API.get(self._api_key)
+        client = f"{context.peer.host}:{context.peer.port} {context.client_id or ''}"
+        self._time_slices.stalls.report(started_at, "authentication" if api is None else api.name, client)
 
     # -- requests -------------------------------------------------------------------------------------------------
 
@@ -188,6 +221,7 @@ class KafkaSession:
             or self._delay is not None
             or self._channel.is_congested
             or (self._parked is not None and bool(self._slots))
+            or (self._held_bytes > self._responses.exempt_bytes and self._responses.is_full)
             or len(self._slots) + self._extra_requests >= MAX_IN_FLIGHT
         )
 
@@ -205,6 +239,8 @@ class KafkaSession:
 
     def _handle_frames(self) -> None:
         unchecked = 0
+        stalls = self._time_slices.stalls
+        started_at = stalls.begin()
         while not self._must_wait():
             cost = self._handle_next()
             if not cost:
@@ -213,6 +249,8 @@ class KafkaSession:
                 return
             if cost >= RUN_REQUESTS or len(self._out) >= FLUSH_PARTS:
                 self._flush()
+            if stalls.is_stall(started_at):
+                self._report_stall(started_at)
             unchecked += cost
             if unchecked >= CHECK_SLICE_AFTER or self._unchecked_bytes >= CHECK_SLICE_AFTER_BYTES:
                 self._unchecked_bytes = 0
@@ -224,7 +262,9 @@ class KafkaSession:
         self._flush()
         reader.hold()
         # Pausing the socket would cost two system calls in each short wait.
-        is_busy = self._work is not None and (not self._is_waiting or reader.pending_bytes > 0)
+        is_busy = self._work is not None and (
+            not self._is_waiting or reader.pending_bytes > 0 or self._work_bytes > LARGE_REQUEST_BYTES
+        )
         if self._is_closed:
             reader.close()
         elif self._is_yielding or is_busy or self._mute is not None or reader.pending_bytes > HELD_BYTES:
@@ -245,6 +285,7 @@ class KafkaSession:
         if frame is None:
             run = self._try_fast_path()
             if run is not None:
+                self._api_key = _PRODUCE
                 self._respond_to_run(run)
                 if not run.was_interrupted:
                     return run.count
@@ -308,7 +349,7 @@ class KafkaSession:
             self._respond_unsupported(header)
             return
         context = self._context
-        context.api_key = header.api_key
+        context.api_key = self._api_key = header.api_key
         context.api_version = header.api_version
         context.client_id = header.client_id
         context.is_long = False
@@ -383,10 +424,14 @@ class KafkaSession:
 
     def _run_steps(self, exchange: Exchange, route: Route, steps: Steps[Settled]) -> None:
         """Run the latest request's steps. If they outlast the time slice, later requests wait."""
-        work = self._time_slices.run(steps, partial(self._on_steps_done, exchange, route), self._on_steps_failed)
-        if not work.is_over:
+        if not self._start(exchange, route, steps).is_over:
             self._work = self._new_slot(exchange)
+            self._work_bytes = exchange.request_bytes
             self._is_exclusive = True
+
+    def _start(self, exchange: Exchange, route: Route, steps: Steps[Settled]) -> LongWork:
+        done = partial(self._on_steps_done, exchange, route)
+        return self._time_slices.run(self._responses.meter(steps), done, self._on_steps_failed, self._report_stall)
 
     def _new_slot(self, exchange: Exchange) -> DeferredResponse:
         deferred = DeferredResponse()
@@ -442,6 +487,7 @@ class KafkaSession:
 
     def _on_steps_done(self, exchange: Exchange, route: Route, result: Settled) -> None:
         slot, self._work = self._work, None
+        self._work_bytes = 0
         if self._is_closed:
             if isinstance(result, DeferredResponse):
                 _discard(exchange, result)
@@ -461,6 +507,8 @@ class KafkaSession:
         """The steps ended in a deferred response."""
         self._is_exclusive = not route.is_pipelined
         slot.cancel, slot.finish_now = result.cancel, result.finish_now
+        slot.held_bytes += result.held_bytes
+        self._hold(result.held_bytes)
         result.listen(partial(self._after_wait, exchange, route, result, slot))
         if self._is_finishing and slot.finish_now is not None:
             slot.finish_now()
@@ -474,12 +522,14 @@ class KafkaSession:
             return
         self._work = slot
         slot.cancel = slot.finish_now = None
-        steps = self._remaining_steps(exchange, remaining)
-        self._time_slices.run(steps, partial(self._on_steps_done, exchange, route), self._on_steps_failed)
+        self._hold(-slot.held_bytes)  # the steps claim it again, and must not wait for themselves
+        slot.held_bytes = 0
+        self._start(exchange, route, self._remaining_steps(exchange, remaining))
 
     def _on_steps_failed(self, error: Exception) -> None:
         if self._work is not None:
             self._work = None
+            self._work_bytes = 0
             if self._slots:  # empty if the connection was lost
                 self._slots.pop()
         self._close_because(error, after_responses=True)
@@ -491,6 +541,7 @@ class KafkaSession:
         if isinstance(result, DeferredResponse) and not result.is_complete:
             self._slots.append(Slot(exchange, result))
             self._is_exclusive = not route.is_pipelined
+            self._hold(result.held_bytes)
             result.listen(self._settle)
             return
         response = result.response if isinstance(result, DeferredResponse) else result
@@ -520,6 +571,7 @@ class KafkaSession:
         while slots and slots[0].deferred.is_complete and not slots[0].exchange.delay_seconds:
             slot = slots.popleft()
             self._extra_requests -= slot.extra_requests
+            self._hold(-slot.deferred.held_bytes)
             self._send(slot.exchange, slot.deferred.response, slot.deferred.frame)
         if not slots:
             self._is_exclusive = False

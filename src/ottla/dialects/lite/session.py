@@ -51,7 +51,7 @@ class LiteSession:
         self._dialect = dialect
         self._channel = channel
         self._received = bytearray()
-        self._decoded_bytes = 0  # of the incomplete request
+        self._decoded_bytes = 0  # of the request that is incomplete or in progress
         self._fetch: ValueFetch | None = None
         self._is_busy = self._is_feeding = self._is_over = False  # busy: a response is pending
         self._is_last = not dialect.keep_alive
@@ -71,6 +71,7 @@ class LiteSession:
     def resume(self) -> None:
         """Feed the decoder until input runs out, the time slice ends or a response is pending."""
         time_slices = self._dialect.broker.time_slices
+        started_at = time_slices.stalls.begin()
         pieces = 0
         self._is_feeding = True
         while not (self._is_busy or self._is_over or self._channel.is_congested):
@@ -89,6 +90,8 @@ class LiteSession:
         if is_working or len(self._received) > max(self._needed, len(self._dialect.buffer)):
             self._channel.pause_reading()  # also defers EOF until the next request is handled
         self._is_feeding = False
+        if time_slices.stalls.is_stall(started_at):
+            time_slices.stalls.report(started_at, "lite", self._host)
 
     def buffered_bytes(self) -> int:
         return len(self._received) + self._decoded_bytes
@@ -114,7 +117,6 @@ class LiteSession:
         try:
             self._needed = self._reading.send(piece)
         except StopIteration as decoded:
-            self._decoded_bytes = 0
             self._is_busy = True
             self._expect_request()
             try:
@@ -129,6 +131,7 @@ class LiteSession:
     def _respond(self, response: bytes | KafkaError) -> None:
         self._is_busy = False
         self._fetch = None
+        self._decoded_bytes = 0
         if self._is_over:
             return
         if isinstance(response, bytes):

@@ -43,6 +43,11 @@ class SegmentFile:
     def is_open(self) -> bool:
         return self._file is not None
 
+    @property
+    def can_stay_open(self) -> bool:
+        """Whether a lease would keep no other file out of the cache."""
+        return self._open_files.count < self._open_files.limit
+
     def get(self) -> File:
         """Return the open file; valid until something else is opened, unless it is leased."""
         self.touched = True

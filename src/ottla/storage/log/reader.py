@@ -15,6 +15,7 @@ from ottla.storage.log.segment import SPAN_FROM_BYTES, Segment, SegmentSlice
 from ottla.storage.log.segment_list import SegmentList
 
 _EMPTY_READ: Final = ReadResult((), 0)
+_SPAN_OBJECT_BYTES: Final = 128
 
 
 def read_segments(segments: SegmentList, offset: int, limit: ReadLimit) -> ReadResult:
@@ -39,13 +40,15 @@ def _read_from(segments: SegmentList, segment: Segment, offset: int, limit: Read
         return None
     if found.is_first_batch_partial or not found.size_bytes:
         return ReadResult((), 0, None if found.is_first_batch_partial else (), found.available_bytes)
-    span = _span(segment.file, found)
+    span = _span(segment.file, found, limit.prefers_span)
     aborted = _aborted_in(segments, segment, offset, found)
     return ReadResult((span,), found.size_bytes, aborted, found.available_bytes)
 
 
-def _span(file: SegmentFile, found: SegmentSlice) -> bytes | SegmentSpan:
+def _span(file: SegmentFile, found: SegmentSlice, prefers_span: bool) -> bytes | SegmentSpan:
     position, size_bytes = found.position, found.size_bytes
+    if prefers_span and size_bytes > _SPAN_OBJECT_BYTES and file.can_stay_open:
+        return SegmentSpan(file, position, size_bytes)
     if size_bytes <= len(found.data):
         return found.data if size_bytes == len(found.data) else found.data[:size_bytes]  # a compiled slice copies
     if size_bytes < SPAN_FROM_BYTES:

@@ -15,6 +15,7 @@ from ottla.broker.fetch.fetch_sessions import FetchContext, PartitionKey
 from ottla.broker.fetch.plan import FetchEntry, FetchPlan
 from ottla.broker.partition import PartitionRead, unknown_read
 from ottla.broker.runtime.purgatory import Waiting
+from ottla.broker.runtime.response_memory import ENTRY_BYTES
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code
 from ottla.dialects.kafka.handlers.fetch_decoding import CONSUMER_REPLICA_ID, FetchArguments
@@ -79,6 +80,7 @@ def serve_fetch(
     if not 0 <= isolation_level < len(_ISOLATION_LEVELS):
         return _rejected(InvalidRequest(), requested, context.api_version)
     session = fetch_context.session
+    context.fetch_session_id = fetch_context.session_id
     plan = FetchPlan(
         list(requested.values()),
         request.max_wait_ms,
@@ -140,6 +142,8 @@ class _Fetch:
         return self._defer(result)
 
     def _defer(self, waiting: Waiting[FetchPlan]) -> DeferredResponse:
+        if not self._plan.has_session:  # sessions have their own limit
+            self._deferred.held_bytes = ENTRY_BYTES * len(self._plan.entries)
         self._deferred.cancel = waiting.cancel
         self._deferred.finish_now = waiting.finish_now
         return self._deferred

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from ottla.acls import Operation, Resource
 from ottla.broker.partition import Partition
+from ottla.broker.runtime.response_memory import ENTRY_BYTES
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.topics import Topic
 from ottla.clock import Timer
@@ -303,6 +304,8 @@ class _Produce:
         if not self._unflushed:
             return self._response
         wait, broker = _FlushWait(self._response, self._unflushed), self._context.broker
+        for topic in self._response.responses:
+            wait.deferred.held_bytes += ENTRY_BYTES * len(topic.partition_responses)
         if broker.leadership.lease is not None:
             wait.timer = start_commit_timeout(broker, self._timeout_ms, wait.complete)
         return wait.deferred

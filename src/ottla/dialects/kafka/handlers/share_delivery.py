@@ -52,7 +52,7 @@ def fetch(request: ShareFetchRequest, context: RequestContext) -> Settled:
         return _after_wait(request, context, ShareFetchResponse(error_code=ShareSessionLimitReached.code))
     except KafkaError as error:
         return ShareFetchResponse(error_code=error.code)
-    max_bytes = min(request.max_bytes, context.broker.config.fetch_max_bytes)
+    max_bytes = min(request.max_bytes, context.broker.config.fetch_max_bytes, context.broker.responses.allowance())
     demand = Demand(
         session.member_id,
         request.max_records,
