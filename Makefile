@@ -53,7 +53,7 @@ REGISTRY ?= 127.0.0.1:8081
 UPGRADE ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve cluster build test test-compiled test-pure test-install test-cluster clients interop suites fuzz simulate lint docs bench groups gate crash soak lock clean
+.PHONY: help serve cluster build test test-compiled test-pure test-install test-cluster clients interop suites fuzz simulate simulate-client lint docs bench groups gate crash soak lock clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -202,6 +202,9 @@ fuzz: $(INSTALLED) ## fuzz requests, batches and files (FUZZ_SECONDS=5 per targe
 
 simulate: $(INSTALLED) ## simulate months of faults on a whole broker (SEED_COUNT=2000 seeds from SEED, by default a random one)
 	@$(BIN)/python -m tests.simulation $(SEED) --count $(SEED_COUNT) --workers $(WORKERS)
+
+simulate-client: $(INSTALLED) ## simulate applications of the client under faults (SEED and SEED_COUNT as above)
+	@$(BIN)/python -m tests.simulation.applications $(SEED) --count $(SEED_COUNT) --workers $(WORKERS)
 
 lint: $(DEPENDENCIES) ## check style, types and import contracts
 	$(BIN)/ruff check

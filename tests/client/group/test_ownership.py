@@ -1,6 +1,7 @@
 """Members keep their partitions while they poll in time, and commit nothing once they have lost them."""
 
 import asyncio
+from contextlib import AsyncExitStack
 
 import pytest
 
@@ -240,3 +241,40 @@ async def test_a_share_member_outlives_refused_logins(script):
         await consumer.subscribe("t")
         assert await consumer.next_record(8000) is None
         assert await survive_refused_logins(script, consumer)
+
+
+@staged
+async def test_a_topic_that_grows_while_its_static_leader_restarts_is_read(script):
+    await script.fill("t", 0)
+    for partitions in (1, 2):
+        async with script.consumer("eager", group_instance_id="a") as consumer, Admin(PLAIN_ADDRESS) as admin:
+            await consumer.subscribe("t")
+            assert await consumer.next_record(10_000) is None
+            assert len(consumer.assignment) == partitions
+            await admin.grow_topic("t", partitions + 1)
+
+
+@pytest.mark.parametrize("restarted", [0, 1], ids=["leader", "follower"])
+@staged
+async def test_a_static_member_that_restarts_while_it_should_revoke_leaves_no_orphan(script, restarted):
+    async def poll(*consumers):
+        await asyncio.gather(*(consumer.next_record(12_000) for consumer in consumers))
+
+    await script.fill("t", 0, partitions=3)
+    async with AsyncExitStack() as stack:
+
+        async def join(name, topic="t"):
+            consumer = await stack.enter_async_context(script.consumer("cooperative", group_instance_id=name))
+            await consumer.subscribe(topic)
+            return consumer
+
+        others = [await join("bystander", "other") for _ in range(restarted)]  # the first to join leads
+        await poll(*others)
+        owner = await join("owner")
+        await poll(owner, *others)
+        joiner = await join("joiner")
+        await poll(joiner, *others)
+        await owner.close()
+        owner = await join("owner")
+        await poll(owner, joiner, *others)
+        assert (len(owner.assignment), len(joiner.assignment)) in ((1, 2), (2, 1))

@@ -93,6 +93,7 @@ class Application:
 
     def maybe_fail(self, probability):
         if self.misbehaves(probability):
+            self._maybe_cancel_soon()
             raise self.random.choice((Bug, SystemExit))()
 
     # ---- the process
@@ -156,11 +157,16 @@ class Application:
         if self._task is not None and self._task.cancel():
             self.trace("is cancelled")
             self.cancellations += 1
-            if self.world.chance(0.2):  # an impatient second Ctrl-C
-                self._awaits_left = self.random.randrange(6)
+            self._maybe_cancel_soon()
+
+    def _maybe_cancel_soon(self):
+        """Aim at the awaits of an abort or of closing, which a random choice would seldom hit."""
+        if self.misbehaves(0.25):
+            self._awaits_left = self.random.randrange(8)
 
     def stop(self):
         self.is_stopping = True
+        self._maybe_cancel_soon()
 
     def kill(self):
         if self.is_alive:

@@ -34,6 +34,7 @@ from ottla.protocol.internal.consumer_protocol import (
     ConsumerProtocolSubscriptionTopicPartition,
 )
 from ottla.protocol.internal.framing import decode_versioned, encode_versioned
+from ottla.protocol.messages.describe_groups import DescribedGroupMember, DescribeGroupsRequest, DescribeGroupsResponse
 from ottla.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
 from ottla.protocol.messages.join_group import (
     JoinGroupRequest,
@@ -87,6 +88,8 @@ class ClassicMembership(Membership):
         self._must_rejoin = asyncio.Event()
         self._assigned_topics: dict[str, TopicShape | None] = {}
         """On the leader, the group's topics as of the assignment; None for one that did not exist."""
+        self._may_have_orphans = False
+        """On the leader, whether a partition may be left without an owner."""
 
     @property
     def _identity(self) -> MemberIdentity:
@@ -124,6 +127,8 @@ class ClassicMembership(Membership):
             try:
                 if identity is not None:
                     await self._heartbeat(identity)
+                    if self._may_have_orphans:
+                        await self._find_orphans(identity)
                 attempt = 0
             except KafkaError as error:
                 if self._synced is not identity:
@@ -158,6 +163,27 @@ class ClassicMembership(Membership):
         elif None in shapes.values():
             self._link.cluster.refresh_soon()
 
+    async def _find_orphans(self, identity: MemberIdentity) -> None:
+        """Rebalance if a partition is neither assigned nor about to be revoked.
+
+        A static member restarts without a rebalance. It may have owed one, after revoking a partition or, as the
+        leader, after a topic had grown.
+        """
+        request = DescribeGroupsRequest(groups=[self._link.key])
+        connection = await self._link.connection()
+        (group,) = (await connection.call(ApiKey.DESCRIBE_GROUPS, request, DescribeGroupsResponse)).groups
+        if self._synced is not identity or group.group_state != "Stable":
+            return
+        unassigned = set(self._all_partitions())
+        unassigned.difference_update(*(_decode_assignment(row.member_assignment) for row in group.members))
+        self._may_have_orphans = bool(unassigned)
+        if unassigned.difference(*(_read_member(row, row.member_metadata).owned for row in group.members)):
+            self._must_rejoin.set()
+
+    def _all_partitions(self) -> list[TopicPartition]:
+        shapes = self._assigned_topics.items()
+        return [TopicPartition(name, number) for name, shape in shapes if shape for number in range(shape.partitions)]
+
     def _shapes(self, names: Iterable[str]) -> dict[str, TopicShape | None]:
         topics = {name: self._link.cluster.topics.get(name) for name in names}
         return {name: topic and TopicShape(topic.topic_id, len(topic.partitions)) for name, topic in topics.items()}
@@ -191,7 +217,7 @@ class ClassicMembership(Membership):
                 return assigned
 
     async def _sync(self, joined: JoinGroupResponse) -> list[TopicPartition]:
-        self._assigned_topics = {}
+        self._assigned_topics, self._may_have_orphans = {}, False
         assignments = await self._assign(joined) if joined.leader == self._member_id else []
         connection = await self._link.connection(GROUP_CHANNEL)
         request = SyncGroupRequest(
@@ -252,17 +278,21 @@ class ClassicMembership(Membership):
 
     async def _assign(self, joined: JoinGroupResponse) -> list[SyncGroupRequestAssignment]:
         """Assign for all members, as the leader. A restarted static leader only resumes watching the topics."""
-        members = {row.member_id: _read_member(row) for row in joined.members}
+        members = {row.member_id: _read_member(row, row.metadata) for row in joined.members}
         wanted = sorted({topic for member in members.values() for topic in member.topics})
         self._link.cluster.want(wanted)
         await self._link.cluster.refresh()
         self._assigned_topics = self._shapes(wanted)
         if joined.skip_assignment:
+            self._may_have_orphans = True
             return []
         counts = {name: shape.partitions for name, shape in self._assigned_topics.items() if shape is not None}
+        assigned = ASSIGNORS[joined.protocol_name or ""](members, counts)
+        is_partial = sum(map(len, assigned.values())) < sum(counts.values())
+        self._may_have_orphans = is_partial and any(member.instance_id for member in members.values())
         return [
             SyncGroupRequestAssignment(member_id=member_id, assignment=_encode_assignment(partitions))
-            for member_id, partitions in ASSIGNORS[joined.protocol_name or ""](members, counts).items()
+            for member_id, partitions in assigned.items()
         ]
 
     async def _apply(self, assigned: Sequence[TopicPartition]) -> None:
@@ -284,10 +314,10 @@ class ClassicMembership(Membership):
         await self._gate.submit(change)
 
 
-def _read_member(row: JoinGroupResponseMember) -> GroupMember:
+def _read_member(row: JoinGroupResponseMember | DescribedGroupMember, metadata: bytes) -> GroupMember:
     """Decode a member's subscription. Raises `InconsistentGroupProtocol` if it is malformed."""
     try:
-        subscription = decode_versioned(ConsumerProtocolSubscription, row.metadata)
+        subscription = decode_versioned(ConsumerProtocolSubscription, metadata)
     except DecodeError as error:
         raise InconsistentGroupProtocol(
             f"the subscription of member {row.member_id} cannot be read: {error}"
