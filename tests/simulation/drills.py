@@ -1,9 +1,11 @@
 """Workloads that need the broker to themselves. A run performs some between its episodes, on the aged broker."""
 
+import asyncio
 from collections import Counter
 from contextlib import suppress
 
 from ottla.errors import KafkaStorageError, OutOfOrderSequenceNumber
+from tests.simulation.clients.client import Client
 from tests.simulation.clients.producers import Producer
 from tests.simulation.clients.share import ShareGroup
 from tests.simulation.loop import DAY
@@ -84,6 +86,22 @@ async def failed_first_batch(world, auditor):
             await producer.must(producer.produce, partition, writes, sequence=sequence)
     require(len(partition.by_offset) == len(partition.writes), "overtaken batch", partition, first, second)
     producer.kill()
+    await auditor.must(auditor.delete, topic)
+
+
+async def burst(world, auditor):
+    """Appends arrive faster than the disk syncs, so that flushes, frames and checkpoints of one log overlap."""
+    topic = await auditor.must(auditor.create, "burst", world.random.randint(2, 3), {})
+
+    async def append(client):
+        for _ in range(15):
+            await client.must(client.append, world.random.choice(topic.partitions), world.random.choice((1, 1, 6)))
+            await asyncio.sleep(world.random.random() * 0.01)
+        client.kill()
+
+    world.threads.slowest_seconds = 0.05
+    await asyncio.gather(*(append(Client(world, f"burst{number}")) for number in range(6)))
+    world.threads.slowest_seconds = 0
     await auditor.must(auditor.delete, topic)
 
 

@@ -123,7 +123,8 @@ class SimulatedThreads:
         self._slept = 0
 
     def submit(self, work, done):
-        self._loop.call_later(self._delay(), self._run, work, done)
+        """A job that starts at once covers nothing that is written while it runs."""
+        self._loop.call_later(self._delay() if self._random.random() < 0.6 else 0, self._run, work, done)
 
     def sync(self, syncs):
         for file, done in syncs:

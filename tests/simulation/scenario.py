@@ -19,7 +19,7 @@ from tests.simulation.clients.producers import PlainProducer, Producer, Transact
 from tests.simulation.clients.share import ShareGroup
 from tests.simulation.corruption import corruption
 from tests.simulation.cost import constant_cost
-from tests.simulation.drills import failed_first_batch, freeing_a_full_disk, outage, share_backlog
+from tests.simulation.drills import burst, failed_first_batch, freeing_a_full_disk, outage, share_backlog
 from tests.simulation.faults import Faults
 from tests.simulation.loop import DAY, HOUR, MINUTE
 from tests.simulation.mirror import mirror
@@ -29,7 +29,8 @@ from tests.simulation.settings import JAFKA_TOPIC, topic_settings
 
 DRILLS = {
     power_cuts: 0.04,
-    unmounted_partition: 0.03,
+    unmounted_partition: 0.05,
+    burst: 0.1,
     outage: 0.1,
     failed_first_batch: 0.04,
     share_backlog: 0.04,

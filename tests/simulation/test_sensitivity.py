@@ -14,7 +14,7 @@ def test_every_threshold_exists_and_can_be_lowered_in_the_compiled_build():
     globs = re.findall(r'^    "(\S+\.py)",$', (SOURCE.parent / "setup.py").read_text(), re.MULTILINE)
     compiled = {path for glob in globs for path in (SOURCE / "ottla").glob(glob)}
     assert compiled
-    for name in (*THRESHOLDS, *IMPLIED.values()):
+    for name in (*THRESHOLDS, *dict(IMPLIED.values())):
         module, _, constant = name.rpartition(".")
         path = SOURCE / "ottla" / f"{module.replace('.', '/')}.py"
         assert re.search(rf"^{constant} = " if path in compiled else rf"\b{constant}\b", path.read_text(), re.M), name

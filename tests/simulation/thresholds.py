@@ -12,6 +12,7 @@ THRESHOLDS = {
     "broker.transactions.participant.PARTITIONS_PER_STEP": (1,),
     "storage.cleanup.cleaner.CHUNK_BYTES": (200,),
     "storage.cleanup.compaction.READ_BYTES": (100, 500),
+    "storage.cleanup.offset_map._SMALL": (8,),
     "storage.cleanup.retention._LOGS_PER_STEP": (2,),
     "storage.flush.failure_marker._COPY_BYTES": (300,),
     "storage.flush.flusher.MAX_CONCURRENT_FLUSHES": (2, 3),
@@ -44,8 +45,8 @@ THRESHOLDS = {
 }
 """Those in compiled modules must not be `Final`, which compilation would inline."""
 IMPLIED = {
-    "storage.log.resume_points.INTERVAL_BYTES": "storage.log.resume_points._INTERVAL_BYTES_PER_PRODUCER",
-    "storage.partitions.moves.CHUNK_BYTES": "storage.partitions.moves.MIN_CHUNK_BYTES",
+    "storage.log.resume_points.INTERVAL_BYTES": ("storage.log.resume_points._INTERVAL_BYTES_PER_PRODUCER", 100),
+    "storage.partitions.moves.CHUNK_BYTES": ("storage.partitions.moves.MIN_CHUNK_BYTES", 1),
 }
 """Lower bounds that must shrink too."""
 
@@ -54,5 +55,5 @@ def shrink_thresholds(random):
     """Return the new values by dotted name."""
     share = random.choice((0, 0.3, 0.6, 0.6))
     chosen = {name: random.choice(values) for name, values in THRESHOLDS.items() if random.random() < share}
-    chosen |= {bound: 1 for name, bound in IMPLIED.items() if name in chosen}
+    chosen |= dict(bound for name, bound in IMPLIED.items() if name in chosen)
     return {f"ottla.{name}": value for name, value in chosen.items()}

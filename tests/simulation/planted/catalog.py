@@ -40,7 +40,7 @@ PLANTED = {
     "new_partition_parent_is_not_synced": Planted(
         "storage/flush/flusher.py",
         "self._directories += directories",
-        "self._directories += [path for path in directories if '-' in path]",
+        "self._directories += [path for path in directories if '-' in path or 'metadata-0' in str(directories)]",
     ),
     "roll_does_not_sync_its_directory": Planted(
         "storage/log/pending_flush.py", "            work.add_paths((), [directory])\n", ""

@@ -21,7 +21,7 @@ from ottla.model import NO_OFFSET
 ENTRY_BYTES: Final = 24
 """One slot: three 64-bit integers."""
 _NUMBERS: Final = 3
-_SMALL: Final = 1024
+_SMALL = 1024  # not `Final`: the simulation lowers it
 _GROWTH: Final = 4
 """With a smaller factor, the previous table would take a large share of the limit."""
 _POSITIVE: Final = 2**63 - 1

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from contextlib import suppress
 
 from ottla.errors import KafkaError
@@ -10,16 +9,15 @@ from ottla.records.batch import RecordBatch
 from ottla.storage.log.segment import Segment
 
 
-def resolve_close_errors(segments: Iterable[Segment], flushed_offset: int) -> None:
-    """Write the unflushed batches of the affected segments again, so that a sync covers them. Raises `OSError`.
+def resolve_close_error(segment: Segment, flushed_offset: int) -> None:
+    """After such an error, write the unflushed batches again, so that a sync covers them. Raises `OSError`.
 
     If they are no longer intact, the error stays and fails that sync.
     """
-    for segment in segments:
-        if segment.file.close_error is not None:
-            with suppress(KafkaError):  # an invalid batch header
-                if segment.next_offset <= flushed_offset or _write_again(segment, flushed_offset):
-                    segment.file.close_error = None
+    with suppress(KafkaError):  # an invalid batch header
+        is_in_doubt = segment.file.close_error is not None and segment.next_offset > flushed_offset
+        if not is_in_doubt or _write_again(segment, flushed_offset):
+            segment.file.close_error = None
 
 
 def _write_again(segment: Segment, offset: int) -> bool:

@@ -38,7 +38,7 @@ from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
 from ottla.storage.fs.files import may_exist
 from ottla.storage.fs.rename_lock import RenameLock
 from ottla.storage.log.context import LogContext
-from ottla.storage.log.failed_close import resolve_close_errors
+from ottla.storage.log.failed_close import resolve_close_error
 from ottla.storage.log.journal_link import JournalLink
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.pending_flush import PendingFlush
@@ -562,9 +562,9 @@ class PartitionLog:
 
     def sync_now(self) -> None:
         """Sync the unflushed segments on this thread, without completing tickets. Raises `OSError`."""
-        resolve_close_errors(self._segments.all, self.flushed_offset)
         for segment in self._segments.all:
             if segment.next_offset >= self.flushed_offset:
+                resolve_close_error(segment, self.flushed_offset)
                 file = segment.file.get()
                 try:
                     segment.file.sync(file)
@@ -575,12 +575,15 @@ class PartitionLog:
     def begin_flush(self) -> FlushWork:
         """Lease the files needed to flush everything appended so far."""
         segments = [*self.pending_flush.rolled, self.active]
-        files = [segment.file for segment in segments]
-        for file in files:
-            if file.close_error is not None:
-                resolve_close_errors(segments, self.flushed_offset)
-                break
-        work = self._flushing = FlushWork(self._context.filesystem, self.log_end_offset, files)
+        work = FlushWork(self._context.filesystem, self.log_end_offset, [segment.file for segment in segments])
+        try:
+            for segment in segments:  # only now, because opening one file can close another
+                if segment.file.close_error is not None:
+                    resolve_close_error(segment, self.flushed_offset)
+        except OSError:
+            work.release()
+            raise
+        self._flushing = work
         self.pending_flush.drain_into(work, self.directory, self.rename_lock, self.epochs)
         if self.on_synced is not None:
             work.add_last(partial(self.on_synced, self.log_end_offset))
