@@ -27,7 +27,3 @@ def column(page, number):
 
 def row(page, text):
     return page.locator("tbody tr", has_text=text)
-
-
-def is_within_screen(locator):
-    return locator.evaluate("it => it.getBoundingClientRect().right <= innerWidth && it.getBoundingClientRect().width")

@@ -5,7 +5,10 @@ import json
 from playwright.sync_api import expect
 
 from ottla.client import OffsetAndMetadata, TopicPartition
-from tests.interop.console.actions import HTML, column, follow, is_within_screen, submit
+from tests.interop.console.actions import HTML, column, follow, submit
+
+LAG_EDGES = """[...document.querySelectorAll("th")].filter(it => /lag/i.test(it.textContent))
+    .map(it => it.getBoundingClientRect().right)"""
 
 
 def test_a_dead_letter_topic_is_examined_and_drained(page, console, admin, producer, topic):
@@ -14,8 +17,9 @@ def test_a_dead_letter_topic_is_examined_and_drained(page, console, admin, produ
         value = {"schema": {"type": "struct"}, "payload": {"after": {"id": number}, HTML: HTML}}
         producer.send(topic, json.dumps(value).encode(), headers=[("error", error.encode())])
     page.goto(f"{console.url}/topics/{topic}")
+    expect(page.locator(".tabs [aria-current]")).to_have_text("Records")
+    page.get_by_text("Columns").click()
     for name in ("after.id", "headers.error", json.dumps(HTML)):
-        page.get_by_text("Add a column").click()
         follow(page, name)
     expect(column(page, 6)).to_have_text(["timeout", HTML, "timeout"])
     expect(column(page, 7)).to_have_text([HTML] * 3)
@@ -37,6 +41,6 @@ def test_lag_is_visible_on_a_small_screen(page, console, admin, producer, topic)
     page.set_viewport_size({"width": 420, "height": 800})
     for path in ("/", f"/groups?q={group}", f"/topics/{topic}/consumers", f"/groups/offsets?id={group}"):
         page.goto(console.url + path)
-        headings = page.locator("th", has_text="lag")
-        expect(headings.first).to_be_visible()
-        assert all(map(is_within_screen, headings.all()))
+        expect(page.locator("th", has_text="lag").first).to_be_visible()
+        edges = page.evaluate(LAG_EDGES)  # in one step, since the page replaces its table
+        assert 0 < min(edges) <= max(edges) <= 420

@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from ottla.client import ProducerSettings
 from ottla.client.sync import Producer
-from tests.interop.console.actions import HTML, column, is_within_screen, submit
+from tests.interop.console.actions import HTML, column, submit
 from tests.support.process import launched
 from tests.support.web import FREE
 
@@ -18,6 +18,10 @@ records.PROGRESS_SECONDS = 0
 main()
 """
 """Searches eight offsets per request, however fast the machine is."""
+
+
+def is_within_screen(locator):
+    return locator.evaluate("it => it.getBoundingClientRect().right <= innerWidth && it.getBoundingClientRect().width")
 
 
 def test_rows_expand_in_place_and_fit_a_small_screen(page, console, producer, topic):

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from itertools import islice
+from operator import attrgetter
 from typing import Final
 
 from starlette.responses import Response
@@ -121,8 +122,8 @@ async def _marks_raw(visit: Visit, rows: Sequence[RecordRow]) -> bool:
 
 
 async def _offered_columns(visit: Visit, rows: Sequence[RecordRow], search: Search, decoder: Decoder) -> list[str]:
-    """Return the fields of the first record with a value that are not columns yet."""
-    row = next((row for row in rows if row.value.size and row.size <= TEXT_BYTES), None)
+    """Return the fields of the largest record, which is likely to have the most, that are not columns yet."""
+    row = max((row for row in rows if row.size <= TEXT_BYTES), key=attrgetter("value.size"), default=None)
     if row is None or visit.is_refresh or len(search.columns) == MAX_COLUMNS:
         return []
     if (run := await selection.read_one(visit, TopicPartition(visit.text("topic"), row.partition), row.offset)) is None:
