@@ -295,9 +295,6 @@ def test_a_pattern_is_matched_by_the_broker() -> None:
         reader = await Reader(address, group("consumer")).start(pattern="(t|u).*")
         await is_shared(reader)
         await reader.stop()
-        with pytest.raises(ValueError, match="pattern"):
-            async with Consumer(address, group=group("eager")) as consumer:
-                await consumer.subscribe(pattern="t")
 
     with_broker(work)
 

@@ -54,7 +54,7 @@ class Backlog:
         self._held: set[PartitionState] = set()
 
     async def next(self, take: Callable[[int], T | None]) -> T | None:
-        """Wait for a result of `take`, which gets the most records it may take. Return None at the end."""
+        """Wait for a result of `take`, which gets the offset to stop at. Return None at the end."""
         take_waiting = partial(self._take, take)
         result = await self._poll(take_waiting, 0)
         while result is None and not await self.is_finished():
@@ -87,8 +87,8 @@ class Backlog:
         while (state := self._collector.peek_partition()) is not None:
             if (end := self._ends.get(state.partition)) is None:
                 return None
-            if count := self._collector.count_before(end):
-                return take(count)
+            if (record := self._collector.peek_record()) is not None and record.offset < end:
+                return take(end)
             state.position = max(state.position, end)  # only markers and aborted records lie between
             self._held.add(state)
             self._consumer.pause(state.partition)

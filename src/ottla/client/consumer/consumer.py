@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mappi
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from ottla.client.arguments import (
     Partitions,
@@ -44,10 +44,11 @@ from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, with_me
 from ottla.client.list_offsets import OffsetAndTimestamp, OffsetResults, list_offsets
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.validation import checked_arguments, conform, hot_path
-from ottla.clock import Clock, SystemClock
+from ottla.clock import Clock, SystemClock, real_monotonic
 from ottla.config.offset_reset import NO_RESET, OffsetReset
 from ottla.errors import GroupIdNotFound, KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ZERO_TOPIC_ID, IsolationLevel, TopicPartition
+from ottla.records.reading import NO_LIMIT
 from ottla.times import check_timestamp
 
 if TYPE_CHECKING:
@@ -56,6 +57,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Borrowed = tuple[ConsumerRecord, Loan]
+
+YIELD_SECONDS: Final = 0.02
+"""Polls yield this often. Else a loop that awaits nothing else would stop heartbeats until the buffer is empty."""
 
 
 @checked_arguments
@@ -276,11 +280,12 @@ class Consumer:
 
         Args:
             *topics: Topic names, or lists of them.
-            pattern: An RE2 pattern of topic names. Requires `group_protocol="consumer"`.
+            pattern: A regular expression for whole topic names. A classic member matches it with `re`, every
+                `metadata_max_age_ms`. With the consumer protocol the broker does, in RE2 syntax.
             listener: Notified of assignment changes.
 
         Raises:
-            ValueError: There is no group, neither topic nor pattern, an illegal name, or an unsupported pattern.
+            ValueError: There is no group, neither topic nor pattern, an illegal name, or an invalid pattern.
         """
         self._check_open()
         group, names = self._require_group(), subscribed_topics(topics)
@@ -632,7 +637,7 @@ class Consumer:
             KafkaError: A partition failed permanently or for `api_timeout_ms`. The consumer stays usable; after
                 `CorruptMessage`, seek past the batch.
         """
-        return await self._poll(partial(self._collector.take_batch, batch_limit(max_records)), timeout_ms)
+        return await self._poll(partial(self._collector.take_batch, NO_LIMIT, batch_limit(max_records)), timeout_ms)
 
     @hot_path
     async def next_record(self, timeout_ms: int | None = None, *, deserialize: bool = True) -> ConsumerRecord | None:
@@ -659,7 +664,7 @@ class Consumer:
             self._set_reader()
         self._collector.last_returned = None
         if not self._is_closed and (self._group is None or self._group.try_poll()):
-            record = self._collector.take_record(deserialize)
+            record = self._collector.take_without_yielding(deserialize)
             if record is not None:  # a buffered record needs no second coroutine
                 return record
         return await self._poll(partial(self._collector.take_record, deserialize), timeout_ms)
@@ -675,7 +680,7 @@ class Consumer:
             The iterator.
         """
         limit = batch_limit(max_records)
-        return self._iterate(lambda count: self._collector.take_batch(min(count, limit)), until_end=until_end)
+        return self._iterate(partial(self._collector.take_batch, max_records=limit), until_end=until_end)
 
     def records(self, *, until_end: bool = False) -> AsyncIterator[ConsumerRecord]:
         """Iterate over records until the consumer is closed. Raises the errors of `next_record`.
@@ -703,9 +708,9 @@ class Consumer:
                 backlog.close()
 
     async def _next(self, take: Callable[[int], T | None], timeout_ms: int | None, backlog: Backlog | None) -> T | None:
-        """Poll, telling `take` the most records it may take. At the end of a backlog, auto-commit and return None."""
+        """Poll, telling `take` the offset to stop at. At the end of a backlog, auto-commit and return None."""
         if backlog is None:
-            return await self._poll(partial(take, sys.maxsize), timeout_ms)
+            return await self._poll(partial(take, NO_LIMIT), timeout_ms)
         result = await backlog.next(take)
         if result is None and self._group is not None and self._group.auto_commits:
             await self.commit()
@@ -742,7 +747,7 @@ class Consumer:
             self._set_reader()
         self._collector.last_returned = None
         if self._preparations is None and not self._is_closed and (self._group is None or self._group.try_poll()):
-            record = self._collector.take_record()
+            record = self._collector.take_without_yielding()
             if record is not None:  # as in `next_record`; a shared helper would cost a call per record
                 return record
         take = self._collector.take_record if self._preparations is None else self._take_deserialized
@@ -768,7 +773,7 @@ class Consumer:
         taken = self._take_prepared()
         return None if taken is None else self._collector.deserialize(taken[0], *taken[1])
 
-    def _take_with_loan(self, max_records: int, *, prepares: bool) -> Borrowed | None:
+    def _take_with_loan(self, end: int, *, prepares: bool) -> Borrowed | None:
         """Take a raw record, and lend those after it whose deserializers are ready."""
         preparations, collector = self._preparations, self._collector
         functions: dict[int, Deserializers] = {}
@@ -781,7 +786,7 @@ class Consumer:
             record, functions[taken[0].offset] = taken
         if record is None:
             return None
-        records = collector.lendable(max_records - 1)
+        records = collector.lendable(end)
         if preparations is not None:
             for index, one in enumerate(records):
                 if (found := preparations.for_record(one.key, one.value, one.headers, prepares=False)) is None:
@@ -800,6 +805,9 @@ class Consumer:
         timeout_ms = poll_timeout_ms(timeout_ms)
         self._collector.acknowledge()
         deadline = None if timeout_ms is None else asyncio.get_running_loop().time() + timeout_ms / 1000
+        if (now := real_monotonic()) >= self._collector.yield_at:
+            self._collector.yield_at = now + YIELD_SECONDS
+            await asyncio.sleep(0)
         has_time = True
         while True:
             group = self._group
@@ -855,7 +863,7 @@ async def next_batch_of(
     consumer: Consumer, backlog: Backlog | None, limit: int, timeout_ms: int | None
 ) -> ConsumerBatch | None:
     """Read a batch of at most `limit` records, from a backlog if one is given."""
-    return await consumer._next(lambda count: consumer._collector.take_batch(min(count, limit)), timeout_ms, backlog)
+    return await consumer._next(partial(consumer._collector.take_batch, max_records=limit), timeout_ms, backlog)
 
 
 def settle_last(consumer: Consumer, *, is_finished: bool, kept: Collection[TopicPartition] = ()) -> None:

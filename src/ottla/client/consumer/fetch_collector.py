@@ -16,7 +16,9 @@ from ottla.client.consumer.loan import Loan
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord, deserialized, new_tuple
 from ottla.client.consumer.subscription import PartitionState
 from ottla.client.serializers import Deserializer
+from ottla.clock import real_monotonic
 from ottla.model import TopicPartition
+from ottla.records.reading import NO_LIMIT
 from ottla.records.record import Record
 
 MIN_LOAN_RECORDS: Final = 8
@@ -34,6 +36,12 @@ class OpenBatch:
         self.topic, self.partition = batch.partition
         self.index = 0
         self.last_index = len(batch.records) - 1
+
+    def count_before(self, end: int) -> int:
+        """Return how many of the remaining records are below the offset `end`."""
+        if self.batch.next_offset <= end:
+            return self.last_index + 1 - self.index
+        return bisect_left(self.batch.records, end, self.index, key=_offset_of) - self.index
 
     def record_of(self, row: Record) -> ConsumerRecord:
         return new_tuple(
@@ -61,21 +69,23 @@ class FetchCollector:
         self._parked: list[OpenBatch] = []
         self._loan: Loan | None = None
         self._loan_records = MIN_LOAN_RECORDS
+        self.yield_at = 0.0
+        """The time from which a poll must yield to the event loop, even if a record is buffered."""
         self.last_returned: tuple[PartitionState, int, int] | None = None
         """The partition, seek count and first offset of the result that the application may still be processing."""
 
-    def take_batch(self, max_records: int | None = None) -> ConsumerBatch | None:
-        """Return the next batch, or a part of it. Raises a partition's error."""
+    def take_batch(self, end: int = NO_LIMIT, max_records: int = NO_LIMIT) -> ConsumerBatch | None:
+        """Return the next batch, or its part below the offset `end`, which is not empty. Raises a partition's error."""
         opened = self._open()
         if opened is None:
             return None
         state, batch, start = opened.state, opened.batch, opened.index
         self.last_returned = (state, state.seek_count, batch.records[start].offset)
-        if max_records is not None and max_records <= opened.last_index - start:
-            self._advance(opened, max_records)
-            return replace(batch, records=batch.records[start : opened.index], next_offset=state.position)
-        self._advance(opened, opened.last_index - start + 1)
-        return replace(batch, records=batch.records[start:]) if start else batch
+        count = min(max_records, opened.count_before(end))
+        self._advance(opened, count)
+        if count == len(batch.records):
+            return batch
+        return replace(batch, records=batch.records[start : opened.index], next_offset=state.position)
 
     def take_record(self, deserialize: object = True) -> ConsumerRecord | None:
         """Return the next record. If a deserializer raises, the position stays at that record until the next call.
@@ -92,6 +102,10 @@ class FetchCollector:
         if not deserialize or (self._key_deserializer is None and self._value_deserializer is None):
             return record
         return self.deserialize(record, self._key_deserializer, self._value_deserializer)
+
+    def take_without_yielding(self, deserialize: object = True) -> ConsumerRecord | None:
+        """Like `take_record`, but return None if it is time to let other tasks run."""
+        return self.take_record(deserialize) if real_monotonic() < self.yield_at else None
 
     def _advance(self, opened: OpenBatch, count: int) -> None:
         opened.index += count
@@ -110,13 +124,6 @@ class FetchCollector:
         """Return the partition of the next record. Raises a partition's error."""
         opened = self._open()
         return None if opened is None else opened.state
-
-    def count_before(self, offset: int) -> int:
-        """Return how many of the open batch's remaining records are below `offset`."""
-        opened = self._open()
-        if opened is None:
-            return 0
-        return bisect_left(opened.batch.records, offset, opened.index, key=_offset_of) - opened.index
 
     def deserialize(
         self, record: ConsumerRecord, key: Deserializer | None, value: Deserializer | None
@@ -213,13 +220,13 @@ class FetchCollector:
             joined = replace(batch, records=[*batch.records[opened.index :], *added], next_offset=next_offset)
             self._opened = OpenBatch(opened.state, joined)
 
-    def lendable(self, max_records: int) -> list[ConsumerRecord]:
-        """Return the open batch's next records without advancing, about as many as the application takes in time."""
+    def lendable(self, end: int) -> list[ConsumerRecord]:
+        """Return the open batch's next records below `end`, about as many as the application takes in time."""
         opened = self._opened
         if opened is None:
             return []
-        end = opened.index + min(max_records, self._loan_records)
-        return [opened.record_of(row) for row in opened.batch.records[opened.index : end]]
+        count = min(self._loan_records, opened.count_before(end))
+        return [opened.record_of(row) for row in opened.batch.records[opened.index : opened.index + count]]
 
     def lend(self, loan: Loan) -> None:
         """Let other threads take the first records of `lendable`, until `recall`."""

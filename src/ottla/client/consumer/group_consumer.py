@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import NamedTuple
 
@@ -34,6 +35,7 @@ from ottla.errors import (
     IllegalGeneration,
     KafkaError,
     RebalanceInProgress,
+    RequestTimedOut,
     StaleMemberEpoch,
     UnknownMemberId,
 )
@@ -43,6 +45,8 @@ _log = logging.getLogger(__name__)
 
 STALE_EPOCH_ATTEMPTS = 10
 """A commit is retried if the member's epoch or generation advances while it is in flight."""
+LAST_COMMIT_SECONDS = 25.0
+"""With the time for leaving, closing gives up after 30 seconds, as in Kafka's consumer."""
 
 
 class Commit(NamedTuple):
@@ -124,15 +128,24 @@ class GroupConsumer:
                 self._set_commit_timer()
 
     async def subscribe(self, topics: Sequence[str], pattern: str | None, listener: RebalanceListener) -> None:
-        """Join the group. Raises `ValueError` for an empty or unsupported subscription."""
+        """Join the group, unless only the listener changes. Raises `ValueError` for an invalid subscription."""
         if not topics and pattern is None:
             raise ValueError("nothing to subscribe to")
         if pattern is not None and self._settings.group_protocol == CLASSIC:
-            raise ValueError("patterns need group_protocol='consumer'")
+            try:
+                re.compile(pattern)
+            except re.error as error:
+                raise ValueError(f"the pattern {pattern!r} is invalid: {error}") from None
         self._reject_listener("subscribe")
         async with self._subscription_lock:
+            earlier = self._membership
+            if earlier is not None and self._failure is None and earlier.subscribes_to(topics, pattern):
+                self._listener = listener
+                return
             await self._leave()
             self._join(topics, pattern, listener)
+            if earlier is not None and self._membership is not None:
+                self._membership.has_changed_topics = True
 
     def _join(self, topics: Sequence[str], pattern: str | None, listener: RebalanceListener) -> None:
         self._set_assignment([])
@@ -159,8 +172,6 @@ class GroupConsumer:
         try:
             self._gate.clear()
             await self._gate.wait_idle()
-            if self._committing is not None:
-                await asyncio.wait([self._committing])
             await (
                 self.revoke(list(self.owned)) if membership.removal is None and self._failure is None else self.lose()
             )
@@ -180,9 +191,11 @@ class GroupConsumer:
         if self._commit_timer is not None:
             self._commit_timer.cancel()
             self._commit_timer, self._is_commit_due = None, False
-            if self._committing is not None:
-                await asyncio.wait([self._committing])
-            await self._auto_commit(list(self._subscription.states))
+            try:
+                await self._auto_commit(list(self._subscription.states))
+            finally:
+                if self._committing is not None:
+                    self._committing.cancel()
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled():
@@ -331,7 +344,10 @@ class GroupConsumer:
     async def _auto_commit(self, partitions: Sequence[TopicPartition]) -> None:
         if self.auto_commits:
             try:
-                await self.commit(self._positions(partitions))
+                async with asyncio.timeout(LAST_COMMIT_SECONDS if self._subscription_lock.locked() else None):
+                    await self.commit(self._positions(partitions))
+            except TimeoutError:
+                self._warn_uncommitted(RequestTimedOut(f"not confirmed within {LAST_COMMIT_SECONDS:.0f} s"))
             except KafkaError as error:
                 self._warn_uncommitted(error)
 

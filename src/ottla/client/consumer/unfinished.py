@@ -22,9 +22,11 @@ def has_task_finished(reader: asyncio.Task[object] | None, subscriber: asyncio.T
     A reader that has returned, such as the task of a poll with a timeout, is taken to have worked for `subscriber`.
     """
     for task in (reader, subscriber):
+        if task is None or task.cancelling():  # also if it has caught its cancellation
+            return False
         if task is asyncio.current_task():
             return True
-        if task is None or not task.done() or task.cancelled():
+        if not task.done() or task.cancelled():
             return False
         if (error := task.exception()) is not None:  # asyncio no longer reports it after this call
             _log.warning("the last records are not committed, because their task failed with %r", error)

@@ -7,7 +7,9 @@ then rejoin so that these can be reassigned.
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ottla.client.errors import raise_error
@@ -58,6 +60,7 @@ NO_GENERATION: Final = -1
 JOIN_GRACE_MS: Final = 5_000
 """Added to the rebalance timeout, for which the coordinator may hold a JoinGroup."""
 SEVERAL_MEMBERS_FROM: Final = 3
+MIN_PATTERN_SECONDS: Final = 0.1
 
 
 class TopicShape(NamedTuple):
@@ -90,6 +93,9 @@ class ClassicMembership(Membership):
         """On the leader, the group's topics as of the assignment; None for one that did not exist."""
         self._may_have_orphans = False
         """On the leader, whether a partition may be left without an owner."""
+        self._subscribed = self._topics
+        """With the topics that matched the pattern at the last join."""
+        self._is_first_join = True
 
     @property
     def _identity(self) -> MemberIdentity:
@@ -196,8 +202,24 @@ class ClassicMembership(Membership):
                 await self._gate.submit(lambda: self._assigner.revoke(list(self._assigner.owned)))
             assigned = await self._rebalance()
             await race(self._apply(assigned), self._must_rejoin.wait())
-            await self._must_rejoin.wait()
+            await race(self._must_rejoin.wait(), *([] if self._pattern is None else [self._watch_pattern()]))
             await self._gate.wait_idle()
+
+    async def _watch_pattern(self) -> None:
+        """Return once other topics match."""
+        while True:
+            await asyncio.sleep(max(self._link.cluster.settings.metadata_max_age_ms / 1000, MIN_PATTERN_SECONDS))
+            with suppress(KafkaError):  # heartbeats report an outage
+                if await self._matching_topics() != self._subscribed:
+                    return
+
+    async def _matching_topics(self) -> list[str]:
+        """Return the subscribed names and those that match the pattern, which excludes internal topics."""
+        if self._pattern is None:
+            return self._topics
+        rows = (await self._link.cluster.ask_metadata(None)).topics
+        names = (row.name for row in rows if row.name is not None and not row.is_internal)
+        return sorted({*self._topics, *filter(re.compile(self._pattern).fullmatch, names)})
 
     async def _rebalance(self) -> list[TopicPartition]:
         """Join the next generation and return the assignment."""
@@ -205,6 +227,8 @@ class ClassicMembership(Membership):
         attempt = 0
         while True:
             try:
+                self._subscribed = await self._matching_topics()
+                self._link.cluster.want(self._subscribed)
                 assigned = await self._sync(await self._join())
             except RebalanceInProgress:
                 continue
@@ -212,9 +236,17 @@ class ClassicMembership(Membership):
                 attempt += 1
                 await self._back_off(error, attempt)
             else:
+                if self._is_inherited(assigned):
+                    continue
                 self._synced = self._identity
                 self._must_rejoin.clear()
                 return assigned
+
+    def _is_inherited(self, assigned: Sequence[TopicPartition]) -> bool:
+        """Return whether a static member may have got the assignment of its earlier subscription, which is kept."""
+        is_first, self._is_first_join = self._is_first_join, False
+        is_foreign = not {partition.topic for partition in assigned}.issubset(self._subscribed)
+        return is_first and self._settings.group_instance_id is not None and (is_foreign or self.has_changed_topics)
 
     async def _sync(self, joined: JoinGroupResponse) -> list[TopicPartition]:
         self._assigned_topics, self._may_have_orphans = {}, False
@@ -267,7 +299,7 @@ class ClassicMembership(Membership):
     def _subscription(self) -> bytes:
         owned = self._assigner.owned if self._is_cooperative else ()
         subscription = ConsumerProtocolSubscription(
-            topics=list(self._topics),
+            topics=list(self._subscribed),
             owned_partitions=[
                 ConsumerProtocolSubscriptionTopicPartition(topic=topic, partitions=numbers)
                 for topic, numbers in by_topic(sorted(owned)).items()

@@ -156,16 +156,21 @@ class Membership(ABC):
         assigner: Assigner,
         gate: PollGate,
     ) -> None:
-        """`pattern` is an optional RE2 expression, matched by the broker."""
+        """`pattern` is an optional regular expression for further topics."""
         self.new_partitions = NewPartitions(link.cluster)
         self.removal: KafkaError | None = None
         """Why the member is out of the group, until a poll has dropped its partitions."""
+        self.has_changed_topics = False
+        """Whether the consumer was just subscribed to other topics."""
         self._link = link
         self._settings = settings
         self._topics = sorted(set(topics))
         self._pattern = pattern
         self._assigner = assigner
         self._gate = gate
+
+    def subscribes_to(self, topics: Sequence[str], pattern: str | None) -> bool:
+        return set(topics) == set(self._topics) and pattern == self._pattern
 
     @abstractmethod
     async def _send_heartbeats(self) -> None:

@@ -1,0 +1,114 @@
+"""The blocking consumer takes records without the event loop, and positions still follow exactly what was taken."""
+
+import asyncio
+import os
+import random
+import uuid
+import warnings
+
+import pytest
+
+from ottla.client import Consumer, FetchSettings, GroupSettings, ProducerSettings, TopicPartition, sync
+from ottla.client.consumer import consumer as async_consumer
+from ottla.client.consumer import loan
+from ottla.client.loop_thread import LoopThread
+from ottla.testing.cluster import broker_in_thread
+from tests.client.scripted import BOOTSTRAP, T0, ScriptedCluster
+
+COUNT = 3000
+
+
+@pytest.fixture(scope="module")
+def address():
+    with broker_in_thread() as running:
+        yield running.address
+
+
+@pytest.fixture(scope="module")
+def partition(address):
+    """Each record's value is its offset. The batches are small."""
+    with sync.Producer(address, settings=ProducerSettings(batch_size=300)) as producer:
+        producer.send_many("numbers", map(str, range(COUNT)))
+    return TopicPartition("numbers", 0)
+
+
+@pytest.fixture(params=[None, int])
+def consumer(request, address, partition, monkeypatch):
+    monkeypatch.setattr(loan, "LOAN_SECONDS", 1000)
+    group = GroupSettings(group_id=uuid.uuid4().hex, auto_commit_interval_ms=1)
+    fetch = FetchSettings(auto_offset_reset="earliest", fetch_max_wait_ms=5)
+    with sync.Consumer(address, group=group, settings=fetch, value_deserializer=request.param) as opened:
+        opened.assign([partition])
+        yield opened
+
+
+def test_few_polls_cross_threads(consumer, monkeypatch):
+    crossings, submit = [], LoopThread.submit
+    monkeypatch.setattr(LoopThread, "submit", lambda *arguments: crossings.append(1) or submit(*arguments))
+    assert [int(record.value) for record in consumer.records(until_end=True)] == list(range(COUNT))
+    assert len(crossings) < 30
+
+
+def test_an_expired_loan_gives_nothing(monkeypatch):
+    lent = loan.Loan("abc")
+    assert lent.take() == "a"
+    monkeypatch.setattr(loan, "real_monotonic", lambda: float("inf"))
+    assert (lent.take(), lent.recall()) == (None, 1)
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_other_calls_see_exactly_the_records_that_were_taken(consumer, partition, seed):
+    rng, position = random.Random(seed), 0
+    for _ in range(60):
+        for _ in range(rng.choice([1, 3, 40])):
+            assert consumer.next_record(60_000).offset == position
+            position += 1
+        match rng.choice(["position", "commit", "seek", "pause", "batch"]):
+            case "position":
+                assert consumer.position(partition) == position
+            case "commit":
+                consumer.commit()
+                assert consumer.committed()[partition].offset == position
+            case "seek":
+                consumer.seek(partition, position := rng.randrange(100))
+            case "pause":
+                consumer.pause()
+                assert consumer.next_record(0) is None
+                consumer.resume()
+            case "batch":
+                batch = consumer.next_batch(60_000, max_records=5)
+                assert [record.offset for record in batch.records] == list(range(position, batch.next_offset))
+                position = batch.next_offset
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
+def test_a_forked_child_gets_no_lent_record(consumer):
+    assert consumer.next_record(60_000).offset == 0
+    with warnings.catch_warnings(action="ignore"):  # about the threads
+        child = os.fork()
+    if not child:
+        try:
+            consumer.next_record(0)
+        except RuntimeError:
+            os._exit(0)
+        finally:
+            os._exit(1)
+    assert os.waitpid(child, 0)[1] == 0
+    assert consumer.next_record(0).offset == 1
+
+
+def test_an_asyncio_loop_over_buffered_records_lets_other_tasks_run(monkeypatch):
+    monkeypatch.setattr(async_consumer, "YIELD_SECONDS", 0)
+    cluster = ScriptedCluster()
+    cluster.fill(0, b"a", b"b")
+
+    async def work():
+        async with Consumer(BOOTSTRAP, auto_offset_reset="earliest") as consumer:
+            await consumer.assign([T0])
+            await anext(consumer)
+            other = asyncio.create_task(asyncio.Event().wait())
+            other.cancel()
+            await anext(consumer)
+            assert other.done()
+
+    cluster.run(work)
