@@ -115,10 +115,11 @@ class ProtobufSchema(ParsedSchema):
     def has_unknown_fields(self, payload: bytes) -> bool:
         """Return whether a payload has fields, or values of closed enums, that the schema lacks."""
         indexes, data = read_indexes(bytes(payload))
-        message: Any = self._message_class(self._names[indexes]).FromString(data)
-        size = message.ByteSize()
-        message.DiscardUnknownFields()
-        return bool(message.ByteSize() < size)
+        kind = self._message_class(self._names[indexes])
+        message = kind.FromString(data)
+        size = kind.ByteSize(message)  # on the message, a field of that name would hide the method
+        kind.DiscardUnknownFields(message)
+        return kind.ByteSize(message) < size
 
     @cached_property
     def _names(self) -> dict[tuple[int, ...], str]:

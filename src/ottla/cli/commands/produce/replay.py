@@ -71,11 +71,11 @@ class Replayer:
         except click.ClickException as error:  # earlier records must still be delivered
             raise Refused(error.message) from None
         async with using(registry):
+            schema_id: int | str
             if choice.file is not None or choice.subject not in (None, subject):
-                chosen = self._prepared[name]
-                schema_id, schema = chosen.schema_id, chosen.schema
-                return _Target(schema_id, schema, await registry.parse(schema, subject=subject))
-            schema_id, schema = await _choose(registry, name, subject, writer)
+                schema_id, schema = self._prepared[name].schema_id, self._prepared[name].schema
+            else:
+                schema_id, schema = await _choose(registry, name, subject, writer)
             return _Target(schema_id, schema, await registry.parse(schema, subject=subject))
 
 
