@@ -203,14 +203,18 @@ async def test_a_position_is_not_committed_to_a_recreated_topic(script, protocol
         assert await offsets(consumer, 5) == list(range(5))
 
 
-async def survive_refused_logins(script, consumer):
+async def refuse_logins_for(script, seconds):
     script.stage.network.refuses_logins = True
     for socket in script.sockets:
         socket.broker_end.abort()
+    await asyncio.sleep(seconds)
+    script.stage.network.heal()
+
+
+async def survive_refused_logins(script, consumer):
+    await refuse_logins_for(script, 10)
     with pytest.raises(SaslAuthenticationFailed):
         await consumer.next_record(WAIT_MS)
-    await asyncio.sleep(10)
-    script.stage.network.heal()
     await script.append("t", 1)
     for _ in range(5):  # each task that was refused may have left its error
         try:
@@ -278,3 +282,14 @@ async def test_a_static_member_that_restarts_while_it_should_revoke_leaves_no_or
         owner = await join("owner")
         await poll(owner, joiner, *others)
         assert (len(owner.assignment), len(joiner.assignment)) in ((1, 2), (2, 1))
+
+
+@staged
+async def test_closing_does_not_raise_an_error_that_has_passed(script):
+    await script.fill("t", 1)
+    cluster = ClusterSettings(connection=ConnectionSettings(authenticate=script.stage.network.log_in))
+    async with script.consumer("eager", address=SASL_ADDRESS, cluster=cluster) as consumer:
+        await consumer.subscribe("t")
+        await offsets(consumer, 1)
+        await refuse_logins_for(script, 10)
+    assert await committed() == 1

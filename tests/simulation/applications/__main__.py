@@ -1,5 +1,6 @@
 """Run seeds of the client's simulation: `python -m tests.simulation.applications --help`."""
 
+import logging
 import sys
 
 from tests.simulation import faults
@@ -8,4 +9,5 @@ from tests.simulation.applications.scenario import Scenario
 from tests.simulation.runner import main
 
 if __name__ == "__main__":
+    logging.getLogger("ottla").addHandler(logging.NullHandler())  # killed producers warn when they are collected
     sys.exit(main(__package__, "Simulate applications of Ottla's client.", Scenario, [*faults.KINDS, *network.KINDS]))

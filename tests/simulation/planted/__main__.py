@@ -5,6 +5,7 @@ import os
 import sys
 from importlib.machinery import SourceFileLoader
 
+from tests.simulation.applications.planted import PLANTED_IN_CLIENT
 from tests.simulation.planted.catalog import PLANTED, SOURCE
 
 CI_SEEDS = range(1, 301)
@@ -23,12 +24,16 @@ def plant(fault):
 
 def main():
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.planted", description=__doc__)
-    parser.add_argument("name", choices=PLANTED, metavar="NAME", help="%(choices)s")
+    parser.add_argument("name", choices=PLANTED | PLANTED_IN_CLIENT, metavar="NAME", help="%(choices)s")
     name = parser.parse_args().name
-    fault = PLANTED[name]
+    fault = (PLANTED | PLANTED_IN_CLIENT)[name]
     plant(fault)
     from tests.simulation.runner import check_seed  # these import the broker
-    from tests.simulation.scenario import Scenario
+
+    if name in PLANTED:
+        from tests.simulation.scenario import Scenario
+    else:
+        from tests.simulation.applications.scenario import Scenario
 
     for seed in dict.fromkeys([fault.seed, *CI_SEEDS]):
         failure, _ = check_seed(seed, argparse.Namespace(scenario=Scenario, trace=False, without=()))

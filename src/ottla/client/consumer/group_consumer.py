@@ -93,6 +93,9 @@ class GroupConsumer:
         self._commit_lock = asyncio.Lock()
         self._listener_task: asyncio.Task[object] | None = None
         self._error: Exception | None = None
+        """A listener's exception, which the next poll or `close` raises."""
+        self._reported: KafkaError | None = None
+        """An error of the membership's tasks, which only a poll raises."""
         self._commits = 0
         self._commits_in_transactions = False
         self.identity = NON_MEMBER
@@ -184,7 +187,7 @@ class GroupConsumer:
                     pending.cancel()
             self._gate.clear()
             self._membership = self._task = self._failure = self._committing = self._commit_timer = None
-            self._is_commit_due = False
+            self._is_commit_due, self._reported = False, None
             self._set_assignment([])
 
     async def _end_manual_commits(self) -> None:
@@ -205,7 +208,7 @@ class GroupConsumer:
     # ---- called by the application
 
     async def at_poll(self) -> None:
-        """Let a pending rebalance or auto-commit run. Raises a listener's exception or a fatal membership error."""
+        """Let a pending rebalance or auto-commit run. Raises the errors of the listener and the membership."""
         while not self.try_poll():
             self._reject_listener("poll")
             if self._subscription_lock.locked():
@@ -223,6 +226,9 @@ class GroupConsumer:
             self._commit_in_background()
         if self._error is not None:
             self._raise_error()
+        if self._reported is not None:
+            reported, self._reported = self._reported, None
+            raise reported
         if self._failure is not None:
             raise self._failure
         return True
@@ -308,7 +314,7 @@ class GroupConsumer:
         self._set_assignment(list(states))
 
     def report(self, error: KafkaError) -> None:
-        self._error = self._error or error
+        self._reported = error
         self._wake()
 
     async def assign(self, partitions: Partitions, committed: Committed) -> None:

@@ -1,0 +1,56 @@
+"""Faults that the client once had or could have, for `python -m tests.simulation.planted NAME`."""
+
+from tests.simulation.planted.catalog import Planted
+
+MEMBERSHIP, CLASSIC = "client/group/membership.py", "client/group/classic.py"
+GROUP, CONSUMER = "client/consumer/group_consumer.py", "client/consumer/consumer.py"
+PLANTED_IN_CLIENT = {
+    # Membership
+    "no_heartbeats_in_a_rebalance": Planted(
+        CLASSIC, "if identity is not None:", "if identity is not None and not self._must_rejoin.is_set():"
+    ),
+    "stalled_member_returns_its_buffer": Planted(
+        MEMBERSHIP,
+        "            if is_overdue:\n",
+        "            if is_overdue:\n                self._gate.is_wanted = False\n",
+    ),
+    "stalled_member_commits_as_a_non_member": Planted(
+        MEMBERSHIP, "self.removal = removal", "self._assigner.identity = MemberIdentity()"
+    ),
+    "refused_login_ends_a_member": Planted(
+        "client/group/coordinator.py", "            report(error)\n", "            raise\n"
+    ),
+    "static_restart_leaves_orphans": Planted(CLASSIC, "if self._may_have_orphans:", "if False:"),
+    # Positions and commits
+    "exit_commits_unfinished_work": Planted(
+        CONSUMER,
+        "self._unread_unfinished(error)",
+        "self._unread_unfinished(None if type(error) is SystemExit else error)",
+    ),
+    "signal_handler_commits_unfinished_work": Planted(
+        "client/consumer/unfinished.py", "if task is asyncio.current_task():", "if True:"
+    ),
+    "automatic_commit_undoes_a_later_one": Planted(GROUP, "if commits == self._commits:", "if True:"),
+    "revocation_does_not_commit": Planted(
+        GROUP, "        await self._auto_commit(partitions)\n        if partitions:", "        if partitions:"
+    ),
+    "new_topic_starts_at_its_end": Planted(GROUP, "if is_new and default", "if False and default"),
+    "assign_ignores_committed_offsets": Planted(GROUP, "await self.committed(added) if added else {}", "{}"),
+    "position_outlives_its_topic": Planted(
+        "client/consumer/fetcher.py", "return not state.has_position", "return True"
+    ),
+    "reset_is_silent": Planted(
+        "client/consumer/fetch_errors.py", '_log.warning("%s: %s; cont', '_log.debug("%s: %s; cont'
+    ),
+    # The producer and the share consumer
+    "refused_login_ends_a_producer": Planted(
+        "client/producer/sender.py", "self._on_refusal(error, node_id)", "self._give_up(error)"
+    ),
+    "unawaited_failure_is_silent": Planted(
+        "client/producer/failures.py", "        if batches:\n", "        if False:\n"
+    ),
+    "failed_job_is_accepted": Planted(
+        "client/share/consumer.py", "outcome = AcknowledgeType.RELEASE", "outcome = AcknowledgeType.ACCEPT"
+    ),
+    "lock_is_not_renewed": Planted("client/share/locks.py", ">= lock.seconds / 3", ">= lock.seconds * 3"),
+}
