@@ -293,3 +293,17 @@ async def test_closing_does_not_raise_an_error_that_has_passed(script):
         await offsets(consumer, 1)
         await refuse_logins_for(script, 10)
     assert await committed() == 1
+
+
+@staged
+async def test_closing_disconnects_wherever_it_is_cancelled(script):
+    await script.fill("t", 0)
+    for steps in range(1, 6):
+        consumer = script.consumer("eager")
+        await consumer.start()
+        closing = asyncio.create_task(consumer.close())
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        closing.cancel()
+        await asyncio.sleep(1)
+        assert not script.sockets

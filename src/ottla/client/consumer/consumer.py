@@ -161,8 +161,11 @@ class Consumer:
             if self._group is not None:
                 await self._group.unsubscribe()
         finally:
-            await asyncio.gather(self._fetcher.close(), self._cluster.close())
-            self._cluster.reopen()
+            await asyncio.shield(self._disconnect())
+
+    async def _disconnect(self) -> None:
+        await asyncio.gather(self._fetcher.close(), self._cluster.close())
+        self._cluster.reopen()
 
     def _check_open(self) -> None:
         if self._is_closed:
