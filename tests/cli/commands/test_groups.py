@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import subprocess
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -84,6 +86,21 @@ def test_a_group_reads_exactly_between_two_times(ottla: Ottla, address: str) -> 
 
     assert read.out.split() == ["1", "2", "3"]
     assert committed(address, "timed") == {0: 4}
+
+
+def test_following_a_topic_includes_added_partitions(ottla: Ottla, address: str) -> None:
+    ottla("topics", "create", "growing")
+    ottla("produce", "growing", stdin=b"old\n")
+    words = ["consume", "growing", "-b", address, "-n", "2", "-X", "metadata.max.age.ms=50"]
+    with subprocess.Popen([sys.executable, "-m", "ottla", *words], stdout=subprocess.PIPE) as reader:
+        try:
+            assert reader.stdout is not None
+            assert reader.stdout.readline() == b"old\n"
+            ottla("topics", "grow", "growing", "2")
+            ottla("produce", "growing", "--partition", "1", stdin=b"new\n")
+            assert reader.communicate(timeout=60)[0] == b"new\n"
+        finally:
+            reader.kill()
 
 
 def test_groups_read_whole_topics(ottla: Ottla) -> None:

@@ -804,7 +804,7 @@ class Consumer:
         self, take: Callable[[], T | None], timeout_ms: int | None, *, ends_on_close: bool = False
     ) -> T | None:
         """Wait until `take` has a result. Nothing is awaited after that, so cancellation cannot drop it."""
-        self._set_reader()
+        self._cluster.check_loop()
         timeout_ms = poll_timeout_ms(timeout_ms)
         self._collector.acknowledge()
         deadline = None if timeout_ms is None else asyncio.get_running_loop().time() + timeout_ms / 1000
@@ -820,10 +820,11 @@ class Consumer:
                 if ends_on_close:
                     return None
                 raise ClientClosed
-            self._reader = current_task(self._loop)  # others may have polled meanwhile
-            result = take()
-            if result is not None or not has_time:
+            if (result := take()) is not None:
+                self._set_reader()
                 return result
+            if not has_time:
+                return None
             for state in self._subscription.states.values() if self._settings.auto_offset_reset == NO_RESET else ():
                 if not state.is_paused:
                     _check_position(state)

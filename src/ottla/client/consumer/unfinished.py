@@ -54,6 +54,8 @@ def _is_in_signal_handler() -> bool:
 
 def _is_signal_handler(frame: FrameType) -> bool:
     """Python calls a handler with the interrupted frame, which is also the handler's caller."""
+    if frame.f_code.co_argcount < 2 and not frame.f_code.co_flags & inspect.CO_VARARGS:
+        return False  # reading a frame's variables keeps them alive until it returns
     names, rest, _, values = inspect.getargvalues(frame)
     if rest is not None:
         names = [*names, rest]

@@ -244,6 +244,7 @@ class Consumer(Client[async_consumer.Consumer]):
 
     def call(self, work: Callable[[async_consumer.Consumer], Coroutine[Any, Any, T]]) -> T:
         """Run `work` with the asyncio consumer and return its result."""
+        self._reader_id = self._reader_id or threading.get_ident()  # `work` may poll
         return self._loop.run(work(self._target), self._callbacks)
 
     def close(self) -> None:
@@ -273,7 +274,7 @@ class Consumer(Client[async_consumer.Consumer]):
         kept: Collection[TopicPartition] = (),
     ) -> Coroutine[Any, Any, None]:
         """Prepare a call that auto-commits partitions. Only this thread knows whether its last result is processed."""
-        is_finished = error is None and has_thread_finished(self._reader_id or threading.get_ident())
+        is_finished = error is None and has_thread_finished(self._reader_id)
 
         async def run() -> None:
             async_consumer.settle_last(self._target, is_finished=is_finished, kept=kept)
