@@ -5,6 +5,7 @@ from collections import Counter, deque
 from contextlib import suppress
 from statistics import median_high
 from types import FunctionType, ModuleType
+from unittest.mock import patch
 
 from ottla.errors import UnknownMemberId
 from tests.simulation.clients.client import GROUP
@@ -72,7 +73,8 @@ async def new_topic(world, auditor, partition):
 
 async def constant_cost(world, auditor):
     operations = (transaction, transaction, new_producer, new_group, share_delivery, new_topic)
-    await check_cost(world, auditor, world.random.choice(operations))
+    with patch("ottla.storage.log.resume_points.INTERVAL_BYTES", 1 << 20):  # a lowered one makes flushes write more
+        await check_cost(world, auditor, world.random.choice(operations))
 
 
 async def check_cost(world, auditor, operation):

@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import subprocess
 import sys
 from importlib.machinery import SourceFileLoader
 
@@ -22,6 +23,11 @@ def plant(fault):
     sys.path.insert(0, str(SOURCE))  # ahead of a compiled installation
 
 
+def fails_anyway(seed):
+    command = [sys.executable, "-m", "tests.simulation", str(seed)]
+    return subprocess.run(command, env=os.environ | {"PYTHONPATH": str(SOURCE)}, check=False).returncode != 0
+
+
 def main():
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.planted", description=__doc__)
     parser.add_argument("name", choices=PLANTED | PLANTED_IN_CLIENT, metavar="NAME", help="%(choices)s")
@@ -39,7 +45,7 @@ def main():
         failure, _ = check_seed(seed, argparse.Namespace(scenario=Scenario, trace=False, without=()))
         if failure is not None:
             print(f"{name}: seed {seed} {failure}")
-            return any(f": {mistake}: " in failure for mistake in MISTAKES)
+            return any(f": {mistake}: " in failure for mistake in MISTAKES) or fails_anyway(seed)
     print(f"{name}: no seed has caught it")
     return True
 

@@ -17,11 +17,11 @@ from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.kraft.snapshots import check_batches
 from ottla.storage.log.index import CorruptIndex, OffsetIndex
 from ottla.storage.log.segment import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, format_offset, walk_batches
+from ottla.storage.logdir import metadata_progress
 
 _READ_BYTES: Final = 1 << 20
 _MAX_INDEX_BYTES: Final = 2**31 - 1
-CUT_MARKER: Final = "cut"
-"""An empty file that a repair leaves for the next startup when it discards records. Kafka ignores it."""
+CUT_MARKER: Final = metadata_progress.CUT_MARKER
 
 
 class Corruption(NamedTuple):
