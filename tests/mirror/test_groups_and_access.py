@@ -224,9 +224,10 @@ def test_groups_that_the_source_hides_are_not_left_behind_unnoticed(ottla):
         admin.acls.create([BOB, Acl("User:bob", Operation.ALL, Resource.CLUSTER, CLUSTER_NAME)])
         assert "listing all needs Describe" in pair.run("--dry-run").out
         assert "grant Describe on the source's cluster" in pair.run().err
-        result = pair.try_to_promote("--skip", "acls", "--skip", "quotas")
-        assert result.code == 1
-        assert "the source shows this user no groups" in result.err
+        skipped = ("--skip", "acls", "--skip", "quotas")
+        for result in (pair.run("--dry-run", *skipped), pair.try_to_promote(*skipped)):
+            assert result.code == 1
+            assert "the source shows this user no groups" in result.err
 
 
 def test_the_targets_quotas_do_not_limit_copies(orders):

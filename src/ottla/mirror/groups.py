@@ -15,6 +15,7 @@ from ottla.mirror.side import NO_RETRIES, Side
 from ottla.model import NO_LEADER_EPOCH, TopicId, TopicPartition
 
 GROUPS_AT_ONCE: Final = 50
+HIDDEN_GROUPS: Final = f"the source shows this user no groups; grant it Describe on the cluster, or use --skip {GROUPS}"
 
 _Offsets = dict[TopicPartition, OffsetAndMetadata]
 
@@ -52,9 +53,7 @@ class GroupCopier:
         listed = await self._source.admin.groups.list_groups()
         if await self._source.lacks_cluster_describe():
             if not listed:
-                return [
-                    f"the source shows this user no groups; grant it Describe on the cluster, or use --skip {GROUPS}"
-                ]
+                return [HIDDEN_GROUPS]
             self._messages.warn("the source may hide groups from this user, who lacks Describe on the cluster")
         names = {one.group_id for one in listed}
         if is_final:  # Kafka omits the groups of a coordinator that is just moving

@@ -8,9 +8,9 @@ from typing import NamedTuple
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled, UnsupportedVersion
 from ottla.mirror.access import PERMISSIONS, read_acls, read_quotas
 from ottla.mirror.comparison import UP_TO_DATE, compare
-from ottla.mirror.groups import is_share_group
+from ottla.mirror.groups import HIDDEN_GROUPS, is_share_group
 from ottla.mirror.hazards import future_timestamps, refused_groups, refused_topics, unreadable_records
-from ottla.mirror.model import ACLS, QUOTAS, Selection, by_reason, chunks, some
+from ottla.mirror.model import ACLS, GROUPS, QUOTAS, Selection, by_reason, chunks, some
 from ottla.mirror.producer_ids import check_producers, highest_id
 from ottla.mirror.resume import ResumePoint
 from ottla.mirror.settings import left_out
@@ -58,6 +58,28 @@ async def preview(source: Side, target: Side, selection: Selection, *, accepts_c
         await check_producers(target, await highest_id(source))
     if accepts_compaction:
         survey.originals = {name: one.accepting_compaction() for name, one in survey.originals.items()}
+    failures, omissions = await _check_topics(source, target, survey)
+    listed = await source.admin.groups.list_groups()
+    if not listed and GROUPS not in selection.skipped and await source.lacks_cluster_describe():
+        failures.append(Omission("group", "all", HIDDEN_GROUPS))
+    groups = [one for one in listed if selection.has_group(one.group_id)]
+    omissions += [
+        Omission("share group", one.group_id, "set its start offsets on the target before it consumes")
+        for one in groups
+        if is_share_group(one)
+    ]
+    acls, quotas = await _count_access(source, target, selection, failures)
+    omissions += await _secrets_and_transactions(source)
+    copied_groups = [one.group_id for one in groups if not is_share_group(one)]
+    if copied_groups and (reason := await refused_groups(target)):
+        failures.append(Omission("group", some(copied_groups), f"on the target, {reason}"))
+    return Preview(
+        await _planned_topics(source, target, survey), copied_groups, acls, quotas, failures + omissions, failures
+    )
+
+
+async def _check_topics(source: Side, target: Side, survey: Survey) -> tuple[list[Omission], list[Omission]]:
+    """Return what would make a run fail, and what else the operator should know about the topics."""
     attended = await attended_topics(target, survey.copying.values())
     found = await compare(source, target, survey, attempts=CHECK_ATTEMPTS, attended=attended)
     failures = [Omission("topic", name, problem) for name, problem in found.blocked.items()]
@@ -78,20 +100,7 @@ async def preview(source: Side, target: Side, selection: Selection, *, accepts_c
         timestamps |= await future_timestamps(source, target, settings)
     failures += [Omission("records", some(keys), reason) for reason, keys in by_reason(stops).items()]
     omissions += [Omission("timestamps", some(names), reason) for reason, names in by_reason(timestamps).items()]
-    groups = [one for one in await source.admin.groups.list_groups() if selection.has_group(one.group_id)]
-    omissions += [
-        Omission("share group", one.group_id, "set its start offsets on the target before it consumes")
-        for one in groups
-        if is_share_group(one)
-    ]
-    acls, quotas = await _count_access(source, target, selection, failures)
-    omissions += await _secrets_and_transactions(source)
-    copied_groups = [one.group_id for one in groups if not is_share_group(one)]
-    if copied_groups and (reason := await refused_groups(target)):
-        failures.append(Omission("group", some(copied_groups), f"on the target, {reason}"))
-    return Preview(
-        await _planned_topics(source, target, survey), copied_groups, acls, quotas, failures + omissions, failures
-    )
+    return failures, omissions
 
 
 async def _planned_topics(source: Side, target: Side, survey: Survey) -> list[PlannedTopic]:

@@ -198,7 +198,7 @@ def status(*, source: SourceOptions, selection: Selection, by_partition: bool, a
         problems = describe({TopicPartition(row.topic, row.partition): row.problem for row in rows if row.problem})
         for problem in problems:
             say_error(problem)
-        if any(row.state == IDLE and not row.problem for row in rows):
+        if not problems and any(row.state == IDLE for row in rows):
             say("no copier has found these mirrors complete lately; is `ottla mirror run` running?")
         return code or (FAILED if problems else DONE)
 
