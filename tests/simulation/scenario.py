@@ -26,6 +26,7 @@ from tests.simulation.mirror import mirror
 from tests.simulation.model import require
 from tests.simulation.power_cuts import power_cuts, unmounted_partition
 from tests.simulation.settings import JAFKA_TOPIC, topic_settings
+from tests.simulation.size_cap import size_cap
 
 DRILLS = {
     power_cuts: 0.04,
@@ -38,6 +39,7 @@ DRILLS = {
     freeing_a_full_disk: 0.1,
     constant_cost: 0.03,
     mirror: 0.06,
+    size_cap: 0.05,
 }
 """The probability of each after an episode."""
 MEMBERS = {"classic": ClassicMember, "consumer": ConsumerMember, "mixed": any_member, "streams": StreamsMember}

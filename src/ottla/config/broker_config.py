@@ -343,6 +343,8 @@ class BrokerConfig:
                 raise ConfigError(
                     f"listeners: {listener} cannot redirect its clients to a cluster's leaders; remove it"
                 )
+        if self.integer("ottla.log.max.total.bytes") >= 0:
+            self.warnings.append("ottla.log.max.total.bytes: a cluster has no cap on its size; use retention.bytes")
         if len(self.log_dirs) > 1:
             self.warnings.append("log.dirs: a cluster broker uses only the first directory, as its cache")
         from importlib.util import find_spec

@@ -885,6 +885,9 @@ OTTLA_SETTINGS: Final = table(
             doc="Maximum size of each log directory's journal, through which one sync covers many partitions. It "
                 "takes at least 32 KiB and at most 1/32 of the free space. With 0, each partition is synced "
                 "separately."),
+    Setting("ottla.log.max.total.bytes", LONG, -1, at_least(-1), MEDIUM, CLUSTER_WIDE,
+            doc="The most that the segments of all topics may take on a single broker. Above it, the oldest segments "
+                "of topics with the `delete` policy are deleted early. -1 means no limit."),
     Setting("ottla.log.scrub.bytes.per.second", INT, 1_048_576, at_least(0), LOW, READ_ONLY,
             doc="The rate at which a single broker checks its segments for corruption, after startup and then weekly. "
                 "0 disables the check."),

@@ -17,6 +17,7 @@ from ottla.health import Health
 if TYPE_CHECKING:
     from ottla.broker.adapters.jafka_topics import ByteLogs
     from ottla.cluster.control.plane import ControlPlane
+    from ottla.storage.cleanup.size_cap import CapUsage
 
 StorageOperation = Literal["flush", "commit", "upload"]
 ObserverFactory = Callable[[StorageOperation], Callable[[float], None]]
@@ -65,6 +66,9 @@ class Engine(Protocol):
 
     def observe_durations(self, observer_for: ObserverFactory) -> None:
         """Report the duration in seconds of each of this engine's storage operations to its observer."""
+
+    def cap_usage(self) -> CapUsage | None:
+        """Return the figures of the cap on the logs' total size, if there is one."""
 
     def jafka_logs(self) -> ByteLogs:
         """Return the logs that Jafka listeners serve. Raises `StartError` if the engine does not support them."""

@@ -106,6 +106,9 @@ class ClusterEngine:
         self.services.database.on_commit = observer_for("commit")
         self.services.store.on_upload = observer_for("upload")
 
+    def cap_usage(self) -> None:
+        return None
+
     def jafka_logs(self) -> ByteLogs:
         raise StartError("a cluster cannot serve Jafka's protocol")
 

@@ -45,6 +45,7 @@ from ottla.storage.state_store import LocalStateStore, ReadOnlyStateStore
 
 if TYPE_CHECKING:
     from ottla.broker.adapters.jafka_topics import ByteLogs
+    from ottla.storage.cleanup.size_cap import CapUsage
 
 _log = logging.getLogger("ottla.storage.kraft.log")
 
@@ -152,6 +153,9 @@ class LocalEngine:
 
     def observe_durations(self, observer_for: ObserverFactory) -> None:
         self._log.observe_flushes(observer_for("flush"))
+
+    def cap_usage(self) -> CapUsage | None:
+        return self._log.cap_usage
 
     def jafka_logs(self) -> ByteLogs:
         return self._log.formats.jafka

@@ -41,6 +41,9 @@ STALLS: Final = Family("ottla_stalls_total", "Times that one piece of work block
 STALL_TIME: Final = Family("ottla_stall_seconds_total", "The duration of those stalls.", ("cause",))
 DISK_SIZE: Final = Family("ottla_disk_size_bytes", "Size of a log directory's volume.", ("directory",))
 DISK_FREE: Final = Family("ottla_disk_free_bytes", "Usable space on a log directory's volume.", ("directory",))
+CAP: Final = Family("ottla_log_cap_bytes", "The value of `ottla.log.max.total.bytes`; absent without a cap.")
+CAP_USED: Final = Family("ottla_log_cap_used_bytes", "Size of all segments at the cap's last check.")
+CAP_DELETED: Final = Family("ottla_log_cap_deleted_bytes_total", "Bytes that the cap deleted early.", ("topic",))
 STORAGE: Final[dict[StorageOperation, Family]] = {
     "flush": Family("ottla_flush_duration_seconds", "Duration of an fsync of a partition or the journal."),
     "commit": Family("ottla_cluster_commit_duration_seconds", "Duration of a database commit, with retries."),
@@ -69,6 +72,7 @@ class BrokerMetrics:
     def __init__(self, server: MonitoredServer, engine: Engine) -> None:
         self._server = server
         self._broker = server.broker
+        self._engine = engine
         self.clients = RequestMonitor()
         server.admission.attach(self.clients, first=True, fast_path=False)
         self._histograms = {LOOP_LAG: Histogram()}
@@ -119,8 +123,19 @@ class BrokerMetrics:
         self._transactions.collect(scrape, unstable)
         await collect_mirrors(scrape, self._broker)
         self._collect_broker(scrape)  # after the topics, because opening a log can reveal a problem
+        self._collect_cap(scrape)
         self._formatted = scrape.formatted
         return await scrape.format(PROCESS_COLLECTOR.collect())
+
+    def _collect_cap(self, scrape: Scrape) -> None:
+        usage = self._engine.cap_usage()
+        if usage is None:
+            return
+        if usage.limit_bytes >= 0:
+            scrape.add(CAP, usage.limit_bytes)
+            scrape.add(CAP_USED, usage.size_bytes)
+        for topic, size_bytes in usage.deleted_bytes.items():
+            scrape.add(CAP_DELETED, size_bytes, topic)
 
     def _collect_broker(self, scrape: Scrape) -> None:
         broker = self._broker

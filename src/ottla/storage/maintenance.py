@@ -4,6 +4,7 @@
 | --- | --- |
 | Flush of rolled and journaled segments, then checkpoints | `log.flush.offset.checkpoint.interval.ms` |
 | Retention, and rolls of segments without timestamps | `log.retention.check.interval.ms` |
+| The cap on the total size, if set | Ten seconds, or retention's interval if that is shorter |
 | Producer expiration | `producer.id.expiration.check.interval.ms` |
 | Compaction | `log.cleaner.backoff.ms` |
 | Check for corruption | A week |
@@ -46,6 +47,7 @@ from ottla.storage.scheduler import Scheduler
 if TYPE_CHECKING:
     from ottla.storage.cleanup.cleaner import Cleaner
     from ottla.storage.cleanup.retention import RetentionManager, RetentionTarget
+    from ottla.storage.cleanup.size_cap import CapUsage, SizeCap
     from ottla.storage.scrubber import Scrubber
 
 _log = logging.getLogger(__name__)
@@ -54,6 +56,9 @@ FLUSH_TASK: Final = "flush.ms"
 SCRUB_RATE: Final = "ottla.log.scrub.bytes.per.second"
 SCRUB_INTERVAL_MS: Final = 7 * 24 * 60 * 60 * 1000
 CLEANER_TASK: Final = "compaction"
+CAP_TASK: Final = "size-cap"
+CAP_BYTES: Final = "ottla.log.max.total.bytes"
+CAP_INTERVAL_MS: Final = 10_000
 
 
 class LogMaintenance:
@@ -74,6 +79,7 @@ class LogMaintenance:
         "_scheduler",
         "_scrubber",
         "_settings",
+        "_size_cap",
         "_timers",
     )
 
@@ -94,6 +100,7 @@ class LogMaintenance:
         self._background = background
         self._deletions = deletions
         self._retention: RetentionManager | None = None
+        self._size_cap: SizeCap | None = None
         self._scheduler: Scheduler | None = None
         self._scrubber: Scrubber | None = None
         self._cleaner: Cleaner | None = None
@@ -119,6 +126,7 @@ class LogMaintenance:
         retention_ms = settings.integer("log.retention.check.interval.ms")
         scheduler.add("rolls", self._roll_without_timestamps, retention_ms)
         scheduler.add("retention", partial(self._start_task, "retention", self._apply_retention), retention_ms)
+        scheduler.add(CAP_TASK, partial(self._start_task, CAP_TASK, self._check_size), _cap_interval_ms(settings))
         scheduler.add("producers", logs.expire_producers, settings.integer("producer.id.expiration.check.interval.ms"))
         scheduler.add(FLUSH_TASK, self._flush_due, self._shortest_flush_ms())
         scheduler.add(
@@ -133,12 +141,20 @@ class LogMaintenance:
         logs.recover_deferred()
 
     def configure(self, settings: BrokerConfig) -> None:
-        """Apply changed cleaner settings."""
+        """Apply changed settings of the cleaner and the size cap."""
         self._settings = settings
         if self._cleaner is not None:
             self._cleaner.configure(settings)
+        if self._size_cap is not None:
+            self._size_cap.configure(settings.integer(CAP_BYTES))
         if self._scheduler is not None:
             self._scheduler.change_interval(CLEANER_TASK, _cleaning_interval_ms(settings))
+            self._scheduler.change_interval(CAP_TASK, _cap_interval_ms(settings))
+
+    @property
+    def cap_usage(self) -> CapUsage | None:
+        """The size cap's figures, once it has been checked."""
+        return None if self._size_cap is None else self._size_cap.usage
 
     def run_now(self) -> None:
         """Start all periodic tasks immediately."""
@@ -170,6 +186,8 @@ class LogMaintenance:
 
     def forget(self, partition: TopicPartition) -> None:
         """Drop the state of a deleted partition, whose name may be reused."""
+        if self._size_cap is not None:
+            self._size_cap.forget(partition)
         if self._cleaner is not None:
             self._cleaner.forget(partition)
         else:
@@ -186,14 +204,25 @@ class LogMaintenance:
         else:
             self._context.health.resolve(name, "task")
 
-    def _apply_retention(self) -> None:
+    def _retention_manager(self) -> RetentionManager:
         if self._retention is None:
             from ottla.storage.cleanup.retention import RetentionManager
 
             self._retention = RetentionManager(self, self._context, self._background, self._deletions)
-        self._retention.apply_retention()
+        return self._retention
+
+    def _apply_retention(self) -> None:
+        self._retention_manager().apply_retention()
         for log_format in self._formats.with_files():
             log_format.apply_retention()
+
+    def _check_size(self) -> None:
+        if self._size_cap is None:
+            from ottla.storage.cleanup.size_cap import SizeCap
+
+            self._size_cap = SizeCap(self, self._retention_manager(), self._context, self._background)
+            self._size_cap.configure(self._settings.integer(CAP_BYTES))
+        self._size_cap.check()
 
     def _roll_without_timestamps(self) -> None:
         now_ms = self._context.clock.wall_ms()
@@ -287,6 +316,10 @@ class LogMaintenance:
             and location.corruption is None
         ]
 
+    def jafka_directories(self) -> list[str]:
+        locations = self._registry.by_partition.items()
+        return [one.directory.partition_path(partition) for partition, one in locations if not one.has_kafka_format]
+
     def compacted_logs(self) -> list[PartitionLog]:
         opened = self._logs.opened
         locations = [
@@ -339,6 +372,12 @@ class LogMaintenance:
 def _cleaning_interval_ms(settings: BrokerConfig) -> int | None:
     """Return the cleaner's interval, or None if it is disabled."""
     return settings.integer("log.cleaner.backoff.ms") if settings.boolean("log.cleaner.enable") else None
+
+
+def _cap_interval_ms(settings: BrokerConfig) -> int | None:
+    """Return the size cap's interval, or None without a cap."""
+    interval_ms = min(CAP_INTERVAL_MS, settings.integer("log.retention.check.interval.ms"))
+    return None if settings.integer(CAP_BYTES) < 0 else interval_ms
 
 
 def _log_scan_error(error: BaseException | None) -> None:

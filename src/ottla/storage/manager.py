@@ -11,7 +11,7 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
@@ -73,6 +73,9 @@ from ottla.storage.partitions.moves import LogMoves
 from ottla.storage.partitions.registry import PartitionRegistry
 from ottla.storage.retries import Retries
 from ottla.storage.shutdown import prepare_close, shut_down
+
+if TYPE_CHECKING:
+    from ottla.storage.cleanup.size_cap import CapUsage
 
 _log = logging.getLogger("ottla.storage.loader")  # this module's name is a released alias of that logger
 
@@ -224,6 +227,10 @@ class LogManager:
     def run_maintenance(self) -> None:
         """Start retention, compaction and the other periodic tasks ahead of their schedule."""
         self._maintenance.run_now()
+
+    @property
+    def cap_usage(self) -> CapUsage | None:
+        return self._maintenance.cap_usage
 
     def configure_maintenance(self, settings: BrokerConfig) -> None:
         """Apply changed broker settings."""

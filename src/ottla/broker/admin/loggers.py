@@ -74,6 +74,7 @@ MODULES: Final = (
     "ottla.security.tls.stores",
     "ottla.storage.cleanup.cleaner",
     "ottla.storage.cleanup.retention",
+    "ottla.storage.cleanup.size_cap",
     "ottla.storage.flush.failure_marker",
     "ottla.storage.flush.flusher",
     "ottla.storage.jafka.log",

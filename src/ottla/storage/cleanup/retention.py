@@ -146,7 +146,7 @@ class RetentionTargets(Protocol):
         """Return the log, opening it if necessary. Raises `KafkaError`."""
 
 
-class _Scan(NamedTuple):
+class Scan(NamedTuple):
     """The segments found on disk, oldest first, with their base offsets."""
 
     target: RetentionTarget
@@ -206,6 +206,10 @@ class RetentionManager:
         if not all(log.is_compacting for log in self._awaited):
             self.apply_retention()
 
+    def remove_now(self, log: PartitionLog, count: int) -> None:
+        """Delete a log's oldest inactive segments, without the usual delay for their files."""
+        self._delete_files(log, log.take_oldest(count), 0)
+
     def _next(self) -> None:
         self.is_running = bool(self._queue) and not self._background.is_stopping
         if not self.is_running:
@@ -215,21 +219,12 @@ class RetentionManager:
                 self._context.health.resolve("retention", "pass")
             return
         batch = [self._queue.popleft() for _ in range(min(_LOGS_PER_STEP, len(self._queue)))]
-        scans: list[_Scan] = []
-        self._background.submit(partial(self._scan, batch, scans), partial(self._apply_all, scans))
+        scans: list[Scan] = []
+        self._background.submit(
+            partial(scan_all, self._context.filesystem, batch, scans), partial(self._apply_all, scans)
+        )
 
-    def _scan(self, batch: Iterable[RetentionTarget], scans: list[_Scan]) -> None:
-        """Scan directories on a thread, skipping logs that were deleted or have no segment yet."""
-        for target in batch:
-            try:
-                scans.append(scan_segments(self._context.filesystem, target))
-            except FileNotFoundError:
-                continue
-            except OSError as error:
-                if may_exist(self._context.filesystem, target.directory):
-                    scans.append(_Scan(target, [], [], error))
-
-    def _apply_all(self, scans: Sequence[_Scan], error: BaseException | None) -> None:
+    def _apply_all(self, scans: Sequence[Scan], error: BaseException | None) -> None:
         try:
             for scan in scans:
                 self._try_apply(scan)
@@ -238,7 +233,7 @@ class RetentionManager:
         finally:
             self._next()
 
-    def _try_apply(self, scan: _Scan) -> None:
+    def _try_apply(self, scan: Scan) -> None:
         if scan.error is not None:
             self._note_failure(f"retention cannot scan {scan.target.directory}: {scan.error}")
             return
@@ -253,7 +248,7 @@ class RetentionManager:
         self._has_failed = True
         self._context.retries.report(Problem("retention", "pass", message), _log, self.apply_retention, _RETRY_SECONDS)
 
-    def _apply(self, scan: _Scan) -> None:
+    def _apply(self, scan: Scan) -> None:
         partition = scan.target.partition
         log = self._logs.find_opened(partition)
         if log is None:
@@ -262,13 +257,10 @@ class RetentionManager:
                 return
             log = self._logs.log(partition)
         is_recreated = scan.target.log not in (None, log)
-        if is_recreated or log.is_deleting or log.failure is not None:
+        if is_recreated or not can_remove_from(log):
             return
-        if log.directory.endswith(FUTURE_SUFFIX):  # about to be renamed, which the queued deletions would miss
-            return
-        known = dict(zip(scan.bases, scan.infos, strict=True))
         now_ms = self._context.clock.wall_ms()
-        infos = [_merge(segment, known.get(segment.base_offset), now_ms) for segment in log.segments]
+        infos = describe_segments(log, scan, now_ms)
         self._warn_of_future(log, infos)
         expired = find_expired(
             infos,
@@ -314,15 +306,15 @@ class RetentionManager:
             expired.reason,
             log.log_start_offset,
         )
-        self._warned.difference_update(segment.path for segment in taken)
-        self._delete_files(log, taken)
+        self._delete_files(log, taken, log.config.file_delete_delay_ms)
 
-    def _delete_files(self, log: PartitionLog, segments: Sequence[Segment]) -> None:
+    def _delete_files(self, log: PartitionLog, segments: Sequence[Segment], delay_ms: int) -> None:
         """Rename the files of removed segments and schedule their deletion."""
+        self._warned.difference_update(segment.path for segment in segments)
         renamed: list[str] = []
 
         def done(error: BaseException | None) -> None:
-            self._deletions.add(renamed, log.config.file_delete_delay_ms)
+            self._deletions.add(renamed, delay_ms)
             if self._logs.find_opened(log.partition) is not log:
                 return
             if error is None:
@@ -330,7 +322,7 @@ class RetentionManager:
                 self._context.health.resolve("retention", log.partition)
             else:
                 problem = Problem("retention", log.partition, f"expired segments cannot be deleted: {error}")
-                self._context.retries.report(problem, _log, partial(self._delete_files, log, segments))
+                self._context.retries.report(problem, _log, partial(self._delete_files, log, segments, delay_ms))
 
         log.is_deleting = True
         for segment in segments:
@@ -367,7 +359,30 @@ def mark_deleted(
                 filesystem.sync_directory(directory)
 
 
-def scan_segments(filesystem: FileSystem, target: RetentionTarget) -> _Scan:
+def can_remove_from(log: PartitionLog) -> bool:
+    """A `-future` directory is about to be renamed, which the queued deletions would miss."""
+    return not log.is_deleting and log.failure is None and not log.directory.endswith(FUTURE_SUFFIX)
+
+
+def describe_segments(log: PartitionLog, scan: Scan, now_ms: int) -> list[SegmentInfo]:
+    """Return the current segments of an open log, with the times that only a scan knows."""
+    known = dict(zip(scan.bases, scan.infos, strict=True))
+    return [_merge(segment, known.get(segment.base_offset), now_ms) for segment in log.segments]
+
+
+def scan_all(filesystem: FileSystem, targets: Iterable[RetentionTarget], scans: list[Scan]) -> None:
+    """Scan directories on a thread, skipping logs that were deleted or have no segment yet."""
+    for target in targets:
+        try:
+            scans.append(scan_segments(filesystem, target))
+        except FileNotFoundError:
+            continue
+        except OSError as error:
+            if may_exist(filesystem, target.directory):
+                scans.append(Scan(target, [], [], error))
+
+
+def scan_segments(filesystem: FileSystem, target: RetentionTarget) -> Scan:
     """Read segment sizes and times from a log's directory. Raises `OSError`, also if it has no segment."""
     names = filesystem.list(target.directory)
     bases = file_offsets(names, LOG_SUFFIX)
@@ -380,7 +395,7 @@ def scan_segments(filesystem: FileSystem, target: RetentionTarget) -> _Scan:
         end_offset = base_offset + bool(size_bytes) if following is None else following
         newest_ms = _newest_timestamp(filesystem, path + TIME_INDEX_SUFFIX)
         infos.append(SegmentInfo(end_offset, size_bytes, newest_ms, filesystem.modified_ms(path + LOG_SUFFIX)))
-    return _Scan(target, bases, infos)
+    return Scan(target, bases, infos)
 
 
 def _newest_timestamp(filesystem: FileSystem, path: str) -> int:

@@ -1,0 +1,70 @@
+"""The drill of the cap on the total size: it is set on the aged broker, under faults, and removed again."""
+
+import asyncio
+import re
+
+from tests.simulation.faults import Faults
+from tests.simulation.model import require
+from tests.simulation.network import check
+
+BROKER_RESOURCE, DELETE = 4, 1
+SEGMENT = re.compile(r"/\w+/(?!__cluster_metadata)(?P<partition>[\w-]+-\d+)/\d+\.log")
+
+
+async def set_cap(client, limit_bytes):
+    world = client.world
+    if "log.cleaner.dedupe.buffer.size" in world.settings:  # so small that, as in Kafka, no dynamic change is valid
+        world.settings["ottla.log.max.total.bytes"] = -1 if limit_bytes is None else limit_bytes
+        await world.machine.stop()
+        require(await world.machine.start() is None, "startup failed")
+        return
+    change = {"config_operation": DELETE} if limit_bytes is None else {"value": str(limit_bytes)}
+    configs = [{"name": "ottla.log.max.total.bytes", **change}]
+    resource = {"resource_type": BROKER_RESOURCE, "resource_name": "", "configs": configs}
+    check((await client.call("INCREMENTAL_ALTER_CONFIGS", resources=[resource])).responses[0].error_code)
+
+
+def segment_sizes(world):
+    """Return the sizes of each partition's segment files, oldest first."""
+    sizes = {}
+    for path, data in sorted(world.machine.disk.contents().items()):
+        if match := SEGMENT.fullmatch(path):
+            sizes.setdefault(match["partition"], []).append(len(data))
+    return sizes
+
+
+def total_bytes(world):
+    return sum(map(sum, segment_sizes(world).values()))
+
+
+async def size_cap(world, auditor):
+    """A generous cap deletes nothing. A tight one is met as far as it can be, and only from plain `delete` topics."""
+    topic = await auditor.must(auditor.create, "capped", 2, {"retention.ms": -1, "segment.ms": 1})
+    await auditor.check_writes(topic.partitions * world.random.randint(1, 5))
+    await auditor.must(set_cap, auditor, 100 * total_bytes(world))
+    await asyncio.sleep(45)
+    await auditor.check_records()
+
+    exposed = [one for one in world.model.partitions() if not (one.topic.is_compacted or one.topic.is_jafka)]
+    for partition in exposed:
+        partition.trimmed_to = max(partition.trimmed_to, partition.end_offset)
+    limit_bytes = world.random.choice((0, total_bytes(world) - 1, total_bytes(world) - 300))
+    await auditor.must(set_cap, auditor, max(limit_bytes, 0))
+    faults = Faults(world, (*world.excluded, "client_death"))
+    await faults.inject(world.random.uniform(5, 30))
+    faults.heal()
+    require(await world.machine.start() is None, "startup failed")
+    await asyncio.sleep(max(0, world.threads.busy_until - world.loop.now))
+    if world.device.has_failed_sync:
+        require(await faults.restart() is None, "startup failed")
+
+    async def check_size():
+        sizes = segment_sizes(world)
+        deletable = [one for one in exposed if any(sizes.get(str(one), [])[:-1])]
+        require(total_bytes(world) <= limit_bytes or not deletable, "cap exceeded", limit_bytes, deletable, sizes)
+
+    await world.eventually(check_size)
+    await auditor.must(set_cap, auditor, None)
+    await auditor.check_records()
+    await auditor.check_offsets()
+    await auditor.must(auditor.delete, topic)
