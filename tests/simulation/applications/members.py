@@ -106,6 +106,7 @@ class Member(Application, RebalanceListener):
         self._busy_seconds = self._listener_seconds = 0
         self._warnings_at_poll = 0
         self._closing = None
+        self._uses_pattern = self.world.chance(0.8)
         group.members.append(self)
 
     def new_consumer(self):
@@ -151,7 +152,9 @@ class Member(Application, RebalanceListener):
         self._closing = self._closing or self.loop.spawn(close())
 
     async def subscribe(self):
-        if self.group.protocol == "consumer" and self.world.chance(0.3):
+        """Each call changes the subscription, though not the topics that it covers."""
+        self._uses_pattern = not self._uses_pattern
+        if self._uses_pattern:
             await self.consumer.subscribe(pattern="|".join(self.group.topics), listener=self)
         else:
             await self.consumer.subscribe(self.group.topics, listener=self)
