@@ -19,6 +19,7 @@ SECONDS = NOW_MS // 1000
         (NOW_MS * 10, "implausible"),
         (NOW_MS // 100, "implausible"),
         ("0226-12-26", "in the year 226"),
+        ("2206-12-26", "in the year 2206"),
     ],
 )
 def test_an_implausible_time_is_refused(text, reason):

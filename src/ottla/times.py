@@ -7,7 +7,7 @@ refused if it reads better as something else. Small numbers pass, because tests 
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime
+from datetime import MAXYEAR, UTC, datetime
 from typing import Final
 
 MAX_TIMESTAMP_MS: Final = 2**63 - 1
@@ -21,7 +21,7 @@ _CENTURY_SECONDS: Final = range(946_684_800, 4_102_444_800)
 _OTHER_UNITS: Final = {"seconds": 1, "microseconds": 10**6, "nanoseconds": 10**9}
 _IMPLAUSIBLE_MS: Final = (range(10**8, 10**11), range(10**13, MAX_TIMESTAMP_MS))
 """January 1970 to 1973, and from the year 2286 up to the maximum, which stands for never."""
-_FIRST_YEAR: Final = 1900
+_PLAUSIBLE_YEARS: Final = range(1900, 2200)
 
 
 class InvalidTime(ValueError):
@@ -70,8 +70,8 @@ def parse_time(text: str, now_ms: int) -> int:
         raise InvalidTime(
             f"{text!r} is not a time; use a form like 2026-05-04T12:00, 1777896000000 (ms) or -2h"
         ) from None
-    if moment.year < _FIRST_YEAR:
-        raise InvalidTime(f"{text!r} is in the year {moment.year}; timestamps begin in 1970")
+    if moment.year not in _PLAUSIBLE_YEARS and moment.year != MAXYEAR:  # the last year stands for never
+        raise InvalidTime(f"{text!r} is in the year {moment.year}; expected 1970 to {_PLAUSIBLE_YEARS[-1]}")
     if moment.tzinfo is None:
         moment = moment.replace(tzinfo=UTC)
     return ExactTime(max(round(moment.timestamp() * 1000), 0))  # negative ones have special meanings in ListOffsets

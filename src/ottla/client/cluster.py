@@ -261,6 +261,9 @@ class Cluster:
             is_up = self._bootstrap_connection is not None and self._bootstrap_connection.is_open
             if is_up and len(self.brokers) == 1 and (host, port) != self._entrance and str(broker) not in self._reached:
                 raise self._badly_advertised(error) from error
+            if self.settings.use_bootstrap_address and not is_redirected:
+                reason = f"{error.reason}; use_bootstrap_address has no effect with {len(self.brokers)} brokers"
+                raise ConnectionLost(error.address, reason) from error
             raise
         self._reached.add(connection.address)
         return connection

@@ -24,6 +24,8 @@ from ottla.config.properties import read_properties, syntax_warnings
 from ottla.config.values import ConfigError
 
 _SOURCES: Final = "ottla.property_sources"
+_REPORTED_BY_COMMANDS: Final = (ClientProperties.__module__, "ottla.client.producer.router")
+"""Loggers whose warnings the commands word themselves: unused properties, and timestamps in seconds."""
 _COMMON_FLAGS: Final = {
     "bootstrap": "bootstrap.servers",
     "registry": "schema.registry.url",
@@ -111,7 +113,7 @@ def client_logging(*, is_verbose: bool) -> Iterator[None]:
     logger = logging.getLogger("ottla.client")
     handler = logging.StreamHandler()
     handler.setFormatter(LogLines())
-    handler.addFilter(lambda record: record.name != ClientProperties.__module__)  # `warn_ignored` reports those once
+    handler.addFilter(lambda record: record.name not in _REPORTED_BY_COMMANDS)
     level = logger.level
     logger.addHandler(handler)
     logger.setLevel(logging.DEBUG if is_verbose else logging.WARNING)

@@ -61,7 +61,7 @@ MIN_LOOKUP_SECONDS: Final = 5.0
 ACKS: Final = {"all": -1, "-1": -1, "0": 0, "1": 1, -1: -1, 0: 0, 1: 1}
 
 _log = logging.getLogger(__name__)
-_unclosed: WeakSet[Producer] = WeakSet()
+_producers: WeakSet[Producer] = WeakSet()
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,7 +192,8 @@ class Producer:
         self._is_simple = is_plain and self._transactions is None
         self._failures = Failures()
         self._pid = os.getpid()
-        _unclosed.add(self)
+        """The process that must report a missing `close`, or 0 once nothing is left to report."""
+        _producers.add(self)
 
     # ---- lifecycle
 
@@ -231,7 +232,7 @@ class Producer:
         self._accumulator.refuse(ClientClosed())
         self._accumulator.close()
         try:
-            _unclosed.discard(self)
+            self._pid = 0
             await self._sender.close()
             if self._transactions is not None:
                 await self._transactions.close()
@@ -280,7 +281,7 @@ class Producer:
     def _report_unclosed(self) -> None:
         """Log what is lost because the producer was dropped, or the process ends, without `close`."""
         pid, self._pid = getattr(self, "_pid", 0), 0
-        if pid == os.getpid():  # not a second time, and not for a copy in a forked child
+        if pid and pid == os.getpid():
             self._failures.log_unnoticed()
             if count := self._pending_count():
                 _log.warning("a producer was not closed, so %s may not have been delivered", records_text(count))
@@ -485,8 +486,8 @@ class Producer:
         Raises:
             RuntimeError: No transaction is open.
             CommitOutcomeUnknown: The coordinator did not confirm the commit in time. Call this again, or close.
-            ProducerFenced: A newer producer has this id, or the transaction timed out. Close the producer.
-            KafkaError: A record or offset failed. The transaction must be aborted.
+            ProducerFenced: A newer producer has this id or, before Kafka 4.0, the transaction timed out. Close it.
+            KafkaError: A record or offset failed, or the transaction timed out. The transaction must be aborted.
         """
         await self._require_transactions().commit(self.flush)
 
@@ -574,7 +575,7 @@ class Producer:
 
 @atexit.register
 def _report_at_exit() -> None:
-    for producer in list(_unclosed):
+    for producer in list(_producers):
         producer._report_unclosed()
 
 

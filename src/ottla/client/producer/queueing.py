@@ -84,10 +84,14 @@ class QueueingProducer(Producer):
         for record in [backlog[-1][0] for name, backlog in self._backlogs.items() if topic in (None, name)]:
             await self.delivery_of(record)
 
+    @property
+    def needs_flush(self) -> bool:
+        """Whether records outside a transaction are undelivered."""
+        return self._transactions is None and self._pending_count() > 0
+
     async def flush_at_exit(self) -> None:
         """Deliver what an application has enqueued but not flushed. What remains is logged later."""
-        if self._transactions is None and self._pending_count():
-            await self._within_cleanup_time(self.flush())
+        await self._within_cleanup_time(self.flush())
 
     # ---- calls that follow enqueued records
 

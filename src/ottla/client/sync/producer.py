@@ -43,11 +43,12 @@ _producers: WeakSet[QueueingProducer] = WeakSet()
 @atexit.register
 def _flush_at_exit() -> None:
     """Producers stay open, because exit handlers that run later may use them."""
+    unflushed = [producer for producer in list(_producers) if producer.needs_flush]
 
     async def flush() -> None:
-        await asyncio.gather(*(producer.flush_at_exit() for producer in list(_producers)))
+        await asyncio.gather(*(producer.flush_at_exit() for producer in unflushed))
 
-    if _producers:
+    if unflushed:
         shared_loop().run(flush())
 
 
