@@ -255,3 +255,18 @@ def test_the_first_send_to_a_topic_outlasts_a_restart():
 
     cluster.run(work)
     assert cluster.logs[0].values == [b"a"]
+
+
+def test_a_cancelled_close_leaves_no_connection() -> None:
+    scripted = ScriptedCluster()
+
+    async def work() -> None:
+        cluster = Cluster(BOOTSTRAP, settings())
+        await cluster.start()
+        closing = asyncio.create_task(cluster.close())
+        await asyncio.sleep(0)
+        closing.cancel()
+        await asyncio.wait([closing])
+        assert scripted.brokers[1].wires == []
+
+    scripted.run(work)

@@ -210,7 +210,12 @@ class Cluster:
         if self._bootstrap_connection is not None:
             connections.append(self._bootstrap_connection)
         self._connections.clear()
-        await asyncio.gather(*tasks, *(connection.close() for connection in connections), return_exceptions=True)
+        try:
+            await asyncio.gather(*tasks, *(connection.close() for connection in connections), return_exceptions=True)
+        finally:
+            for connection in connections:
+                if connection.is_open:  # cancelled before its `close` began
+                    connection.abandon()
 
     # ---- connections
 
