@@ -32,6 +32,8 @@ SIZE: Final = 10_000
 """The number of partitions, groups, transactional ids, ACLs and quotas. There are ten times as many producer ids."""
 WIDTH: Final = 100
 """Partitions in a topic."""
+CHANGES: Final = 1_000
+"""ACLs or quotas in one request."""
 PIPELINED: Final = 250
 SYSTEM: Final = "ottla-os"
 SETTINGS: Final = (
@@ -88,6 +90,10 @@ class _Audit:
     def call(self, api: str, **fields: Any) -> tuple[str, Work]:
         return API[ApiKey[api]].name, partial(self.send, [_frame(api, timeout_ms=TIMEOUT_S * 1000, **fields)])
 
+    def in_parts(self, api: str, field: str, rows: list[Any]) -> tuple[str, Work]:
+        frames = [_frame(api, **{field: rows[start : start + CHANGES]}) for start in range(0, len(rows), CHANGES)]
+        return f"{API[ApiKey[api]].name}, {CHANGES:,} in a request", partial(self.send, frames)
+
     def scrape(self) -> None:
         with build_opener(ProxyHandler({})).open(
             f"http://127.0.0.1:{self._http_port}/metrics", None, TIMEOUT_S
@@ -128,7 +134,7 @@ class _Audit:
         yield self.call("DESCRIBE_CONFIGS", resources=[{"resource_type": 2, "resource_name": it} for it in TOPICS])
         yield self.call("ELECT_LEADERS", topic_partitions=indexes)
         yield self.call("LIST_PARTITION_REASSIGNMENTS", topics=None)
-        yield self.call("DELETE_RECORDS", topics=_each_partition(offset=0))
+        yield self.call("DELETE_RECORDS", topics=_each_partition(offset=1))
         change = {
             "resource_type": 4,
             "resource_name": "",
@@ -157,11 +163,12 @@ class _Audit:
 
     def security(self) -> Iterator[tuple[str, Work]]:
         acl = {"resource_type": 2, "resource_pattern_type": 3, "host": "*", "operation": 3, "permission_type": 3}
-        yield self.call("CREATE_ACLS", creations=[{"resource_name": it, "principal": "User:a", **acl} for it in NAMES])
+        acls = [{"resource_name": name, "principal": "User:a", **acl} for name in NAMES]
+        yield self.in_parts("CREATE_ACLS", "creations", acls)
         yield self.call("DESCRIBE_ACLS", **_ANY_ACL)
         quota = [{"key": "producer_byte_rate", "value": 1e9}]
         entries = [{"entity": [{"entity_type": "user", "entity_name": name}], "ops": quota} for name in NAMES]
-        yield self.call("ALTER_CLIENT_QUOTAS", entries=entries)
+        yield self.in_parts("ALTER_CLIENT_QUOTAS", "entries", entries)
         yield self.call("DESCRIBE_CLIENT_QUOTAS")
 
     def everything(self) -> Iterator[tuple[str, Work]]:

@@ -346,6 +346,8 @@ class Partition:
             raise PolicyViolation("cannot delete records: the topic's cleanup.policy does not include delete")
         if before_offset == HIGH_WATERMARK:
             before_offset = self.offsets().high_watermark
+        if self.lease is None and 0 <= before_offset <= (log_start_offset := self.offsets().log_start_offset):
+            return log_start_offset  # the engine would compare the checkpoints of all partitions
         return self._log.delete_records(self.topic_partition, before_offset)
 
     def offset_for_timestamp(self, timestamp_ms: int, isolation: IsolationLevel | None) -> TimestampOffset:

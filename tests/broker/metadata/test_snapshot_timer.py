@@ -57,3 +57,18 @@ def test_an_interval_of_0_means_never() -> None:
     timers = Timers()
     start(metadata_log_max_snapshot_interval_ms="0").watch_snapshot_age(timers, ManualClock(START_WALL_MS))
     assert len(timers) == 0
+
+
+def test_a_large_snapshot_is_encoded_in_steps_and_includes_changes_made_meanwhile():
+    store, timers, clock = MemoryStore(), Timers(), ManualClock(START_WALL_MS)
+    controller = start(store)
+    controller.watch_snapshot_age(timers, clock)
+    controller.create_topics([NewTopic("large", 600, 1)])
+    clock.advance(HOUR_S)
+    timers.run_due(clock.monotonic())
+    assert store.snapshot_offset == 0
+    controller.create_topics([NewTopic("late", 1, 1)])
+    while timers.run_due(clock.monotonic()):
+        pass
+    assert store.snapshot_offset == store.next_offset
+    assert {topic.name: len(topic.partitions) for topic in start(store).view.topics()} == {"large": 600, "late": 1}

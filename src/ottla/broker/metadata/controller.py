@@ -63,7 +63,7 @@ PARTITIONS_PER_BATCH: Final = 16
 """Partitions per batch of a split request, unless one topic has more."""
 TOPICS_PER_STEP: Final = 256
 DELETIONS_PER_BATCH: Final = 8
-"""Topics per batch of a large DeleteTopics."""
+"""Topics per batch of a large DeleteTopics; fewer if they have `MANY_PARTITIONS` together."""
 
 
 class TopicsListener(Protocol):
@@ -266,13 +266,13 @@ class MetadataController(ABC):
         """
         from ottla.broker.metadata.delete_topics import DeletedTopic, decide_delete_topics, decide_each, deduplicate
 
-        if len(references) <= DELETIONS_PER_BATCH:
+        if len(references) <= self._deletions_in_batch(references[:DELETIONS_PER_BATCH]):
             return (yield from self.change(partial(decide_delete_topics, self._state, references)))
         requested = yield from deduplicate(self._state, references)
         results: list[DeletedTopic] = []
         ticket: Ticket | None = None
-        for start in range(0, len(requested), DELETIONS_PER_BATCH):
-            chunk = requested[start : start + DELETIONS_PER_BATCH]
+        while chunk := requested[len(results) : len(results) + DELETIONS_PER_BATCH]:
+            del chunk[self._deletions_in_batch([reference for reference, _ in chunk]) :]
             try:
                 committed = yield from self.change(partial(decide_each, self._state, chunk))
             except KafkaError as error:
@@ -284,6 +284,18 @@ class MetadataController(ABC):
                 ticket = committed.ticket or ticket
             yield
         return Committed(results, ticket)
+
+    def _deletions_in_batch(self, references: Sequence[TopicReference]) -> int:
+        """Return how many of the first topics to delete together."""
+        from ottla.broker.metadata.delete_topics import find_topic
+
+        partitions = 0
+        for count, reference in enumerate(references, 1):
+            topic = find_topic(self._state, reference)
+            partitions += 0 if topic is None else len(topic.partitions)
+            if partitions >= MANY_PARTITIONS:
+                return count
+        return len(references)
 
     def create_partitions_in_steps(
         self, topics: Sequence[GrownTopic], *, validate_only: bool = False

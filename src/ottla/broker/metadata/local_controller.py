@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import chain, islice
 from typing import Final, Protocol
 
 from ottla.broker.metadata.control import kraft_version_level, quorum_voter
@@ -43,6 +45,8 @@ from ottla.model import METADATA_TOPIC, TopicId, TopicPartition
 _log = logging.getLogger(__name__)
 
 DISK_FULL: Final = "The disk is full: only topic deletions and config changes are accepted."
+SNAPSHOT_RECORDS_PER_STEP: Final = 250
+MAX_SNAPSHOT_RESTARTS: Final = 20
 METADATA_SHARD: Final = Shard(METADATA_TOPIC, 0)
 
 
@@ -99,6 +103,8 @@ class LocalController(MetadataController):
         self._last_ticket: Ticket | None = None
         self._snapshot_problem: Problem | None = None
         self._snapshot_timer: SnapshotTimer | None = None
+        self._call_soon: Callable[[Callable[[], None]], object] | None = None
+        self._is_encoding = False
 
     @property
     def state(self) -> MetadataState:
@@ -149,7 +155,8 @@ class LocalController(MetadataController):
         self._append([unfence_record(identity.node_id, broker_epoch=self._broker_epoch)])
 
     def watch_snapshot_age(self, timers: Timers, clock: Clock) -> None:
-        """Start writing snapshots by age, if configured."""
+        """Start writing snapshots by age, if configured, and encoding large ones in steps."""
+        self._call_soon = lambda callback: timers.call_at(clock.monotonic(), callback)
         interval_ms = self.settings.layers.broker.integer("metadata.log.max.snapshot.interval.ms")
         if interval_ms > 0:
             self._snapshot_timer = SnapshotTimer(timers, clock, interval_ms, self._try_snapshot)
@@ -200,8 +207,24 @@ class LocalController(MetadataController):
         return ticket
 
     def _try_snapshot(self) -> None:
+        if not self._is_encoding:
+            self._encode_snapshot(self._snapshot_records(), [], self._store.next_offset, 0)
+
+    def _encode_snapshot(
+        self, rest: Iterator[StateRecord], records: list[StateRecord], offset: int, restarts: int
+    ) -> None:
+        """Encode one step of the state as of `offset`. A change starts it again; after too many, it does not pause."""
+        self._is_encoding = False
+        if offset != self._store.next_offset:
+            rest, records, offset, restarts = self._snapshot_records(), [], self._store.next_offset, restarts + 1
+        step = list(islice(rest, SNAPSHOT_RECORDS_PER_STEP))
+        records += step
+        if self._call_soon is not None and len(step) == SNAPSHOT_RECORDS_PER_STEP and restarts < MAX_SNAPSHOT_RESTARTS:
+            self._is_encoding = True
+            self._call_soon(partial(self._encode_snapshot, rest, records, offset, restarts))
+            return
         try:
-            self.snapshot()
+            self._write_snapshot(chain(records, rest))
         except OSError as error:  # the log still has the records; the next change or timer retries
             message = f"the metadata snapshot cannot be written: {error}"
             if self._snapshot_problem is None:
@@ -218,7 +241,10 @@ class LocalController(MetadataController):
 
     def snapshot(self) -> None:
         """Write a snapshot, so that earlier records can be deleted."""
-        self._store.snapshot(METADATA_SHARD, self._snapshot_records())
+        self._write_snapshot(self._snapshot_records())
+
+    def _write_snapshot(self, records: Iterator[StateRecord]) -> None:
+        self._store.snapshot(METADATA_SHARD, records)
         self._snapshot_problem = None
         if self._snapshot_timer is not None:
             self._snapshot_timer.note_snapshot()

@@ -89,7 +89,7 @@ from tests.broker.harness import batch
 from tests.dialects.kafka.handlers.harness import LISTENER, HandlerHarness
 from tests.storage.harness import make_batch
 from tests.support.polling import until
-from tests.support.turns import start
+from tests.support.turns import finish, start
 
 UNKNOWN_TOPIC, INVALID_TOPIC, SECURITY_DISABLED, STORAGE_ERROR, NO_SUCH_DIRECTORY = 3, 17, 54, 56, 57
 
@@ -357,12 +357,12 @@ def test_a_log_on_its_way_is_a_future_replica_and_the_metadata_knows_where_it_ar
     def ask(broker: Broker, path: Path, topic: str) -> int:
         asked = [AlterReplicaLogDir(path=str(path), topics=[AlterReplicaLogDirTopic(name=topic, partitions=[0])])]
         context = RequestContext(broker, Peer(LISTENER, "localhost", 50_000), api_version=2)
-        (row,) = alter_replica_log_dirs.handle(AlterReplicaLogDirsRequest(dirs=asked), context).results
+        (row,) = finish(alter_replica_log_dirs.handle(AlterReplicaLogDirsRequest(dirs=asked), context))[0].results
         return row.partitions[0].error_code
 
     def replicas(broker: Broker) -> dict[str, list[tuple[int, int, bool]]]:
         context = RequestContext(broker, Peer(LISTENER, "localhost", 50_000), api_version=4)
-        results = describe_log_dirs.handle(DescribeLogDirsRequest(topics=None), context).results
+        results = finish(describe_log_dirs.handle(DescribeLogDirsRequest(topics=None), context))[0].results
         return {
             Path(directory.log_dir).name: [
                 (row.partition_size, row.offset_lag, row.is_future_key)
@@ -402,7 +402,7 @@ def test_a_cordoned_directory_is_told_from_the_others(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running_broker({"log.dirs": f"{one},{two}", "cordoned.log.dirs": two}) as running:
             context = RequestContext(running.broker, Peer(LISTENER, "localhost", 50_000), api_version=5)
-            results = describe_log_dirs.handle(DescribeLogDirsRequest(topics=None), context).results
+            results = finish(describe_log_dirs.handle(DescribeLogDirsRequest(topics=None), context))[0].results
             assert {result.log_dir: result.is_cordoned for result in results} == {one: False, two: True}
 
     asyncio.run(scenario())

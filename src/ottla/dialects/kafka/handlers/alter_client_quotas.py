@@ -8,7 +8,7 @@ from ottla.broker.metadata.alter_client_quotas import QuotaAlteration, QuotaResu
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
 from ottla.dialects.kafka import audit
-from ottla.dialects.kafka.responses import RequestContext, Settled
+from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
 from ottla.errors import KafkaError
 from ottla.protocol.messages.alter_client_quotas import (
     AlterClientQuotasRequest,
@@ -20,7 +20,7 @@ from ottla.protocol.messages.alter_client_quotas import (
 
 
 def handle(request: AlterClientQuotasRequest, context: RequestContext) -> Steps[Settled]:
-    alterations = [_alteration(entry) for entry in request.entries]
+    alterations = yield from map_in_steps(request.entries, _alteration)
     try:
         change = context.broker.administration.alter_client_quotas(alterations, validate_only=request.validate_only)
         results = yield from durably(

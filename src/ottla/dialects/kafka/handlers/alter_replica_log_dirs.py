@@ -5,8 +5,9 @@ A partition that is listed twice gets one result, for the last directory.
 
 from __future__ import annotations
 
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code
-from ottla.dialects.kafka.responses import RequestContext
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
 from ottla.errors import NONE, KafkaError
 from ottla.model import TopicPartition
 from ottla.protocol.messages.alter_replica_log_dirs import (
@@ -17,7 +18,7 @@ from ottla.protocol.messages.alter_replica_log_dirs import (
 )
 
 
-def handle(request: AlterReplicaLogDirsRequest, context: RequestContext) -> AlterReplicaLogDirsResponse:
+def handle(request: AlterReplicaLogDirsRequest, context: RequestContext) -> Steps[AlterReplicaLogDirsResponse]:
     wanted = {
         TopicPartition(topic.name, number): directory.path
         for directory in request.dirs
@@ -25,7 +26,9 @@ def handle(request: AlterReplicaLogDirsRequest, context: RequestContext) -> Alte
         for number in topic.partitions
     }
     topics: dict[str, AlterReplicaLogDirTopicResult] = {}
-    for partition, path in wanted.items():
+    for count, (partition, path) in enumerate(wanted.items(), 1):
+        if count % ITEMS_PER_STEP == 0:
+            yield
         topic = topics.setdefault(partition.topic, AlterReplicaLogDirTopicResult(topic_name=partition.topic))
         code = _move(context, path, partition)
         topic.partitions.append(AlterReplicaLogDirPartitionResult(partition_index=partition.partition, error_code=code))

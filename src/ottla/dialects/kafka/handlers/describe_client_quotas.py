@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from ottla.broker.metadata.client_quotas import QuotaFilter
-from ottla.dialects.kafka.responses import RequestContext
+from collections.abc import Mapping
+
+from ottla.broker.metadata.client_quotas import QuotaEntity, QuotaFilter
+from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.errors import KafkaError
 from ottla.protocol.messages.describe_client_quotas import (
     DescribeClientQuotasRequest,
@@ -14,19 +17,18 @@ from ottla.protocol.messages.describe_client_quotas import (
 )
 
 
-def handle(request: DescribeClientQuotasRequest, context: RequestContext) -> DescribeClientQuotasResponse:
+def handle(request: DescribeClientQuotasRequest, context: RequestContext) -> Steps[DescribeClientQuotasResponse]:
     filters = [QuotaFilter(part.entity_type, part.match_type, part.match) for part in request.components]
     try:
         found = context.broker.administration.client_quotas(filters, strict=request.strict)
     except KafkaError as error:
         return DescribeClientQuotasResponse(error_code=error.code, error_message=str(error), entries=None)
-    return DescribeClientQuotasResponse(
-        error_message="",
-        entries=[
-            EntryData(
-                entity=[EntityData(entity_type=kind, entity_name=name) for kind, name in sorted(entity)],
-                values=[ValueData(key=key, value=value) for key, value in quotas.items()],
-            )
-            for entity, quotas in found
-        ],
+    return DescribeClientQuotasResponse(error_message="", entries=(yield from map_in_steps(found, _entry)))
+
+
+def _entry(found: tuple[QuotaEntity, Mapping[str, float]]) -> EntryData:
+    entity, quotas = found
+    return EntryData(
+        entity=[EntityData(entity_type=kind, entity_name=name) for kind, name in sorted(entity)],
+        values=[ValueData(key=key, value=value) for key, value in quotas.items()],
     )

@@ -7,8 +7,9 @@ replica with its lag. Version 5 reports whether a directory is cordoned (KIP-106
 from __future__ import annotations
 
 from ottla.broker.admin.administration import Administration
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code
-from ottla.dialects.kafka.responses import RequestContext
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
 from ottla.engine import LogDirectoryInfo
 from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
@@ -21,21 +22,22 @@ from ottla.protocol.messages.describe_log_dirs import (
 )
 
 
-def handle(request: DescribeLogDirsRequest, context: RequestContext) -> DescribeLogDirsResponse:
+def handle(request: DescribeLogDirsRequest, context: RequestContext) -> Steps[DescribeLogDirsResponse]:
     administration = context.broker.administration
     wanted: set[TopicPartition] | None = None
     if request.topics is not None:
         wanted = {
             TopicPartition(requested.topic, number) for requested in request.topics for number in requested.partitions
         }
-    return DescribeLogDirsResponse(
-        results=[_result(directory, wanted, administration) for directory in administration.log_directories()]
-    )
+    response = DescribeLogDirsResponse()
+    for directory in administration.log_directories():
+        response.results.append((yield from _result(directory, wanted, administration)))
+    return response
 
 
 def _result(
     directory: LogDirectoryInfo, wanted: set[TopicPartition] | None, administration: Administration
-) -> DescribeLogDirsResult:
+) -> Steps[DescribeLogDirsResult]:
     result = DescribeLogDirsResult(
         log_dir=directory.path,
         total_bytes=directory.total_bytes,
@@ -43,9 +45,10 @@ def _result(
         is_cordoned=directory.is_cordoned,
     )
     topics: dict[str, DescribeLogDirsTopic] = {}
-    for partition in sorted(directory.partitions):
-        if wanted is not None and partition not in wanted:
-            continue
+    listed = directory.partitions if wanted is None else wanted.intersection(directory.partitions)
+    for count, partition in enumerate(sorted(listed), 1):
+        if count % ITEMS_PER_STEP == 0:
+            yield
         try:
             size_bytes = administration.size_bytes(partition)
         except UnknownTopicOrPartition:

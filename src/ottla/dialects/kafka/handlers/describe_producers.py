@@ -41,10 +41,12 @@ def _topic(requested: TopicRequest, context: RequestContext) -> Steps[TopicRespo
         if broker.find_topic(requested.name) is None:
             raise UnknownTopicOrPartition(f"There is no topic '{requested.name}'.")
     except KafkaError as error:
-        row = partial(_refused, error)
+        rows = yield from map_in_steps(requested.partition_indexes, partial(_refused, error))
     else:
-        row = partial(_partition, requested.name, context)
-    rows = yield from map_in_steps(requested.partition_indexes, row)
+        rows = []
+        for number in requested.partition_indexes:
+            rows.append((yield from _partition(requested.name, context, number)))
+            yield
     return TopicResponse(name=requested.name, partitions=rows)
 
 
@@ -52,12 +54,12 @@ def _refused(error: KafkaError, number: int) -> PartitionResponse:
     return PartitionResponse(partition_index=number, error_code=error.code, error_message=error.message)
 
 
-def _partition(topic: str, context: RequestContext, number: int) -> PartitionResponse:
+def _partition(topic: str, context: RequestContext, number: int) -> Steps[PartitionResponse]:
     row = PartitionResponse(partition_index=number)
     broker = context.broker
     try:
         partition = broker.partition(topic, number).topic_partition
-        row.active_producers = [_producer(one) for one in broker.administration.producers(partition)]
+        row.active_producers = yield from map_in_steps(broker.administration.producers(partition), _producer)
     except KafkaError as error:
         row.error_code = error_code(error)
     return row

@@ -7,14 +7,16 @@ operations are always included.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 from ottla.acls import Operation, Resource
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.image import PartitionImage, TopicImage
 from ottla.broker.metadata.topic_names import is_legal_topic_name
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.authorized_operations import authorized_operations
 from ottla.dialects.kafka.handlers.metadata_cache import live_brokers, offline_replicas
-from ottla.dialects.kafka.responses import RequestContext
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
 from ottla.errors import (
     InvalidRequest,
     InvalidTopicException,
@@ -30,7 +32,7 @@ from ottla.protocol.messages.describe_topic_partitions import (
 )
 
 
-def handle(request: DescribeTopicPartitionsRequest, context: RequestContext) -> DescribeTopicPartitionsResponse:
+def handle(request: DescribeTopicPartitionsRequest, context: RequestContext) -> Steps[DescribeTopicPartitionsResponse]:
     broker = context.broker
     named = [topic.name for topic in request.topics]
     cursor = request.cursor
@@ -45,19 +47,29 @@ def handle(request: DescribeTopicPartitionsRequest, context: RequestContext) -> 
     if cursor is not None:
         names = [name for name in names if name >= cursor.topic_name]
     limit = min(request.response_partition_limit, broker.config.integer("max.request.partition.size.limit"))
-    denied = {name for name in names if not context.allows(Operation.DESCRIBE, Resource.TOPIC, name, log=bool(named))}
-    response = _page([name for name in names if name not in denied], cursor, max(limit, 1), broker)
-    for row in response.topics:
+    allowed = yield from map_in_steps(
+        names, partial(context.allows, Operation.DESCRIBE, Resource.TOPIC, log=bool(named))
+    )
+    denied = {name for name, is_allowed in zip(names, allowed, strict=True) if not is_allowed}
+    response = yield from _page([name for name in names if name not in denied], cursor, max(limit, 1), broker)
+
+    def add_operations(row: DescribeTopicPartitionsResponseTopic) -> None:
         row.topic_authorized_operations = authorized_operations(context, Resource.TOPIC, row.name or "")
+
+    yield from map_in_steps(response.topics, add_operations)
     if named:
         code = TopicAuthorizationFailed.code
         response.topics += [DescribeTopicPartitionsResponseTopic(error_code=code, name=name) for name in sorted(denied)]
     return response
 
 
-def _page(names: list[str], cursor: Cursor | None, limit: int, broker: Broker) -> DescribeTopicPartitionsResponse:
+def _page(
+    names: list[str], cursor: Cursor | None, limit: int, broker: Broker
+) -> Steps[DescribeTopicPartitionsResponse]:
     response = DescribeTopicPartitionsResponse()
-    for name in names:
+    for count, name in enumerate(names, 1):
+        if count % ITEMS_PER_STEP == 0:
+            yield
         first = cursor.partition_index if cursor is not None and cursor.topic_name == name else 0
         if limit == 0:
             response.next_cursor = Cursor(topic_name=name, partition_index=first)

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections import Counter
 
 from ottla.broker.metadata.scram_users import ScramUsers
-from ottla.dialects.kafka.responses import RequestContext
+from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.errors import DuplicateResource, KafkaError, ResourceNotFound
 from ottla.protocol.messages.describe_user_scram_credentials import (
     CredentialInfo,
@@ -17,12 +18,11 @@ from ottla.protocol.messages.describe_user_scram_credentials import (
 
 def handle(
     request: DescribeUserScramCredentialsRequest, context: RequestContext
-) -> DescribeUserScramCredentialsResponse:
+) -> Steps[DescribeUserScramCredentialsResponse]:
     users = context.broker.image.scram_users
     times = Counter([user.name for user in request.users] if request.users else list(users))
-    return DescribeUserScramCredentialsResponse(
-        error_message="", results=[_result(users, name, count) for name, count in times.items()]
-    )
+    results = yield from map_in_steps(times, lambda name: _result(users, name, times[name]))
+    return DescribeUserScramCredentialsResponse(error_message="", results=results)
 
 
 def _result(users: ScramUsers, name: str, times: int) -> DescribeUserScramCredentialsResult:

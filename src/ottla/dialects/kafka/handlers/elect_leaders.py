@@ -13,8 +13,9 @@ from ottla.broker.metadata.elect_leaders import (
     elections_needed,
 )
 from ottla.broker.metadata.image import MetadataView
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.handlers.group_rows import code_of
-from ottla.dialects.kafka.responses import RequestContext
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.errors import InvalidRequest, KafkaError
 from ottla.protocol.messages.elect_leaders import (
     ElectLeadersRequest,
@@ -25,7 +26,7 @@ from ottla.protocol.messages.elect_leaders import (
 )
 
 
-def handle(request: ElectLeadersRequest, context: RequestContext) -> ElectLeadersResponse:
+def handle(request: ElectLeadersRequest, context: RequestContext) -> Steps[ElectLeadersResponse]:
     if request.topic_partitions is not None and not request.topic_partitions:
         return ElectLeadersResponse()  # as in Kafka, whatever the type
     try:
@@ -36,15 +37,20 @@ def handle(request: ElectLeadersRequest, context: RequestContext) -> ElectLeader
     if request.topic_partitions is None:
         rows = [_topic(name, outcomes) for name, outcomes in elections_needed(image, election)]
     else:
-        rows = [_requested_topic(image, election, requested) for requested in request.topic_partitions]
+        rows = []
+        for requested in request.topic_partitions:
+            rows.append((yield from _requested_topic(image, election, requested)))
+            yield
     return ElectLeadersResponse(replica_election_results=rows)
 
 
-def _requested_topic(image: MetadataView, election: ElectionType, requested: TopicPartitions) -> ReplicaElectionResult:
-    return _topic(
-        requested.topic,
-        [(number, decide_election(image, election, requested.topic, number)) for number in requested.partitions],
+def _requested_topic(
+    image: MetadataView, election: ElectionType, requested: TopicPartitions
+) -> Steps[ReplicaElectionResult]:
+    rows = yield from map_in_steps(
+        requested.partitions, lambda number: _row(number, decide_election(image, election, requested.topic, number))
     )
+    return ReplicaElectionResult(topic=requested.topic, partition_result=rows)
 
 
 def _refusal(request: ElectLeadersRequest, error: KafkaError) -> ElectLeadersResponse:
@@ -56,10 +62,8 @@ def _refusal(request: ElectLeadersRequest, error: KafkaError) -> ElectLeadersRes
 
 
 def _topic(name: str, outcomes: list[tuple[int, KafkaError | None]]) -> ReplicaElectionResult:
-    return ReplicaElectionResult(
-        topic=name,
-        partition_result=[
-            PartitionResult(partition_id=number, error_code=code_of(error), error_message=str(error) if error else None)
-            for number, error in outcomes
-        ],
-    )
+    return ReplicaElectionResult(topic=name, partition_result=[_row(number, error) for number, error in outcomes])
+
+
+def _row(number: int, error: KafkaError | None) -> PartitionResult:
+    return PartitionResult(partition_id=number, error_code=code_of(error), error_message=str(error) if error else None)

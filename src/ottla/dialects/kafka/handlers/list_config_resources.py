@@ -9,8 +9,9 @@ from collections.abc import Iterable
 from typing import Final
 
 from ottla.broker.broker import Broker
+from ottla.broker.runtime.time_slices import Steps
 from ottla.config.resource_type import ResourceType
-from ottla.dialects.kafka.responses import RequestContext
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.errors import UnsupportedVersion
 from ottla.protocol.messages.list_config_resources import (
     ConfigResource,
@@ -22,19 +23,15 @@ TYPES_FROM_VERSION: Final = 1
 KNOWN_TYPES: Final = frozenset(ResourceType)
 
 
-def handle(request: ListConfigResourcesRequest, context: RequestContext) -> ListConfigResourcesResponse:
+def handle(request: ListConfigResourcesRequest, context: RequestContext) -> Steps[ListConfigResourcesResponse]:
     types: Iterable[int] = (ResourceType.CLIENT_METRICS,)
     if context.api_version >= TYPES_FROM_VERSION:
         types = dict.fromkeys(request.resource_types or sorted(KNOWN_TYPES))
     if not KNOWN_TYPES.issuperset(types):
         return ListConfigResourcesResponse(error_code=UnsupportedVersion.code)
-    return ListConfigResourcesResponse(
-        config_resources=[
-            ConfigResource(resource_name=name, resource_type=number)
-            for number in types
-            for name in _names(ResourceType(number), context.broker)
-        ]
-    )
+    found = [(name, number) for number in types for name in _names(ResourceType(number), context.broker)]
+    rows = yield from map_in_steps(found, lambda one: ConfigResource(resource_name=one[0], resource_type=one[1]))
+    return ListConfigResourcesResponse(config_resources=rows)
 
 
 def _names(resource_type: ResourceType, broker: Broker) -> Iterable[str]:

@@ -3,24 +3,27 @@
 from __future__ import annotations
 
 from ottla.acls import Operation, Resource
-from ottla.dialects.kafka.responses import RequestContext
+from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
 from ottla.errors import CoordinatorLoadInProgress
 from ottla.protocol.messages.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
 
 
-def handle(request: ListGroupsRequest, context: RequestContext) -> ListGroupsResponse:
+def handle(request: ListGroupsRequest, context: RequestContext) -> Steps[ListGroupsResponse]:
     if context.broker.groups.shards.is_loading:
         return ListGroupsResponse(error_code=CoordinatorLoadInProgress.code)
     sees_all = context.allows(Operation.DESCRIBE, Resource.CLUSTER, log=False)
-    return ListGroupsResponse(
-        groups=[
-            ListedGroup(
-                group_id=group.group_id,
-                protocol_type=group.protocol_type,
-                group_state=group.state_name,
-                group_type=group.group_type,
+    response = ListGroupsResponse()
+    for number, group in enumerate(context.broker.groups.list_groups(request.states_filter, request.types_filter), 1):
+        if sees_all or context.allows(Operation.DESCRIBE, Resource.GROUP, group.group_id, log=False):
+            response.groups.append(
+                ListedGroup(
+                    group_id=group.group_id,
+                    protocol_type=group.protocol_type,
+                    group_state=group.state_name,
+                    group_type=group.group_type,
+                )
             )
-            for group in context.broker.groups.list_groups(request.states_filter, request.types_filter)
-            if sees_all or context.allows(Operation.DESCRIBE, Resource.GROUP, group.group_id, log=False)
-        ]
-    )
+        if number % ITEMS_PER_STEP == 0:
+            yield
+    return response
