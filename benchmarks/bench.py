@@ -25,10 +25,12 @@ from benchmarks.defaults import default_loads
 from benchmarks.growth import growth_loads
 from benchmarks.java import JavaProgram
 from benchmarks.loads import DURABLE_LOADS, PROTOCOL_LOADS, warm_up_jvm
+from benchmarks.memory import measure_memory
 from benchmarks.producer_ids import measure_producer_ids
 from benchmarks.report import KAFKA, Sheet, describe_machine, progress, write_into
 from benchmarks.restart import measure_recovery, measure_restart, measure_startup
 from benchmarks.rounds import Comparison, Load
+from benchmarks.stalls import measure_stalls
 from benchmarks.systems import SYSTEMS, Unavailable, available, prepare_loadgen
 from benchmarks.target import LoadFailed, Target, started
 from ottla.system import raise_descriptor_limit
@@ -58,6 +60,12 @@ class Bench(ExitStack):
 
     def producers(self) -> list[Sheet]:
         return [measure_producer_ids(self._options.rounds)]
+
+    def memory(self) -> list[Sheet]:
+        return [measure_memory()]
+
+    def stalls(self) -> list[Sheet]:
+        return [measure_stalls()]
 
     def client(self) -> list[Sheet]:
         with started(SYSTEMS["ottla-os"]) as target:
@@ -100,6 +108,8 @@ SECTIONS: Final[dict[str, Callable[[Bench], list[Sheet]]]] = {
     "restart": Bench.restart,
     "recovery": Bench.recovery,
     "producers": Bench.producers,
+    "memory": Bench.memory,
+    "stalls": Bench.stalls,
     "client": Bench.client,
     "protocol": Bench.protocol,
     "durable": Bench.durable,

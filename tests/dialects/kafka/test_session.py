@@ -38,11 +38,14 @@ from ottla.protocol.messages.produce import (
     TopicProduceData,
 )
 from ottla.records.builder import BatchBuilder
+from ottla.records.compression import Codec
 from ottla.storage.log.segment import SPAN_FROM_BYTES
 from tests.dialects.kafka.conversation import TOPIC, Conversation, RecordingCarrier, base_offsets, batch, fetch, produce
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.storage.harness import ManualOffload
+from tests.support.batches import writable_batch
 from tests.support.turns import BusyClock
+from tests.support.wire import produce_request
 
 
 @pytest.fixture
@@ -749,3 +752,17 @@ def test_large_requests_that_arrive_one_per_read_end_the_time_slice(begin):
     busy.turn()
     assert busy.one.channel.is_reading
     assert base_offsets(busy.one.answers()) == list(range(sent))
+
+
+def test_a_small_request_gives_way_between_slow_batches(tmp_path):
+    busy = Busy(tmp_path, partitions=20)
+    records = bytes(writable_batch(bytes(100_000), codec=Codec.ZSTD))
+    request = produce_request({TOPIC: dict.fromkeys(range(20), records)})
+    busy.one.send(busy.one.frame(ApiKey.PRODUCE, 9, request))
+    busy.one.session.get_buffer()[:5000] = bytes(5000)  # the shared buffer is reused meanwhile
+
+    (answer,), turns = busy.until_answered(1)
+
+    rows = answer.message.responses[0].partition_responses
+    assert [(row.index, row.error_code, row.base_offset) for row in rows] == [(index, 0, 0) for index in range(20)]
+    assert turns >= 5
