@@ -24,14 +24,15 @@ from tests.cluster.services import Postgres
 
 OVERLOAD: Final = 1.1
 _SAMPLE: Final = """select pg_database_size(current_database()), pg_current_wal_lsn() - '0/0',
-    count(*), coalesce(sum(length(inline_bytes)), 0), (select count(*) from ottla.garbage) from ottla.wal"""
+    count(*), coalesce(sum(length(inline_bytes)), 0), (select coalesce(sum(length(data)), 0) from ottla.chunk),
+    (select count(*) from ottla.garbage) from ottla.wal"""
 
 
 async def run(brokers: Brokers, url: str, rate: float, partitions: int, minutes: int, backup_minutes: range) -> None:
     leaders = brokers.create_topic("load", partitions)
     connection, backup = await asyncpg.connect(url), await asyncpg.connect(url)
-    print("| Minute | Produced, MiB/s | Logged, MiB/s | Database, MiB | Live inline, MiB | WAL rows | Garbage rows |")
-    print("|--:" * 7 + "|")
+    in_mib = "Produced, MiB/s | Logged, MiB/s | Database, MiB | Live inline, MiB | Live chunks, MiB"
+    print(f"| Minute | {in_mib} | WAL rows | Garbage rows |\n" + "|--:" * 8 + "|")
     started, logged_before = time.monotonic(), (await connection.fetchrow(_SAMPLE))[1]
     for minute in range(minutes):
         if (minute in backup_minutes) != backup.is_in_transaction():
@@ -41,9 +42,9 @@ async def run(brokers: Brokers, url: str, rate: float, partitions: int, minutes:
         rates, began = [], time.monotonic()
         while not rates or time.monotonic() < started + 60 * (minute + 1):
             rates.append(loads.paced_produce(brokers, "load", leaders, rate, 5))
-        size, logged, rows, live, garbage = await connection.fetchrow(_SAMPLE)
+        size, logged, rows, live, chunks, garbage = await connection.fetchrow(_SAMPLE)
         log_rate, logged_before = float(logged - logged_before) / (time.monotonic() - began), logged
-        sizes = " | ".join(f"{value / 2**20:,.1f}" for value in (harmonic_mean(rates), log_rate, size, live))
+        sizes = " | ".join(f"{value / 2**20:,.1f}" for value in (harmonic_mean(rates), log_rate, size, live, chunks))
         print(f"| {minute + 1} | {sizes} | {rows:,} | {garbage:,} |", flush=True)
     await asyncio.gather(connection.close(), backup.close())
 
