@@ -307,3 +307,18 @@ async def test_closing_disconnects_wherever_it_is_cancelled(script):
         closing.cancel()
         await asyncio.sleep(1)
         assert not script.sockets
+
+
+@staged
+async def test_a_rejected_commit_ends_the_membership_before_the_next_heartbeat(script):
+    await script.fill("t", 10)
+    events = Events()
+    settings = {"group_instance_id": "a", "heartbeat_interval_ms": 40_000}
+    async with script.consumer("eager", **settings) as consumer, Admin(PLAIN_ADDRESS) as admin:
+        await consumer.subscribe("t", listener=events)
+        await offsets(consumer, 1)
+        await admin.groups.remove_members("g", (await admin.groups.describe(["g"]))["g"].members)
+        with pytest.raises(UnknownMemberId):
+            await consumer.commit()
+        await asyncio.sleep(0.1)
+        assert (await offsets(consumer, 1), events.seen) == ([0], ["lost"])

@@ -398,6 +398,8 @@ class Member(Application, RebalanceListener):
             unfinished = [one for one in tenure.in_hand if one < offset]
             require(not unfinished, "commit past unfinished work", self, partition, offset, unfinished)
             is_rewound = tenure.is_rewound
+        if is_rewound and log in self.group.committed:  # it may be stored without a response
+            self.group.committed[log] = min(offset, self.group.committed[log])
         self.group.requested[log] = max(offset, self.group.requested.get(log, 0))
         return log, offset, is_rewound
 

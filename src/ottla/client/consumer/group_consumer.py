@@ -396,6 +396,9 @@ class GroupConsumer:
         for partition, error in results.items():
             if error is None and partition in offsets:
                 self._committed[partition] = offsets[partition].offset
+            is_still_owned = partition in states and states[partition] is self._subscription.states.get(partition)
+            if isinstance(error, UnknownMemberId) and is_still_owned and membership is not None:
+                membership.reject(error)
         return {partition: error for partition, error in results.items() if error is not None}
 
     async def committed(self, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:

@@ -168,6 +168,7 @@ class Membership(ABC):
         self._pattern = pattern
         self._assigner = assigner
         self._gate = gate
+        self._rejections: asyncio.Queue[KafkaError] = asyncio.Queue()
 
     def subscribes_to(self, topics: Sequence[str], pattern: str | None) -> bool:
         return set(topics) == set(self._topics) and pattern == self._pattern
@@ -193,7 +194,13 @@ class Membership(ABC):
         await self._retry(partial(self.new_partitions.take_stock, self._topics, self._pattern, self._assigner.report))
         while True:
             try:
-                await race(self._send_heartbeats(), self._follow_assignments(), self._gate.wait_overdue())
+                self._rejections = asyncio.Queue()
+                await race(
+                    self._send_heartbeats(),
+                    self._follow_assignments(),
+                    self._gate.wait_overdue(),
+                    self._raise_rejection(),
+                )
                 is_overdue = True
                 removal: KafkaError = UnknownMemberId(
                     f"the consumer left group {self._link.key} because it did not poll for max_poll_interval_ms "
@@ -211,6 +218,13 @@ class Membership(ABC):
             if isinstance(removal, FencedInstanceId):
                 raise removal
             self._reset(removal)
+
+    def reject(self, error: KafkaError) -> None:
+        """Take a removal that a commit has revealed, since a heartbeat may be stuck on a dead connection."""
+        self._rejections.put_nowait(error)
+
+    async def _raise_rejection(self) -> None:
+        raise await self._rejections.get()
 
     async def _lose(self) -> None:
         await self._assigner.lose()
