@@ -30,6 +30,7 @@ _SAFE_DELTA: Final = 1 << 61  # mypyc would box a larger constant and unbox it f
 
 
 @final
+@mypyc_attr(acyclic=True)
 class Record:
     """One record as a reader sees it: absolute offset and timestamp (ms since the epoch), bytes copied out."""
 

@@ -49,11 +49,14 @@ def test_few_polls_cross_threads(consumer, monkeypatch):
     assert len(crossings) < 30
 
 
-def test_an_expired_loan_gives_nothing(monkeypatch):
-    lent = loan.Loan("abc")
-    assert lent.take() == "a"
-    monkeypatch.setattr(loan, "real_monotonic", lambda: float("inf"))
-    assert (lent.take(), lent.recall()) == (None, 1)
+def test_a_loan_expires():
+    async def work():
+        lent = loan.Loan("abc", str, {})
+        lent.rows.popleft()
+        await asyncio.sleep(2 * loan.LOAN_SECONDS)
+        assert (list(lent.rows), lent.recall()) == ([], 1)
+
+    ScriptedCluster().run(work)
 
 
 @pytest.mark.parametrize("seed", range(2))

@@ -56,7 +56,8 @@ if TYPE_CHECKING:
 
 
 T = TypeVar("T")
-Borrowed = tuple[ConsumerRecord, Loan]
+Borrowed = tuple[ConsumerRecord, Deserializers | None, Loan | None]
+"""A raw record, its deserializers if they were prepared for it, and a loan of the records after it."""
 
 YIELD_SECONDS: Final = 0.02
 """Polls yield this often. Else a loop that awaits nothing else would stop heartbeats until the buffer is empty."""
@@ -777,28 +778,13 @@ class Consumer:
         return None if taken is None else self._collector.deserialize(taken[0], *taken[1])
 
     def _take_with_loan(self, end: int, *, prepares: bool) -> Borrowed | None:
-        """Take a raw record, and lend those after it whose deserializers are ready."""
-        preparations, collector = self._preparations, self._collector
-        functions: dict[int, Deserializers] = {}
-        collector.widen()
-        if preparations is None or not prepares:
-            record = collector.take_record(False)
-        elif (taken := self._take_prepared()) is None:
-            return None
+        """Take a raw record, and lend those after it."""
+        self._collector.widen()
+        if self._preparations is not None and prepares:
+            record, functions = self._take_prepared() or (None, None)
         else:
-            record, functions[taken[0].offset] = taken
-        if record is None:
-            return None
-        records = collector.lendable(end)
-        if preparations is not None:
-            for index, one in enumerate(records):
-                if (found := preparations.for_record(one.key, one.value, one.headers, prepares=False)) is None:
-                    del records[index:]
-                    break
-                functions[one.offset] = found
-        loan = Loan(records, functions)
-        collector.lend(loan)
-        return record, loan
+            record, functions = self._collector.take_record(False), None
+        return None if record is None else (record, functions, self._collector.lend(end, self._preparations))
 
     async def _poll(
         self, take: Callable[[], T | None], timeout_ms: int | None, *, ends_on_close: bool = False

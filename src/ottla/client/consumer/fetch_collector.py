@@ -15,6 +15,7 @@ from ottla.client.consumer.fetch_buffer import FetchBuffer, FetchedPartition
 from ottla.client.consumer.loan import Loan
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord, deserialized, new_tuple
 from ottla.client.consumer.subscription import PartitionState
+from ottla.client.deserializing import Deserializers, Preparations
 from ottla.client.serializers import Deserializer
 from ottla.clock import real_monotonic
 from ottla.model import TopicPartition
@@ -28,11 +29,12 @@ MAX_LOAN_RECORDS: Final = 4096
 class OpenBatch:
     """A decoded batch whose records from `index` on have not been returned."""
 
-    __slots__ = ("batch", "index", "last_index", "partition", "state", "topic")
+    __slots__ = ("batch", "index", "last_index", "partition", "rows", "state", "topic")
 
     def __init__(self, state: PartitionState, batch: ConsumerBatch) -> None:
         self.state = state
         self.batch = batch
+        self.rows = list(batch.records)  # compiled code indexes a list directly
         self.topic, self.partition = batch.partition
         self.index = 0
         self.last_index = len(batch.records) - 1
@@ -41,7 +43,7 @@ class OpenBatch:
         """Return how many of the remaining records are below the offset `end`."""
         if self.batch.next_offset <= end:
             return self.last_index + 1 - self.index
-        return bisect_left(self.batch.records, end, self.index, key=_offset_of) - self.index
+        return bisect_left(self.rows, end, self.index, key=_offset_of) - self.index
 
     def record_of(self, row: Record) -> ConsumerRecord:
         return new_tuple(
@@ -95,7 +97,7 @@ class FetchCollector:
         opened = self._open()
         if opened is None:
             return None
-        row = opened.batch.records[opened.index]
+        row = opened.rows[opened.index]
         record = opened.record_of(row)
         self.last_returned = (opened.state, opened.state.seek_count, row.offset)
         self._advance(opened, 1)
@@ -110,7 +112,7 @@ class FetchCollector:
     def _advance(self, opened: OpenBatch, count: int) -> None:
         opened.index += count
         if opened.index <= opened.last_index:
-            opened.state.position = opened.batch.records[opened.index - 1].offset + 1
+            opened.state.position = opened.rows[opened.index - 1].offset + 1
         else:
             opened.state.position = opened.batch.next_offset
             self._opened = None
@@ -118,7 +120,7 @@ class FetchCollector:
     def peek_record(self) -> Record | None:
         """Return what `take_record` would take next, without advancing. Raises a partition's error."""
         opened = self._open()
-        return None if opened is None else opened.batch.records[opened.index]
+        return None if opened is None else opened.rows[opened.index]
 
     def peek_partition(self) -> PartitionState | None:
         """Return the partition of the next record. Raises a partition's error."""
@@ -220,17 +222,25 @@ class FetchCollector:
             joined = replace(batch, records=[*batch.records[opened.index :], *added], next_offset=next_offset)
             self._opened = OpenBatch(opened.state, joined)
 
-    def lendable(self, end: int) -> list[ConsumerRecord]:
-        """Return the open batch's next records below `end`, about as many as the application takes in time."""
+    def lend(self, end: int, preparations: Preparations | None) -> Loan | None:
+        """Lend the open batch's next records below `end`, about as many as the application takes in time.
+
+        The loan stops before a record whose deserializers are not ready.
+        """
         opened = self._opened
         if opened is None:
-            return []
-        count = min(self._loan_records, opened.count_before(end))
-        return [opened.record_of(row) for row in opened.batch.records[opened.index : opened.index + count]]
-
-    def lend(self, loan: Loan) -> None:
-        """Let other threads take the first records of `lendable`, until `recall`."""
-        self._loan = loan
+            return None
+        rows = opened.rows[opened.index : opened.index + min(self._loan_records, opened.count_before(end))]
+        functions: dict[int, Deserializers] = {}
+        if preparations is not None:
+            for row in rows:
+                found = preparations.for_record(row.key, row.value, row.headers, prepares=False)
+                if found is None:
+                    break
+                functions[row.offset] = found
+            rows = rows[: len(functions)]
+        self._loan = Loan(rows, opened.record_of, functions)
+        return self._loan
 
     def recall(self) -> None:
         """End the loan, if there is one, and advance past the records that were taken from it."""
@@ -243,7 +253,7 @@ class FetchCollector:
             self._loan_records = min(MAX_LOAN_RECORDS, max(MIN_LOAN_RECORDS, 2 * taken))
         if taken:
             assert opened is not None
-            offset = opened.batch.records[opened.index + taken - 1].offset
+            offset = opened.rows[opened.index + taken - 1].offset
             self.last_returned = (opened.state, opened.state.seek_count, offset)
             self._advance(opened, taken)
 

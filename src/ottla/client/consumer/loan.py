@@ -9,49 +9,52 @@ deque and a recall takes from the right, so each record goes to one side and tho
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 from weakref import WeakSet
 
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.deserializing import Deserializers
-from ottla.clock import real_monotonic
+from ottla.records.record import Record
 
 LOAN_SECONDS: Final = 0.02
 """After this long the next poll goes to the event loop again, where it lets rebalances and auto-commits run."""
 
 
 class Loan:
-    """Consecutive records of one partition, with keys and values as bytes."""
+    """Consecutive records of one partition. Any thread may take one with `record_of(rows.popleft())`."""
 
-    __slots__ = ("__weakref__", "_expires_at", "_records", "deserializers", "size")
+    __slots__ = ("__weakref__", "_taken", "_timer", "deserializers", "record_of", "rows", "size")
 
-    def __init__(self, records: Iterable[ConsumerRecord] = (), deserializers: Mapping[int, Deserializers] = {}) -> None:
-        self._records = deque(records)
-        self.size = len(self._records)
-        self._expires_at = real_monotonic() + LOAN_SECONDS
+    def __init__(
+        self,
+        rows: Iterable[Record],
+        record_of: Callable[[Record], ConsumerRecord],
+        deserializers: Mapping[int, Deserializers],
+    ) -> None:
+        self.rows = deque(rows)
+        self.size = self._taken = len(self.rows)
+        self.record_of = record_of
         self.deserializers = deserializers
         """The functions for each offset, if they differ between records."""
+        self._timer = asyncio.get_running_loop().call_later(LOAN_SECONDS, self._withdraw)
         _loans.add(self)
 
-    def take(self) -> ConsumerRecord | None:
-        """Return the next record, or None if the loan is used up, expired or recalled. For any thread."""
-        try:
-            return self._records.popleft() if real_monotonic() < self._expires_at else None
-        except IndexError:
-            return None
-
     def recall(self) -> int:
-        """Withdraw the remaining records, and return how many were taken. For a single call."""
-        taken = self.size
+        """Withdraw the remaining records, and return how many were taken."""
+        self._timer.cancel()
+        self._withdraw()
+        return self._taken
+
+    def _withdraw(self) -> None:
         with suppress(IndexError):
             while True:
-                self._records.pop()
-                taken -= 1
-        return taken
+                self.rows.pop()
+                self._taken -= 1
 
 
 _loans: Final[WeakSet[Loan]] = WeakSet()
@@ -60,7 +63,7 @@ _loans: Final[WeakSet[Loan]] = WeakSet()
 def _recall_all() -> None:
     """A forked child must not process its parent's records."""
     for loan in _loans:
-        loan.recall()
+        loan.rows.clear()
 
 
 if hasattr(os, "register_at_fork"):

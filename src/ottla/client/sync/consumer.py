@@ -6,7 +6,7 @@ import inspect
 import sys
 import threading
 from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from types import TracebackType
 from typing import Any, TypeVar
@@ -19,7 +19,7 @@ from ottla.client.consumer.fetcher import FetchSettings
 from ottla.client.consumer.loan import Loan
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord, deserialized
 from ottla.client.consumer.unfinished import has_thread_finished
-from ottla.client.deserializing import plain_deserializers
+from ottla.client.deserializing import Deserializers, plain_deserializers
 from ottla.client.errors import ClientClosed, NotAssigned
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.loop_thread import CallbackQueue, shared_loop
@@ -84,7 +84,7 @@ class Consumer(Client[async_consumer.Consumer]):
         self._loop = shared_loop()
         self._deserializers = plain_deserializers(key_deserializer, value_deserializer)
         self._is_raw = key_deserializer is None and value_deserializer is None
-        self._loan = Loan()
+        self._loan: Loan | None = None
         self._reader_id: int | None = None
         """The thread that polled last."""
         self._callbacks = CallbackQueue()
@@ -180,61 +180,81 @@ class Consumer(Client[async_consumer.Consumer]):
             timeout_ms = poll_timeout_ms(timeout_ms)
         return self._take_lent(deserialize=deserialize) or self._borrow(timeout_ms, None, deserialize=deserialize)
 
-    def _take_lent(self, *, deserialize: bool) -> ConsumerRecord | None:
+    def _take_lent(self, *, deserialize: bool = True) -> ConsumerRecord | None:
         self._reader_id = threading.get_ident()
-        if self._is_raw:
-            return self._loan.take()
+        loan = self._loan
+        if loan is None:
+            return None
+        if not self._is_raw:
+            return self._take_deserialized(loan, deserialize=deserialize)
+        try:
+            return loan.record_of(loan.rows.popleft())
+        except IndexError:
+            return None
+
+    def _take_deserialized(self, loan: Loan, *, deserialize: bool) -> ConsumerRecord | None:
         if not self._poll_lock.acquire(blocking=False):  # deserializers run one at a time, as a failure may rewind
             return None
         record = None
         try:
-            record = self._loan.take()
-            return self._deserialized(record) if deserialize and record is not None else record
+            try:
+                record = loan.record_of(loan.rows.popleft())
+            except IndexError:
+                return None
+            if not deserialize:
+                return record
+            return deserialized(record, *(self._deserializers or loan.deserializers[record.offset]))
         except BaseException as error:
             self._on_loop(self._recover, error, record)
             raise
         finally:
             self._poll_lock.release()
 
-    def _borrow(self, timeout_ms: int | None, backlog: Backlog | None, *, deserialize: bool) -> ConsumerRecord | None:
+    def _borrow(
+        self, timeout_ms: int | None, backlog: Backlog | None, *, deserialize: bool = True
+    ) -> ConsumerRecord | None:
         """Poll on the loop, which also renews the loan."""
-        loan = self._loan
+        prepared: Deserializers | None = None
+        loan: Loan | None = None
 
         async def poll(timeout_ms: int | None) -> ConsumerRecord | None:
-            nonlocal loan
+            nonlocal prepared, loan
             borrowed = await async_consumer.borrow_records(self._target, backlog, timeout_ms, prepares=deserialize)
-            record, loan = borrowed or (None, loan)
+            record, prepared, loan = borrowed or (None, None, None)
             return record
 
         def receive(record: ConsumerRecord) -> ConsumerRecord:
             self._loan = loan
-            return self._deserialized(record) if deserialize else record
+            functions = self._deserializers or prepared
+            return deserialized(record, *functions) if deserialize and functions is not None else record
 
         return self._poll(poll, timeout_ms, receive)
 
-    def _deserialized(self, record: ConsumerRecord) -> ConsumerRecord:
-        return deserialized(record, *(self._deserializers or self._loan.deserializers[record.offset]))
-
     def batches(self, *, max_records: int | None = None, until_end: bool = False) -> Iterator[ConsumerBatch]:
         """Blocking form of `ottla.client.Consumer.batches`."""
-        return self._iterate(partial(self._next_batch, batch_limit(max_records), None), until_end=until_end)
+        return self._batches(batch_limit(max_records), until_end=until_end)
+
+    def _batches(self, limit: int, *, until_end: bool) -> Iterator[ConsumerBatch]:
+        with self._iteration(until_end=until_end) as backlog:
+            while (batch := self._next_batch(limit, None, backlog)) is not None:
+                yield batch
 
     def records(self, *, until_end: bool = False) -> Iterator[ConsumerRecord]:
         """Blocking form of `ottla.client.Consumer.records`."""
-        return self._iterate(self._next_of, until_end=until_end)
+        with self._iteration(until_end=until_end) as backlog:
+            while (record := self._take_lent() or self._borrow(None, backlog)) is not None:
+                yield record
 
     def __iter__(self) -> Iterator[ConsumerRecord]:
         """Iterate over records until the consumer is closed."""
-        return self._iterate(self._next_of, until_end=False)
+        return self.records()
 
-    def _next_of(self, backlog: Backlog | None) -> ConsumerRecord | None:
-        return self._take_lent(deserialize=True) or self._borrow(None, backlog, deserialize=True)
-
-    def _iterate(self, poll: Callable[[Backlog | None], T | None], *, until_end: bool) -> Iterator[T]:
+    @contextmanager
+    def _iteration(self, *, until_end: bool) -> Iterator[Backlog | None]:
+        """End quietly when the consumer is closed."""
         backlog = self._on_loop(async_consumer.open_backlog, self._target) if until_end else None
         try:
-            while (result := poll(backlog)) is not None:
-                yield result
+            yield backlog
         except ClientClosed:
             if not self._is_closing:
                 raise
