@@ -9,11 +9,16 @@ from typing import Any
 import pytest
 
 from ottla.client import Consumer, GroupSettings, RebalanceListener, TopicPartition
-from ottla.errors import CoordinatorLoadInProgress, CoordinatorNotAvailable, InconsistentGroupProtocol
+from ottla.errors import (
+    CoordinatorLoadInProgress,
+    CoordinatorNotAvailable,
+    InconsistentGroupProtocol,
+    RebalanceInProgress,
+)
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
 from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
-from ottla.protocol.messages.heartbeat import HeartbeatRequest
+from ottla.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
 from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupResponse
 from tests.client.scripted import BOOTSTRAP, T0, TOPIC, ScriptedBroker, hang_up, refuse_to_find, settings
 from tests.client.scripted_consumer import values
@@ -214,3 +219,23 @@ def test_a_member_that_speaks_otherwise_than_its_protocol_is_told_of(cluster: Gr
                 await consumer.next_record(60_000)
 
     cluster.run(work)
+
+
+def test_a_static_member_that_missed_a_generation_has_lost_its_partitions(cluster: GroupCluster) -> None:
+    def rebalanced_meanwhile(broker: ScriptedBroker, request: Any) -> Message:
+        cluster.group.generation_id += 1
+        return HeartbeatResponse(error_code=RebalanceInProgress.code)
+
+    journal = Journal()
+
+    async def work() -> None:
+        group = GroupSettings(group_id="g", group_instance_id="a", assignors=["cooperative-sticky"])
+        async with Consumer(BOOTSTRAP, group=group, auto_offset_reset="earliest", cluster=settings()) as consumer:
+            await consumer.subscribe(TOPIC, listener=journal)
+            await values(consumer, 2)
+            cluster.reply(ApiKey.HEARTBEAT, rebalanced_meanwhile)
+            await consumer.next_record(4000)
+
+    cluster.run(work)
+
+    assert journal.heard[:3] == ["assigned", "lost", "assigned"]

@@ -20,6 +20,7 @@ from ottla.client.group.membership import Assigner, GroupSettings, Membership, r
 from ottla.client.group.offsets import MemberIdentity, topic_id_of
 from ottla.client.metadata import by_topic
 from ottla.errors import (
+    IllegalGeneration,
     InconsistentGroupProtocol,
     KafkaError,
     MemberIdRequired,
@@ -128,7 +129,7 @@ class ClassicMembership(Membership):
         attempt = 0
         while True:
             if not attempt:
-                await asyncio.sleep(self._settings.heartbeat_interval_ms / 1000)
+                await asyncio.sleep(max(1, self._settings.heartbeat_interval_ms) / 1000)
             identity = self._synced
             try:
                 if identity is not None:
@@ -176,7 +177,9 @@ class ClassicMembership(Membership):
         leader, after a topic had grown.
         """
         request = DescribeGroupsRequest(groups=[self._link.key])
-        connection = await self._link.connection()
+        connection = await self._link.connection(GROUP_CHANNEL)
+        if self._synced is not identity:
+            return
         (group,) = (await connection.call(ApiKey.DESCRIBE_GROUPS, request, DescribeGroupsResponse)).groups
         if self._synced is not identity or group.group_state != "Stable":
             return
@@ -291,6 +294,11 @@ class ClassicMembership(Membership):
                 continue
             if error is not None:
                 raise error
+            has_missed_one = response.generation_id > self._generation_id + 1
+            if has_missed_one and self._assigner.owned and self._settings.group_instance_id is not None:
+                raise IllegalGeneration(
+                    "a rebalance ended without this static member, and may have moved its partitions"
+                )
             self._member_id, self._generation_id = response.member_id, response.generation_id
             if self._assigner.owned:  # a cooperative member commits its partitions in the new generation
                 self._assigner.identity = self._identity

@@ -102,7 +102,7 @@ class ShareMember:
         while True:
             await asyncio.sleep(TICK_SECONDS)
             self._route()
-            if due := set(self.locks.due_for_renewal()) - self._renewing:
+            if due := [lock for lock in self.locks.due_for_renewal() if lock not in self._renewing]:
                 self._spawn(self._renew(due), self._tasks)  # a slow broker must not delay the renewals of others
             if self.locks.unclaimed():
                 self._spawn(self._release_unclaimed(), self._tasks)
@@ -110,10 +110,10 @@ class ShareMember:
     async def _release_unclaimed(self) -> None:
         await self.acknowledge(AcknowledgeType.RELEASE, self.locks.unclaimed())  # a poll may have run meanwhile
 
-    async def _renew(self, locks: set[Lock]) -> None:
-        self._renewing |= locks
+    async def _renew(self, locks: list[Lock]) -> None:
+        self._renewing.update(locks)
         await self.acknowledge(AcknowledgeType.RENEW, (one for one in locks if self.locks.find(one.record) is one))
-        self._renewing -= locks
+        self._renewing.difference_update(locks)
 
     def _route(self) -> None:
         """Give each assigned partition to the session with its leader."""
