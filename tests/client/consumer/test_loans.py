@@ -3,6 +3,7 @@
 import asyncio
 import os
 import random
+import sys
 import uuid
 import warnings
 
@@ -82,6 +83,18 @@ def test_other_calls_see_exactly_the_records_that_were_taken(consumer, partition
                 batch = consumer.next_batch(60_000, max_records=5)
                 assert [record.offset for record in batch.records] == list(range(position, batch.next_offset))
                 position = batch.next_offset
+
+
+def test_an_interrupted_poll_consumes_nothing(consumer):
+    def interrupt(_frame, event, function):
+        if event == "c_return" and function.__name__ == "popleft":
+            raise KeyboardInterrupt
+
+    assert consumer.next_record(60_000).offset == 0
+    with pytest.raises(KeyboardInterrupt):
+        sys.setprofile(interrupt)  # an exception also removes it
+        consumer.next_record(0)
+    assert consumer.next_record(60_000).offset == 1
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")

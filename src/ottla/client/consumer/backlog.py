@@ -6,17 +6,16 @@ past that end, so no later record is returned or committed.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
+from ottla.client.arguments import Partitions
 from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.consumer.subscription import PartitionState, Subscription
+from ottla.client.list_offsets import OffsetAndTimestamp
 from ottla.model import TopicPartition
-
-if TYPE_CHECKING:
-    from ottla.client.consumer.consumer import Consumer
 
 T = TypeVar("T")
 
@@ -30,12 +29,26 @@ class Poll(Protocol):
     async def __call__(self, take: Callable[[], T | None], timeout_ms: int | None) -> T | None: ...
 
 
+class Reader(Protocol):
+    """The public calls of `Consumer` that a backlog uses."""
+
+    async def end_offsets(self, partitions: Iterable[TopicPartition]) -> Mapping[TopicPartition, int]: ...
+
+    async def offsets_for_times(
+        self, timestamps_ms: Mapping[TopicPartition, int]
+    ) -> Mapping[TopicPartition, OffsetAndTimestamp | None]: ...
+
+    def pause(self, *partitions: Partitions) -> None: ...
+
+    def resume(self, *partitions: Partitions) -> None: ...
+
+
 class Backlog:
     """One read of a consumer's partitions up to their current ends, or up to the time `until_ms`."""
 
     def __init__(
         self,
-        consumer: Consumer,
+        consumer: Reader,
         subscription: Subscription,
         collector: FetchCollector,
         *,

@@ -187,10 +187,15 @@ class Consumer(Client[async_consumer.Consumer]):
             return None
         if not self._is_raw:
             return self._take_deserialized(loan, deserialize=deserialize)
+        first = None
         try:
+            first = loan.rows[0]  # a signal may raise between `popleft` and the use of its result
             return loan.record_of(loan.rows.popleft())
         except IndexError:
             return None
+        except BaseException:
+            self._on_loop(self._rewind, None if first is None else loan.record_of(first))
+            raise
 
     def _take_deserialized(self, loan: Loan, *, deserialize: bool) -> ConsumerRecord | None:
         if not self._poll_lock.acquire(blocking=False):  # deserializers run one at a time, as a failure may rewind
@@ -198,7 +203,8 @@ class Consumer(Client[async_consumer.Consumer]):
         record = None
         try:
             try:
-                record = loan.record_of(loan.rows.popleft())
+                record = loan.record_of(loan.rows[0])
+                loan.rows.popleft()
             except IndexError:
                 return None
             if not deserialize:
