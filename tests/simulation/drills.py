@@ -36,6 +36,22 @@ async def share_backlog(world, auditor):
     await auditor.must(auditor.delete, topic)
 
 
+async def share_contention(world, auditor):
+    """Workers compete for one partition's records, which they often release or hold until the locks expire."""
+    topic = await auditor.must(auditor.create, "contended", 1, {})
+    group = ShareGroup(world, f"contended{next(world.model.serials)}", topic.name, 2)
+    for worker in group.members:
+        worker.start()
+    for _ in range(8):
+        await auditor.must(auditor.append, topic.partitions[0], 3)
+        await asyncio.sleep(6)
+    group.is_finishing = True
+    await world.eventually(group.check_liveness)
+    for worker in group.members:
+        worker.kill()
+    await auditor.must(auditor.delete, topic)
+
+
 async def freeing_a_full_disk(world, auditor):
     """Retention, a lower retention limit and deletions free space without needing any, at any age of the broker."""
     remedy = world.random.choice(("wait", "configure", "trim", "delete"))
@@ -91,16 +107,19 @@ async def failed_first_batch(world, auditor):
 
 async def burst(world, auditor):
     """Appends arrive faster than the disk syncs, so that flushes, frames and checkpoints of one log overlap."""
-    topic = await auditor.must(auditor.create, "burst", world.random.randint(2, 3), {})
+    topic = await auditor.must(auditor.create, "burst", 2, {"flush.ms": 10})
+    process = world.machine.process
 
     async def append(client):
-        for _ in range(15):
-            await client.must(client.append, world.random.choice(topic.partitions), world.random.choice((1, 1, 6)))
-            await asyncio.sleep(world.random.random() * 0.01)
+        for _ in range(25):
+            await client.must(client.append, world.random.choice(topic.partitions))
+            if world.chance(0.3):  # as with a checkpoint interval of milliseconds
+                process.call_soon(world.machine.logs.loader.journals.maintain)
+            await asyncio.sleep(world.random.random() * 0.02)
         client.kill()
 
     world.threads.slowest_seconds = 0.05
-    await asyncio.gather(*(append(Client(world, f"burst{number}")) for number in range(6)))
+    await asyncio.gather(*(append(Client(world, f"burst{number}")) for number in range(4)))
     world.threads.slowest_seconds = 0
     await auditor.must(auditor.delete, topic)
 

@@ -56,8 +56,7 @@ class Durability:
 
     def check_high_watermarks(self):
         """Before each response. Coordinators respond when their log's high watermark has passed their records."""
-        opened = self._world.machine.process.server._engine._log.loader.opened
-        for partition, log in opened.items():
+        for partition, log in self._world.machine.logs.loader.opened.items():
             known = self._high_watermarks.get(log)
             if known != log.high_watermark:
                 self._high_watermarks[log] = log.high_watermark

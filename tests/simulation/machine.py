@@ -56,6 +56,10 @@ class Machine:
     def is_accepting(self):
         return self.is_running and self.process.is_started and self.process.server.listeners[0].is_accepting
 
+    @property
+    def logs(self):
+        return self.process.server._engine._log
+
     async def start(self):
         """Start the broker unless it is running. Returns the reason if that fails."""
         if self.is_running:

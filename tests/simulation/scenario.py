@@ -19,7 +19,14 @@ from tests.simulation.clients.producers import PlainProducer, Producer, Transact
 from tests.simulation.clients.share import ShareGroup
 from tests.simulation.corruption import corruption
 from tests.simulation.cost import constant_cost
-from tests.simulation.drills import burst, failed_first_batch, freeing_a_full_disk, outage, share_backlog
+from tests.simulation.drills import (
+    burst,
+    failed_first_batch,
+    freeing_a_full_disk,
+    outage,
+    share_backlog,
+    share_contention,
+)
 from tests.simulation.faults import Faults
 from tests.simulation.loop import DAY, HOUR, MINUTE
 from tests.simulation.mirror import mirror
@@ -35,6 +42,7 @@ DRILLS = {
     outage: 0.1,
     failed_first_batch: 0.04,
     share_backlog: 0.04,
+    share_contention: 0.06,
     corruption: 0.04,
     freeing_a_full_disk: 0.1,
     constant_cost: 0.03,
@@ -145,7 +153,7 @@ class Scenario:
         self.faults.victims = []
         if self.world.chance(0.3):
             await self.faults.inject(1)
-        await self.world.loop.leap(self.random.choice((HOUR, 2 * DAY, 10 * DAY, 40 * DAY)), steps=3)
+        await self.world.loop.leap(self.random.choice((HOUR, 2 * DAY, 5 * DAY, 10 * DAY, 40 * DAY)), steps=3)
         await self._end_faults()
 
     async def _end_faults(self):

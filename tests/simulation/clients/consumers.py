@@ -1,5 +1,6 @@
 """A standalone consumer, and the members of classic, consumer and streams groups."""
 
+import asyncio
 from contextlib import suppress
 
 from ottla import errors
@@ -154,6 +155,8 @@ class Member(Client):
     async def step(self):
         if not self.epoch:
             await self.find_coordinator(GROUP, self.group.name)
+        elif self.world.chance(0.05) and not self.group.is_finishing:  # a stall, often just short of a timeout
+            await asyncio.sleep(self.random.uniform(0.5, 0.9) * self.LEASE_MS / 1000)
         await self._renew_lease()
         if partitions := self.assigned_partitions():
             await self.consume(partitions)

@@ -105,8 +105,8 @@ class ShareWorker(ConsumerMember):
         for partition, offsets in acquired.items():
             if self.group.is_finishing:
                 await self.acknowledge(partition, offsets)
-            elif self.world.chance(0.9):  # otherwise the locks expire
-                await self.acknowledge(partition, offsets, (ACCEPT, ACCEPT, ACCEPT, ACCEPT, RELEASE, REJECT))
+            elif self.world.chance(0.7):  # otherwise the locks expire
+                await self.acknowledge(partition, offsets, (ACCEPT, ACCEPT, RELEASE, RELEASE, REJECT))
 
     async def _send_in_session(self, api_name, **fields):
         epoch, self.session_epoch = self.session_epoch, 0
