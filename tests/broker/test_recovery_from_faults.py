@@ -362,6 +362,7 @@ async def test_a_new_topic_does_not_adopt_a_deleted_log_whose_id_a_power_cut_too
     topic = await client.create("t", 1, {})
     await client.check_writes(topic.partitions)
     await client.delete(topic)
+    world.machine.disk.sync_directory("/data")
     world.machine.cut_power()
     disk = world.machine.disk
     disk.rename(f"/data/t-0.{topic.topic_id.hex()}-delete", "/data/t-0")
