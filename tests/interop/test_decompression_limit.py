@@ -16,7 +16,9 @@ def test_java_splits_such_batches_and_loses_no_record(tmp_path):
             return await broker.bounds("t")
 
     with started(tmp_path, "ottla.flush.policy=os") as broker:
-        printed = run(java(OUR_CLASS_PATH, "RepetitiveProducer", broker.address, "t", str(RECORDS)))
+        command = java(OUR_CLASS_PATH, "RepetitiveProducer", broker.address, "t", str(RECORDS))
+        command.insert(command.index("-cp"), "-Xmx1g")  # each piece of a split batch gets a buffer of batch.size
+        printed = run(command)
         failed, splits = map(int, printed.splitlines()[-1].split())
         assert failed == 0
         assert splits > 0

@@ -254,6 +254,16 @@ async def test_slow_handshakes_block_neither_the_loop_nor_flushes(room, monkeypa
     await established.close()
 
 
+@on_broker(TLS | {"socket.send.buffer.bytes": "65536"})
+async def test_a_large_response_from_memory_is_encrypted_in_chunks(room):
+    client, value = WireBroker(room.address, await tls_peer(room)), random.Random(1).randbytes(900_000)
+    await client.create("t", configs={"ottla.format": "jafka"})
+    await client.append("t", value)
+    assert await client.read_all("t") == [(0, value)]
+    await until(lambda: not room.running.broker.responses.held_bytes)
+    await client.close()
+
+
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
 def test_records_pass_intact_even_if_the_producer_closes_at_once(run):
     sizes = [1, 16_300, 70_000, 900_000, 3_000_000, 262_000] + [10] * 300

@@ -213,6 +213,11 @@ class Stream(asyncio.BufferedProtocol):
             self._buffered = buffered
             self._memory.update(self, buffered)
 
+    def _account_again(self) -> None:
+        """The session may have handled buffered requests since the last read."""
+        if self._buffered and self._session is not None:
+            self._account(self._session.buffered_bytes())
+
     def _update_reading(self) -> None:
         if self._transport is None or self._transport.is_closing():
             return
@@ -261,6 +266,7 @@ class Stream(asyncio.BufferedProtocol):
             self._hold(self._unsent + _memory_of(parts))
 
     def pause_reading(self) -> None:
+        self._account_again()
         if self._is_reading:
             self._is_reading = False
             self._update_reading()
@@ -270,8 +276,7 @@ class Stream(asyncio.BufferedProtocol):
             self._wants_input = True
             if self._buffered:
                 self.last_active = self._clock.monotonic()
-        if self._buffered and self._session is not None:  # it may have handled buffered requests since the last read
-            self._account(self._session.buffered_bytes())
+        self._account_again()
         if self._has_input_ended:
             self.close()
         elif not self._is_reading:
@@ -373,7 +378,7 @@ class Stream(asyncio.BufferedProtocol):
     def _send_memory(self, part: bytes | memoryview) -> bool:
         """Send the first part in the queue, or with TLS one chunk of it. Returns False if the transport has failed."""
         assert self._transport is not None
-        if self._encryption is None:
+        if self._encryption is None or len(part) == UNCOPIED_FROM_BYTES:
             self._queue.popleft()
             self._transmit(part)
         else:

@@ -87,6 +87,7 @@ async def running_broker(
     conform("clock", clock, Clock | None)
     with _properties(to_settings("settings", settings)) as properties:
         server = Server(parse_config(properties, allows_foreign=True), clock=clock, filesystem=_TemporaryFiles())
+        server.timers.stalls.is_logged = False
         await server.start()
         try:
             yield RunningBroker(server, server.config.log_dirs[0], clock)

@@ -95,6 +95,7 @@ class BrokerHost:
         self.warning_log.thread_id = threading.get_ident()
         self.topology.node_id = config.node_id
         server = ControlledServer(config, self.clock, disk, self.topology, self._cap)
+        server.timers.stalls.is_logged = False
         server.admission.attach(self.error_log, first=True, fast_path=False)
         if self._serves_test:
             server.admission.attach(self.clock_skew)

@@ -32,6 +32,7 @@ class Stalls:
         "_sampled_at",
         "_warned_at",
         "counts",
+        "is_logged",
         "seconds",
     )
 
@@ -43,6 +44,8 @@ class Stalls:
         self._sampled_at = self._reported_until = now()
         self._cpu_seconds = self._earlier_cpu_seconds = cpu()
         self._warned_at: dict[str, float] = {}
+        self.is_logged = True
+        """False in test brokers, whose warnings must not depend on the machine's load."""
         self.counts: dict[str, int] = {}
         """By cause, as is `seconds`."""
         self.seconds: dict[str, float] = {}
@@ -70,7 +73,7 @@ class Stalls:
         self.seconds[cause] = self.seconds.get(cause, 0.0) + seconds
         cpu_before = self._earlier_cpu_seconds if self._sampled_at > started_at else self._cpu_seconds
         cpu_seconds = min(seconds, self._cpu() - cpu_before)
-        is_serious = cpu_seconds >= STALL_SECONDS or seconds >= WAITING_SECONDS
+        is_serious = self.is_logged and (cpu_seconds >= STALL_SECONDS or seconds >= WAITING_SECONDS)
         if is_serious and (cause not in self._warned_at or now - self._warned_at[cause] >= WARN_EVERY_SECONDS):
             self._warned_at[cause] = now
             _log.warning(

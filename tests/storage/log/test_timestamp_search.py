@@ -1,0 +1,61 @@
+"""A search by time gives the result of a full scan, and reads little."""
+
+import tracemalloc
+from random import Random
+
+import pytest
+
+from ottla.config.log_config import LogConfig
+from ottla.records.compression import Codec
+from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.fs.files import LocalFileSystem
+from ottla.storage.log.segment import Segment
+from ottla.storage.log.timestamp_search import _offset_before, find_max_timestamp, find_timestamp
+from tests.support.batches import batch
+
+
+@pytest.fixture
+def segment(tmp_path):
+    files = LocalFileSystem()
+    segment = Segment(files, OpenFiles(files, 16), str(tmp_path), 0, LogConfig(index_interval_bytes=200))
+    yield segment
+    segment.retire()
+
+
+def append(segment, timestamps, **options):
+    records = batch(*[b"v"] * len(timestamps), timestamps=timestamps, base_offset=segment.next_offset, **options)
+    segment.append(records, segment.next_offset + len(timestamps) - 1, max(timestamps))
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_results_are_those_of_a_scan(segment, seed):
+    random, stored, level = Random(seed), [], 10
+    for _ in range(100):
+        level += random.random() < 0.1 * seed
+        timestamps = [level + random.randint(-3, 0) for _ in range(random.randint(1, 3))]
+        append(segment, timestamps)
+        stored += timestamps
+        for wanted, start in ((random.randint(5, level + 1), 0), (level, random.randrange(len(stored)))):
+            expected = next(
+                ((at, offset) for offset, at in enumerate(stored) if at >= wanted and offset >= start), None
+            )
+            found = find_timestamp(segment, wanted, start)
+            assert (found and found[:2]) == expected
+
+
+def test_batches_whose_time_stands_still_are_skipped(segment):
+    for timestamp in [5] * 100 + [9]:
+        append(segment, [timestamp])
+    assert find_timestamp(segment, 6, 0).offset == 100
+    assert _offset_before(segment, 6) == 99
+
+
+def test_no_record_is_built(segment):
+    append(segment, list(range(2000)), headers=(("key", b"value"),) * 10, codec=Codec.GZIP)
+    tracemalloc.start()
+    try:
+        assert find_timestamp(segment, 1500, 0).offset == 1500
+        assert find_max_timestamp(segment).offset == 1999
+        assert tracemalloc.get_traced_memory()[1] < 1_000_000  # the records take 3 MB
+    finally:
+        tracemalloc.stop()
