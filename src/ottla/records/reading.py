@@ -43,6 +43,8 @@ from ottla.records.record import MIN_TIMESTAMP, Record
 
 NO_LIMIT: Final = (1 << 63) - 1
 """For Fetch responses, which the broker has already limited."""
+PIECE_BYTES: Final = 1024 * 1024
+"""How much the broker decodes in one step. Each piece of a batch decompresses all of it again, so it is not small."""
 
 
 class Damage(Enum):

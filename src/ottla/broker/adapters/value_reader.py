@@ -10,12 +10,10 @@ from typing import Final, NamedTuple
 from ottla.broker.partition import Partition, take_bytes
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel
-from ottla.records.reading import RecordReader, split_readable
+from ottla.records.reading import PIECE_BYTES, RecordReader, split_readable
 
 CHUNK_BYTES: Final = 256 * 1024
 """About ten milliseconds of decoding."""
-PIECE_BYTES: Final = 1024 * 1024
-"""The same limit after decompression. It is larger because each piece of a batch decompresses all of it again."""
 
 
 class ValueChunk(NamedTuple):

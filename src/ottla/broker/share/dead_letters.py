@@ -13,7 +13,6 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from ottla.broker.adapters.value_reader import PIECE_BYTES
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.peer_calls import PeerCalls
@@ -29,7 +28,7 @@ from ottla.errors import CorruptMessage, InvalidConfig, KafkaError, NotLeaderOrF
 from ottla.health import Problem
 from ottla.model import IsolationLevel
 from ottla.records.builder import BatchBuilder
-from ottla.records.reading import RecordReader
+from ottla.records.reading import PIECE_BYTES, RecordReader
 from ottla.records.record import Headers, Record
 
 _log = logging.getLogger(__name__)
