@@ -102,6 +102,7 @@ async def test_share_and_streams_members(room, events):
 async def test_the_reasons_of_clients_reach_the_log(room, events, caplog):
     queue = await Queue.create(room)
     member = {"group_id": "g", "group_instance_id": "pod", "session_timeout_ms": 10_000, "protocol_type": "consumer"}
+    member["rebalance_timeout_ms"] = 60_000
     protocols = [group_wire.JoinGroupRequestProtocol(name="range", metadata=b"")]
     (await room.connect()).send(group_wire.JoinGroupRequest(**member, protocols=protocols, reason="starting"), 9)
     await until(lambda: "member joined" in caplog.text)
