@@ -242,3 +242,13 @@ def test_a_generated_message_brings_its_schema(parcel_class, shop):
         parsed.encode(parcel, message="First")
     with pytest.raises(InvalidValue, match="no message 'Parcel'"):
         shop.encode(parcel)
+
+
+@pytest.mark.parametrize(
+    "name", ["HasField", "SerializeToString", "DESCRIPTOR", "ListFields", "Extensions", "MergeFrom", "SetInParent"]
+)
+def test_a_field_may_have_the_name_of_a_method(name):
+    fields = f"optional int32 {name} = 1; extensions 10 to 20;"
+    parsed = schema(f"{PROTO2} message M {{ {fields} }} extend M {{ optional M more = 10; }}")
+    value = {name: 1, "[more]": {name: 2}}
+    assert parsed.decode(parsed.encode(value)) == value

@@ -230,13 +230,14 @@ def _with_extensions(descriptor: Descriptor, plain: _Converter) -> _Converter:
         extended = [(field, arguments.pop(name)) for name, field in extensions.items() if name in arguments]
         message: Any = kind(**arguments)
         for field, value in extended:
+            by_field = object.__getattribute__(message, "Extensions")  # a field of that name would hide them
             if is_repeated(field):
-                message.Extensions[field].extend(value)
+                by_field[field].extend(value)
             elif field.message_type is None:
-                message.Extensions[field] = value
+                by_field[field] = value
             else:
-                message.Extensions[field].SetInParent()
-                message.Extensions[field].MergeFrom(value)
+                type(value).SetInParent(by_field[field])
+                type(value).MergeFrom(by_field[field], value)
         return message
 
     return convert

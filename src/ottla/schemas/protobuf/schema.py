@@ -88,10 +88,10 @@ class ProtobufSchema(ParsedSchema):
         name, kind = self._targets.get((generated, message)) or self._target(generated, message)
         content: Any = value if generated else (self._json if from_json else self._python).build(kind.DESCRIPTOR, value)
         try:
-            data: bytes = content.SerializeToString(deterministic=True)
+            data: bytes = type(content).SerializeToString(content, deterministic=True)  # past any such field
             kind.FromString(data)  # serializing has no limit on depth, but parsing has
         except (EncodeError, DecodeError) as error:
-            if missing := content.FindInitializationErrors():
+            if missing := type(content).FindInitializationErrors(content):
                 raise InvalidValue(f"{name} lacks required fields: {', '.join(missing)}") from None
             raise InvalidValue(f"the value is nested too deeply, or is not this schema's {name}: {error}") from None
         return self._prefixes[name] + data

@@ -40,7 +40,8 @@ class _Reader:
         self._fields = 0
 
     def message(self, message: Any) -> Any:
-        descriptor = message.DESCRIPTOR
+        kind = type(message)  # on the message, a field hides the method of the same name
+        descriptor = kind.DESCRIPTOR
         if descriptor.file.name == WRAPPERS:
             return read_scalar(descriptor.fields[0], message.value, self._as_json)
         if descriptor.file.name in WELL_KNOWN:
@@ -55,10 +56,10 @@ class _Reader:
         result = {
             field.name: self._field(field, getattr(message, field.name))
             for field in descriptor.fields
-            if not field.has_presence or message.HasField(field.name)
+            if not field.has_presence or kind.HasField(message, field.name)
         }
         if descriptor.extension_ranges:
-            for field, content in message.ListFields():
+            for field, content in kind.ListFields(message):
                 if field.is_extension:
                     result[f"[{field.full_name}]"] = self._field(field, content)
         return result
