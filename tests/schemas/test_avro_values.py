@@ -164,6 +164,16 @@ def test_a_decoded_python_record_is_a_dict_that_keeps_its_branch():
     assert (schema.encode(deleted), schema.encode({"id": 7})) == (b"\2\x0e", b"\0\x0e")
 
 
+def test_surplus_decimals_of_a_second_are_dropped_with_one_warning(caplog):
+    times = avro([logical("int", "time-millis"), logical("long", "time-micros")])
+    assert times.decode(b"\2\2", as_json=True) == {"long": "00:00:00.000001"}
+    schema = avro(MOMENT)
+    for text in ("1970-01-01T00:00:00.001000Z", "1970-01-01T00:00:00.001999Z", "1970-01-01T00:00:00.001000001Z"):
+        assert schema.encode(text, from_json=True) == b"\2"
+    (warning,) = caplog.messages
+    assert "keeps only 3 decimals of '1970-01-01T00:00:00.001999Z'" in warning
+
+
 def test_a_default_belongs_to_the_first_branch_that_holds_it():
     assert avro(record(a=(["bytes", "string"], "x"))).encode({}) == b"\0\2x"
 
@@ -209,8 +219,6 @@ def test_a_tuple_names_the_branch_of_a_python_value():
         (MOMENT, 1772619300, "is in 1970"),
         (MOMENT, 20260304, "is in 1970"),
         (logical("long", "timestamp-micros"), 1772619300000, "is in 1970"),
-        (MOMENT, "2024-01-02T03:04:05.0061Z", "keeps 3 decimals"),
-        (logical("long", "time-micros"), "03:04:05.0000001", "keeps 6 decimals"),
         (logical("int", "time-millis"), "1230", "ISO 8601"),
         (logical("long", "local-timestamp-millis"), "1701011200000", "ISO 8601"),
         (logical("long", "local-timestamp-millis"), "2024-01-02T03:04+01:00", "has a time zone"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -13,6 +14,8 @@ from ottla.schemas.json_text import shortened, shown
 from ottla.schemas.limits import MAX_EXPANSION, MAX_VALUE_BYTES, MAX_VALUE_DEPTH
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue
+
+_log = logging.getLogger("ottla.client.schemas")  # only clients encode, and commands print their warnings
 
 _STRING: Final = make_avsc_object("string")
 _DEFAULT_CREDIT: Final = 8  # a large value may omit many fields with small defaults
@@ -27,6 +30,7 @@ class Encoder:
         self._defaults: Encoder = self if form is Form.DEFAULT else Encoder(Form.DEFAULT)
         self._writers: dict[int, Writer] = {}
         self._unions: dict[int, Union] = {}
+        self._has_warned = False
 
     def encode(self, type_: Any, value: Any) -> bytes:
         """Return the encoding of `value`. Raises `InvalidValue`."""
@@ -37,6 +41,9 @@ class Encoder:
             raise error.public() from None
         except RecursionError:
             raise InvalidValue("the value is nested too deeply for this schema's unions") from None
+        if out.truncation and not self._has_warned:
+            self._has_warned = True
+            _log.warning("%s; later times are truncated without a warning", out.truncation)
         return bytes(out)
 
     def writer(self, type_: Any) -> Writer:

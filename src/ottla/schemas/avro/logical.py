@@ -54,6 +54,14 @@ _CONTROL: Final = re.compile(r"[\x00-\x08\x0e-\x1f]")
 _DIGIT: Final = re.compile(r"[0-9]")
 
 
+class TooPrecise(Exception):
+    """Text has more decimals of a second than its type keeps. `stored` is the value without them."""
+
+    def __init__(self, problem: str, stored: Any) -> None:
+        super().__init__(problem)
+        self.stored = stored
+
+
 def logical_type(type_: Any) -> str | None:
     """Return the type's logical type. Unknown and invalid ones are ignored, as the specification demands."""
     name = type_.props.get("logicalType")
@@ -98,7 +106,7 @@ def _moment(name: str, value: Any, as_json: bool) -> Any:
 
 
 def converter(type_: Any, name: str, *, from_json: bool) -> Callable[[Any], Any]:
-    """Return a function from a logical value, or its text, to the stored one. It raises `Mismatch`.
+    """Return a function from a logical value, or its text, to the stored one. It raises `Mismatch` or `TooPrecise`.
 
     Other values pass unchanged, to be checked against the underlying type.
     """
@@ -140,11 +148,11 @@ class _Moments:
             moment = self._kind.fromisoformat(text)
         except ValueError:
             raise Mismatch(f"expected a {self._name} in ISO 8601 format, got {shown(text)}") from None
-        digits = 3 if self._unit == _MILLISECOND else 6
-        if found.lastindex and found[1][digits:].strip("0"):
-            raise Mismatch(f"{shown(text)} does not fit a {self._name}, which keeps {digits} decimals of a second")
         if self._is_local and isinstance(moment, datetime) and moment.utcoffset():
             raise Mismatch(f"{shown(text)} has a time zone, which a {self._name} cannot keep; leave it out")
+        digits = 3 if self._unit == _MILLISECOND else 6
+        if found.lastindex and found[1][digits:].strip("0"):
+            raise TooPrecise(f"a {self._name} keeps only {digits} decimals of {shown(text)}", self.stored(moment))
         return moment
 
     def _check_unit(self, number: float) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from decimal import Decimal
 from typing import Any, Final, TypeAlias
 
-from ottla.schemas.avro.logical import converter, logical_type
+from ottla.schemas.avro.logical import TooPrecise, converter, logical_type
 from ottla.schemas.floats import FLOAT, NOT_FINITE
 from ottla.schemas.json_text import exact, shortened, shown
 from ottla.schemas.limits import MAX_EXPANSION
@@ -33,10 +33,12 @@ class Output(bytearray):
         allowance: The values that defaults may still add.
         choices: What each union made of each object or array. Without it, every level of nested unions of records
             would double the attempts.
+        truncation: What a time lost, if any had more decimals than its type.
     """
 
     allowance = MAX_EXPANSION
     choices: dict[tuple[int, int], Any] | None = None
+    truncation = ""
 
 
 Writer: TypeAlias = Callable[[Output, Any, int], None]
@@ -78,7 +80,15 @@ def scalar_writer(type_: Any, form: Form) -> Writer:
     if name is None:
         return write
     convert = converter(type_, name, from_json=form is Form.JSON)
-    return lambda out, value, depth: write(out, convert(value), depth)
+
+    def write_logical(out: Output, value: Any, depth: int) -> None:
+        try:
+            value = convert(value)
+        except TooPrecise as error:
+            value, out.truncation = error.stored, str(error)
+        write(out, value, depth)
+
+    return write_logical
 
 
 def _null(type_: Any, form: Form) -> Writer:
