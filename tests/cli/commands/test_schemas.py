@@ -324,10 +324,13 @@ def test_a_number_in_a_time_column_must_be_unmistakable(ottla):
     Path("visit.avsc").write_text(avro(**fields))
     ottla("produce t -i csv --schema visit.avsc", "at,day\n1772619300000,20260304")
     assert decoded(ottla)[0]["value"] == {"at": "2026-03-04T10:15:00.000Z", "day": "2026-03-04", "time": None}
+    stored = {0: "1970-01-01", -315619200000: "1960-01-01", 157766400000: "1975-01-01", 253402300799999: "9999-12-31"}
+    ottla("produce t -i csv --encode", "\n".join(["at", *map(str, stored)]))
+    assert [each["value"]["at"][:10] for each in decoded(ottla)[1:]] == list(stored.values())
     cells = [
         ("at", cell) for cell in ("1772619300", "20260304", "46085", "46085.5", "202603041015", "1772619300000000")
     ]
-    for column, cell in (*cells, ("day", "46085"), ("time", "1015")):
+    for column, cell in (*cells, ("at", "260304101500"), ("day", "46085"), ("time", "1015")):
         refused = ottla("produce t -i csv --encode", f"{column}\n{cell}")
         assert (refused.code, "ISO 8601" in refused.err) == (1, True), cell
 
@@ -339,11 +342,14 @@ def test_nanoseconds_in_a_cell_must_be_unmistakable(ottla):
     assert [each["value"] for each in decoded(ottla)] == [{"at": 1772619300000000001}]
 
 
-def test_protobuf_fields_that_the_schema_lacks_draw_a_warning(ottla, ottla_broker):
+def test_protobuf_fields_that_the_schema_lacks_draw_a_warning_and_stop_a_replay(ottla, ottla_broker):
     ottla("produce t --schema order.proto", "{}")
     ottla_broker.produce("t", b"\0\0\0\0\x01\0\x08\x07")
     (warning,) = ottla("consume t -u end -q --decode").err.splitlines()
     assert "at 1: the value has fields that schema 1 lacks" in warning
+    refused = replay(ottla, "c")
+    assert (refused.code, len(ottla_broker.records("c"))) == (1, 1)
+    assert "line 2: the value had fields that its schema lacks" in refused.err
 
 
 def test_a_quoted_empty_cell_is_an_empty_string(ottla):

@@ -197,9 +197,10 @@ async def _explain(
     decoded, parsed, payload = found
     if not decoder._prefixed_bytes and len(parsed.without_length(payload)) < len(payload):
         warn(f"the {name} starts with its own length; if an earlier release of Ottla wrote it, use --prefixed-bytes")
+    schema = {"id": decoded.schema_id, "type": decoded.schema_type.value}
     if parsed.has_unknown_fields(payload):
         warn(f"the {name} has fields that schema {decoded.schema_id} lacks, which are left out")
-    schema = {"id": decoded.schema_id, "type": decoded.schema_type.value}
+        schema["incomplete"] = True
     if message := parsed.message_of(payload):
         schema["message"] = message
     if decoder._context and isinstance(decoded.schema_id, int):

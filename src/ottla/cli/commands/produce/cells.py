@@ -30,12 +30,13 @@ _GROUPED: Final = {
 }
 _AMBIGUOUS: Final = re.compile(r"[+-]?[1-9]\d{0,2}([.,])\d{3}")
 _ONE_NAME: Final = re.compile(r'\{\s*"([^"]*)"\s*:')
-# From 1979 to 2286. No other unit gives such a number for the present, nor does a spreadsheet or YYYYMMDDhhmmss.
-_UNMISTAKABLE: Final = {
-    Kind.MILLISECONDS: range(3 * 10**11, 10**13),
-    Kind.MICROSECONDS: range(3 * 10**14, 10**16),
-    Kind.NANOSECONDS: range(3 * 10**17, 10**19),
-}
+_PER_SECOND: Final = {Kind.MILLISECONDS: 10**3, Kind.MICROSECONDS: 10**6, Kind.NANOSECONDS: 10**9}
+# From four months to 316 years away from 1970. No other unit gives such a number for the present.
+_PLAUSIBLE_SECONDS: Final = range(10**7, 10**10)
+_END_OF_TIME: Final = range(253_402_214_400, 253_402_300_800)  # 9999-12-31, which databases use for "no end"
+_DIGITS_OF_DATE: Final = re.compile(
+    r"(19|20)?\d\d(0[1-9]|1[0-2])(0[1-9]|[12]\d|3[01])([01]\d|2[0-3])[0-5]\d([0-5]\d+)?"
+)
 _TIMESTAMPS: Final = Kind.MILLISECONDS | Kind.MICROSECONDS | Kind.NANOSECONDS
 
 
@@ -71,10 +72,17 @@ def convert(text: str, shape: Shape, numbers: Numbers) -> Any:
 def _stored_timestamp(text: str, kinds: Kind) -> int:
     unit = kinds & _TIMESTAMPS
     whole = _INTEGER.fullmatch(text)
-    if whole is None or int(whole[1]) not in _UNMISTAKABLE.get(unit, ()):
+    if whole is None or unit not in _PER_SECOND or not _is_unmistakable(int(whole[1]), _PER_SECOND[unit]):
         hint = "; use ISO 8601, such as 2026-03-04T10:15:00Z" * (Kind.SYMBOL in kinds)
         raise ValueError(f"{shown(text)} does not look like {str(unit.name).lower()} since 1970{hint}")
     return int(whole[1])
+
+
+def _is_unmistakable(number: int, per_second: int) -> bool:
+    seconds = number // per_second
+    if seconds < 10**9 and _DIGITS_OF_DATE.fullmatch(str(number)):  # such as YYYYMMDDhhmm
+        return False
+    return number == 0 or abs(seconds) in _PLAUSIBLE_SECONDS or seconds in _END_OF_TIME
 
 
 def _unless_text(text: str, kinds: Kind) -> Any:

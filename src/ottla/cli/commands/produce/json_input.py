@@ -118,8 +118,13 @@ class JsonParser:
             label = f"{name}_schema"
             if name not in fields or fields.get(label) is None:
                 continue
+            if isinstance(schema := fields[label], dict) and schema.get("incomplete") is True:
+                raise Refused(
+                    f"{where}: the {name} had fields that its schema lacks, which would be lost; copy the record "
+                    f'without --decode, or remove "incomplete" from {label}'
+                )
             if self._replays:
-                schemas[name] = _writer_schema(fields[label], f'"{label}"')
+                schemas[name] = _writer_schema(schema, f'"{label}"')
                 fields[name] = compact(fields[name])  # a decoded string is a value, not the text of a document
             elif label not in self._warned:
                 self._warned.add(label)
