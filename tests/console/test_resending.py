@@ -71,6 +71,21 @@ def test_refused_and_deleted_records_are_counted(ottla_broker):
     assert values(ottla_broker) == ["a", "b", "c"]
 
 
+def test_a_record_without_a_key_keeps_no_other_out_of_a_compacted_topic(ottla_broker, monkeypatch):
+    monkeypatch.setattr(resending, "CHUNK_RECORDS", 100)
+    ottla_broker.create_topic("compacted", partitions=1, configs={"cleanup.policy": "compact"})
+    for value in "ab-c--d":
+        ottla_broker.produce("dead", value, key=None if value == "-" else value, partition=0)
+
+    async def check():
+        async with visiting(ottla_broker.address) as client:
+            preview = await submit(client, "/topics/dead/resend", target="compacted")
+            assert "Matches7Sent4Refused3" in text_of((await submit(client, preview.url)).text).replace(" ", "")
+
+    asyncio.run(check())
+    assert [record.value for record in ottla_broker.records("compacted")] == [b"a", b"b", b"c", b"d"]
+
+
 @pytest.mark.parametrize("api", ["Produce", "Fetch"])
 def test_a_failed_resend_continues_with_what_is_left(ottla_broker, api):
     for number in range(6):

@@ -12,11 +12,13 @@ import secrets
 from array import array
 from collections import defaultdict
 from collections.abc import Coroutine, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any, Final
 
 from ottla.client.admin.admin import Admin
+from ottla.client.errors import RefusedWithBatch
 from ottla.client.metadata import TopicInfo
 from ottla.client.producer.batch import Delivery
 from ottla.client.producer.producer import Producer, ProducerSettings
@@ -87,6 +89,7 @@ class Resend:
         self._admin = admin
         self._pending: defaultdict[TopicPartition, array[int]] = defaultdict(lambda: array("q"))
         self._stops = False
+        self._takes_keyless = False
         self._start(self._find(decoder), Phase.ABANDONED)
 
     @property
@@ -194,9 +197,18 @@ class Resend:
             raise failure
 
     async def _send(self, producer: Producer, record: Record, partition: int | None) -> Delivery:
-        return await producer.send(
+        """A compacted topic rejects the whole batch of a record without a key, so one goes alone until one is taken."""
+        is_trial = record.key is None and not self._takes_keyless
+        if is_trial:
+            with suppress(KafkaError):  # each delivery keeps its error
+                await producer.flush()
+        delivery = await producer.send(
             self.plan.target, record.value, key=record.key, partition=partition, headers=record.headers
         )
+        if is_trial:
+            await delivery
+            self._takes_keyless = True
+        return delivery
 
     async def _settle(
         self, partition: TopicPartition, deliveries: Iterable[tuple[int, Delivery]], unsettled: set[int]
@@ -207,11 +219,11 @@ class Resend:
             try:
                 await delivery
                 self.sent += 1
-            except _REFUSALS as error:
-                self._refuse(partition, offset, error)
             except KafkaError as error:
-                failure = failure or error
-                continue
+                if isinstance(error, RefusedWithBatch) or not isinstance(error, _REFUSALS):
+                    failure = failure or error
+                    continue
+                self._refuse(partition, offset, error)
             unsettled.remove(offset)
         return failure
 
