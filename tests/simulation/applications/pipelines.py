@@ -1,6 +1,6 @@
 """Applications that copy records in transactions: the output has each input exactly once, and in order."""
 
-from ottla.errors import KafkaError
+from ottla.errors import KafkaError, UnstableOffsetCommit
 from ottla.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest
 from tests.simulation.applications.members import Group, Member
 from tests.simulation.applications.process import Bug
@@ -32,6 +32,8 @@ class Pipeline(Group):
 
 
 class Copier(Member):
+    EXPECTED_ERRORS = (*Member.EXPECTED_ERRORS, UnstableOffsetCommit)  # a successor's transaction may be long
+
     def __init__(self, group, stage, name):
         super().__init__(group, stage, name)
         self.commits = "in transactions"

@@ -7,7 +7,7 @@ GROUP, CONSUMER = "client/consumer/group_consumer.py", "client/consumer/consumer
 PLANTED_IN_CLIENT = {
     # Membership
     "no_heartbeats_in_a_rebalance": Planted(
-        CLASSIC, "if identity is not None:", "if identity is not None and not self._must_rejoin.is_set():"
+        CLASSIC, "if identity is not None:", "if identity is not None and not self._must_rejoin.is_set():", 7
     ),
     "stalled_member_returns_its_buffer": Planted(
         MEMBERSHIP,
