@@ -14,7 +14,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
+from itertools import cycle, islice
 from typing import Any, Final, TypeVar
 from uuid import uuid4
 
@@ -28,7 +28,7 @@ TIMEOUT_SECONDS: Final = 120
 RECORDS: Final = [
     (json.dumps({"id": number, "item": "coffee", "total": number * 0.37, "note": "x" * 50}).encode(), b"u%d" % number)
     for number in range(1000)
-] * (COUNT // 1000)
+]
 
 T = TypeVar("T")
 
@@ -49,7 +49,7 @@ def confluent_produce(address: str, topic: str, watch: Stopwatch) -> None:
 
     settings = {"bootstrap.servers": address, "enable.idempotence": True, "queue.buffering.max.messages": COUNT}
     producer = confluent_kafka.Producer(settings)
-    for value, key in watch.over(RECORDS):
+    for value, key in watch.over(cycle(RECORDS)):
         producer.produce(topic, value, key)
     if producer.flush(60):
         sys.exit("confluent-kafka did not deliver all records")
@@ -68,7 +68,7 @@ def confluent_consume(address: str, topic: str, watch: Stopwatch) -> None:
 
 def blocking_produce(address: str, topic: str, watch: Stopwatch) -> None:
     with sync.Producer(address) as producer:
-        for value, key in watch.over(RECORDS):
+        for value, key in watch.over(cycle(RECORDS)):
             producer.enqueue(topic, value, key=key)
 
 
@@ -81,7 +81,7 @@ def blocking_consume(address: str, topic: str, watch: Stopwatch) -> None:
 
 async def asyncio_produce(address: str, topic: str, watch: Stopwatch) -> None:
     async with client.Producer(address) as producer:
-        for value, key in watch.over(RECORDS):
+        for value, key in watch.over(cycle(RECORDS)):
             await producer.send(topic, value, key=key)
 
 

@@ -36,6 +36,8 @@ _log: Final = logging.getLogger(__name__)
 class OutgoingRecord:
     """A checked and serialized record on its way to a batch."""
 
+    __slots__ = ("delivery", "headers", "key", "partition", "timestamp_ms", "topic", "transaction", "value")
+
     def __init__(
         self,
         topic: str,
@@ -59,6 +61,8 @@ class OutgoingRecord:
 
 class TopicQueues:
     """The partition queues of one topic."""
+
+    __slots__ = ("count", "idle_since", "info", "queues", "sticky")
 
     def __init__(self, info: TopicInfo, sticky: StickyChoice) -> None:
         self.info = info
