@@ -4,6 +4,7 @@ import math
 import random
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
+from http import HTTPStatus
 from uuid import UUID
 
 import fastavro
@@ -172,6 +173,10 @@ def test_surplus_decimals_of_a_second_are_dropped_with_one_warning(caplog):
         assert schema.encode(text, from_json=True) == b"\2"
     (warning,) = caplog.messages
     assert "keeps only 3 decimals of '1970-01-01T00:00:00.001999Z'" in warning
+
+
+def test_a_double_takes_a_subclass_of_int():
+    assert avro("double").encode(HTTPStatus.OK) == avro("double").encode(200.0)
 
 
 def test_a_default_belongs_to_the_first_branch_that_holds_it():

@@ -15,6 +15,7 @@ from ottla.schemas.limits import MAX_EXPANSION
 from ottla.schemas.mismatch import Mismatch
 
 _DOUBLE: Final = struct.Struct("<d")
+_REAL: Final = (float, int, Decimal)
 
 
 class Form(enum.Enum):
@@ -136,7 +137,7 @@ def _floating(type_: Any, form: Form) -> Writer:
     pack = FLOAT.pack if type_.type == "float" else _DOUBLE.pack
 
     def write(out: Output, value: Any, depth: int) -> None:
-        if not (isinstance(value, float) or type(value) in (int, Decimal) or value in NOT_FINITE.values()):
+        if type(value) is bool or not (isinstance(value, _REAL) or value in NOT_FINITE.values()):
             raise expected(type_, value)
         try:
             out += pack(float(value))
