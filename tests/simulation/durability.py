@@ -99,17 +99,18 @@ class Durability:
         return missing
 
     def _read_log(self, name, topic=None):
-        """Return the offsets that recovery would find, and the first segment's."""
-        offsets, bases = set(), []
+        """Return the offsets that recovery would find, and the log's start, which a moved log's old copy lags behind."""
+        offsets, first_offsets = set(), {}
         for base_offset, path, data in self._segments_of(name, topic):
-            bases.append(base_offset)
+            directory = path.rpartition("/")[0]
+            first_offsets[directory] = min(base_offset, first_offsets.get(directory, base_offset))
             valid, known = self._segments.get(path, (b"", set()))
             if not data.startswith(valid):
                 valid, known = b"", set()
             size_bytes, added = _parse(data[len(valid) :])
             self._segments[path] = data[: len(valid) + size_bytes], known | added
             offsets |= self._segments[path][1]
-        return offsets, min(bases, default=0)
+        return offsets, max(first_offsets.values(), default=0)
 
     def _segments_of(self, name, topic=None):
         """Yield base offset, path and content after a replay. A moving log has two directories."""

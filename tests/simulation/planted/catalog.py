@@ -29,12 +29,14 @@ PLANTED = {
         WRITER, "mark_durable(link.journaled_offset)", "mark_durable(link.log.log_end_offset)"
     ),
     "earlier_flush_ends_checkpoint": Planted(
-        WRITER, "if offset is not None and link.is_synced_to(offset):", "if offset is not None:"
+        WRITER, "if offset is not None and link.is_synced_to(offset):", "if offset is not None:", 14
     ),
     "release_awaits_no_flush": Planted(WRITER, " and not self._unsynced and", " and"),
     "entry_before_roll_is_durable": Planted(WRITER, "if active is not self.segment or", "if self.segment is None or"),
     "replay_does_not_sync": Planted(REPLAY, "        self._sync(targets)\n", ""),
-    "replay_forgets_missing_partitions": Planted(REPLAY, "if self._problems or self._missing:", "if self._problems:"),
+    "replay_forgets_missing_partitions": Planted(
+        REPLAY, "if self._problems or self._missing:", "if self._problems:", 3
+    ),
     "volume_sync_ignores_links": Planted("storage/fs/volumes.py", "filesystem.volume_id(path)", "0"),
     # Flushes
     "new_partition_parent_is_not_synced": Planted(
@@ -45,20 +47,20 @@ PLANTED = {
     "roll_does_not_sync_its_directory": Planted(
         "storage/log/pending_flush.py", "            work.add_paths((), [directory])\n", ""
     ),
-    "rolled_segment_is_not_synced": Planted(LOG, "[*self.pending_flush.rolled, self.active]", "[self.active]"),
+    "rolled_segment_is_not_synced": Planted(LOG, "[*self.pending_flush.rolled, self.active]", "[self.active]", 3),
     "flush_acknowledges_later_appends": Planted(
         LOG, "self.mark_durable(end_offset)", "self.mark_durable(self.log_end_offset)"
     ),
     "close_error_is_ignored": Planted(
-        "storage/fs/file_cache.py", "self.close_error = error.with_traceback(None)", "pass"
+        "storage/fs/file_cache.py", "self.close_error = error.with_traceback(None)", "pass", 23
     ),
     "metadata_is_not_synced_under_os": Planted(
-        "engines/local.py", "syncs_metadata=syncs_metadata", "syncs_metadata=False"
+        "engines/local.py", "syncs_metadata=syncs_metadata", "syncs_metadata=False", 4
     ),
     "coordinator_does_not_await_its_log": Planted("broker/runtime/shards.py", "self._pending = ticket", "pass"),
     # Retention and compaction
     "retention_ignores_age": Planted(
-        "storage/cleanup/retention.py", "config.retention_ms, now_ms)", "config.retention_ms // 2, now_ms)"
+        "storage/cleanup/retention.py", "config.retention_ms, now_ms)", "config.retention_ms // 2, now_ms)", 2
     ),
     "compaction_drops_latest_value": Planted(
         "storage/cleanup/compaction_filter.py",
@@ -77,30 +79,31 @@ PLANTED = {
     ),
     # Groups
     "offsets_of_live_group_expire": Planted(
-        "broker/groups/offset_commits.py", "if not group.is_subscribed_to(partition.topic)", "if True"
+        "broker/groups/offset_commits.py", "if not group.is_subscribed_to(partition.topic)", "if True", 22
     ),
     "classic_retention_counts_from_commit": Planted(
         "broker/groups/classic/group.py", "NO_TIMESTAMP_MS else self.state_timestamp_ms", "NO_TIMESTAMP_MS else 0"
     ),
     "held_partition_is_granted": Planted(
-        "broker/groups/modern/reconciliation.py", "frozenset(filter(is_held, missing))", "frozenset()"
+        "broker/groups/modern/reconciliation.py", "frozenset(filter(is_held, missing))", "frozenset()", 7
     ),
     "revocation_is_not_awaited": Planted(
-        "broker/groups/modern/reconciliation.py", "if self.must_revoke(owned):", "if False:"
+        "broker/groups/modern/reconciliation.py", "if self.must_revoke(owned):", "if False:", 3
     ),
     "session_ends_early": Planted(
         "broker/groups/modern/service.py", '"session", milliseconds)', '"session", milliseconds // 2)'
     ),
     "classic_session_ends_early": Planted(
-        "broker/groups/classic/group.py", ".set(member.session_timeout_ms)", ".set(member.session_timeout_ms // 2)"
+        "broker/groups/classic/group.py", ".set(member.session_timeout_ms)", ".set(member.session_timeout_ms // 2)", 6
     ),
     "old_generation_may_commit": Planted(
         "broker/groups/classic/group.py",
         "if generation_id != self.generation_id:",
         "if generation_id > self.generation_id:",
+        3,
     ),
     "future_epoch_may_commit": Planted(
-        "broker/groups/modern/ownership.py", "if claim.epoch > member.member_epoch:", "if False:"
+        "broker/groups/modern/ownership.py", "if claim.epoch > member.member_epoch:", "if False:", 3
     ),
     # Share groups
     "lock_expires_early": Planted(

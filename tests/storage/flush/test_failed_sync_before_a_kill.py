@@ -84,6 +84,18 @@ async def test_a_retry_is_not_acknowledged_by_a_sync_of_the_volume(world, client
 
 
 @simulated()
+async def test_a_retry_is_not_acknowledged_before_the_topic_id_is_durable(world, client):
+    (partition,) = (await client.create("t", 1, {})).partitions
+    writes, path = client.new_writes(partition, producer=(7, 0)), "/data/t-0/partition.metadata"
+    fail_once(world, path)
+    with pytest.raises(KafkaStorageError):
+        await client.produce(partition, writes, sequence=0)
+    await restart(world)
+    await client.produce(partition, writes, sequence=0)
+    assert world.machine.disk.durable_files(path) == {path: world.machine.disk.read(path)}
+
+
+@simulated()
 async def test_the_metadata_log_is_written_again(world, client):
     await asyncio.sleep(1)
     fail_once(world, f"/__cluster_metadata-0/{0:020}.log")

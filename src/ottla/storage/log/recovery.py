@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -499,6 +500,9 @@ class _Loader:
                 self._write_unflushed_again(durable_offset)
                 if is_on_disk:  # syncing each of so many logs now would stall the event loop
                     self._unsynced_offset = durable_offset
+                else:  # a retry of these records is acknowledged without a flush
+                    with suppress(FileNotFoundError):
+                        self._context.filesystem.sync_file(f"{self._directory}/{PARTITION_METADATA}")
             self._sync(self._segments[slot:], is_on_disk=is_on_disk)
             if not is_on_disk or self._epochs.entries != known_epochs:
                 self._write_epochs(self._epochs.store)
