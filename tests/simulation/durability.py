@@ -99,7 +99,7 @@ class Durability:
         return missing
 
     def _read_log(self, name, topic=None):
-        """Return the offsets that recovery would find, and the log's start, which a moved log's old copy lags behind."""
+        """Return the offsets that recovery would find, and the first one. A moved log's old copy lags behind."""
         offsets, first_offsets = set(), {}
         for base_offset, path, data in self._segments_of(name, topic):
             directory = path.rpartition("/")[0]

@@ -82,7 +82,7 @@ PLANTED = {
         "broker/groups/offset_commits.py", "if not group.is_subscribed_to(partition.topic)", "if True", 22
     ),
     "classic_retention_counts_from_commit": Planted(
-        "broker/groups/classic/group.py", "NO_TIMESTAMP_MS else self.state_timestamp_ms", "NO_TIMESTAMP_MS else 0"
+        "broker/groups/classic/group.py", "NO_TIMESTAMP_MS else self.state_timestamp_ms", "NO_TIMESTAMP_MS else 0", 10
     ),
     "held_partition_is_granted": Planted(
         "broker/groups/modern/reconciliation.py", "frozenset(filter(is_held, missing))", "frozenset()", 7
