@@ -62,6 +62,8 @@ class Tenure:
     in_hand: list = field(default_factory=list)
     """The offsets that were returned but are not processed yet."""
     is_rewound: bool = False
+    is_restarted: bool = False
+    """Whether `seek_to_committed` began it, which returns to the first position if nothing is committed."""
     warnings: int = 0
     """How many warnings preceded the last record."""
 
@@ -295,8 +297,9 @@ class Member(Application, RebalanceListener):
             tenure.log, tenure.cleared, tenure.finished = log, tenure.reached, None
         if offset > tenure.cleared:
             is_reported = any(str(partition) in warning for warning in self.warnings[tenure.warnings :])
+            is_start |= tenure.is_restarted
             self.stage.gaps.append(Gap(self, self.loop.now, log, range(tenure.cleared, offset), is_reported, is_start))
-            tenure.cleared = offset
+            tenure.cleared, tenure.is_restarted = offset, False
         return tenure
 
     # ---- the listener

@@ -67,6 +67,8 @@ class Copier(Member):
             await self.consumer.seek_to_committed()
             self.tenures = {}
             self.begin_tenures(self.consumer.assignment)
+            for tenure in self.tenures.values():
+                tenure.is_restarted = True
         else:
             transaction.observe_commit(self)
             self.tenures[partition].in_hand = []
