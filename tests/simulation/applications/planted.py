@@ -20,7 +20,6 @@ PLANTED_IN_CLIENT = {
     "refused_login_ends_a_member": Planted(
         "client/group/coordinator.py", "            report(error)\n", "            raise\n"
     ),
-    "static_restart_leaves_orphans": Planted(CLASSIC, "if self._may_have_orphans:", "if False:"),
     # Positions and commits
     "exit_commits_unfinished_work": Planted(
         CONSUMER,
@@ -48,6 +47,9 @@ PLANTED_IN_CLIENT = {
     ),
     "unawaited_failure_is_silent": Planted(
         "client/producer/failures.py", "        if batches:\n", "        if False:\n"
+    ),
+    "expiry_duplicates_a_later_batch": Planted(
+        "client/producer/completion.py", " and all(other.base_sequence == NO_SEQUENCE for other in others)", "", 6024
     ),
     "failed_job_is_accepted": Planted(
         "client/share/consumer.py", "outcome = AcknowledgeType.RELEASE", "outcome = AcknowledgeType.ACCEPT"

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from itertools import islice
 from typing import Final
 
 from ottla.client.cluster import Cluster
@@ -74,13 +75,13 @@ class BatchCompletion:
         if reaction_to(error) is Reaction.REFRESH and not has_moved:
             self._refresh()
         if batch.done.done():
-            queue.has_sequence_gap = queue.has_sequence_gap or batch.base_sequence != NO_SEQUENCE
+            _note_gap(batch)
         elif self._can_retry(batch, error) and now < batch.deadline:
             delay = 0.0 if has_moved else self._cluster.retry_delay_seconds(batch.attempts)
             queue.retry_at = max(queue.retry_at, now + delay)
             queue.failed.append(batch)
         else:
-            queue.has_sequence_gap = queue.has_sequence_gap or batch.base_sequence != NO_SEQUENCE
+            _note_gap(batch)
             self._settle(batch, about_partition(queue.partition, error), record_errors)
         self._maybe_drained(queue)
 
@@ -146,7 +147,7 @@ class BatchCompletion:
         queue = batch.queue
         if batch not in queue.in_flight:
             queue.remove(batch)
-            queue.has_sequence_gap = queue.has_sequence_gap or batch.base_sequence != NO_SEQUENCE
+            _note_gap(batch)
             if queue.has_sequence_gap and not queue.in_flight:
                 self._sequencing.renew_epoch(queue)
         self._settle(batch, error)
@@ -177,6 +178,17 @@ class BatchCompletion:
         self._accumulator.settle(batch, result, record_errors)
         if isinstance(result, KafkaError):
             self._on_failure(batch)
+
+
+def _note_gap(batch: ProducerBatch) -> None:
+    """Have the epoch renewed after a failed batch, unless other batches already have sequence numbers.
+
+    Those may have been written, and new numbers would duplicate them. If there is a gap, the broker rejects them.
+    """
+    queue = batch.queue
+    others = (*queue.in_flight, *queue.failed, *islice(queue.waiting, 1))  # retries are at the front
+    if batch.base_sequence != NO_SEQUENCE and all(other.base_sequence == NO_SEQUENCE for other in others):
+        queue.has_sequence_gap = True
 
 
 def errors_of_records(

@@ -1,0 +1,30 @@
+"""A batch that expires does not disturb the later ones."""
+
+import asyncio
+
+import pytest
+
+from ottla.client import Consumer, Producer, ProducerSettings
+from ottla.client.errors import DeliveryExpired
+from tests.simulation.applications.network import PLAIN_ADDRESS
+from tests.simulation.applications.scripted import staged
+
+
+@staged
+async def test_a_written_batch_is_not_repeated_after_an_earlier_one_expires(script):
+    await script.fill("t", 0)
+    settings = ProducerSettings(linger_ms=0, delivery_timeout_ms=10_000)
+    async with Producer(PLAIN_ADDRESS, settings=settings, clock=script.loop) as producer:
+        await producer.send_and_wait("t", b"first")
+        for socket in script.sockets:
+            socket.incoming.put = lambda response: None
+        expired = await producer.send("t", b"expired")
+        await asyncio.sleep(8)
+        later = await producer.send("t", b"later")
+        with pytest.raises(DeliveryExpired):
+            await expired
+        for socket in list(script.sockets):
+            socket.abort()
+        assert (await later).offset == 2
+    async with Consumer(PLAIN_ADDRESS) as consumer:
+        assert list((await consumer.end_offsets(await consumer.partitions_of("t"))).values()) == [3]
