@@ -77,7 +77,7 @@ COMPILED: Final = (
     "client/consumer/fetch_collector.py",
     "client/loop_guard.py",
     "client/producer/accumulator.py",
-    "client/producer/batch.py",
+    "client/producer/batching.py",
     "client/producer/inbox.py",
     "client/producer/router.py",
     "dialects/stream.py",

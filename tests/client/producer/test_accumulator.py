@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
-from ottla.client.producer.batch import PartitionQueue, restamped
+from ottla.client.producer.batching import PartitionQueue, restamped
 from ottla.errors import InvalidProducerEpoch, MessageTooLarge, NotLeaderOrFollower
 from ottla.model import TopicPartition
 from ottla.records.batch import RecordBatch

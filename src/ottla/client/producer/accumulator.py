@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from ottla.client.producer.batch import PartitionQueue, ProducerBatch, max_record_bytes
+from ottla.client.producer.batching import PartitionQueue, ProducerBatch, max_record_bytes
 from ottla.client.producer.delivery import Delivery, Written
 from ottla.errors import KafkaError, MessageTooLarge
 from ottla.model import TopicPartition

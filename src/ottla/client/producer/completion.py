@@ -14,7 +14,7 @@ from typing import Final
 from ottla.client.cluster import Cluster
 from ottla.client.errors import DeliveryExpired, RefusedWithBatch, about_partition
 from ottla.client.producer.accumulator import Accumulator
-from ottla.client.producer.batch import PartitionQueue, ProducerBatch
+from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.idempotence import Sequencing
 from ottla.client.retry import Reaction, reaction_to
 from ottla.errors import InvalidProducerEpoch, InvalidRecord, KafkaError, OutOfOrderSequenceNumber, UnknownProducerId

@@ -10,14 +10,12 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
+from ottla.client.producer.batching import ProducerBatch
 from ottla.client.validation import check_callback
 from ottla.errors import KafkaError
 from ottla.model import NO_OFFSET
-
-if TYPE_CHECKING:
-    from ottla.client.producer.batch import ProducerBatch
 
 
 class RecordMetadata(NamedTuple):

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
-from ottla.client.producer.batch import ProducerBatch
+from ottla.client.producer.batching import ProducerBatch
 from ottla.errors import KafkaError
 
 MAX_FAILED_BATCHES: Final = 1024

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla.client.producer.batch import PartitionQueue, ProducerBatch
+from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.model import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE
 from ottla.records.record import add_sequence
 

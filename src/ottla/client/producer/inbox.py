@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ottla.client.producer.accumulator import Accumulator
-from ottla.client.producer.batch import max_record_bytes
+from ottla.client.producer.batching import max_record_bytes
 from ottla.client.producer.router import OutgoingRecord, Router
 from ottla.errors import KafkaError
 

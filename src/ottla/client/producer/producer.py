@@ -27,7 +27,7 @@ from ottla.client.errors import BufferFull, ClientClosed
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
 from ottla.client.partitioner import Partitioner
 from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
-from ottla.client.producer.batch import ProducerBatch
+from ottla.client.producer.batching import ProducerBatch
 from ottla.client.producer.delivery import Delivery, RecordMetadata, Written
 from ottla.client.producer.failures import MAX_FAILED_BATCHES, Failures, first_unreported, records_text  # noqa: F401
 from ottla.client.producer.idempotence import Sequencing

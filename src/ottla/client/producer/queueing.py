@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any, Final
 
 from ottla.client.errors import ClientClosed, DeliveryExpired, TransactionAborted
-from ottla.client.producer.batch import ProducerBatch
+from ottla.client.producer.batching import ProducerBatch
 from ottla.client.producer.delivery import Delivery
 from ottla.client.producer.inbox import Inbox, size_of
 from ottla.client.producer.producer import Producer

@@ -16,7 +16,7 @@ from ottla.client.loop_guard import LoopGuard
 from ottla.client.metadata import TopicInfo
 from ottla.client.partitioner import StickyChoice
 from ottla.client.producer.accumulator import Accumulator
-from ottla.client.producer.batch import PartitionQueue
+from ottla.client.producer.batching import PartitionQueue
 from ottla.client.producer.delivery import Delivery
 from ottla.client.serializers import as_bytes
 from ottla.client.validation import conform

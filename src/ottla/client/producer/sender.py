@@ -19,7 +19,7 @@ from ottla.client.connection import Connection
 from ottla.client.errors import raise_error
 from ottla.client.metadata import BrokerAddress
 from ottla.client.producer.accumulator import Accumulator
-from ottla.client.producer.batch import PartitionQueue, ProducerBatch
+from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.completion import BatchCompletion, errors_of_records, refused_with
 from ottla.client.producer.idempotence import Sequencing
 from ottla.client.retry import REFUSED_LOGIN, Reaction, reaction_to

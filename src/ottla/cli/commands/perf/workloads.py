@@ -17,7 +17,7 @@ from ottla.cli.common.client_config import client_properties
 from ottla.cli.common.options import cluster_settings, producer_settings
 from ottla.cli.common.output import Refused, count_text, say_stopped
 from ottla.client.consumer.consumer import Consumer
-from ottla.client.producer.batch import Delivery
+from ottla.client.producer.delivery import Delivery
 from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.errors import UnknownTopicOrPartition
 from ottla.model import TopicPartition
