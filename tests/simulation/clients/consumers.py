@@ -171,9 +171,6 @@ class Member(Client):
             raise
         leases.grant(self.member_id, self.owned(), sent_at + self.LEASE_MS / 1000)
 
-    def owned(self):
-        return set(self.assigned_partitions())
-
     async def consume(self, partitions):
         partition = self.random.choice(partitions)
         if self.world.chance(0.15):
@@ -220,7 +217,8 @@ class ClassicMember(Member):
 
     def owned(self):
         """The assignment has names, which may mean a deleted topic."""
-        return {one for one in self.joined_partitions if one.index in self.assignment}
+        current = [one for one in self.joined_partitions if not one.topic.is_deleted]
+        return {(one.topic.topic_id, one.index) for one in current if one.index in self.assignment}
 
     async def step(self):
         try:
@@ -280,8 +278,12 @@ class ConsumerMember(Member):
             return {"subscribed_topic_names": [], "subscribed_topic_regex": f"({self.group.topic_name})"}
         return {"subscribed_topic_names": [self.group.topic_name], "subscribed_topic_regex": ""}
 
+    def owned(self):
+        """Also the partitions of deleted topics, which must be revoked in time too."""
+        return {(topic["topic_id"], index) for topic in self.assignment for index in topic["partitions"]}
+
     def assigned_partitions(self):
-        owned = {(topic["topic_id"], index) for topic in self.assignment for index in topic["partitions"]}
+        owned = ConsumerMember.owned(self)
         return [one for one in self.group.partitions() if (one.topic.topic_id, one.index) in owned]
 
     async def heartbeat(self):

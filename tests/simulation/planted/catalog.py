@@ -37,7 +37,7 @@ PLANTED = {
     "replay_forgets_missing_partitions": Planted(
         REPLAY, "if self._problems or self._missing:", "if self._problems:", 3
     ),
-    "volume_sync_ignores_links": Planted("storage/fs/volumes.py", "filesystem.volume_id(path)", "0"),
+    "volume_sync_ignores_links": Planted("storage/fs/volumes.py", "filesystem.volume_id(path)", "0", 83),
     # Flushes
     "new_partition_parent_is_not_synced": Planted(
         "storage/flush/flusher.py",
