@@ -49,8 +49,8 @@ SETTINGS: Final = (
     "metadata.log.max.snapshot.interval.ms=20000",
 )
 BACKGROUND_SECONDS: Final = 21.0
-VERSIONS: Final = {"PRODUCE": 12, "FETCH": 12, "OFFSET_COMMIT": 9, "OFFSET_FETCH": 9}
-"""The last that identify topics by name."""
+VERSIONS: Final = {"PRODUCE": 12, "FETCH": 12, "OFFSET_COMMIT": 9, "OFFSET_FETCH": 9, "INIT_PRODUCER_ID": 5}
+"""Where the latest version is unstable or needs topic ids."""
 TOPICS: Final = [f"t{number}" for number in range(SIZE // WIDTH)]
 NAMES: Final = [f"n{number}" for number in range(SIZE)]
 

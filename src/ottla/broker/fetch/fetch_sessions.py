@@ -133,7 +133,16 @@ class FetchSessions:
     min.incremental.fetch.session.eviction.ms. `max_entries` limits the partitions of all sessions together.
     """
 
-    __slots__ = ("_clock", "_eviction_seconds", "_max_entries", "_new_id", "_sessions", "_slots", "entry_count")
+    __slots__ = (
+        "_clock",
+        "_eviction_seconds",
+        "_max_entries",
+        "_new_id",
+        "_peak_entries",
+        "_sessions",
+        "_slots",
+        "entry_count",
+    )
 
     def __init__(
         self,
@@ -145,6 +154,7 @@ class FetchSessions:
         max_entries: int = 2**31,
     ) -> None:
         self._max_entries = max_entries
+        self._peak_entries = 0  # since the cache was last empty
         self.entry_count = 0
         self._clock = clock
         self._new_id = new_id
@@ -200,9 +210,15 @@ class FetchSessions:
         return FetchContext(session, is_incremental=True)
 
     def abandon(self, session_id: int) -> None:
-        """Note that a session's connection has closed. Its client rarely resumes it, so it goes if memory matters."""
-        if self.entry_count > self._max_entries // 16:
+        """Note that a session's connection has closed. Its client rarely resumes it, so it goes if memory matters.
+
+        That includes the last sessions of a peak, whose scattered objects would keep all of its pages in use.
+        """
+        self._peak_entries = max(self._peak_entries, self.entry_count)
+        if self._peak_entries > self._max_entries // 16:
             self._remove(session_id)
+        if not self.entry_count:
+            self._peak_entries = 0
 
     def discard_response(self, context: FetchContext) -> int:
         """Return the session id for a response that omits its partitions. A new session is closed, as in Kafka."""

@@ -77,6 +77,8 @@ class FetchEntry:
         """Stop receiving the partition's changes."""
         if self.watchers is not None:
             del self.watchers[self]
+            if not self.watchers:
+                self.watchers.clear()  # frees the table, which deletions do not shrink
             self.watchers = None
         self.idle_read = None
 
