@@ -1,6 +1,7 @@
 """Applications that read as members of a group, and the rules for their positions and commits."""
 
 import asyncio
+import math
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -78,12 +79,14 @@ class Gap:
     offsets: range
     is_reported: bool
     is_start: bool
+    sought: float = math.inf
+    """The position before the gap, which a seek may have put below it."""
 
     def check(self, partition):
         for offset in self.offsets:
             write = partition.by_offset.get(offset)
             if write is not None and write.transaction.state == COMMITTED:
-                is_trimmed = self.offsets.start < partition.trimmed_to
+                is_trimmed = min(self.offsets.start, self.sought) < partition.trimmed_to
                 is_excused = is_trimmed and (self.is_reported or self.is_start)
                 require(is_excused, "skipped record", self.member, f"at {self.at:.3f}", partition, self.offsets)
 
@@ -298,7 +301,9 @@ class Member(Application, RebalanceListener):
         if offset > tenure.cleared:
             is_reported = any(str(partition) in warning for warning in self.warnings[tenure.warnings :])
             is_start |= tenure.is_restarted
-            self.stage.gaps.append(Gap(self, self.loop.now, log, range(tenure.cleared, offset), is_reported, is_start))
+            self.stage.gaps.append(
+                Gap(self, self.loop.now, log, range(tenure.cleared, offset), is_reported, is_start, tenure.reached)
+            )
             tenure.cleared, tenure.is_restarted = offset, False
         return tenure
 
