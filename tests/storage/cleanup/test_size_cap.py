@@ -4,6 +4,7 @@ import asyncio
 
 from ottla.config.log_config import LogConfig
 from ottla.model import SHARE_GROUP_STATE_TOPIC, TopicPartition
+from ottla.storage.cleanup import size_cap as module
 from ottla.storage.cleanup.retention import SegmentInfo
 from ottla.storage.cleanup.size_cap import Candidate, choose_oldest, may_delete_early
 from tests.simulation.audit import EARLIEST
@@ -12,6 +13,7 @@ from tests.simulation.size_cap import segment_sizes, set_cap, size_cap, total_by
 
 A, B = TopicPartition("a", 0), TopicPartition("b", 0)
 SEGMENT_PER_WRITE = {"segment.ms": 1, "retention.ms": -1}
+COMPACTED_TOPICS = {"kept": {"cleanup.policy": "compact"}, "rolling": {"cleanup.policy": "compact", "segment.ms": 1}}
 
 
 def written_at(partition, *times_ms):
@@ -77,6 +79,37 @@ async def test_an_active_segment_is_rolled_before_a_later_check_deletes_it(world
     assert segment_sizes(world)["t-0"] == [size_bytes, 0]
     await asyncio.sleep(10)
     assert segment_sizes(world)["t-0"] == [0]
+
+
+@simulated()
+async def test_many_even_partitions_lose_old_records_and_not_their_newest(world, client):
+    partitions = (await client.must(client.create, "even", 16, {"retention.ms": -1})).partitions
+    for _ in range(3):
+        await client.check_writes(partitions)
+    await client.must(set_cap, client, 3 * total_bytes(world))
+    newest = []
+    while not any(starts := [await client.must(client.list_offset, one, EARLIEST) for one in partitions]):
+        newest.append([one.end_offset for one in partitions])
+        await client.check_writes(partitions)
+        await asyncio.sleep(10)
+    assert all(start <= first for start, first in zip(starts, newest[-3], strict=True))
+
+
+@simulated()
+async def test_a_check_scans_only_the_logs_whose_segments_have_changed(world, client, monkeypatch):
+    kept, rolling = [await filled(client, name, 1, settings) for name, settings in COMPACTED_TOPICS.items()]
+    await client.must(set_cap, client, 1)
+    await asyncio.sleep(15)
+    scan_all, scanned = module.scan_all, set()
+
+    def recording(filesystem, targets, scans):
+        scanned.update(one.partition.topic for one in targets)
+        scan_all(filesystem, targets, scans)
+
+    monkeypatch.setattr(module, "scan_all", recording)
+    await client.check_writes([kept, rolling])
+    await asyncio.sleep(25)
+    assert scanned & COMPACTED_TOPICS.keys() == {"rolling"}
 
 
 @simulated()

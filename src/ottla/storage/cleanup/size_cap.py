@@ -4,7 +4,8 @@ All segments count, but only topics with the plain `delete` policy lose any, and
 Segments that retention is about to delete count as free. An active segment is rolled instead of deleted, which gives
 consumers one more interval to read it.
 
-A check adds up sizes in memory. Only if they exceed the cap does it scan the directories, on a thread.
+A check adds up sizes in memory. Only if they exceed the cap does it need the segments' times, for which it scans the
+directories that have changed, on a thread.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from __future__ import annotations
 import heapq
 import logging
 from collections import Counter
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -37,6 +38,7 @@ from ottla.storage.cleanup.retention import (
 )
 from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.log.context import LogContext
+from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import format_offset
 from ottla.storage.logdir.directory import JAFKA_SUFFIX
 
@@ -44,6 +46,8 @@ SETTING: Final = "ottla.log.max.total.bytes"
 MIN_SEGMENTS: Final = 10
 """An active segment is rolled at this fraction of the cap, so that one deletion does not take most of the data."""
 _LOGS_PER_STEP: Final = 50
+_SCANS_PER_STEP: Final = 500
+"""How many logs are judged from their last scans before requests get a turn."""
 _KIND: Final = "size-cap"
 
 _log = logging.getLogger(__name__)
@@ -99,6 +103,20 @@ def choose_oldest(candidates: Sequence[Candidate], excess_bytes: int, now_ms: in
     return chosen
 
 
+def choose_rolls(active_bytes: Mapping[TopicPartition, int], limit_bytes: int) -> set[TopicPartition]:
+    """Return the logs whose active segment is large, and the next largest until the rest take half of the cap.
+
+    Otherwise many partitions would meet the cap with active segments alone, and lose their newest records.
+    """
+    rest_bytes, chosen = sum(active_bytes.values()), set()
+    for partition in sorted(active_bytes, key=active_bytes.__getitem__, reverse=True):
+        if active_bytes[partition] <= limit_bytes // MIN_SEGMENTS and rest_bytes <= limit_bytes // 2:
+            break
+        chosen.add(partition)
+        rest_bytes -= active_bytes[partition]
+    return chosen
+
+
 class SizeCap:
     """Runs one check at a time. Called on the event loop."""
 
@@ -111,8 +129,8 @@ class SizeCap:
         self._context = context
         self._background = background
         self._is_running = False
-        self._unopened_bytes: dict[TopicPartition, int] = {}
-        """A log cannot grow until it is opened."""
+        self._scans: dict[TopicPartition, Scan] = {}
+        """The last scan of each log. A log cannot change until it is opened."""
         self._jafka_bytes = 0
         self._forgotten: set[TopicPartition] = set()
         """The partitions deleted during this check, whose names may have been reused."""
@@ -121,11 +139,12 @@ class SizeCap:
         """Change the cap, which abandons a running check. -1 removes it."""
         self.usage.limit_bytes = limit_bytes
         if limit_bytes < 0:
+            self._scans.clear()
             self._context.health.resolve(_KIND, "size")
             self._context.health.resolve(_KIND, "check")
 
     def forget(self, partition: TopicPartition) -> None:
-        self._unopened_bytes.pop(partition, None)
+        self._scans.pop(partition, None)
         self.usage.deleted_bytes.pop(partition.topic, None)
         if self._is_running:
             self._forgotten.add(partition)
@@ -149,24 +168,30 @@ class SizeCap:
     def _check(self, limit_bytes: int) -> _Steps:
         targets = self._logs.retention_targets()
         failures: list[str] = []
-        unknown = [one for one in targets if one.log is None and one.partition not in self._unopened_bytes]
-        yield from self._scan(unknown, failures, lambda _: None)
+        unknown = [one for one in targets if one.log is None and one.partition not in self._scans]
+        yield from self._scan(unknown, failures)
         yield partial(self._measure_jafka, self._logs.jafka_directories())
-        to_roll = [one for one in targets if one.log and one.log.active.size_bytes > limit_bytes // MIN_SEGMENTS]
-        chosen = {target.partition: 0 for target in to_roll}
+        active_bytes = {
+            one.partition: one.log.active.size_bytes
+            for one in targets
+            if one.log is not None and may_delete_early(one.partition, one.config)
+        }
+        to_roll = choose_rolls(active_bytes, limit_bytes)
+        chosen = dict.fromkeys(sorted(to_roll), 0)
+        yield _let_requests_run
         if self._measure(targets) > limit_bytes:
             yield from self._choose(targets, limit_bytes, chosen, failures)
         else:
             self._context.health.resolve(_KIND, "size")
         for count, (partition, end_offset) in enumerate(chosen.items(), 1):
             try:
-                self._delete_below(partition, end_offset)
+                self._delete_below(partition, end_offset, must_roll=partition in to_roll)
             except UnknownTopicOrPartition:
                 pass
             except (KafkaError, OSError) as error:
                 failures.append(f"cannot shorten {partition}: {error}")
             if count % _LOGS_PER_STEP == 0:
-                yield lambda: None  # lets requests run
+                yield _let_requests_run
         if failures:
             self._report("check", failures[0])
         else:
@@ -175,12 +200,14 @@ class SizeCap:
     # -- measuring
 
     def _measure(self, targets: Sequence[RetentionTarget]) -> int:
-        self.usage.size_bytes = self._jafka_bytes + sum(
-            self._unopened_bytes.get(target.partition, 0) if target.log is None else target.log.size_bytes
-            for target in targets
-            if target.partition not in self._forgotten
-        )
-        return self.usage.size_bytes
+        total = self._jafka_bytes
+        for target in targets:
+            if target.log is not None and target.partition not in self._forgotten:
+                total += target.log.size_bytes
+            elif (scan := self._scans.get(target.partition)) is not None:
+                total += sum(info.size_bytes for info in scan.infos)
+        self.usage.size_bytes = total
+        return total
 
     def _measure_jafka(self, directories: Sequence[str]) -> None:
         filesystem, total = self._context.filesystem, 0
@@ -190,20 +217,19 @@ class SizeCap:
                     total += filesystem.size(f"{directory}/{format_offset(offset)}{JAFKA_SUFFIX}")
         self._jafka_bytes = total
 
-    def _scan(self, targets: Sequence[RetentionTarget], failures: list[str], take: Callable[[Scan], None]) -> _Steps:
+    def _scan(self, targets: Sequence[RetentionTarget], failures: list[str]) -> _Steps:
         for start in range(0, len(targets), _LOGS_PER_STEP):
             batch = targets[start : start + _LOGS_PER_STEP]
             scans: list[Scan] = []
             yield partial(scan_all, self._context.filesystem, batch, scans)
-            sizes = {target.partition: 0 for target in batch}  # a log without a segment has no scan
-            for scan in scans:
-                sizes[scan.target.partition] = sum(info.size_bytes for info in scan.infos)
+            found = {scan.target.partition: scan for scan in scans}
+            for target in batch:
+                scan = found.get(target.partition) or Scan(target, [], [])  # a log without a segment has no scan
+                self._scans.pop(target.partition, None)
                 if scan.error is not None:
-                    del sizes[scan.target.partition]
-                    failures.append(f"cannot scan {scan.target.directory}: {scan.error}")
-                elif scan.target.partition not in self._forgotten:
-                    take(scan)
-            self._unopened_bytes.update({key: size for key, size in sizes.items() if key not in self._forgotten})
+                    failures.append(f"cannot scan {target.directory}: {scan.error}")
+                elif target.partition not in self._forgotten:
+                    self._scans[target.partition] = scan
 
     # -- deleting
 
@@ -219,9 +245,9 @@ class SizeCap:
         expired: list[Candidate] = []
         now_ms = self._context.clock.wall_ms()
 
-        def take(scan: Scan) -> None:
-            target, log = scan.target, self._logs.find_opened(scan.target.partition)
-            if log is not None and log.failure is not None:
+        def take(target: RetentionTarget) -> None:
+            scan, log = self._scans.get(target.partition), self._logs.find_opened(target.partition)
+            if scan is None or not scan.infos or (log is not None and log.failure is not None):
                 return
             infos = scan.infos if log is None else describe_segments(log, scan, now_ms)
             start = target.log_start_offset if log is None else log.log_start_offset
@@ -229,11 +255,20 @@ class SizeCap:
             count = find_expired(
                 infos, target.config, log_start_offset=start, high_watermark=end, now_ms=now_ms
             ).segments
-            expired.append(Candidate(target.partition, infos[:count]))
+            if count:
+                expired.append(Candidate(target.partition, infos[:count]))
             if may_delete_early(target.partition, target.config):
                 candidates.append(Candidate(target.partition, infos[count:]))
 
-        yield from self._scan(targets, failures, take)
+        for first in range(0, len(targets), _SCANS_PER_STEP):
+            batch = targets[first : first + _SCANS_PER_STEP]
+            yield _let_requests_run
+            changed = [
+                one for one in batch if one.log and _is_outdated(self._scans.get(one.partition), one.log, now_ms)
+            ]
+            yield from self._scan(changed, failures)
+            for target in batch:
+                take(target)
         candidates = [one for one in candidates if one.partition not in self._forgotten]
         excess_bytes = self._measure(targets) - _size_of(expired) - limit_bytes
         if _size_of(expired):
@@ -248,8 +283,8 @@ class SizeCap:
             self._context.health.resolve(_KIND, "size")
         yield lambda: chosen.update(choose_oldest(candidates, excess_bytes, self._context.clock.wall_ms()))
 
-    def _delete_below(self, partition: TopicPartition, end_offset: int) -> None:
-        """Delete the inactive segments below an offset. Roll the active one if it is among them, or large."""
+    def _delete_below(self, partition: TopicPartition, end_offset: int, *, must_roll: bool) -> None:
+        """Delete the inactive segments below an offset, and roll the active one if it is among them."""
         if partition in self._forgotten:
             return
         log = self._logs.log(partition)
@@ -270,11 +305,22 @@ class SizeCap:
                 size_bytes,
                 SETTING,
             )
-        if active.base_offset < end_offset or active.size_bytes > self.usage.limit_bytes // MIN_SEGMENTS:
+        if must_roll or active.base_offset < end_offset:
             log.roll()
 
     def _report(self, subject: str, message: str) -> None:
         self._context.health.report(Problem(_KIND, subject, f"{SETTING}: {message}"), _log)
+
+
+def _let_requests_run() -> None:
+    """No work for the thread; the event loop serves others meanwhile."""
+
+
+def _is_outdated(scan: Scan | None, log: PartitionLog, now_ms: int) -> bool:
+    """Appends alone need no scan, unless the active segment's age is that of its file."""
+    if scan is None or scan.bases != [segment.base_offset for segment in log.segments]:
+        return True
+    return scan.infos[-1].size_bytes != log.active.size_bytes and not 0 < log.active.max_timestamp_ms <= now_ms
 
 
 def _size_of(candidates: Sequence[Candidate]) -> int:
