@@ -15,6 +15,7 @@ def short_intervals(monkeypatch):
     monkeypatch.setattr(lane, "MAX_WAIT_MS", 10)
     monkeypatch.setattr(lane, "LINGER_SECONDS", 0.005)
     monkeypatch.setattr(lane, "REPORT_SECONDS", 0.03)
+    monkeypatch.setattr("ottla.mirror.status.CATCH_UP_SECONDS", 0)
     monkeypatch.setattr("ottla.mirror.side.PROBE_WAIT_MS", 10)
     monkeypatch.setattr("ottla.cli.commands.mirror.LOST_SOURCE_SECONDS", 90)  # a slow source must not count as lost
 

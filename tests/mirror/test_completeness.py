@@ -5,7 +5,8 @@ import json
 import pytest
 
 from ottla.client import sync
-from ottla.mirror import copier
+from ottla.errors import RequestTimedOut
+from ottla.mirror import copier, promotion, status
 from ottla.mirror.model import wall_ms
 from ottla.mirror.side import Side
 from ottla.testing import EmbeddedBroker
@@ -13,10 +14,13 @@ from tests.mirror.harness import Pair, append, commit, trim
 from tests.support.polling import wait_until
 
 
+def run_status(pair, *words):
+    return pair.ottla("mirror", "status", "-b", pair.target.address, *words)
+
+
 def verdicts(pair, *words):
     """Run the three commands. The promotion comes last, since it may succeed."""
-    status = pair.ottla("mirror", "status", "-b", pair.target.address, *words)
-    return status, pair.run("--dry-run", *words), pair.try_to_promote(*words)
+    return run_status(pair, *words), pair.run("--dry-run", *words), pair.try_to_promote(*words)
 
 
 def assert_all_refuse(pair, reason):
@@ -64,8 +68,52 @@ def test_a_killed_copier_is_noticed_by_its_silence(orders):
         orders.wait_until_identical()
     append(orders.source, b"d")
     assert states(orders) == {("orders", 0): "copying"}
+    result = run_status(orders)
+    assert result.code == 1
+    assert "orders-0: the copy lacks records" in result.err
     orders.target.advance(31)
     assert states(orders) == {("orders", 0): "idle"}
+
+
+def test_status_waits_for_what_the_source_had_but_not_for_newer_records(orders, monkeypatch):
+    with orders.following():
+        orders.wait_until_identical()
+    orders.source.produce("orders", "d")
+    read_status, reads = status.read_status, []
+
+    async def copy_after_the_first_read(*arguments):
+        reads.append(await read_status(*arguments))
+        if len(reads) == 1:
+            with orders.following():
+                orders.wait_until_identical()
+            orders.source.produce("orders", "e")
+        return reads[-1]
+
+    monkeypatch.setattr(status, "CATCH_UP_SECONDS", 90)
+    monkeypatch.setattr(status, "read_status", copy_after_the_first_read)
+    assert run_status(orders).code == 0
+    assert reads[0][0].lag == 1
+
+
+def grow(source):
+    with sync.Admin(source.address) as admin:
+        admin.grow_topic("orders", 2)
+
+
+@pytest.mark.parametrize("change", [grow, recreate, lambda source: append(source, b"d")])
+def test_what_the_source_did_during_an_interrupted_promotion_is_reported(orders, monkeypatch, change):
+    async def fail(*_):
+        raise RequestTimedOut
+
+    orders.copy()
+    with monkeypatch.context() as patch:
+        patch.setattr(promotion.Promotion, "_remove_marks", fail)
+        assert orders.try_to_promote().code == 1
+    assert run_status(orders).code == 0
+    change(orders.source)
+    assert run_status(orders).code == 1
+    result = orders.try_to_promote()
+    assert (result.code, result.out) == (1, "orders promoted\n")
 
 
 def test_a_copier_that_keeps_failing_does_not_count_as_copying(orders, monkeypatch):
@@ -80,11 +128,10 @@ def test_a_copier_that_keeps_failing_does_not_count_as_copying(orders, monkeypat
 def test_late_topics_and_partitions_are_missing(orders):
     orders.copy()
     orders.source.create_topic("refunds", 1)
-    with sync.Admin(orders.source.address) as admin:
-        admin.grow_topic("orders", 2)
+    grow(orders.source)
     assert states(orders) == {("orders", 0): "copying", ("orders", 1): "missing", ("refunds", 0): "missing"}
-    status, dry_run, promote = verdicts(orders)
-    assert (status.code, dry_run.code, promote.code) == (1, 0, 1)
+    shown, dry_run, promote = verdicts(orders)
+    assert (shown.code, dry_run.code, promote.code) == (1, 0, 1)
     assert "refunds: it has no mirror" in promote.err
     orders.copy("--topic", "orders")
     assert [one.code for one in verdicts(orders, "--exclude-topic", "refunds")] == [0, 0, 0]

@@ -31,8 +31,11 @@ from ottla.mirror.side import Side
 from ottla.mirror.survey import Conflict, Survey
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 
-NO_MIRROR: Final = "it has no mirror; copy it with `ottla mirror run`, or leave it out with --exclude-topic"
+NO_MIRROR: Final = (
+    "it has no mirror; copy it with `ottla mirror run`, or leave it out with the copier's --topic or --exclude-topic"
+)
 MORE_PARTITIONS: Final = "the source has more partitions; run `ottla mirror run`"
+_GROWN_TOO_LATE: Final = "the source has added partitions since the promotion began, which were not copied"
 UP_TO_DATE: Final = "on the target it is not a mirror, but lacks none of the source's records, as after it was promoted"
 _SHADOWED: Final = (
     "on the target it is not a mirror, but an empty topic; stop its clients and delete it there, or use --exclude-topic"
@@ -55,6 +58,7 @@ class Comparison:
         survey: The topics.
         blocked: Why a topic cannot be copied.
         pending: What a copier has yet to create for a topic.
+        too_late: What has happened to the original of a mirror whose promotion has begun, and cannot be undone.
         promoted: The target's ordinary topics that lack none of the source's records.
         verdicts: For the other partitions of mirrors that accept copies, where each stands or why it cannot continue.
     """
@@ -62,6 +66,7 @@ class Comparison:
     survey: Survey
     blocked: dict[str, str] = field(default_factory=dict)
     pending: dict[str, str] = field(default_factory=dict)
+    too_late: dict[str, str] = field(default_factory=dict)
     promoted: list[str] = field(default_factory=list)
     verdicts: dict[TopicPartition, Verdict] = field(default_factory=dict)
 
@@ -83,7 +88,9 @@ async def compare(
     far as time allows, since the copier checks those with every fetch.
     """
     promoting = survey.mirrors.keys() - survey.copying.keys()  # they were checked, and may have markers of their own
-    found = Comparison(survey, {name: text for name, text in survey.problems.items() if name not in promoting})
+    found = Comparison(survey)
+    for name, text in survey.problems.items():
+        (found.too_late if name in promoting else found.blocked)[name] = text
     for name, problem in (await judge_conflicts(source, target, survey.conflicts)).items():
         if problem is None:
             found.promoted.append(name)
@@ -94,7 +101,10 @@ async def compare(
         mirror = survey.mirrors.get(name)
         if mirror is None:
             found.pending[name] = NO_MIRROR
-        elif name not in promoting:
+        elif name in promoting:
+            if len(original.topic.partitions) > len(mirror.topic.partitions):
+                found.too_late[name] = _GROWN_TOO_LATE
+        else:
             if len(original.topic.partitions) > len(mirror.topic.partitions):
                 found.pending[name] = MORE_PARTITIONS
             for pair in pairs_of(original, mirror):

@@ -123,6 +123,7 @@ class Promotion:
         self._note_same_history(found)
         problems = describe(found.blocked) + describe(found.pending) + describe(found.problems())
         self._require_none(problems + await _unfinished(source, found, before))
+        self._problems += describe(found.too_late)
         if topics := [name for name in survey.copying if name in survey.originals]:
             access = AccessCopier(source, self._target, self._selection)
             groups = GroupCopier(source, self._target, self._selection, self._messages)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
 from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
-from ottla.config.mirror_mark import COPYING
+from ottla.config.mirror_mark import COPYING, PROMOTING
 from ottla.errors import KafkaError
-from ottla.mirror.comparison import Comparison, compare
+from ottla.mirror.comparison import RETRY_SECONDS, Comparison, compare
 from ottla.mirror.model import MirrorError, Selection, some
 from ottla.mirror.resume import ResumePoint, Stop
 from ottla.mirror.side import NO_RETRIES, Side
@@ -22,7 +24,11 @@ UNVERIFIED: Final = "unverified"
 
 IDLE_SECONDS: Final = 30.0
 """How long a complete copy without a copier still counts as copying."""
+CATCH_UP_SECONDS: Final = 5.0
+"""How long a copier has to deliver what the source had at the comparison. A busy source is always a little ahead."""
 CHECK_ATTEMPTS: Final = 3
+_BEHIND: Final = "the copy lacks records; its copier has not caught up, or was killed just now"
+_HALF_PROMOTED: Final = "the copy lacks records, and takes no more because its promotion has begun"
 _NO_COPIER: Final = "the copy lacks records, and no copier is working on it; is `ottla mirror run` running?"
 
 
@@ -35,7 +41,7 @@ class PartitionStatus(NamedTuple):
         source_end_offset: The source's, now or at the copier's last report.
         lag: The offsets in between.
         lag_seconds: How long ago a copier last found the partition complete.
-        problem: Why it is not being copied, or else why group offsets, settings, ACLs or quotas are not copied.
+        problem: Why it is incomplete, or else why group offsets, settings, ACLs or quotas are not copied.
     """
 
     topic: str
@@ -114,16 +120,29 @@ async def check_status(source: Side, target: Side, selection: Selection) -> list
     found = await compare(source, target, survey, attempts=CHECK_ATTEMPTS, attended=attended)
     ends = await source_ends(source, {name: one for name, one in survey.mirrors.items() if name not in survey.copying})
     ends |= {key: one.source_end for key, one in found.verdicts.items() if isinstance(one, ResumePoint)}
-    problems = found.problems()
+    deadline = time.monotonic() + CATCH_UP_SECONDS
+    while True:
+        rows = _judge_rows(await read_status(target, survey.mirrors.values(), ends), found, attended)
+        if {row.problem for row in rows if row.problem} != {_BEHIND} or time.monotonic() >= deadline:
+            return rows
+        await asyncio.sleep(RETRY_SECONDS)
+
+
+def _judge_rows(reported: list[PartitionStatus], found: Comparison, attended: Collection[str]) -> list[PartitionStatus]:
+    problems, stopped = found.problems(), found.blocked | found.too_late
     rows = []
-    for row in await read_status(target, survey.mirrors.values(), ends):
+    for row in reported:
         key = TopicPartition(row.topic, row.partition)
-        if row.topic in found.blocked or isinstance(found.verdicts.get(key), Stop):
-            rows.append(row._replace(state=STOPPED, problem=found.blocked.get(row.topic) or problems[key]))
+        if row.topic in stopped or isinstance(found.verdicts.get(key), Stop):
+            rows.append(row._replace(state=STOPPED, problem=stopped.get(row.topic) or problems[key]))
         elif key in problems:
             rows.append(row._replace(state=UNAVAILABLE, problem=problems[key]))
+        elif key in found.verdicts and row.topic not in attended:
+            rows.append(_without_copier(row))
+        elif row.lag and not row.problem:
+            rows.append(row._replace(problem=_HALF_PROMOTED if row.state == PROMOTING else _BEHIND))
         else:
-            rows.append(_without_copier(row) if key in found.verdicts and row.topic not in attended else row)
+            rows.append(row)
     return sorted([*rows, *_missing(found)], key=lambda row: row[:2])
 
 

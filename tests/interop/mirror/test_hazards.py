@@ -48,7 +48,7 @@ def follow(mirror, target, topic, end):
 def check_stopped(mirror, topic, reason):
     """Each command names the reason, and refuses to go on."""
     assert reason in mirror.call("run", "--topic", topic, "--until", "end", status=1).stderr
-    assert reason in mirror.call("status", status=1).stderr
+    assert reason in mirror.call("status", "--topic", topic, status=1).stderr
     assert reason in mirror.call("promote", "--topic", topic, "--quiet-seconds", "0", status=1).stderr
 
 

@@ -179,10 +179,11 @@ def _print_preview(found: Preview, *, as_json: bool) -> None:
 @json_option
 @bootstrap_option
 def status(*, source: SourceOptions, selection: Selection, by_partition: bool, as_json: bool, bootstrap: str) -> None:
-    """Show how far each mirror is behind its source. Exits with 1 if something is not being copied.
+    """Show how far each mirror is behind its source. Exits with 1 unless the copy is complete.
 
-    It compares both clusters, so give it the topic options of `ottla mirror run`. By default the source is looked for
-    where the last copier found it. If it does not respond, the exit code is 3, and the lag that of the last report.
+    It compares both clusters, so give it the topic options of `ottla mirror run`. A running copier has five seconds to
+    deliver what the source had. By default the source is looked for where the last copier found it. If it does not
+    respond, the exit code is 3, and the lag that of the last report.
     """
 
     async def work() -> int:
