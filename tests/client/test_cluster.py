@@ -270,3 +270,19 @@ def test_a_cancelled_close_leaves_no_connection() -> None:
         assert scripted.brokers[1].wires == []
 
     scripted.run(work)
+
+
+def test_periodic_refreshes_continue_after_one_that_outlasts_the_period() -> None:
+    scripted = ScriptedCluster()
+
+    async def work() -> None:
+        cluster = Cluster(BOOTSTRAP, settings(metadata_max_age_ms=1000, request_timeout_ms=5000))
+        await cluster.start()
+        scripted.reply(ApiKey.METADATA, silence)
+        await asyncio.sleep(10)
+        count = len(scripted.sent(MetadataRequest))
+        await asyncio.sleep(10)
+        assert len(scripted.sent(MetadataRequest)) >= count + 9
+        await cluster.close()
+
+    scripted.run(work)

@@ -48,6 +48,8 @@ T = TypeVar("T")
 MAX_STRING_BYTES: Final = 32_767
 SHORT_BACKOFF_MS: Final = 2
 """The first retry delay for conditions that normally pass within milliseconds, such as a topic being created."""
+MIN_REFRESH_MS: Final = 100
+"""The shortest wait of a periodic refresh for one that is still running."""
 USE_BOOTSTRAP_ADVICE: Final = (
     "for a forwarded or remapped port, pass --use-bootstrap-address or set ClusterSettings.use_bootstrap_address"
 )
@@ -526,7 +528,14 @@ class Cluster:
         loop = asyncio.get_running_loop()
         if self._age_timer is not None:
             self._age_timer.cancel()
-        self._age_timer = loop.call_later(self.settings.metadata_max_age_ms / 1000, self.refresh_soon)
+        self._age_timer = loop.call_later(self.settings.metadata_max_age_ms / 1000, self._refresh_aged)
+
+    def _refresh_aged(self) -> None:
+        if self._refreshing is None or self._refreshing.done():
+            self.refresh_soon()
+        else:  # only the start of a refresh sets the timer, so periodic refreshes would end here
+            seconds = max(self.settings.metadata_max_age_ms, MIN_REFRESH_MS) / 1000
+            self._age_timer = asyncio.get_running_loop().call_later(seconds, self._refresh_aged)
 
     async def ask_metadata(self, names: Sequence[str] | None, *, allow_auto_create: bool = False) -> MetadataResponse:
         """Fetch metadata for these topics (all if None) without caching it."""
