@@ -24,6 +24,9 @@ from ottla.records.record import Record
 
 MIN_LOAN_RECORDS: Final = 8
 MAX_LOAN_RECORDS: Final = 4096
+FAST_SECONDS: Final = 0.0001
+UNCHECKED_RECORDS: Final = 15
+"""Reading the clock costs a tenth of a fast loop, so polls skip it this often while readings are close together."""
 
 
 class OpenBatch:
@@ -71,6 +74,8 @@ class FetchCollector:
         self._parked: list[OpenBatch] = []
         self._loan: Loan | None = None
         self._loan_records = MIN_LOAN_RECORDS
+        self._unchecked = 0
+        self._checked_at = 0.0
         self.yield_at = 0.0
         """The time from which a poll must yield to the event loop, even if a record is buffered."""
         self.last_returned: tuple[PartitionState, int, int] | None = None
@@ -107,7 +112,15 @@ class FetchCollector:
 
     def take_without_yielding(self, deserialize: object = True) -> ConsumerRecord | None:
         """Like `take_record`, but return None if it is time to let other tasks run."""
-        return self.take_record(deserialize) if real_monotonic() < self.yield_at else None
+        if self._unchecked:
+            self._unchecked -= 1
+        else:
+            now = real_monotonic()
+            if now >= self.yield_at:
+                return None
+            self._unchecked = UNCHECKED_RECORDS if now - self._checked_at < FAST_SECONDS else 0
+            self._checked_at = now
+        return self.take_record(deserialize)
 
     def _advance(self, opened: OpenBatch, count: int) -> None:
         opened.index += count

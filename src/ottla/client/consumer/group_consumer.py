@@ -10,7 +10,8 @@ import asyncio
 import inspect
 import logging
 import re
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from typing import NamedTuple
 
 from ottla.client.cluster import Cluster
@@ -90,6 +91,8 @@ class GroupConsumer:
         self._committing: asyncio.Task[None] | None = None
         self._committed: dict[TopicPartition, int] = {}
         self._subscription_lock = asyncio.Lock()
+        self._is_changing = False
+        """Whether that lock is held. Every poll reads this, and `locked` would cost a call."""
         self._commit_lock = asyncio.Lock()
         self._listener_task: asyncio.Task[object] | None = None
         self._error: Exception | None = None
@@ -116,9 +119,18 @@ class GroupConsumer:
         is_reading = self._gate.polls > 0 and not self._commits_in_transactions
         return self._settings.enable_auto_commit and (self.is_subscribed or is_reading)
 
+    @asynccontextmanager
+    async def _changing_subscription(self) -> AsyncIterator[None]:
+        async with self._subscription_lock:
+            self._is_changing = True
+            try:
+                yield
+            finally:
+                self._is_changing = False
+
     async def assign_manually(self, partitions: Sequence[TopicPartition]) -> None:
         """Replace the assignment without joining. Removed partitions are auto-committed, added ones resume."""
-        async with self._subscription_lock:
+        async with self._changing_subscription():
             if self.is_subscribed:
                 raise ValueError("this consumer has subscribed; its group assigns its partitions")
             states = self._subscription.states
@@ -140,7 +152,7 @@ class GroupConsumer:
             except re.error as error:
                 raise ValueError(f"the pattern {pattern!r} is invalid: {error}") from None
         self._reject_listener("subscribe")
-        async with self._subscription_lock:
+        async with self._changing_subscription():
             earlier = self._membership
             if earlier is not None and self._failure is None and earlier.subscribes_to(topics, pattern):
                 self._listener = listener
@@ -163,7 +175,7 @@ class GroupConsumer:
     async def unsubscribe(self) -> None:
         """Auto-commit, notify the listener and leave the group. Raises the listener's exception afterwards."""
         self._reject_listener("unsubscribe")
-        async with self._subscription_lock:
+        async with self._changing_subscription():
             await self._leave()
         self._raise_error()
 
@@ -220,7 +232,7 @@ class GroupConsumer:
     def try_poll(self) -> bool:
         """Like `at_poll`, but return False instead of waiting for a rebalance or a subscription change."""
         self._gate.polls += 1
-        if self._gate.is_wanted or self._subscription_lock.locked():
+        if self._gate.is_wanted or self._is_changing:
             return False
         if self._is_commit_due:
             self._commit_in_background()
