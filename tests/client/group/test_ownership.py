@@ -9,6 +9,9 @@ from ottla.client import (
     Admin,
     ClusterSettings,
     ConnectionSettings,
+    Consumer,
+    FetchSettings,
+    GroupSettings,
     Producer,
     ProducerSettings,
     RebalanceListener,
@@ -322,3 +325,20 @@ async def test_a_rejected_commit_ends_the_membership_before_the_next_heartbeat(s
             await consumer.commit()
         await asyncio.sleep(0.1)
         assert (await offsets(consumer, 1), events.seen) == ([0], ["lost"])
+
+
+@pytest.mark.parametrize("full", [0, 1])
+@staged
+async def test_fetching_resumes_when_a_partition_with_a_full_buffer_is_revoked(script, full):
+    await script.fill("t", 0, partitions=2)
+    group, settings = GroupSettings(group_id="g", group_protocol="consumer"), FetchSettings(max_partition_fetch_bytes=1)
+    async with Consumer(PLAIN_ADDRESS, group=group, settings=settings) as owner, script.consumer("consumer") as joiner:
+        await owner.subscribe("t")
+        assert await owner.next_record(5000) is None
+        await script.append("t", 1, partition=full)
+        await joiner.subscribe("t")
+        await asyncio.sleep(15)
+        await owner.next_record(1000)
+        (kept,) = owner.assignment
+        await script.append("t", 1, partition=kept.partition)
+        assert await owner.next_record(WAIT_MS)

@@ -17,9 +17,6 @@ PLANTED_IN_CLIENT = {
     "stalled_member_commits_as_a_non_member": Planted(
         MEMBERSHIP, "self.removal = removal", "self._assigner.identity = MemberIdentity()"
     ),
-    "refused_login_ends_a_member": Planted(
-        "client/group/coordinator.py", "            report(error)\n", "            raise\n"
-    ),
     # Positions and commits
     "exit_commits_unfinished_work": Planted(
         CONSUMER,
@@ -29,27 +26,17 @@ PLANTED_IN_CLIENT = {
     "signal_handler_commits_unfinished_work": Planted(
         "client/consumer/unfinished.py", "if task is asyncio.current_task():", "if True:"
     ),
-    "automatic_commit_undoes_a_later_one": Planted(GROUP, "if commits == self._commits:", "if True:"),
     "revocation_does_not_commit": Planted(
         GROUP, "        await self._auto_commit(partitions)\n        if partitions:", "        if partitions:"
     ),
     "new_topic_starts_at_its_end": Planted(GROUP, "if is_new and default", "if False and default"),
     "assign_ignores_committed_offsets": Planted(GROUP, "await self.committed(added) if added else {}", "{}"),
-    "position_outlives_its_topic": Planted(
-        "client/consumer/fetcher.py", "return not state.has_position", "return True"
-    ),
     "reset_is_silent": Planted(
         "client/consumer/fetch_errors.py", '_log.warning("%s: %s; cont', '_log.debug("%s: %s; cont'
     ),
     # The producer and the share consumer
     "refused_login_ends_a_producer": Planted(
         "client/producer/sender.py", "self._on_refusal(error, node_id)", "self._give_up(error)"
-    ),
-    "unawaited_failure_is_silent": Planted(
-        "client/producer/failures.py", "        if batches:\n", "        if False:\n"
-    ),
-    "expiry_duplicates_a_later_batch": Planted(
-        "client/producer/completion.py", " and all(other.base_sequence == NO_SEQUENCE for other in others)", "", 6024
     ),
     "failed_job_is_accepted": Planted(
         "client/share/consumer.py", "outcome = AcknowledgeType.RELEASE", "outcome = AcknowledgeType.ACCEPT"

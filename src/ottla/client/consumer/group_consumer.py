@@ -324,6 +324,7 @@ class GroupConsumer:
             if self._membership is not None and state.initial_offset not in (None, state.position):
                 self._membership.new_partitions.discard(state.partition, state.topic_id)
         self._set_assignment(list(states))
+        self._kick()  # the fetcher may be waiting for their buffered records to be read
 
     def report(self, error: KafkaError) -> None:
         self._reported = error
