@@ -67,6 +67,7 @@ MODULES: Final = (
     "ottla.dialects.request_memory",
     "ottla.dialects.stream",
     "ottla.dialects.tls",
+    "ottla.engines.cluster",
     "ottla.security.sasl.jwks",
     "ottla.security.sasl.oauthbearer",
     "ottla.security.sasl.server",
