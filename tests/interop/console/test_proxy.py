@@ -14,6 +14,7 @@ from ottla.client.security import SaslScram
 from ottla.client.sync import Admin, Producer
 from tests.interop.console.actions import column, follow, submit
 from tests.security.support import PASSWORD, SASL
+from tests.support.pages import ROOT, left_to
 from tests.support.ports import find_free_port
 from tests.support.process import launched
 from tests.support.web import FREE, serve_with_http
@@ -25,20 +26,22 @@ daemon off; master_process off; pid nginx.pid; error_log stderr; events {{}}
 http {{
   access_log off;
   client_body_temp_path a; proxy_temp_path b; fastcgi_temp_path c; uwsgi_temp_path d; scgi_temp_path e;
-  server {{ listen 127.0.0.1:{port}; location /tools/kafka/ {{ proxy_pass {url}/; }} }}
+  server {{ listen 127.0.0.1:{port}; {location} }}
 }}
 """
 
 
 @contextmanager
-def proxy(directory, url):
+def proxy(directory, url, location="location /kafka/ { proxy_pass http://127.0.0.1:9080/; }"):
     port = find_free_port()
-    (directory / "nginx.conf").write_text(CONFIGURATION.format(port=port, url=url))
+    (directory / "nginx.conf").write_text(
+        CONFIGURATION.format(port=port, location=location.replace("http://127.0.0.1:9080", url))
+    )
     program = shutil.which("nginx", path=os.environ["PATH"] + ":/usr/sbin")
     assert program, "install nginx"
     with launched([program, "-p", directory, "-c", "nginx.conf", "-e", "stderr"]) as nginx:
         nginx.wait_until(lambda: socket.create_connection(("127.0.0.1", port)).close() is None, ignoring=OSError)
-        yield f"http://127.0.0.1:{port}/tools/kafka"
+        yield f"http://127.0.0.1:{port}/kafka"
 
 
 @pytest.fixture
@@ -59,12 +62,13 @@ def test_a_refused_login_names_the_flag(page, tmp_path, settings):
         )
 
 
-def test_every_link_stays_under_the_prefix_and_within_the_limits(page, tmp_path, settings):
+def test_a_path_prefix(page, tmp_path, settings):
+    (documented,) = left_to(ROOT / "docs/console.md", "tests/interop/console/test_proxy.py::test_a_path_prefix")
     failures = []
     page.on("response", lambda response: response.status >= 400 and failures.append((response.status, response.url)))
     with (
         serve_with_http(tmp_path / "data", "--console-allow-host", "127.0.0.1", settings=settings) as server,
-        proxy(tmp_path, server.url) as url,
+        proxy(tmp_path, server.url, documented.text) as url,
         Admin(server.address, cluster=LOGIN) as admin,
         Producer(server.address, cluster=LOGIN) as producer,
     ):
@@ -78,7 +82,7 @@ def test_every_link_stays_under_the_prefix_and_within_the_limits(page, tmp_path,
         producer.call(fill)
         page.goto(f"{url}/topics/wide?from=oldest")
         log_in(page)
-        assert [cookie["path"] for cookie in page.context.cookies()] == ["/tools/kafka"]
+        assert [cookie["path"] for cookie in page.context.cookies()] == ["/kafka"]
         first = column(page, 2).all_inner_texts()
         follow(page, "Newer records")
         assert len(page.url) < 200
