@@ -33,7 +33,7 @@ PLANTED = {
     ),
     "release_awaits_no_flush": Planted(WRITER, " and not self._unsynced and", " and"),
     "entry_before_roll_is_durable": Planted(WRITER, "if active is not self.segment or", "if self.segment is None or"),
-    "replay_does_not_sync": Planted(REPLAY, "        self._sync(targets)\n", ""),
+    "replay_does_not_sync": Planted(REPLAY, "        self._sync(targets)\n", "", 6),
     "replay_forgets_missing_partitions": Planted(
         REPLAY, "if self._problems or self._missing:", "if self._problems:", 3
     ),
@@ -47,19 +47,19 @@ PLANTED = {
     "roll_does_not_sync_its_directory": Planted(
         "storage/log/pending_flush.py", "            work.add_paths((), [directory])\n", ""
     ),
-    "rolled_segment_is_not_synced": Planted(LOG, "[*self.pending_flush.rolled, self.active]", "[self.active]", 3),
+    "rolled_segment_is_not_synced": Planted(LOG, "[*self.pending_flush.rolled, self.active]", "[self.active]", 5),
     "flush_acknowledges_later_appends": Planted(
         LOG, "self.mark_durable(end_offset)", "self.mark_durable(self.log_end_offset)"
     ),
     "close_error_is_ignored": Planted(
-        "storage/fs/file_cache.py", "self.close_error = error.with_traceback(None)", "pass", 23
+        "storage/fs/file_cache.py", "self.close_error = error.with_traceback(None)", "pass", 57
     ),
     "metadata_is_not_synced_under_os": Planted(
         "engines/local.py", "syncs_metadata=syncs_metadata", "syncs_metadata=False", 4
     ),
     "coordinator_does_not_await_its_log": Planted("broker/runtime/shards.py", "self._pending = ticket", "pass"),
     # Retention and compaction
-    "retention_ignores_age": Planted(
+    "retention_deletes_early": Planted(
         "storage/cleanup/retention.py", "config.retention_ms, now_ms)", "config.retention_ms // 2, now_ms)", 2
     ),
     "compaction_drops_latest_value": Planted(
@@ -71,6 +71,7 @@ PLANTED = {
         "storage/cleanup/compaction_filter.py",
         "self._observed.add(batch.producer_id)\n            return True",
         "return False",
+        3,
     ),
     # Producers
     "retry_is_stored_again": Planted(LOG, "if duplicate is not None:", "if False:"),
@@ -85,13 +86,13 @@ PLANTED = {
         "broker/groups/classic/group.py", "NO_TIMESTAMP_MS else self.state_timestamp_ms", "NO_TIMESTAMP_MS else 0", 10
     ),
     "held_partition_is_granted": Planted(
-        "broker/groups/modern/reconciliation.py", "frozenset(filter(is_held, missing))", "frozenset()", 7
+        "broker/groups/modern/reconciliation.py", "frozenset(filter(is_held, missing))", "frozenset()", 6
     ),
     "revocation_is_not_awaited": Planted(
-        "broker/groups/modern/reconciliation.py", "if self.must_revoke(owned):", "if False:", 3
+        "broker/groups/modern/reconciliation.py", "if self.must_revoke(owned):", "if False:", 8
     ),
     "session_ends_early": Planted(
-        "broker/groups/modern/service.py", '"session", milliseconds)', '"session", milliseconds // 2)'
+        "broker/groups/modern/service.py", '"session", milliseconds)', '"session", milliseconds // 2)', 2
     ),
     "classic_session_ends_early": Planted(
         "broker/groups/classic/group.py", ".set(member.session_timeout_ms)", ".set(member.session_timeout_ms // 2)", 6
@@ -100,10 +101,10 @@ PLANTED = {
         "broker/groups/classic/group.py",
         "if generation_id != self.generation_id:",
         "if generation_id > self.generation_id:",
-        3,
+        4,
     ),
     "future_epoch_may_commit": Planted(
-        "broker/groups/modern/ownership.py", "if claim.epoch > member.member_epoch:", "if False:", 3
+        "broker/groups/modern/ownership.py", "if claim.epoch > member.member_epoch:", "if False:", 2
     ),
     # Share groups
     "lock_expires_early": Planted(
