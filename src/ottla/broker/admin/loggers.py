@@ -78,6 +78,7 @@ MODULES: Final = (
     "ottla.storage.cleanup.size_cap",
     "ottla.storage.flush.failure_marker",
     "ottla.storage.flush.flusher",
+    "ottla.storage.fs.file_cache",
     "ottla.storage.jafka.log",
     "ottla.storage.jafka.manager",
     "ottla.storage.jafka.mirror",
