@@ -10,8 +10,8 @@ from tests.simulation.applications.network import PLAIN_ADDRESS, SASL_ADDRESS
 from tests.simulation.loop import PROCESS
 from tests.simulation.model import Violation, require
 
-CLEANUP_SECONDS = 8
-"""A cancelled `close` may finish in the background."""
+CLEANUP_SECONDS = 120
+"""Closing may finish in another task, with a slow listener and commits that time out."""
 
 
 class Bug(Exception):
