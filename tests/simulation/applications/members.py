@@ -170,13 +170,15 @@ class Member(Application, RebalanceListener):
             began = self.loop.now
             try:
                 partition, records = await self.poll()
-            except ClientClosed:
-                require(self._closing, "closed unasked", self)
             except (KafkaError, Bug) as error:
                 self.tolerate(error, min(began, self._polled_at - 2 * MAX_POLL_SECONDS))
                 await asyncio.sleep(1)
             else:
                 await self.handle(partition, records)
+
+    def tolerate(self, error, since):
+        if not (isinstance(error, ClientClosed) and self._closing):
+            super().tolerate(error, since)
 
     async def handle(self, partition, records):
         for record in records:
