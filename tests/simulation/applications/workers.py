@@ -55,7 +55,7 @@ class Worker(Application):
                 await asyncio.sleep(LOCK_SECONDS + 5 if self.misbehaves(0.03) else self.random.choice((0, 0.1)))
                 self.maybe_fail(0.03)
                 self.queue.done.add(job)
-            if not any("delivered again" in warning for warning in self.warnings[warnings:]):
+            if not any("delivered again: cannot" in warning for warning in self.warnings[warnings:]):
                 self.queue.confirmed.add(job)
             elif not self.stage.was_disturbed(began - LOCK_SECONDS):
                 require(source.topic.is_deleted or record.offset < source.trimmed_to, "lost lock", self, record)
