@@ -9,11 +9,13 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Awaitable
+from contextlib import closing
 from typing import Final, NamedTuple, TypeVar
 from uuid import uuid4
 
-from ottla.cluster.database import Connection, Session
-from ottla.cluster.errors import DatabaseError, MissingObject, NotOwner, StoreError
+from ottla.cluster.database import Connection, Database, Session
+from ottla.cluster.database_store import DatabaseStore
+from ottla.cluster.errors import ClusterError, DatabaseError, MissingObject, NotOwner, ServiceError, StoreError
 from ottla.cluster.failover import find_missing_standby
 from ottla.cluster.services import Services, check_marker
 
@@ -88,6 +90,29 @@ async def rule_out_former_primary(services: Services, session: Session) -> None:
             raise DatabaseError(
                 f"{services.database.connector.current_name} is a former primary, or a copy that waits for a "
                 "synchronous standby; make the current primary reachable through ottla.cluster.database"
+            )
+
+
+async def rule_out_stale_promotion(services: Services, session: Session) -> None:
+    """Raise `ClusterError` if brokers went on using the former primary, and none has used the promoted one.
+
+    Each server has its own copy of a store in the database, so `verify_owner` cannot tell. A claim enters the store
+    only after its commit was confirmed, so a synchronous standby always knows it.
+    """
+    if not services.store.is_in_database:
+        return
+    for url in services.database.connector.former_primaries:
+        own = await read_claim(services)
+        with closing(Database(url)) as former:
+            try:
+                other = await read_claim(services._replace(database=former, store=DatabaseStore(former)))
+                is_unused = own is None or await is_known(former.session(), own)
+            except ServiceError:  # as if it had not been reachable
+                continue
+        if is_unused and other is not None and not await is_known(session, other):
+            raise ClusterError(
+                f"{services.database.connector.current_name} was promoted, but lacks commits that {former.name} "
+                "confirmed; stop the promoted server or, to give up those commits, the other one"
             )
 
 

@@ -55,6 +55,15 @@ def test_the_old_primary_returns(servers, tmp_path, tool, cluster_settings, seaw
 
 
 @pytest.mark.usefixtures("database_store")
+def test_the_old_primary_returns_before_any_broker_used_the_new_one(servers, tmp_path, cluster_settings):
+    old, new = servers
+    serve(tmp_path / "cache", fill, cluster_settings)
+    with old.stopped():
+        new.promote()
+    assert len(serve(tmp_path / "cache", contents, cluster_settings)) == 6
+
+
+@pytest.mark.usefixtures("database_store")
 def test_a_promotion_beside_running_brokers_does_not_split_the_cluster(servers, tmp_path, tool, cluster_settings):
     async def promote_by_mistake(room):
         old.sql("alter system reset synchronous_standby_names")
@@ -66,7 +75,13 @@ def test_a_promotion_beside_running_brokers_does_not_split_the_cluster(servers, 
 
     old, new = servers
     serve(tmp_path / "cache", promote_by_mistake, cluster_settings)
-    assert tool("check")["partitions"] == 0, "without brokers on the other, the promoted server counts"
+    with pytest.raises(StartError, match="lacks commits"):
+        serve(tmp_path / "cache", contents, cluster_settings)
+    assert "lacks commits" in tool("check", code=1)
+
+    with old.stopped():  # the operator chooses the promoted server
+        serve(tmp_path / "cache", contents, cluster_settings)
+    assert tool("check")["partitions"] == 0
 
 
 @pytest.mark.usefixtures("database_store")

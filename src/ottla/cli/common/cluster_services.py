@@ -67,11 +67,12 @@ async def existing_cluster(settings: Mapping[str, str]) -> AsyncIterator[Service
     """Connect to a cluster without creating one. Raises `ClusterError`."""
     from ottla.cluster.failover import naming_missing_standby
     from ottla.cluster.services import open_services
-    from ottla.cluster.store_owner import rule_out_former_primary
+    from ottla.cluster.store_owner import rule_out_former_primary, rule_out_stale_promotion
 
     services = await open_services(settings[DATABASE], settings[STORE], create_as=None)
     with closing(services.database):
         with closing(services.database.session()) as session:
             await rule_out_former_primary(services, session)
+            await rule_out_stale_promotion(services, session)
         async with naming_missing_standby(services.database):
             yield services

@@ -38,6 +38,7 @@ from ottla.cluster.control.startup import rule_out_copy, rule_out_store_copy
 from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, ServiceError
 from ottla.cluster.ownership import LeaseListener
 from ottla.cluster.services import Services
+from ottla.cluster.store_owner import rule_out_stale_promotion
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Offload, SharedLog
 from ottla.errors import DuplicateBrokerRegistration
@@ -124,6 +125,7 @@ class ControlPlane:
         """Check that this broker may join, and load the metadata. Raises `ClusterError` or `MetadataRefused`."""
         check_active(self._services.state)
         check_matches_peers(self._config, await self._monitor.read_peers())
+        await rule_out_stale_promotion(self._services, self._session)
         await rule_out_copy(self._services, self._session)
         await rule_out_store_copy(self._services, self._session, trusts_address=True)
         await self.metadata.load()
