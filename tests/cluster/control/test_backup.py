@@ -3,13 +3,16 @@
 import asyncio
 import itertools
 import logging
+import socket
 import threading
 from contextlib import closing
 
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
+from ottla.broker.metadata.lost_ids import EPOCH_MARGIN
 from ottla.cluster.tools.check import check_cluster
+from ottla.server import StartError
 from tests.cluster.control.harness import clustered
 from tests.cluster.services import Postgres
 from tests.support.polling import until
@@ -119,6 +122,20 @@ async def test_a_backup_under_load_is_complete_after_all_its_objects_were_delete
     (number,) = set(table.values())
     assert len(table) == KEYS and number % 3 and acknowledged <= number < rounds.committed
     assert not await nodes.sql("select 1 from ottla.inheritance"), "expired objects would be kept for a week"
+
+
+@pytest.mark.usefixtures("database_store")
+@clustered
+async def test_a_broker_that_keeps_failing_to_start_skips_ids_once(nodes):
+    node = await nodes.start(1)
+    await node.room.create("orders")
+    await nodes.stop(node)
+    nodes.services = nodes.services | {DATABASE: await asyncio.to_thread(dump, nodes)}
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        for _ in range(3):
+            with pytest.raises(StartError, match="listen"):
+                await nodes.start(1, {"listeners": f"PLAINTEXT://127.0.0.1:{taken.getsockname()[1]}"})
+    assert await newest_epoch(nodes) // EPOCH_MARGIN == 1
 
 
 async def newest_epoch(nodes):

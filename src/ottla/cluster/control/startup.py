@@ -16,7 +16,7 @@ from ottla.cluster.data.orphans import HOLD, has_uncommitted_objects, hold_inher
 from ottla.cluster.database import Session
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.services import Services
-from ottla.cluster.store_owner import not_owner, read_claim, read_origin, verify_owner
+from ottla.cluster.store_owner import Claimant, not_owner, read_claim, read_origin, verify_owner
 
 CLAIM_SECONDS: Final = ROUNDS * MAX_INTERVAL_SECONDS + PROBE_SECONDS
 """Within this time, a broker makes a claim, reports that it cannot, or lets its report expire."""
@@ -61,9 +61,13 @@ async def _adopt_possible_backup(services: Services, session: Session, silent: l
     async with session.transaction(timeout=60) as connection:
         await connection.execute("set local idle_in_transaction_session_timeout = '60s'")
         has_metadata = await connection.fetchval("select metadata_end > 0 from cluster for update")
-        if has_metadata and not await connection.fetchval(_RUNNING, silent):
-            await connection.execute("update lease set fenced = true where id = any($1::uuid[])", silent)
-            await skip_ids(connection, services.cluster_id)
+        if not has_metadata or await connection.fetchval(_RUNNING, silent):
+            return
+        await connection.execute("update lease set fenced = true where id = any($1::uuid[])", silent)
+        await skip_ids(connection, services.cluster_id)
+    # At once, or a broker that keeps failing later in its startup would use up the epochs.
+    await Claimant(services, session, valid_ms=0).claim()
+    _log.info("the database may be a restored backup, so some producer ids and leader epochs were skipped")
 
 
 async def rule_out_store_copy(services: Services, session: Session, *, trusts_address: bool) -> None:
