@@ -6,6 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
+from ottla.broker.metadata.lost_ids import EPOCH_MARGIN
 from ottla.cluster.errors import DatabaseError, StoreError
 from ottla.cluster.services import open_services
 from ottla.cluster.store import ObjectStore
@@ -96,6 +97,25 @@ def test_a_broker_stops_the_move_or_is_stopped_by_it(expected, tmp_path, tool, c
         assert "ran during the move" in tool("move-store", folder.as_uri(), code=1)
     with pytest.raises(DatabaseError, match="objects have moved"):
         asyncio.run(paused_through_the_move())
+
+
+def test_a_move_stops_while_accept_loss_rewrites_objects(expected, tool, sql, folder):
+    switch = store_move._switch
+
+    async def after_a_halt(*arguments):
+        sql("update cluster set state = 'halted'")
+        await switch(*arguments)
+
+    with patch.object(store_move, "_switch", after_a_halt):
+        assert "ran during the move" in tool("move-store", folder.as_uri(), code=1)
+    assert sql("select count(*) from chunk") != "0"
+
+
+def test_a_backup_that_is_moved_at_once_still_skips_ids(expected, tool, postgres, database_url, folder):
+    copy = postgres.copy_database(database_url)
+    epoch = "select min(leader_epoch) from ottla.partition"
+    tool("move-store", folder.as_uri(), "-o", f"ottla.cluster.database={copy}")
+    assert int(postgres.sql(epoch, copy)) == int(postgres.sql(epoch, database_url)) + EPOCH_MARGIN
 
 
 def test_an_unsuitable_target_or_missing_data_changes_nothing(expected, tool, sql, postgres, database_url, folder):

@@ -11,10 +11,12 @@ from collections.abc import AsyncIterator
 from typing import NamedTuple
 
 from ottla.cluster.control.halt import check_active
+from ottla.cluster.control.startup import rule_out_copy
 from ottla.cluster.data.segments import BLOCK_BYTES
 from ottla.cluster.data.tasks import for_each
 from ottla.cluster.database import Session
 from ottla.cluster.errors import ClusterError, CorruptData
+from ottla.cluster.schema import ACTIVE
 from ottla.cluster.services import Services, format_version, mark_store, open_store
 from ottla.cluster.store import PART_BYTES, Store
 from ottla.cluster.store_owner import Claimant, is_known, read_claim, verify_owner
@@ -52,6 +54,7 @@ async def move_store(services: Services, target_url: str, start_progress: StartP
             "docs/cluster-backup.md)"
         )
     session = services.database.session()
+    await rule_out_copy(services, session)  # after the move's claim, no broker could tell that this is a backup
     metadata_end = await fence_stopped_brokers(session, "the move")
     await verify_owner(services, session)
     sizes = await _find_objects(services, session)
@@ -89,8 +92,10 @@ async def _switch(services: Services, session: Session, metadata_end: int) -> No
     is_leaving = services.store.is_in_database
     async with session.transaction(SCAN_SECONDS) as connection:
         is_unchanged = await connection.fetchval(
-            "update cluster set format_version = $1 where (format_version, metadata_end) = ($2, $3) returning true",
-            *(format_version(is_in_database=not is_leaving), format_version(is_in_database=is_leaving), metadata_end),
+            """update cluster set format_version = $1
+               where (format_version, metadata_end, state) = ($2, $3, $4) returning true""",
+            *(format_version(is_in_database=not is_leaving), format_version(is_in_database=is_leaving)),
+            *(metadata_end, ACTIVE),
         )
         if not is_unchanged or await connection.fetchval("select true from lease where not fenced"):
             raise ClusterError("a broker or another command ran during the move; stop it and run the move again")
