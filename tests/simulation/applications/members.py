@@ -106,7 +106,7 @@ class Member(Application, RebalanceListener):
         self.known_logs = None
         """The logs that existed at the first assignment of this subscription, or that the member has read."""
         self.late_at = -1
-        self._lost_at = self._polled_at = self.loop.now
+        self._lost_at = self._polled_at = self._first_assigned_at = self.loop.now
         self._is_polling = False
         self._busy_seconds = self._listener_seconds = 0
         self._warnings_at_poll = 0
@@ -292,7 +292,7 @@ class Member(Application, RebalanceListener):
         is_start = tenure.log != log and (tenure.start is None or tenure.log is not None)
         if tenure.log != log:
             require(tenure.start is not None or log not in tenure.had_offset, "ignored offset", self, partition)
-            is_old = log in self.known_logs
+            is_old = log in self.known_logs or self.stage.requested_at.get(log, 0) <= self._first_assigned_at
             if not is_start:
                 tenure.reached = min(tenure.start, self.group.requested.get(log, 0))
             elif self.group.auto_offset_reset == "latest" and is_old and tenure.log is None:
@@ -319,7 +319,7 @@ class Member(Application, RebalanceListener):
 
     def begin_tenures(self, partitions):
         if self.known_logs is None:
-            self.known_logs = self.stage.logs()
+            self.known_logs, self._first_assigned_at = self.stage.logs(), self.loop.now
         for partition in partitions:
             require(partition not in self.tenures, "assigned twice", self, partition)
             start = self.consumer.known_position(partition)

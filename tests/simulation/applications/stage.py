@@ -40,6 +40,8 @@ class Stage:
         self.topics = []
         """Every topic that has existed."""
         self.writable = []
+        self.requested_at = {}
+        """When the operator first asked for each log. It may exist long before the operator learns that."""
         self.gaps = []
         """Offsets that a consumer passed over. They are judged at the end, when every log is known."""
 

@@ -31,15 +31,23 @@ class Operator(Auditor):
             if self.world.chance(0.6):
                 await self.add(name)
         elif self.world.chance(0.5) and len(topic.partitions) < 4:
+            began = self.world.loop.now
             await self.retry(self.grow, topic)
+            self._note_logs(began)
         else:
             partition = self.random.choice(topic.partitions)
             await self.trim(partition, self.random.randint(0, await self.retry(self.read_stable, partition)))
 
+    def _note_logs(self, requested_at):
+        for log in self.stage.logs():
+            self.stage.requested_at.setdefault(log, requested_at)
+
     async def add(self, name):
+        began = self.world.loop.now
         topic = await self.retry(self._create_durably, name, self.random.randint(1, 3))
         self.stage.topics.append(topic)
         self.stage.writable.append(topic)
+        self._note_logs(began)
         for _ in range(self.random.choice((0, 1, 3))):  # before any consumer can know of the topic
             await self.retry(self.append, self.random.choice(topic.partitions), self.random.randint(1, 8))
 
