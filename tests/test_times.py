@@ -32,6 +32,14 @@ def test_milliseconds_are_accepted(number):
     assert parse_time(str(number), NOW_MS) == number
 
 
+@pytest.mark.parametrize(
+    ("text", "expected_ms"),
+    [("0001-01-01T00:00:00", 0), ("9999-12-31", 253_402_214_400_000), ("253402300800000", 253_402_300_800_000)],
+)
+def test_the_ends_of_the_calendar_mean_no_limit(text, expected_ms):
+    assert parse_time(text, NOW_MS) == expected_ms
+
+
 def test_a_lookup_refuses_other_units_unless_the_time_is_exact(ottla_broker):
     partition = TopicPartition("t", 0)
     ottla_broker.produce("t", b"written with seconds", timestamp_ms=SECONDS)

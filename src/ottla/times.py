@@ -7,7 +7,7 @@ refused if it reads better as something else. Small numbers pass, because tests 
 from __future__ import annotations
 
 import re
-from datetime import MAXYEAR, UTC, datetime
+from datetime import MAXYEAR, MINYEAR, UTC, datetime
 from typing import Final
 
 MAX_TIMESTAMP_MS: Final = 2**63 - 1
@@ -19,8 +19,14 @@ _DIGITS_OF_DATE: Final = re.compile(r"20(?!00)\d\d((0[1-9]|1[0-2])([0-3]\d([0-2]
 _CENTURY_SECONDS: Final = range(946_684_800, 4_102_444_800)
 """The years 2000 to 2099."""
 _OTHER_UNITS: Final = {"seconds": 1, "microseconds": 10**6, "nanoseconds": 10**9}
-_IMPLAUSIBLE_MS: Final = (range(10**8, 10**11), range(10**13, MAX_TIMESTAMP_MS))
-"""January 1970 to 1973, and from the year 2286 up to the maximum, which stands for never."""
+_LAST_YEAR_MS: Final = range(253_370_764_800_000, 253_402_387_200_000)
+"""The year 9999 and one more day, for the time zones of its last moment."""
+_IMPLAUSIBLE_MS: Final = (
+    range(10**8, 10**11),
+    range(10**13, _LAST_YEAR_MS.start),
+    range(_LAST_YEAR_MS.stop, MAX_TIMESTAMP_MS),
+)
+"""January 1970 to 1973, and from the year 2286 on, except for the last year and the maximum, which stand for never."""
 _PLAUSIBLE_YEARS: Final = range(1900, 2200)
 
 
@@ -70,7 +76,7 @@ def parse_time(text: str, now_ms: int) -> int:
         raise InvalidTime(
             f"{text!r} is not a time; use a form like 2026-05-04T12:00, 1777896000000 (ms) or -2h"
         ) from None
-    if moment.year not in _PLAUSIBLE_YEARS and moment.year != MAXYEAR:  # the last year stands for never
+    if moment.year not in _PLAUSIBLE_YEARS and moment.year not in (MINYEAR, MAXYEAR):  # these mean no limit
         raise InvalidTime(f"{text!r} is in the year {moment.year}; expected 1970 to {_PLAUSIBLE_YEARS[-1]}")
     if moment.tzinfo is None:
         moment = moment.replace(tzinfo=UTC)
