@@ -5,10 +5,11 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 
-from ottla.client import ClusterSettings, ProducerSettings, sync
+from ottla.client import ClusterSettings, Delivery, ProducerSettings, sync
 from ottla.client.errors import BufferFull, ClientClosed, DeliveryExpired, TransactionAborted
 from ottla.client.serializers import serialize_json
 from ottla.errors import InvalidTopicException, MessageTooLarge, UnknownTopicOrPartition
@@ -122,6 +123,15 @@ def test_callbacks_run_before_flush_returns(broker):
         assert seen == list(range(50))
 
 
+def test_a_callback_can_enqueue_while_the_buffer_is_full(broker):
+    broker.create_topic("receipts")
+    with opened(broker, batch_size=1000, buffer_memory=4000) as producer:
+        for _ in range(40):
+            producer.enqueue("t", bytes(400)).add_done_callback(lambda _: producer.enqueue("receipts", bytes(900)))
+        producer.flush()
+    assert len(values(broker, "receipts")) == 40
+
+
 def test_user_code_runs_on_the_calling_thread(broker):
     threads = set()
 
@@ -198,6 +208,20 @@ def test_the_operations_of_an_admin_client_keep_it_open(broker):
     assert groups.list_groups() == []
 
 
+def test_the_flush_at_exit_includes_a_record_that_the_loop_is_moving(broker, monkeypatch):
+    is_taken, may_continue = threading.Event(), threading.Event()
+    with opened(broker, linger_ms=50_000) as producer:
+        divert, run = producer._target._divert, producer._loop.run
+        monkeypatch.setattr(
+            producer._target, "_divert", lambda record: (is_taken.set(), may_continue.wait(), divert(record))
+        )
+        monkeypatch.setattr(producer._loop, "run", lambda work: (may_continue.set(), run(work))[1])
+        delivery = producer.enqueue("t", b"x")
+        is_taken.wait()
+        sync.producer._flush_at_exit()
+        assert delivery.is_done
+
+
 PROGRAM = """
 import asyncio, os, sys
 from ottla.client import Producer, ProducerSettings, sync
@@ -217,9 +241,34 @@ async def main():
 asyncio.run(main())
 """
 
+WORKER = """
+import asyncio, multiprocessing, sys
+from ottla.client import Producer, ProducerSettings, sync
+settings = ProducerSettings(linger_ms=50_000)
 
-def test_a_program_that_never_closes_its_producers_loses_nothing_in_silence(broker):
-    command = [sys.executable, "-W", "ignore", "-c", PROGRAM, broker.address]
+def work():
+    global blocking, other
+    blocking, other = sync.Producer(sys.argv[1], settings=settings), Producer(sys.argv[1], settings=settings)
+    blocking.enqueue("t", b"flushed at exit")
+    asyncio.run(other.send("t", b"lost"))
+multiprocessing.get_context("fork").Process(target=work).start()
+"""
+
+
+@pytest.mark.parametrize("program", [PROGRAM, WORKER], ids=["main process", "worker"])
+def test_a_program_that_never_closes_its_producers_loses_nothing_in_silence(broker, program):
+    command = [sys.executable, "-W", "ignore", "-c", program, broker.address]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
     assert done.stderr == "a producer was not closed, so 1 record may not have been delivered\n"
     assert values(broker) == [b"flushed at exit"]
+
+
+def test_a_delivery_is_not_done_if_the_loop_splits_its_batch_during_the_check():
+    pending = SimpleNamespace(parts=(), count=1, done=SimpleNamespace(done=lambda: False))
+
+    def split():
+        batch.parts = (pending, pending)
+        return True
+
+    batch = SimpleNamespace(parts=(), done=SimpleNamespace(done=split))
+    assert not Delivery(batch, 0, 0).is_done

@@ -74,7 +74,8 @@ class Delivery:
     @property
     def is_done(self) -> bool:
         """Whether the record was acknowledged or has failed."""
-        return self._find()[0].done.done()
+        batch = self._find()[0]
+        return batch.done.done() and not batch.parts  # the loop may have split it since, if this is another thread
 
     def result(self) -> RecordMetadata:
         """Get the result without waiting.

@@ -44,6 +44,7 @@ from ottla.client.validation import (
     conform,
     hot_path,
 )
+from ottla.client.worker_exit import at_worker_exit
 from ottla.clock import Clock, SystemClock
 from ottla.errors import KafkaError, RequestTimedOut, RetriableError
 from ottla.model import TopicPartition
@@ -194,6 +195,7 @@ class Producer:
         self._pid = os.getpid()
         """The process that must report a missing `close`, or 0 once nothing is left to report."""
         _producers.add(self)
+        at_worker_exit(_report_at_exit)
 
     # ---- lifecycle
 

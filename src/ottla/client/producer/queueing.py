@@ -85,13 +85,14 @@ class QueueingProducer(Producer):
             await self.delivery_of(record)
 
     @property
-    def needs_flush(self) -> bool:
-        """Whether records outside a transaction are undelivered."""
-        return self._transactions is None and self._pending_count() > 0
+    def may_need_flush(self) -> bool:
+        """For any thread. Only the loop can count the records, since it moves them between queues."""
+        return self._transactions is None and not self._cluster.is_closed
 
     async def flush_at_exit(self) -> None:
         """Deliver what an application has enqueued but not flushed. What remains is logged later."""
-        await self._within_cleanup_time(self.flush())
+        if self._pending_count():
+            await self._within_cleanup_time(self.flush())
 
     # ---- calls that follow enqueued records
 

@@ -27,6 +27,7 @@ from ottla.client.producer.serializing import Serialized
 from ottla.client.serializers import PreparedSerializer, Serializer, as_bytes, checked
 from ottla.client.sync.base import Client, blocking, opened, within
 from ottla.client.validation import check_callback, checked_arguments, conform, hot_path, wrong_type
+from ottla.client.worker_exit import at_worker_exit
 from ottla.clock import Clock
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
@@ -43,7 +44,7 @@ _producers: WeakSet[QueueingProducer] = WeakSet()
 @atexit.register
 def _flush_at_exit() -> None:
     """Producers stay open, because exit handlers that run later may use them."""
-    unflushed = [producer for producer in list(_producers) if producer.needs_flush]
+    unflushed = [producer for producer in list(_producers) if producer.may_need_flush]
 
     async def flush() -> None:
         await asyncio.gather(*(producer.flush_at_exit() for producer in unflushed))
@@ -98,7 +99,8 @@ class BlockingDelivery:
         """Register a callback. `flush` still raises an error that only a callback has seen.
 
         Args:
-            callback: Called with this delivery on the clients' background thread, so it must not block.
+            callback: Called with this delivery on the clients' background thread, so it must not block. It may
+                call `enqueue`.
         """
         check_callback("callback", callback)
         self._producer._target.when_placed(self._record, lambda it: it.add_done_callback(lambda _: callback(self)))
@@ -215,6 +217,7 @@ class Producer(Client[QueueingProducer]):
         )
         self._is_plain = key_serializer is None and value_serializer is None and partitioner is None
         self._on_loop(_producers.add, self._target)
+        at_worker_exit(_flush_at_exit)
 
     start = blocking(async_producer.Producer.start)
     flush = blocking(async_producer.Producer.flush)
@@ -304,7 +307,8 @@ class Producer(Client[QueueingProducer]):
         if target.transactions is not None:
             record.transaction = target.transactions.open_number()
         if not target.inbox.offer(record):
-            self._loop.run(target.wait_for_space(record))
+            if not self._loop.is_current:  # a callback cannot wait, so its record may exceed the limit
+                self._loop.run(target.wait_for_space(record))
             target.inbox.put(record)
         return BlockingDelivery(self, record)
 

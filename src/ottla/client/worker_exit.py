@@ -1,0 +1,22 @@
+"""Exit handlers in the workers of `multiprocessing`, which skip those that `atexit` has registered before the fork."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable
+from functools import cache
+
+
+def at_worker_exit(handler: Callable[[], None]) -> None:
+    """If this process is a worker, run `handler` once when it ends. As with `atexit`, later handlers run first."""
+    if (process := sys.modules.get("multiprocessing.process")) is not None and process.parent_process() is not None:
+        _register(handler, os.getpid())
+
+
+@cache
+def _register(handler: Callable[[], None], pid: int) -> None:
+    """`pid` is part of the cache's key, because a worker's own workers do not inherit its handlers."""
+    from multiprocessing.util import Finalize
+
+    Finalize(None, handler, exitpriority=0)
