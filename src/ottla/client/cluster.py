@@ -9,7 +9,6 @@ address that leads to another counts as unreachable.
 from __future__ import annotations
 
 import asyncio
-import logging
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -18,6 +17,7 @@ from typing import Final, TypeVar
 
 from ottla.client.connection import Connection, ConnectionSettings, Dialer, Identity, format_address
 from ottla.client.errors import ClientClosed, ClusterUnreachable, ConnectionLost
+from ottla.client.logs import client_logger
 from ottla.client.loop_guard import LoopGuard
 from ottla.client.metadata import BrokerAddress, TopicInfo, newest_epochs, parse_bootstrap, topic_info
 from ottla.client.retry import REFUSED_LOGIN, Backoff, Reaction, reaction_to
@@ -54,7 +54,7 @@ USE_BOOTSTRAP_ADVICE: Final = (
     "for a forwarded or remapped port, pass --use-bootstrap-address or set ClusterSettings.use_bootstrap_address"
 )
 
-_log = logging.getLogger(__name__)
+_log = client_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,7 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 from typing import Any, Final, TypeVar, cast
 
+from ottla.client.logs import relay_logs
 from ottla.clock import real_monotonic
 
 T = TypeVar("T")
@@ -92,6 +93,7 @@ class LoopThread:
     def __init__(self) -> None:
         is_green = not inspect.isbuiltin(_thread.start_new_thread)  # patched by gevent or eventlet
         self._loop = _Loop(cast("selectors.BaseSelector", _GreenSelector()) if is_green else None)
+        self._is_green = is_green
         self._pid = _getpid()
         self.is_inherited = False
         """True in a forked child. Cheaper than `is_alive`, for checks that run for every record."""
@@ -101,6 +103,8 @@ class LoopThread:
     def _serve(self) -> None:
         threading.current_thread().name = "ottla-client"
         asyncio._set_running_loop(None)  # a greenlet sees that of its creator
+        if not self._is_green:  # other greenlets would see this loop while it waits for a handler
+            relay_logs(_start_thread)
         while True:
             with suppress(SystemExit, KeyboardInterrupt):  # raised by user code; its task passes it to the caller
                 self._loop.run_forever()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable
 from typing import Final, TypeVar
 
@@ -10,6 +9,7 @@ from ottla.acls import Acl, AclFilter
 from ottla.client.admin.controller import ask_controller
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
+from ottla.client.logs import client_logger
 from ottla.client.validation import checked_arguments
 from ottla.errors import KafkaError, error_for_code
 from ottla.protocol.apis import ApiKey
@@ -25,7 +25,7 @@ from ottla.protocol.messages.describe_acls import DescribeAclsRequest, DescribeA
 ITEMS_PER_REQUEST: Final = 1000
 """Brokers refuse more than 10,000 changes in one request."""
 
-_log = logging.getLogger(__name__)
+_log = client_logger(__name__)
 
 FilterT = TypeVar("FilterT", DescribeAclsRequest, DeleteAclsFilter)
 

@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable
 from typing import Final
 
 from ottla.client.cluster import Cluster
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.subscription import PartitionState
+from ottla.client.logs import client_logger
 from ottla.client.retry import Reaction, reaction_to
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import CorruptMessage, KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, NO_OFFSET, TopicId
 
-_log = logging.getLogger(__name__)
+_log = client_logger(__name__)
 
 SHORT_RETRY_SECONDS: Final = 5.0
 """The retry time for corrupt data and deleted topics, which a failover does not explain."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import logging
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -30,6 +29,7 @@ from ottla.client.group.offsets import (
     fetch_committed,
     topic_id_of,
 )
+from ottla.client.logs import client_logger
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import (
     FencedMemberEpoch,
@@ -42,7 +42,7 @@ from ottla.errors import (
 )
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ZERO_TOPIC_ID, TopicPartition
 
-_log = logging.getLogger(__name__)
+_log = client_logger(__name__)
 
 STALE_EPOCH_ATTEMPTS = 10
 """A commit is retried if the member's epoch or generation advances while it is in flight."""

@@ -6,7 +6,6 @@ position means that the log was truncated: the consumer resumes at the divergent
 
 from __future__ import annotations
 
-import logging
 from collections import defaultdict
 from collections.abc import Mapping
 from functools import partial
@@ -20,6 +19,7 @@ from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.errors import LogTruncated
 from ottla.client.leaders import call_leaders, no_leader_error
 from ottla.client.list_offsets import OffsetAndTimestamp, list_offsets
+from ottla.client.logs import client_logger
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import KafkaError, UnsupportedVersion, error_for_code
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
@@ -31,7 +31,7 @@ from ottla.protocol.messages.offset_for_leader_epoch import (
     OffsetForLeaderTopic,
 )
 
-_log = logging.getLogger(__name__)
+_log = client_logger(__name__)
 
 NO_RETRY: Final = 0.0
 """A deadline in the past. `FetchErrors` retries each partition separately, so one cannot delay the others."""

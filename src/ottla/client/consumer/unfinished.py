@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import logging
 import signal
 import threading
 from types import FrameType
 
-_log = logging.getLogger(__name__)
+from ottla.client.logs import client_logger
+
+_log = client_logger(__name__)
 
 
 def has_task_finished(reader: asyncio.Task[object] | None, subscriber: asyncio.Task[object] | None) -> bool:

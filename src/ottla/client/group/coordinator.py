@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable
 from contextlib import suppress
 from operator import attrgetter
@@ -12,6 +11,7 @@ from typing import Final, TypeVar
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
 from ottla.client.errors import raise_error
+from ottla.client.logs import client_logger
 from ottla.client.retry import Reaction, reaction_to
 from ottla.errors import (
     ConcurrentTransactions,
@@ -26,7 +26,7 @@ from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
 from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 
-_log = logging.getLogger(__name__)
+_log = client_logger(__name__)
 
 M = TypeVar("M", bound=Message)
 

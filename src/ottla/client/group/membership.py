@@ -8,7 +8,6 @@ members process a partition at once, and commits cover only processed records. A
 from __future__ import annotations
 
 import asyncio
-import logging
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
@@ -21,11 +20,12 @@ from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.gate import PollGate
 from ottla.client.group.new_partitions import NewPartitions
 from ottla.client.group.offsets import MemberIdentity, OffsetAndMetadata, fetch_committed
+from ottla.client.logs import client_logger
 from ottla.client.validation import NON_NEGATIVE, POSITIVE_INT32, check_settings
 from ottla.errors import FencedInstanceId, FencedMemberEpoch, IllegalGeneration, KafkaError, UnknownMemberId
 from ottla.model import TopicId, TopicPartition
 
-_log = logging.getLogger(__name__)
+_log = client_logger(__name__)
 
 T = TypeVar("T")
 

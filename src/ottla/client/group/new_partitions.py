@@ -6,14 +6,14 @@ after its first records are written, so it starts such a partition at its beginn
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 
 from ottla.client.cluster import Cluster
+from ottla.client.logs import client_logger
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicId, TopicPartition
 
-_log = logging.getLogger(__name__)
+_log = client_logger(__name__)
 
 
 class NewPartitions:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
+from ottla.client.logs import client_logger
 from ottla.client.producer.batching import ProducerBatch
 from ottla.errors import KafkaError
 
@@ -16,7 +16,7 @@ MAX_FAILED_BATCHES: Final = 1024
 LOG_DELAY_SECONDS: Final = 1.0
 """How long the application has to notice a failure before it is logged. It also limits the rate of those lines."""
 
-_log = logging.getLogger(__name__)
+_log = client_logger(__name__)
 
 
 class Failures:

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import atexit
-import logging
 import os
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
@@ -25,6 +24,7 @@ from ottla.client.arguments import HeadersLike
 from ottla.client.cluster import Cluster, ClusterSettings
 from ottla.client.errors import BufferFull, ClientClosed
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
+from ottla.client.logs import client_logger
 from ottla.client.partitioner import Partitioner
 from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
 from ottla.client.producer.batching import ProducerBatch
@@ -61,7 +61,7 @@ MIN_LOOKUP_SECONDS: Final = 5.0
 """How long a lookup may wait for a silent broker if `max_block_ms` is shorter, so that a first send can succeed."""
 ACKS: Final = {"all": -1, "-1": -1, "0": 0, "1": 1, -1: -1, 0: 0, 1: 1}
 
-_log = logging.getLogger(__name__)
+_log = client_logger(__name__)
 _producers: WeakSet[Producer] = WeakSet()
 
 

@@ -5,13 +5,13 @@ Nothing here waits. `Producer` takes over when a record needs metadata or buffer
 
 from __future__ import annotations
 
-import logging
 import operator
 import random
 from collections.abc import Callable
 from typing import Any, Final
 
 from ottla.client.arguments import as_headers
+from ottla.client.logs import client_logger
 from ottla.client.loop_guard import LoopGuard
 from ottla.client.metadata import TopicInfo
 from ottla.client.partitioner import StickyChoice
@@ -30,7 +30,7 @@ LAST_TIMESTAMP_MS: Final = 2**63 - 1
 IDLE_SECONDS: Final = 300.0
 """How long an unused topic stays in metadata requests (Kafka's metadata.max.idle.ms)."""
 
-_log: Final = logging.getLogger(__name__)
+_log: Final = client_logger(__name__)
 
 
 class OutgoingRecord:

@@ -8,7 +8,6 @@ flight. `Readiness` obtains leaders, connections and the producer id in the back
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
 from ottla.client.errors import raise_error
+from ottla.client.logs import client_logger
 from ottla.client.metadata import BrokerAddress
 from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch
@@ -45,7 +45,7 @@ TOPIC_IDS_FROM: Final = 13
 LOGIN_PATIENCE_SECONDS: Final = 5.0
 """How long records wait while logins are refused, which an identity provider's restart may cause."""
 
-_log = logging.getLogger(__name__)
+_log = client_logger(__name__)
 
 
 class Readiness:

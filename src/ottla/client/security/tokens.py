@@ -6,16 +6,17 @@ Times are the wall clock's, since tokens also age while the machine is suspended
 from __future__ import annotations
 
 import json
-import logging
 import time
 from base64 import urlsafe_b64decode
 from collections.abc import Callable
 from typing import Final
 
+from ottla.client.logs import client_logger
+
 RETRY_SECONDS: Final = 10.0
 """The longest pause after a failed refresh."""
 
-_log = logging.getLogger(__name__)
+_log = client_logger(__name__)
 
 
 def expiry_of(token: str) -> float:

@@ -12,7 +12,6 @@ Nothing is prefetched, so a busy worker does not keep records from idle ones.
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -22,6 +21,7 @@ from ottla.client.arguments import Topics, poll_timeout_ms, subscribed_topics
 from ottla.client.cluster import Cluster, ClusterSettings
 from ottla.client.deserializing import Deserializers, Preparations, plain_deserializers
 from ottla.client.errors import ClientClosed, LockLost, NotAssigned
+from ottla.client.logs import client_logger
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.share.member import ShareMember
 from ottla.client.share.records import ShareRecord, deserialize_all
@@ -31,7 +31,7 @@ from ottla.model import AcknowledgeType
 
 _Taken = tuple[list[ShareRecord], list[Deserializers]]
 
-_log = logging.getLogger(__name__)
+_log = client_logger(__name__)
 
 DEFAULT_MAX_RECORDS: Final = 500
 LAST_RESPONSE_SECONDS: Final = 0.25

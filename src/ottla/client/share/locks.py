@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from ottla.client.logs import client_logger
 from ottla.client.share.membership import PartitionId
 from ottla.client.share.records import ShareRecord
 from ottla.clock import real_monotonic
@@ -20,7 +20,7 @@ MAX_IDLE_SECONDS: Final = 300.0
 UNCLAIMED_SECONDS: Final = 1.0
 """How long a record that no poll has taken waits for the next one before it is released."""
 
-_log = logging.getLogger(__name__)
+_log = client_logger(__name__)
 
 
 @dataclass(slots=True, eq=False)

@@ -7,7 +7,6 @@ the response to a fetch that carried them would be delayed until records arrive.
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -18,6 +17,7 @@ from typing import Final
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
 from ottla.client.errors import ClientClosed, about_partition, raise_error
+from ottla.client.logs import client_logger
 from ottla.client.share.locks import Lock, Locks
 from ottla.client.share.membership import PartitionId
 from ottla.client.share.records import read_acquired
@@ -48,7 +48,7 @@ from ottla.protocol.messages.share_fetch import (
     ShareFetchResponse,
 )
 
-_log = logging.getLogger(__name__)
+_log = client_logger(__name__)
 
 CHANNEL: Final = "share"
 OPEN_EPOCH: Final = 0

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import logging
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, suppress
@@ -12,6 +11,7 @@ from functools import partial, wraps
 from types import TracebackType
 from typing import Any, Concatenate, Final, Generic, NoReturn, ParamSpec, Self, TypeVar, overload
 
+from ottla.client.logs import client_logger
 from ottla.client.loop_thread import LoopThread
 from ottla.client.validation import hot_path
 
@@ -23,7 +23,7 @@ OpenedT = TypeVar("OpenedT", bound=AbstractAsyncContextManager[Any])
 RELEASE_SECONDS: Final = 5.0
 """Limits the closing of a dropped client, for which no thread is left to run a listener."""
 
-_log = logging.getLogger(__name__)
+_log = client_logger(__name__)
 _dropped: set[str] = set()
 """The kinds of client for which a missing `close` has been logged."""
 

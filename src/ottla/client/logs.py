@@ -1,0 +1,53 @@
+"""The client's loggers, whose handlers may use a blocking client, for example to send the log to a topic.
+
+Such a handler holds its lock while it waits for the background loop, so that loop must neither wait for the lock nor
+run the handler. It passes each record to another thread and waits only briefly, which keeps other handlers in order.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from contextvars import copy_context
+from typing import Final
+
+HANDLER_SECONDS: Final = 1.0
+"""How long the background loop waits for the handlers of a record. It waits for no other until they finish."""
+
+_local = threading.local()
+
+
+def client_logger(name: str) -> logging.Logger:
+    """Return the logger of a module whose code may run on the background loop."""
+    logger = logging.getLogger(name)
+    logger.addFilter(_unless_relayed)
+    return logger
+
+
+def relay_logs(start_thread: Callable[[Callable[[], object]], object]) -> None:
+    """Have the calling thread's records handled on threads from `start_thread`."""
+    _local.start_thread, _local.awaited = start_thread, threading.Lock()
+
+
+def _unless_relayed(record: logging.LogRecord) -> bool:
+    if (start_thread := getattr(_local, "start_thread", None)) is None:
+        return True
+    context, handling = copy_context(), threading.Lock()
+
+    def handle() -> None:
+        try:
+            context.run(logging.getLogger(record.name).handle, record)
+        finally:
+            handling.release()
+
+    handling.acquire()
+    try:
+        start_thread(handle)
+    except RuntimeError:  # no thread starts once the interpreter runs its exit handlers
+        return True
+    if not _local.awaited.locked():  # or a burst of records would hold up heartbeats
+        _local.awaited = handling
+        if handling.acquire(timeout=HANDLER_SECONDS):
+            handling.release()
+    return False
