@@ -210,6 +210,10 @@ def retain_freed_memory() -> None:
     bytes(_RETAINED_BYTES)
 
 
+def share_gil() -> None:
+    """Let a thread that waits for the GIL run. The interpreter checks for one on entering any uncompiled function."""
+
+
 def release_freed_memory() -> None:
     """Make glibc return the free pages in the middle of its heap to the kernel. Does nothing elsewhere."""
     with suppress(ImportError, AttributeError, OSError):

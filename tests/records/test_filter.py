@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 import pytest
 
 from ottla.errors import KafkaError
 from ottla.records.batch import RecordBatch
-from ottla.records.filter import BatchRetention, FilterResult, filter_batches
+from ottla.records.compression import Codec
+from ottla.records.filter import PAUSE_EVERY_BYTES, BatchRetention, FilterResult, filter_batches
 from ottla.records.legacy import LegacyBatch, split_any
 from ottla.records.record import Record
 from tests.records.golden import Case, cases, hex_or_none
+from tests.support.batches import batch as build_batch
 
 CASES = cases("filter")
 
@@ -105,3 +109,25 @@ def test_what_kafka_cannot_filter_is_refused() -> None:
         if "error" in case and not is_legacy(case):
             with pytest.raises(KafkaError):
                 run(case)
+
+
+class AllButTheFirst:
+    def check_batch(self, batch):
+        return BatchRetention.DELETE_EMPTY, False
+
+    def should_retain(self, batch, record):
+        return record.offset > 0
+
+
+def test_a_large_batch_is_rebuilt_record_by_record_with_pauses():
+    data = build_batch(*[b"ok"] * 3000, codec=Codec.GZIP, headers=(("id", b"ab"),) * 4)
+    payload_bytes, pauses = len(RecordBatch(data).payload()), []
+    tracemalloc.start()
+    try:
+        result = filter_batches(data, AllButTheFirst(), now_ms=0, delete_retention_ms=0, pause=lambda: pauses.append(1))
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert RecordBatch(result.output[0]).decode() == RecordBatch(data).decode()[1:]
+    assert peak_bytes < 10 * payload_bytes
+    assert len(pauses) == 2 * (payload_bytes // PAUSE_EVERY_BYTES) > 0

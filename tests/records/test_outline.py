@@ -10,7 +10,7 @@ from ottla.errors import InvalidRecord
 from ottla.records.batch import RecordBatch
 from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
-from ottla.records.outline import outline_batch
+from ottla.records.filter import outlines
 
 FIELDS = st.none() | st.binary(max_size=200)
 RECORDS = st.lists(
@@ -27,14 +27,13 @@ def build(records: list[tuple[int, bytes | None, bytes | None, list[tuple[str, b
     return builder.build()
 
 
-@given(RECORDS, st.sampled_from([Codec.NONE, Codec.GZIP]), st.binary(max_size=10))
+@given(RECORDS, st.sampled_from([Codec.NONE, Codec.GZIP]))
 def test_an_outline_has_key_offset_and_time_and_says_whether_there_is_a_value(
-    records: list[tuple[int, bytes | None, bytes | None, list[tuple[str, bytes | None]]]], codec: Codec, before: bytes
+    records: list[tuple[int, bytes | None, bytes | None, list[tuple[str, bytes | None]]]], codec: Codec
 ) -> None:
     data = build(records, codec)
     batch = RecordBatch(data)
-    outlines = outline_batch(batch, before + data + b"behind", len(before))
-    assert [(one.offset, one.timestamp, one.key, one.value, one.headers) for one in outlines] == [
+    assert [(one.offset, one.timestamp, one.key, one.value, one.headers) for one in outlines(batch)] == [
         (one.offset, one.timestamp, one.key, None if one.value is None else b"", ()) for one in batch.records()
     ]
 
@@ -45,10 +44,10 @@ def test_damage_is_an_invalid_record_or_is_in_what_is_skipped(position: int) -> 
     data[position] ^= 0x55
     batch = RecordBatch(bytes(data))
     try:
-        outlines = outline_batch(batch, bytes(data), 0)
+        found = list(outlines(batch))
     except InvalidRecord:
         return
-    assert len(outlines) == 1
+    assert len(found) == 1
 
 
 @pytest.mark.parametrize("count", [0, 1, 3])
@@ -56,4 +55,4 @@ def test_a_wrong_count_is_an_invalid_record(count: int) -> None:
     data = bytearray(build([(5, b"k", b"v", [])] * 2, Codec.NONE))
     data[57:61] = count.to_bytes(4, "big")
     with pytest.raises(InvalidRecord):
-        outline_batch(RecordBatch(bytes(data)), bytes(data), 0)
+        list(outlines(RecordBatch(bytes(data))))

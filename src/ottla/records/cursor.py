@@ -96,6 +96,12 @@ class RecordCursor:
         value, _ = self._field(position)
         return Record(self.offset, self.timestamp, key, value)
 
+    def outline(self) -> Record:
+        """Decode the current record's key. The value is None for a tombstone, and empty otherwise."""
+        key, position = self._field(self._key_at)
+        size, _ = self._field_size(position)
+        return Record(self.offset, self.timestamp, key, None if size < 0 else b"")
+
     def decode(self) -> Record:
         """Decode all of the current record."""
         return decode_records(
@@ -107,15 +113,19 @@ class RecordCursor:
         )[0]
 
     def _field(self, position: i64) -> tuple[bytes | None, i64]:
+        size, position = self._field_size(position)
+        if size < 0:
+            return None, position
+        return self._payload[position : position + size], position + size
+
+    def _field_size(self, position: i64) -> tuple[i64, i64]:
         try:
             size, position = read_varint(self._payload, position)
         except (IndexError, VarintError):
             raise InvalidRecord("a record of the batch is truncated or malformed") from None
-        if size < 0:
-            return None, position
         if position + size > self.end:
             raise InvalidRecord("a record of the batch has a key or value that is longer than the record")
-        return self._payload[position : position + size], position + size
+        return size, position
 
 
 def records_without_headers(cursor: RecordCursor) -> Iterator[Record]:

@@ -5,13 +5,16 @@ offsets and sequences stay consistent. On the first pass, a batch with tombstone
 transaction gets a delete horizon in place of its base timestamp (KIP-534).
 
 Fully retained batches are copied unchanged. Partly retained messages of magic 0 and 1 become v2 batches.
+
+A small compressed batch can hold millions of records and headers, so records are decoded one at a time.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Protocol
+from typing import Final, Protocol
 
 from ottla.model import NO_OFFSET, NO_TIMESTAMP_MS, TimestampType
 from ottla.records.batch import (
@@ -22,9 +25,14 @@ from ottla.records.batch import (
     RecordBatch,
 )
 from ottla.records.builder import BatchBuilder, assemble
+from ottla.records.cursor import RecordCursor
 from ottla.records.legacy import LegacyBatch, split_any
-from ottla.records.outline import outline_batch, pick_records
 from ottla.records.record import Record
+
+PAUSE_EVERY_BYTES: Final = 32 * 1024
+
+Pause = Callable[[], None]
+"""Called after every `PAUSE_EVERY_BYTES` of a batch's records, because compiled loops never release the GIL."""
 
 
 class BatchRetention(Enum):
@@ -73,52 +81,69 @@ class FilterResult:
             self.last_offset_of_max_timestamp = last_offset
 
 
-def filter_batches(data: bytes, retention: RetentionFilter, *, now_ms: int, delete_retention_ms: int) -> FilterResult:
+def filter_batches(
+    data: bytes, retention: RetentionFilter, *, now_ms: int, delete_retention_ms: int, pause: Pause | None = None
+) -> FilterResult:
     """Filter the batches in `data` by `retention`, ignoring a truncated last one.
 
     Retained tombstones expire `delete_retention_ms` after `now_ms`. Raises `CorruptMessage` or `InvalidRecord`.
     """
     result = FilterResult()
     horizon_ms = min(now_ms + delete_retention_ms, (1 << 63) - 1)
-    position = 0
     for batch in split_any(data):
         fate, is_marker_of_nothing = retention.check_batch(batch)
-        size_bytes = int(batch.size_in_bytes)
-        result.bytes_read += size_bytes
-        position += size_bytes
+        result.bytes_read += int(batch.size_in_bytes)
         if fate == BatchRetention.DELETE:
             continue
-        records = outlines(batch, data, position - size_bytes)
-        retained = [index for index, record in enumerate(records) if retention.should_retain(batch, record)]
-        result.records_read += len(records)
-        if len(retained) == len(records) and records and not _needs_horizon(batch, records, is_marker_of_nothing):
-            _keep_unchanged(batch, len(records), result)
-        elif retained:
-            kept = pick(batch, retained)
-            _keep_records(batch, kept, result, is_marker_of_nothing, horizon_ms)
+        is_retained: list[bool] = []
+        has_tombstone = False
+        for record in outlines(batch, pause):
+            retains = retention.should_retain(batch, record)
+            is_retained.append(retains)
+            has_tombstone = has_tombstone or (retains and record.value is None)
+        result.records_read += len(is_retained)
+        count = is_retained.count(True)
+        lacks_horizon = isinstance(batch, RecordBatch) and not batch.has_delete_horizon
+        needs_horizon = lacks_horizon and (is_marker_of_nothing or has_tombstone)
+        if count and count == len(is_retained) and not needs_horizon:
+            _keep_unchanged(batch, count, result)
+        elif count:
+            _keep_records(batch, _pick(batch, is_retained, pause), horizon_ms if needs_horizon else None, result)
         elif fate == BatchRetention.RETAIN_EMPTY and isinstance(batch, RecordBatch):
             _keep_header(batch, result)
     return result
 
 
-def pick(batch: RecordBatch | LegacyBatch, indexes: list[int]) -> list[Record]:
-    """Fully decode the selected records of a batch, in order."""
+def outlines(batch: RecordBatch | LegacyBatch, pause: Pause | None = None) -> Iterator[Record]:
+    """Yield the records of a legacy batch, or the outlines of a v2 batch's. Raises as `RecordBatch.decode`."""
     if isinstance(batch, RecordBatch):
-        return pick_records(batch, indexes)
-    records = list(batch.records())
-    return [records[index] for index in indexes]
+        for cursor in _visit(batch, pause):
+            yield cursor.outline()
+    else:
+        yield from batch.records()
 
 
-def outlines(batch: RecordBatch | LegacyBatch, data: bytes, position: int) -> list[Record]:
-    """Return the records of a legacy batch, or the outlines of a v2 batch at a position in `data`."""
-    return outline_batch(batch, data, position) if isinstance(batch, RecordBatch) else list(batch.records())
+def _pick(batch: RecordBatch | LegacyBatch, is_wanted: list[bool], pause: Pause | None) -> Iterator[Record]:
+    """Fully decode the selected records."""
+    if isinstance(batch, RecordBatch):
+        for index, cursor in enumerate(_visit(batch, pause)):
+            if is_wanted[index]:
+                yield cursor.decode()
+    else:
+        for index, record in enumerate(batch.records()):
+            if is_wanted[index]:
+                yield record
 
 
-def _needs_horizon(batch: RecordBatch | LegacyBatch, retained: list[Record], is_marker_of_nothing: bool) -> bool:
-    """Return whether this pass must set the batch's delete horizon."""
-    if not isinstance(batch, RecordBatch) or batch.has_delete_horizon:
-        return False
-    return is_marker_of_nothing or any(record.value is None for record in retained)
+def _visit(batch: RecordBatch, pause: Pause | None) -> Iterator[RecordCursor]:
+    """Yield one cursor at each record."""
+    cursor = RecordCursor(batch, batch.payload())
+    paused_at = 0
+    while cursor.advance():
+        yield cursor
+        if pause is not None and int(cursor.end) - paused_at >= PAUSE_EVERY_BYTES:
+            paused_at = int(cursor.end)
+            pause()
 
 
 def _keep_unchanged(batch: RecordBatch | LegacyBatch, count: int, result: FilterResult) -> None:
@@ -132,27 +157,28 @@ def _keep_unchanged(batch: RecordBatch | LegacyBatch, count: int, result: Filter
 
 
 def _keep_records(
-    batch: RecordBatch | LegacyBatch,
-    retained: list[Record],
-    result: FilterResult,
-    is_marker_of_nothing: bool,
-    horizon_ms: int,
+    batch: RecordBatch | LegacyBatch, retained: Iterator[Record], horizon_ms: int | None, result: FilterResult
 ) -> None:
-    """Rebuild a batch that loses records or gains a delete horizon."""
-    needs_horizon = _needs_horizon(batch, retained, is_marker_of_nothing)
-    data = _rebuild(batch, retained, horizon_ms if needs_horizon else None)
-    rebuilt = RecordBatch(data)
+    """Rebuild a batch that loses records or gains a delete horizon. At least one record is retained."""
+    record = next(retained)
+    base_offset = batch.base_offset if isinstance(batch, RecordBatch) else int(record.offset)
+    builder = _builder_like(batch, base_offset, horizon_ms)
+    builder.append_at(record.offset - base_offset, record.timestamp, record.key, record.value, record.headers)
+    for record in retained:
+        builder.append_at(record.offset - base_offset, record.timestamp, record.key, record.value, record.headers)
+    builder.extend_to(batch.last_offset - base_offset)
+    if batch.timestamp_type == TimestampType.LOG_APPEND_TIME:
+        builder.set_append_time(batch.max_timestamp)
     result.keep(
-        data,
-        len(retained),
-        max_offset=int(retained[-1].offset),
-        max_timestamp_ms=rebuilt.max_timestamp,
+        builder.build(),
+        builder.count,
+        max_offset=int(record.offset),
+        max_timestamp_ms=builder.max_timestamp,
         last_offset=batch.last_offset,
     )
 
 
-def _rebuild(batch: RecordBatch | LegacyBatch, retained: list[Record], horizon_ms: int | None) -> bytes:
-    base_offset = batch.base_offset if isinstance(batch, RecordBatch) else int(retained[0].offset)
+def _builder_like(batch: RecordBatch | LegacyBatch, base_offset: int, horizon_ms: int | None) -> BatchBuilder:
     builder = BatchBuilder(codec=batch.codec, base_offset=base_offset)
     if isinstance(batch, RecordBatch):
         builder.leader_epoch = batch.partition_leader_epoch
@@ -165,12 +191,7 @@ def _rebuild(batch: RecordBatch | LegacyBatch, retained: list[Record], horizon_m
             horizon_ms = batch.delete_horizon_ms
     if horizon_ms is not None:
         builder.set_delete_horizon(horizon_ms)
-    for record in retained:
-        builder.append_at(record.offset - base_offset, record.timestamp, record.key, record.value, record.headers)
-    builder.extend_to(batch.last_offset - base_offset)
-    if batch.timestamp_type == TimestampType.LOG_APPEND_TIME:
-        builder.set_append_time(batch.max_timestamp)
-    return builder.build()
+    return builder
 
 
 def _keep_header(batch: RecordBatch, result: FilterResult) -> None:

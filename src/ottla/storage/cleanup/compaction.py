@@ -21,6 +21,7 @@ from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.index import MAX_RELATIVE_OFFSET
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import CLEANED_SUFFIX, LOG_OVERHEAD_BYTES, LOG_SUFFIX, OFFSET_INDEX_SUFFIX, Segment
+from ottla.system import share_gil
 
 READ_BYTES = 1 << 20  # not `Final`: the simulation lowers it
 _LENGTH_AT: Final = 8
@@ -124,22 +125,13 @@ class Compaction:
             if source.next_offset <= start:
                 continue
             for data in self._chunks(source):
-                position = 0
                 for batch in split_any(data):
-                    if batch.last_offset >= start and not self._put_keys(batch, data, position, start, transactions):
+                    if batch.last_offset >= start and not self._put_keys(batch, start, transactions):
                         return
-                    position += int(batch.size_in_bytes)
                 yield None
             self.offsets.reach(source.next_offset - 1)
 
-    def _put_keys(
-        self,
-        batch: RecordBatch | LegacyBatch,
-        data: bytes,
-        position: int,
-        start: int,
-        transactions: CleanedTransactions,
-    ) -> bool:
+    def _put_keys(self, batch: RecordBatch | LegacyBatch, start: int, transactions: CleanedTransactions) -> bool:
         """Add a batch's keys to the map. Returns False if the map filled up."""
         is_data = True
         if isinstance(batch, RecordBatch):
@@ -150,7 +142,7 @@ class Compaction:
                 is_data = not transactions.on_data_batch(batch)
         offsets = self.offsets
         if is_data:
-            for record in outlines(batch, data, position):
+            for record in outlines(batch, share_gil):
                 if record.key is not None and record.offset >= start:
                     if offsets.is_full:
                         return False
@@ -210,7 +202,9 @@ class Compaction:
 
     def _filter(self, data: bytes, new: Segment, retention: CompactionFilter) -> None:
         config = self._config
-        result = filter_batches(data, retention, now_ms=self._now_ms, delete_retention_ms=config.delete_retention_ms)
+        result = filter_batches(
+            data, retention, now_ms=self._now_ms, delete_retention_ms=config.delete_retention_ms, pause=share_gil
+        )
         for kept in result.output:
             batch = RecordBatch(kept) if kept[MAGIC_AT] == CURRENT_MAGIC else LegacyBatch(kept)
             new.append(kept, batch.last_offset, batch.max_timestamp)
