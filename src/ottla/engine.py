@@ -89,7 +89,7 @@ class Ticket:
 
 
 class Pending(Exception):
-    """An operation needs remote storage first. Repeat the call when `ticket` is durable, or report its error."""
+    """An operation must load data first. Repeat the call when `ticket` is durable, or report its error."""
 
     def __init__(self, ticket: Ticket) -> None:
         super().__init__()

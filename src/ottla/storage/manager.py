@@ -22,6 +22,7 @@ from ottla.engine import (
     EpochEndOffset,
     LogOffsets,
     Offload,
+    Pending,
     ReadLimit,
     ReadResult,
     RecordLog,
@@ -56,7 +57,7 @@ from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import REMEDY
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import ProducerState
-from ottla.storage.log.timestamp_search import offset_for_timestamp
+from ottla.storage.log.timestamp_search import offset_for_timestamp, prepare_search
 from ottla.storage.logdir.checkpointer import Checkpoint, Checkpointer
 from ottla.storage.logdir.directory import (
     DELETE_SUFFIX,
@@ -455,9 +456,14 @@ class LogManager:
     def offset_for_timestamp(self, partition: TopicPartition, timestamp_ms: int) -> TimestampOffset | None:
         log = self.log(partition)
         try:
-            return offset_for_timestamp(log, timestamp_ms)
+            if prepare_search(log, timestamp_ms):
+                return offset_for_timestamp(log, timestamp_ms)
         except OSError as error:
             raise KafkaStorageError(f"{partition} cannot be searched by timestamp: {error}") from error
+        offload = self._context.offload
+        next_iteration = Ticket(offload, NO_OFFSET, NO_OFFSET, NO_TIMESTAMP_MS, NO_OFFSET, is_durable=False)
+        offload.call_soon(next_iteration.settle)
+        raise Pending(next_iteration)
 
     def end_offset_for_epoch(self, partition: TopicPartition, leader_epoch: int) -> EpochEndOffset:
         return self.log(partition).end_offset_for_epoch(leader_epoch)

@@ -6,11 +6,16 @@ from random import Random
 import pytest
 
 from ottla.config.log_config import LogConfig
+from ottla.engine import Pending
+from ottla.model import MAX_TIMESTAMP
 from ottla.records.compression import Codec
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import LocalFileSystem
+from ottla.storage.log import timestamp_search
 from ottla.storage.log.segment import Segment
 from ottla.storage.log.timestamp_search import _offset_before, find_max_timestamp, find_timestamp
+from ottla.testing.clock import START_WALL_MS
+from tests.storage.harness import TOPIC_ID, TP, ManualOffload, make_batch, start_manager
 from tests.support.batches import batch
 
 
@@ -59,3 +64,25 @@ def test_no_record_is_built(segment):
         assert tracemalloc.get_traced_memory()[1] < 1_000_000  # the records take 3 MB
     finally:
         tracemalloc.stop()
+
+
+@pytest.mark.parametrize(
+    ("timestamp_ms", "offset", "pauses"), [(START_WALL_MS, 0, 0), (START_WALL_MS + 55, 6, 2), (MAX_TIMESTAMP, 9, 2)]
+)
+def test_a_search_after_a_restart_loads_indexes_in_steps(tmp_path, monkeypatch, timestamp_ms, offset, pauses):
+    monkeypatch.setattr(timestamp_search, "SEGMENTS_PER_STEP", 3)
+    manager = start_manager(tmp_path)
+    manager.create(TP, TOPIC_ID, LogConfig(segment_ms=1))
+    for number in range(10):
+        manager.begin_append(TP, make_batch(timestamp_ms=START_WALL_MS + 10 * number), leader_epoch=0)
+    manager.close()
+    offload = ManualOffload()
+    manager = start_manager(tmp_path, offload=offload)
+    for _ in range(pauses):
+        with pytest.raises(Pending) as raised:
+            manager.offset_for_timestamp(TP, timestamp_ms)
+        assert not raised.value.ticket.is_durable
+        offload.run_all()
+        assert raised.value.ticket.is_durable
+    assert manager.offset_for_timestamp(TP, timestamp_ms).offset == offset
+    manager.close()

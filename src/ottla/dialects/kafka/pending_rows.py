@@ -1,4 +1,4 @@
-"""Per-partition results that may have to wait for remote storage (`engine.Pending`)."""
+"""Per-partition results that may have to wait until data is loaded (`engine.Pending`)."""
 
 from __future__ import annotations
 

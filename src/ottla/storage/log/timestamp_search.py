@@ -7,6 +7,7 @@ Batch headers are scanned from there. Only a batch that can contain the result i
 from __future__ import annotations
 
 from bisect import bisect_left
+from typing import Final
 
 from ottla.engine import TimestampOffset
 from ottla.model import (
@@ -25,6 +26,10 @@ from ottla.records.cursor import RecordCursor
 from ottla.records.legacy import LegacyBatch
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import CURRENT_MAGIC, BatchSpan, Segment
+
+SEGMENTS_PER_STEP: Final = 100
+SEGMENT_BYTES_PER_STEP: Final = 1 << 30
+"""The indexes of this much data take up to 5 MB."""
 
 
 def find_timestamp(segment: Segment, timestamp_ms: int, from_offset: int) -> TimestampOffset | None:
@@ -108,6 +113,27 @@ def _read_batch(segment: Segment, span: BatchSpan) -> RecordBatch | LegacyBatch:
 
 def _epoch_of(batch: RecordBatch) -> int:
     return max(batch.partition_leader_epoch, NO_LEADER_EPOCH)
+
+
+def prepare_search(log: PartitionLog, timestamp_ms: int) -> bool:
+    """Load some of the segments' largest timestamps that a search needs, and return whether that was all.
+
+    After a restart they are known only from the indexes. Raises `OSError`.
+    """
+    if timestamp_ms < 0 and timestamp_ms != MAX_TIMESTAMP:
+        return True
+    count = size_bytes = 0
+    for segment in log.segments:
+        if segment.max_timestamp_ms == NO_TIMESTAMP_MS:
+            if count >= SEGMENTS_PER_STEP or size_bytes >= SEGMENT_BYTES_PER_STEP:
+                return False
+            segment.load_timestamps()
+            if segment.max_timestamp_ms != NO_TIMESTAMP_MS:  # otherwise the next call would get no further
+                count += 1
+                size_bytes += segment.size_bytes
+        if 0 <= timestamp_ms <= segment.max_timestamp_ms:
+            break
+    return True
 
 
 def offset_for_timestamp(log: PartitionLog, timestamp_ms: int) -> TimestampOffset | None:
