@@ -1,12 +1,14 @@
 """How long each kind of work keeps other clients waiting, with ten times the usual amount of data.
 
 A second connection sends ApiVersions without a pause. The figure is the most CPU time that the broker's event loop used
-during one of these requests, so other load on the machine hardly affects it.
+during one of these requests, so other load on the machine hardly affects it. For compaction, whose thread can hold the
+GIL, it is that of all threads.
 """
 
 from __future__ import annotations
 
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -14,14 +16,16 @@ from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any, Final
+from urllib.error import HTTPError
 from urllib.request import ProxyHandler, build_opener
 
 from benchmarks.report import Sheet, progress
 from benchmarks.systems import SYSTEMS
 from benchmarks.target import LoadFailed, Target, own_broker
-from benchmarks.wire import TIMEOUT_S, Connection, Frame, produce_request
+from benchmarks.wire import TIMEOUT_S, Connection, Frame, fetch_request, produce_request
 from ottla.model import MAX_TIMESTAMP
 from ottla.protocol.apis import API, ApiKey
+from ottla.protocol.messages.streams_group_heartbeat import Subtopology, Topology
 from ottla.records.compression import Codec
 from tests.support import wire
 from tests.support.batches import batch
@@ -34,6 +38,10 @@ WIDTH: Final = 100
 """Partitions in a topic."""
 CHANGES: Final = 1_000
 """ACLs or quotas in one request."""
+SEGMENTS: Final = 2_000
+SHARE_GROUPS: Final = 1_000
+SCRAPE_ATTEMPTS: Final = 10
+COMPACTION: Final = "Compaction of such a batch"
 PIPELINED: Final = 250
 SYSTEM: Final = "ottla-os"
 SETTINGS: Final = (
@@ -43,6 +51,7 @@ SETTINGS: Final = (
     "log.initial.task.delay.ms=0",
     "log.flush.offset.checkpoint.interval.ms=2000",
     "log.cleaner.backoff.ms=2000",
+    "group.streams.initial.rebalance.delay.ms=0",
     "offsets.retention.check.interval.ms=2000",
     "producer.id.expiration.check.interval.ms=2000",
     "transaction.remove.expired.transaction.cleanup.interval.ms=2000",
@@ -95,15 +104,22 @@ class _Audit:
         return f"{API[ApiKey[api]].name}, {CHANGES:,} in a request", partial(self.send, frames)
 
     def scrape(self) -> None:
-        with build_opener(ProxyHandler({})).open(
-            f"http://127.0.0.1:{self._http_port}/metrics", None, TIMEOUT_S
-        ) as page:
-            page.read()
+        """On a busy machine a scrape can time out. It goes on in the broker, and the next attempt waits for it."""
+        url = f"http://127.0.0.1:{self._http_port}/metrics"
+        for _ in range(SCRAPE_ATTEMPTS):
+            try:
+                with build_opener(ProxyHandler({})).open(url, None, TIMEOUT_S) as page:
+                    page.read()
+                return
+            except HTTPError as error:
+                progress(f"scrape: {error.read().decode().strip()}")
+        raise LoadFailed("no scrape succeeded")
 
     def compressed(self) -> Iterator[tuple[str, Work]]:
         topic = self._target.create_topic("compressed", WIDTH)
         large = batch(*[b'{"state":"ok"},' * 700] * 2000, codec=Codec.ZSTD)
-        many = batch(*[b"ok"] * 200_000, codec=Codec.ZSTD, headers=tuple((f"h{it}", b"ab") for it in range(12)))
+        keys, headers = [b"%d" % (it % 199_000) for it in range(200_000)], tuple((f"h{it}", b"ab") for it in range(12))
+        many = batch(*[b"ok"] * len(keys), keys=keys, codec=Codec.ZSTD, headers=headers)
         yield (
             f"Produce, {WIDTH} batches that decompress to 20 MB",
             partial(self.send, [_batches([topic], WIDTH, large)]),
@@ -119,6 +135,21 @@ class _Audit:
         )
         self.send([self._commit("lagging", ["many", "compressed"])])
         yield "Metrics scrape, with a group's lag in both", self.scrape
+        topic = self._target.create_topic("compacted", 1, {"cleanup.policy": "compact", "segment.ms": "1"})
+        self.send([_batches([topic], 1, many)])
+        yield COMPACTION, partial(self._compact, topic, len(many))
+
+    def _compact(self, topic: str, size_bytes: int) -> None:
+        """Roll the segment, and wait until its batch has lost its first record."""
+        self.send([_batches([topic], 1, batch(b"next", key=b"next"))])
+        fetch, deadline = Frame(fetch_request({topic: {0: 0}}), VERSIONS["FETCH"]), time.monotonic() + TIMEOUT_S
+        while time.monotonic() < deadline:
+            self._connection.send(fetch)
+            first = wire.batches_of(fetch.decode(self._connection.receive()).responses[0].partitions[0])[0]
+            if first.size_in_bytes != size_bytes:
+                return
+            time.sleep(1)
+        raise LoadFailed(f"{topic} was not compacted")
 
     def partitions(self) -> Iterator[tuple[str, Work]]:
         indexes = [{"topic": name, "name": name, "partitions": list(range(WIDTH))} for name in TOPICS]
@@ -151,6 +182,24 @@ class _Audit:
         self.send(self._commit(name, TOPICS[:1], 1) for name in NAMES)
         yield self.call("LIST_GROUPS")
         yield self.call("DESCRIBE_GROUPS", groups=NAMES)
+
+    def other_groups(self) -> Iterator[tuple[str, Work]]:
+        yield self.call("SHARE_GROUP_HEARTBEAT", group_id="shared", member_id="m", subscribed_topic_names=TOPICS)
+        yield "Initializing its share state", partial(time.sleep, 5)
+        yield self.call("DESCRIBE_SHARE_GROUP_OFFSETS", groups=[{"group_id": "shared", "topics": None}])
+        self._connection.send(metadata := _frame("METADATA", topics=[{"name": name} for name in TOPICS]))
+        rows = [{"partition_index": it} for it in range(WIDTH)]
+        topics = [
+            {"topic_id": it.topic_id, "partitions": rows} for it in metadata.decode(self._connection.receive()).topics
+        ]
+        yield self.call("SHARE_FETCH", group_id="shared", member_id="m", topics=topics, max_records=500, batch_size=500)
+        member: dict[str, Any] = {"member_id": "m", "subscribed_topic_names": ["many"]}
+        self.send(_frame("SHARE_GROUP_HEARTBEAT", group_id=f"share-{it}", **member) for it in range(SHARE_GROUPS))
+        topology = Topology(subtopologies=[Subtopology(subtopology_id=it, source_topics=[it]) for it in TOPICS])
+        member = {"group_id": "streams", "member_id": "m", "process_id": "p", "rebalance_timeout_ms": 60_000}
+        tasks: dict[str, Any] = {"active_tasks": [], "standby_tasks": [], "warmup_tasks": []}
+        yield self.call("STREAMS_GROUP_HEARTBEAT", topology=topology, **member, **tasks)
+        yield self.call("STREAMS_GROUP_DESCRIBE", group_ids=["streams"])
 
     def producers(self) -> Iterator[tuple[str, Work]]:
         fields = {"producer_epoch": 0, "base_sequence": 0}
@@ -196,19 +245,52 @@ _ANY_ACL: Final = {
 }
 
 
-def _longest_wait_ms(target: Target, work: Work) -> float:
-    schedstat, probe, longest = Path(f"/proc/{target.server.process.pid}/schedstat"), _frame("API_VERSIONS"), 0
+def _cpu_ns(pid: int, *, of_all_threads: bool) -> int:
+    paths = Path(f"/proc/{pid}").glob("task/*/schedstat") if of_all_threads else [Path(f"/proc/{pid}/schedstat")]
+    return sum(int(path.read_text().split()[0]) for path in paths)
+
+
+def _longest_wait_ms(target: Target, work: Work, *, of_all_threads: bool) -> float:
+    cpu_ns = partial(_cpu_ns, target.server.process.pid, of_all_threads=of_all_threads)
+    probe, longest = _frame("API_VERSIONS"), 0
     with Connection(target.address) as other, ThreadPoolExecutor(1) as thread:
         running = thread.submit(work)
-        before = int(schedstat.read_text().split()[0])
+        before = cpu_ns()
         while not running.done():
             other.send(probe)
             other.receive()
-            after = int(schedstat.read_text().split()[0])
+            after = cpu_ns()
             longest, before = max(longest, after - before), after
             time.sleep(0.001)
         running.result()
     return longest / 1e6
+
+
+def _put(sheet: Sheet, target: Target, name: str, work: Work) -> None:
+    sheet.put(SYSTEM, name, wait_ms := _longest_wait_ms(target, work, of_all_threads=name == COMPACTION))
+    progress(f"{name}: {wait_ms:.0f} ms")
+
+
+def _measure_cold_log(sheet: Sheet) -> None:
+    """Search a log of many segments after a restart."""
+    now_ms = int(time.time() * 1000)
+    with tempfile.TemporaryDirectory(prefix="bench-segments-") as folder:
+        with own_broker(SYSTEMS[SYSTEM], folder=Path(folder)) as target, Connection(target.address) as connection:
+            topic = target.create_topic("segments", 1, {"segment.ms": "1"})
+            batches = (batch(b"v", timestamp_ms=now_ms + 10 * it) for it in range(SEGMENTS))
+            _Audit(target, connection, 0).send(_batches([topic], 1, it) for it in batches)
+        with own_broker(SYSTEMS[SYSTEM], folder=Path(folder)) as target, Connection(target.address) as connection:
+            audit = _Audit(target, connection, 0)
+            for name, timestamp in (
+                (f"Opening a log of {SEGMENTS:,} segments", -1),
+                ("The first time lookup in it", MAX_TIMESTAMP),
+            ):
+                _put(
+                    sheet,
+                    target,
+                    name,
+                    audit.call("LIST_OFFSETS", topics=_each_partition([topic], timestamp=timestamp))[1],
+                )
 
 
 def measure_stalls() -> Sheet:
@@ -216,11 +298,12 @@ def measure_stalls() -> Sheet:
     options = ["--http", f"127.0.0.1:{http_port}", *(word for setting in SETTINGS for word in ("-o", setting))]
     with own_broker(SYSTEMS[SYSTEM], options) as target, Connection(target.address) as connection:
         audit = _Audit(target, connection, http_port)
-        for part in audit.compressed, audit.partitions, audit.groups, audit.producers, audit.security, audit.everything:
+        parts = audit.compressed, audit.partitions, audit.groups, audit.other_groups, audit.producers, audit.security
+        for part in *parts, audit.everything:
             for name, work in part():
-                sheet.put(SYSTEM, name, wait_ms := _longest_wait_ms(target, work))
-                progress(f"{name}: {wait_ms:.0f} ms")
+                _put(sheet, target, name, work)
         print(*(line for line in target.server.printed.splitlines() if "stalled" in line), sep="\n", file=sys.stderr)
+    _measure_cold_log(sheet)
     return sheet
 
 

@@ -96,11 +96,12 @@ def started(system: System, folder: Path | None = None) -> Iterator[Target]:
 
 
 @contextmanager
-def own_broker(system: System, options: Sequence[str] = ()) -> Iterator[Target]:
-    """Run one of Ottla's systems with more options, for loads that do not need the load generator."""
+def own_broker(system: System, options: Sequence[str] = (), folder: Path | None = None) -> Iterator[Target]:
+    """Like `started`, for one of Ottla's systems with more options, and without the load generator."""
     with (
         tempfile.TemporaryDirectory(prefix=f"bench-{system.name}-") as scratch,
-        running([*system.command(Path(scratch), 0), *options], Path(scratch) / "log") as server,
+        running([*system.command(folder or Path(scratch), 0), *options], Path(scratch) / "log") as server,
     ):
         yield Target(Path(), server.wait_until_ready(), server)
-        server.kill()
+        if folder is None:
+            server.kill()
