@@ -15,7 +15,7 @@ which `tests/engine/` checks:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol, TypeAlias, final
 
 from mypy_extensions import mypyc_attr
@@ -347,8 +347,8 @@ class RecordLog(Protocol):
 
     def size_bytes(self, partition: TopicPartition) -> int: ...
 
-    def producers(self, partition: TopicPartition) -> Sequence[ActiveProducer]:
-        """Return the state of the partition's active producers."""
+    def producers(self, partition: TopicPartition) -> Iterable[ActiveProducer]:
+        """Return the state of the partition's active producers. It is built on demand, since there may be millions."""
 
     def find_producer(self, partition: TopicPartition, producer_id: int) -> ActiveProducer | None:
         """Return one producer's state, including appends that are not durable yet."""

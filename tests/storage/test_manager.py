@@ -59,6 +59,17 @@ def test_created_partition_takes_records(tmp_path: Path) -> None:
     assert manager.size_bytes(TP) == manager.read(TP, 0, EVERYTHING).size_bytes
 
 
+def test_producers_are_described_on_demand_while_others_appear(tmp_path: Path) -> None:
+    manager = with_partition(tmp_path)
+    for producer_id in (1, 2):
+        manager.begin_append(TP, make_batch(producer=(producer_id, 0, 0)), leader_epoch=0)
+    producers = iter(manager.producers(TP))
+    assert next(producers).producer_id == 1
+    manager.begin_append(TP, make_batch(producer=(2, 0, 1)), leader_epoch=0)
+    manager.begin_append(TP, make_batch(producer=(3, 0, 0)), leader_epoch=0)
+    assert [(one.producer_id, one.last_sequence) for one in producers] == [(2, 1)]
+
+
 def test_creation_is_idempotent(tmp_path: Path) -> None:
     manager = with_partition(tmp_path)
     manager.begin_append(TP, make_batch(), leader_epoch=0)

@@ -147,7 +147,7 @@ def test_a_retry_of_old_records_is_a_duplicate(event):
         log.advance(601)
     assert log.append(b"once", **old) == 0
     log.advance(A_DAY_MS / 1000)
-    assert not log.logs.producers(TP)
+    assert not list(log.logs.producers(TP))
 
 
 def test_aborts_only_append_to_the_transaction_index():

@@ -8,7 +8,7 @@ Startup calls `open`, `find_logs`, `begin` (the first step that writes), `resolv
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -494,10 +494,10 @@ class LogManager:
         except OSError as error:
             raise KafkaStorageError(f"cannot read the size of {partition}: {error}") from error
 
-    def producers(self, partition: TopicPartition) -> Sequence[ActiveProducer]:
+    def producers(self, partition: TopicPartition) -> Iterable[ActiveProducer]:
         if not self._registry.location(partition).has_kafka_format:
             return ()
-        return [describe_producer(state) for state in self.log(partition).producers]
+        return map(describe_producer, list(self.log(partition).producers))
 
     def find_producer(self, partition: TopicPartition, producer_id: int) -> ActiveProducer | None:
         state = self.log(partition).producers.find(producer_id)

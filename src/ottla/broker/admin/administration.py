@@ -134,7 +134,7 @@ class Administration:
         """Bytes of a partition's segments. Raises `UnknownTopicOrPartition`, `KafkaStorageError`."""
         return self._log.size_bytes(partition)
 
-    def producers(self, partition: TopicPartition) -> Sequence[ActiveProducer]:
+    def producers(self, partition: TopicPartition) -> Iterable[ActiveProducer]:
         """The producers that a partition's log remembers. Raises as `size_bytes`."""
         return self._log.producers(partition)
 

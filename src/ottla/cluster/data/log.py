@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from uuid import UUID
 
@@ -271,8 +271,8 @@ class ClusterLog:
         led = self._find(partition)
         return 0 if led is None else led.size_bytes
 
-    def producers(self, partition: TopicPartition) -> Sequence[ActiveProducer]:
-        return [describe_producer(state) for state in self.log(partition).producers]
+    def producers(self, partition: TopicPartition) -> Iterable[ActiveProducer]:
+        return map(describe_producer, list(self.log(partition).producers))
 
     def find_producer(self, partition: TopicPartition, producer_id: int) -> ActiveProducer | None:
         state = self.log(partition).producers.find(producer_id)
