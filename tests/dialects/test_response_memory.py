@@ -64,6 +64,17 @@ async def test_paused_consumers_hold_spans_and_later_get_every_partition(room, p
 
 
 @on_broker(SETTINGS)
+async def test_a_request_is_no_longer_counted_once_its_response_waits_for_the_client(room):
+    await room.create("t")
+    await room.append("t", bytes(MIB - 1000))
+    consumer = await room.connect()
+    consumer.writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
+    consumer.send(everything(5000), 12)
+    await until(lambda: room.running.broker.responses.held_bytes)
+    assert room.running.server.request_memory.used_bytes == 0
+
+
+@on_broker(SETTINGS)
 async def test_a_fetch_that_has_to_copy_ends_at_its_allowance(room):
     await room.create("t", partitions=10, configs={"ottla.format": "jafka"})
     await room.ask(produce_request({"t": dict.fromkeys(range(10), batch(bytes(100_000)))}), 12)

@@ -197,6 +197,10 @@ class Stream(asyncio.BufferedProtocol):
         self.abort()
         self._hold(0)
 
+    def _hold_more(self, more_bytes: int) -> None:
+        self._hold(self._unsent + more_bytes)
+        self._account_again()  # the request is done, but the session reads no further while the stream is congested
+
     def _hold(self, unsent: int) -> None:
         if (unsent or self._unsent) and self._responses is not None:
             self._unsent = unsent
@@ -249,7 +253,7 @@ class Stream(asyncio.BufferedProtocol):
             self._queue.append(data)
             self._send()
         if self.is_congested and not self._is_closing:
-            self._hold(self._unsent + len(data))
+            self._hold_more(len(data))
 
     def write_parts(self, parts: Sequence[Part]) -> None:
         """Queue parts for sending, in order. Spans are released even if they are never sent."""
@@ -263,7 +267,7 @@ class Stream(asyncio.BufferedProtocol):
         if not (self._is_paused or self._is_warming):
             self._send()
         if self.is_congested and not self._is_closing:
-            self._hold(self._unsent + _memory_of(parts))
+            self._hold_more(_memory_of(parts))
 
     def pause_reading(self) -> None:
         self._account_again()
