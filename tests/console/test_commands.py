@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import time
+from urllib.parse import urljoin
 
 import pytest
 
@@ -107,7 +108,7 @@ def test_every_page_needs_a_login_if_there_is_a_sasl_listener(tmp_path):
     ):
         for console in (server, standalone):
             for path in concrete([*VIEWS, *ACTIONS]):
-                assert request(console, path).headers["Location"].lstrip(".").startswith("/login")
+                assert urljoin(path, request(console, path).headers["Location"]).startswith("/login")
             form = {"user": "ann", "password": "secret", "mechanism": "SCRAM-SHA-256"}
             response = request(console, "/login?next=//other.example", form | {"csrf": csrf_token(console, "/login")})
             assert response.headers["Location"] == "./"
