@@ -49,7 +49,7 @@ async def test_many_producers_stay_near_the_limit_and_all_finish(room, monkeypat
     await room.create("t")
     budget, used = memory(room), []
     update = budget.update
-    monkeypatch.setattr(budget, "update", lambda *arguments: (update(*arguments), used.append(budget.used_bytes)))
+    monkeypatch.setattr(budget, "update", lambda *arguments: update(*arguments) or used.append(budget.used_bytes))
     producers = [WireBroker(room.address, await room.connect()) for _ in range(20)]
 
     async def produce(producer):

@@ -129,7 +129,8 @@ class Stream(asyncio.BufferedProtocol):
             return memoryview(self._early)
         buffer = self._session.get_buffer()
         if self._memory is not None and self._memory.is_full:
-            return buffer[: self._memory.read_bytes(self._buffered)]
+            size = self._memory.read_bytes(self._buffered)
+            return buffer[:size]
         return buffer
 
     def buffer_updated(self, nbytes: int) -> None:
