@@ -81,12 +81,15 @@ class Gap:
     is_start: bool
     sought: float = math.inf
     """The position before the gap, which a seek may have put below it."""
+    resets_to_end: bool = False
+    """Whether a trimmed position also excuses the records that are left."""
 
     def check(self, partition):
         for offset in self.offsets:
             write = partition.by_offset.get(offset)
             if write is not None and write.transaction.state == COMMITTED:
-                is_trimmed = min(self.offsets.start, self.sought) < partition.trimmed_to
+                first = min(self.offsets.start, self.sought) if self.resets_to_end else offset
+                is_trimmed = first < partition.trimmed_to
                 is_excused = is_trimmed and (self.is_reported or self.is_start)
                 require(is_excused, "skipped record", self.member, f"at {self.at:.3f}", partition, self.offsets)
 
@@ -303,8 +306,9 @@ class Member(Application, RebalanceListener):
         if offset > tenure.cleared:
             is_reported = any(str(partition) in warning for warning in self.warnings[tenure.warnings :])
             is_start |= tenure.is_restarted
+            offsets, resets_to_end = range(tenure.cleared, offset), self.group.auto_offset_reset == "latest"
             self.stage.gaps.append(
-                Gap(self, self.loop.now, log, range(tenure.cleared, offset), is_reported, is_start, tenure.reached)
+                Gap(self, self.loop.now, log, offsets, is_reported, is_start, tenure.reached, resets_to_end)
             )
             tenure.cleared, tenure.is_restarted = offset, False
         return tenure
