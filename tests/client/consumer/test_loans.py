@@ -60,6 +60,23 @@ def test_a_loan_expires():
     ScriptedCluster().run(work)
 
 
+def test_loans_stay_small_for_slow_work_that_keeps_their_timer_from_running(monkeypatch):
+    """Under gevent, heartbeats wait until a loan is used up."""
+    monkeypatch.setattr(loan, "LOAN_SECONDS", -1)
+    cluster = ScriptedCluster()
+    cluster.fill(0, *[b"v"] * 100)
+
+    async def work():
+        async with Consumer(BOOTSTRAP, auto_offset_reset="earliest") as consumer:
+            await consumer.assign([T0])
+            for _ in range(3):
+                *_, lent = await async_consumer.borrow_records(consumer, None, None, prepares=True)
+                assert lent.size == 8
+                lent.rows.clear()
+
+    cluster.run(work)
+
+
 @pytest.mark.parametrize("seed", range(2))
 def test_other_calls_see_exactly_the_records_that_were_taken(consumer, partition, seed):
     rng, position = random.Random(seed), 0

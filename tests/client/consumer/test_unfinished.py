@@ -1,6 +1,7 @@
 """However a program ends, a record whose processing may be unfinished is not committed, and a finished one is."""
 
 import asyncio
+import pickle
 import signal
 import subprocess
 import sys
@@ -117,6 +118,25 @@ async def commits_part_of_a_batch(consumer):
             raise ZeroDivisionError
 
 
+async def leaves_a_batch(consumer, last=2, commits=False):
+    await consumer.next_batch(max_records=2)
+    for record in (await consumer.next_batch()).records:
+        if commits:
+            await consumer.commit({T0: record.offset + 1})
+        if record.offset == last:
+            break
+
+
+async def polls_after_leaving_a_batch(consumer):
+    next(iter((await consumer.next_batch(max_records=2)).records))
+    await consumer.next_record()
+
+
+async def pickles_a_batch(consumer):
+    batch = await consumer.next_batch(max_records=3)
+    assert pickle.loads(pickle.dumps(batch)) == batch
+
+
 @pytest.mark.parametrize("start", ["subscribe", "assign_topics"])
 @pytest.mark.parametrize(
     ("program", "offset"),
@@ -135,6 +155,12 @@ async def commits_part_of_a_batch(consumer):
         (is_closed_by_another_task, UNFINISHED),
         (partial(is_closed_by_another_task, poll=asyncio.create_task), UNFINISHED),
         (commits_part_of_a_batch, UNFINISHED),
+        (leaves_a_batch, UNFINISHED),
+        (partial(leaves_a_batch, last=3), UNFINISHED),
+        (partial(leaves_a_batch, commits=True), FINISHED),
+        (partial(leaves_a_batch, last=4), 5),
+        (polls_after_leaving_a_batch, FINISHED),
+        (pickles_a_batch, FINISHED),
     ],
 )
 def test_an_asyncio_program(start, program, offset):
@@ -206,6 +232,13 @@ def raises(consumer, error, block=lambda it: it):
         raise error
 
 
+def dismisses_ctrl_c_in_a_batch(consumer):
+    consumer.next_batch(max_records=2)
+    with consumer, suppress(KeyboardInterrupt):
+        for _ in consumer.next_batch().records:
+            raise KeyboardInterrupt
+
+
 def drops_a_generator(consumer):
     def records():
         with consumer:
@@ -254,6 +287,7 @@ def handler_that_deletes_its_arguments(consumer):
         (partial(raises, error=SystemExit), UNFINISHED),
         (partial(raises, error=KeyboardInterrupt), UNFINISHED),
         (partial(raises, error=KeyboardInterrupt, block=closing), UNFINISHED),
+        (dismisses_ctrl_c_in_a_batch, UNFINISHED),
         (drops_a_generator, UNFINISHED),
         (is_closed_by_another_thread, UNFINISHED),
         (partial(is_signalled, make_handler=lambda it: lambda *_: it.close()), UNFINISHED),

@@ -93,6 +93,29 @@ async def test_an_assigned_consumer_that_never_polled_commits_nothing(scene):
     assert await scene.committed() is None
 
 
+@pytest.mark.parametrize("seek", ["seek", "seek_to_beginning", "seek_to_committed"])
+async def test_an_assigned_consumer_that_inspects_or_replays_leaves_the_offsets_alone(scene, seek):
+    await scene.fill(5)
+    await (await scene.consumer()).commit({scene.first: 3})
+    consumer = await scene.reader()
+    await getattr(consumer, seek)(*([scene.first, 1] if seek == "seek" else []))
+    await read(consumer, 1)
+    await consumer.close()
+    assert await scene.committed() == 3
+
+
+async def test_an_assigned_consumer_may_choose_its_first_offset_and_retry(scene):
+    await scene.fill(5)
+    for start, expected in ((1, 2), (None, 3)):
+        consumer = await scene.reader()
+        if start is not None:
+            await consumer.seek(scene.first, start)
+        await consumer.seek(scene.first, *await offsets(consumer, 1))
+        await read(consumer, 1)
+        await consumer.close()
+        assert await scene.committed() == expected
+
+
 async def test_a_rebalance_commits_first_so_that_nothing_is_read_twice(scene, protocol):
     for partition in scene.both:
         await scene.fill(2, partition)

@@ -42,6 +42,7 @@ from ottla.client.errors import ClientClosed, NotAssigned
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, with_metadata
 from ottla.client.list_offsets import OffsetAndTimestamp, OffsetResults, list_offsets
+from ottla.client.logs import client_logger
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.validation import checked_arguments, conform, hot_path
 from ottla.clock import Clock, SystemClock, real_monotonic
@@ -54,6 +55,7 @@ from ottla.times import check_timestamp
 if TYPE_CHECKING:
     from ottla.client.consumer.group_consumer import GroupConsumer
 
+_log = client_logger(__name__)
 
 T = TypeVar("T")
 Borrowed = tuple[ConsumerRecord, Deserializers | None, Loan | None]
@@ -135,8 +137,8 @@ class Consumer:
     async def close(self) -> None:
         """Auto-commit if enabled, leave the group and disconnect.
 
-        The last record or batch is committed only if the task that read it closes the consumer, and is not handling
-        an exception.
+        The last record or batch is committed only if the task that read it closes the consumer, is not handling
+        an exception, and has not left a loop over the batch early.
 
         Iteration ends in all tasks, and other pending calls raise `ClientClosed`. An exception from the rebalance
         listener is raised after the consumer has closed. Later offset lookups and commits reconnect.
@@ -201,7 +203,7 @@ class Consumer:
         """Replace the assignment. Retained partitions keep their position.
 
         New ones start at the group's committed offset if there is one, or else at `auto_offset_reset`. With a group,
-        auto-commit applies as it does to a member.
+        auto-commit applies as it does to a member, unless a seek replaces a committed offset before the first poll.
 
         Args:
             partitions: The partitions to read.
@@ -347,6 +349,7 @@ class Consumer:
         group = self._require_group()
         states = dict(self._subscription.states)
         committed = await group.committed(list(states)) if states else {}
+        group.note_own_start()
         for partition, state in states.items():
             self._collector.forget(state)
             group.start_at(state, committed.get(partition))
@@ -405,7 +408,7 @@ class Consumer:
         if target.offset < 0:
             raise OffsetOutOfRange(f"{partition}: offset {target.offset} is negative")
         state = self._subscription.state(partition)
-        self._collector.forget(state)
+        self._before_seek(state)
         state.seek(target.offset, target.leader_epoch)
         if not state.is_pinned:
             state.topic_id = ZERO_TOPIC_ID  # the offset is meant for the current topic of that name
@@ -450,9 +453,14 @@ class Consumer:
     def _seek_to_time(self, partitions: Sequence[Partitions], timestamp_ms: int) -> None:
         self._cluster.check_loop()
         for state in self._subscription.chosen(partitions):
-            self._collector.forget(state)
+            self._before_seek(state)
             state.seek_to_time(timestamp_ms)
         self._fetcher.kick_soon()
+
+    def _before_seek(self, state: PartitionState) -> None:
+        self._collector.forget(state)
+        if self._group is not None:
+            self._group.note_seek(state.partition)
 
     @hot_path
     async def position(self, partition: TopicPartition) -> int:
@@ -861,10 +869,26 @@ def settle_last(consumer: Consumer, *, is_finished: bool, kept: Collection[Topic
     collector = consumer._collector
     collector.recall()
     if collector.last_returned is not None and collector.last_returned[0].partition not in kept:
-        if not is_finished:
+        if not is_finished or _has_left_batch(consumer):
             collector.unread_last()
             consumer._fetcher.kick_soon()
         collector.acknowledge()
+
+
+def _has_left_batch(consumer: Consumer) -> bool:
+    """Return whether the application has stopped in the middle of the last batch. Logs what that does to commits."""
+    last, records = consumer._collector.last_returned, consumer._collector.last_batch
+    if last is None or records is None or not records.unreached:
+        return False
+    state, seek_count, offset = last
+    if state.seek_count == seek_count and consumer._group is not None and consumer._group.auto_commits:
+        _log.warning(
+            "%s will be read again from offset %d, because a loop over its last batch ended %d records early",
+            state.partition,
+            offset,
+            records.unreached,
+        )
+    return True
 
 
 def hold_position(consumer: Consumer) -> None:

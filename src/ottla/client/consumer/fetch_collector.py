@@ -15,6 +15,7 @@ from ottla.client.consumer.fetch_buffer import FetchBuffer, FetchedPartition
 from ottla.client.consumer.loan import Loan
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord, deserialized, new_tuple
 from ottla.client.consumer.subscription import PartitionState
+from ottla.client.consumer.unfinished import WatchedRecords
 from ottla.client.deserializing import Deserializers, Preparations
 from ottla.client.serializers import Deserializer
 from ottla.clock import real_monotonic
@@ -80,6 +81,8 @@ class FetchCollector:
         """The time from which a poll must yield to the event loop, even if a record is buffered."""
         self.last_returned: tuple[PartitionState, int, int] | None = None
         """The partition, seek count and first offset of the result that the application may still be processing."""
+        self.last_batch: WatchedRecords | None = None
+        """The records of that result, if it is a batch."""
 
     def take_batch(self, end: int = NO_LIMIT, max_records: int = NO_LIMIT) -> ConsumerBatch | None:
         """Return the next batch, or its part below the offset `end`, which is not empty. Raises a partition's error."""
@@ -90,9 +93,8 @@ class FetchCollector:
         self.last_returned = (state, state.seek_count, batch.records[start].offset)
         count = min(max_records, opened.count_before(end))
         self._advance(opened, count)
-        if count == len(batch.records):
-            return batch
-        return replace(batch, records=batch.records[start : opened.index], next_offset=state.position)
+        records = self.last_batch = WatchedRecords(opened.rows[start : opened.index])
+        return ConsumerBatch(batch.partition, records, state.position, batch.leader_epoch, batch.high_watermark)
 
     def take_record(self, deserialize: object = True) -> ConsumerRecord | None:
         """Return the next record. If a deserializer raises, the position stays at that record until the next call.
@@ -105,6 +107,7 @@ class FetchCollector:
         row = opened.rows[opened.index]
         record = opened.record_of(row)
         self.last_returned = (opened.state, opened.state.seek_count, row.offset)
+        self.last_batch = None
         self._advance(opened, 1)
         if not deserialize or (self._key_deserializer is None and self._value_deserializer is None):
             return record
@@ -175,6 +178,7 @@ class FetchCollector:
         """Note that the application has finished with everything that it received."""
         self.recall()
         self.last_returned = None
+        self.last_batch = None
 
     def acknowledge_before(self, partition: TopicPartition, offset: int) -> None:
         """Note that the application has finished with a partition's records below `offset`."""
@@ -262,7 +266,9 @@ class FetchCollector:
             return
         self._loan = None
         lent, taken = loan.size, loan.recall()
-        if taken < lent or taken == self._loan_records:
+        if taken == lent and loan.is_overdue:  # its timer cannot run if the loop is a greenlet
+            self._loan_records = max(MIN_LOAN_RECORDS, self._loan_records // 2)
+        elif taken < lent or taken == self._loan_records:
             self._loan_records = min(MAX_LOAN_RECORDS, max(MIN_LOAN_RECORDS, 2 * taken))
         if taken:
             assert opened is not None

@@ -100,7 +100,9 @@ class GroupConsumer:
         self._reported: KafkaError | None = None
         """An error of the membership's tasks, which only a poll raises."""
         self._commits = 0
-        self._commits_in_transactions = False
+        self._keeps_own_offsets = False
+        """Whether the application manages the offsets of the partitions that it assigns itself."""
+        self._polls_before_assign = 0
         self.identity = NON_MEMBER
 
     # ---- lifecycle
@@ -115,9 +117,25 @@ class GroupConsumer:
 
     @property
     def auto_commits(self) -> bool:
-        """Without a subscription, a consumer that has never polled or that uses transactions does not."""
-        is_reading = self._gate.polls > 0 and not self._commits_in_transactions
+        """Without a subscription, a consumer that has not polled yet or that manages its offsets does not."""
+        is_reading = self._gate.polls > self._polls_before_assign and not self._keeps_own_offsets
         return self._settings.enable_auto_commit and (self.is_subscribed or is_reading)
+
+    def note_seek(self, partition: TopicPartition) -> None:
+        """An assigned consumer that replaces a committed offset before it polls may only be inspecting or replaying."""
+        if partition in self._committed:
+            self.note_own_start()
+
+    def note_own_start(self) -> None:
+        """Turn auto-commit off if an assigned consumer has not polled yet."""
+        is_starting = self._gate.polls == self._polls_before_assign and self._commit_timer is not None
+        if is_starting and not self.is_subscribed and not self._keeps_own_offsets:
+            self._keeps_own_offsets = True
+            _log.warning(
+                "auto-commit is off for group %s, because the consumer seeks before its first poll; "
+                "set enable_auto_commit=False, and call commit if the group's offsets should move",
+                self._settings.group_id,
+            )
 
     @asynccontextmanager
     async def _changing_subscription(self) -> AsyncIterator[None]:
@@ -140,6 +158,7 @@ class GroupConsumer:
             for state in self._set_assignment(partitions):
                 self.start_at(state, committed.get(state.partition))
             if self._commit_timer is None:
+                self._polls_before_assign = self._gate.polls
                 self._set_commit_timer()
 
     async def subscribe(self, topics: Sequence[str], pattern: str | None, listener: RebalanceListener) -> None:
@@ -258,7 +277,7 @@ class GroupConsumer:
         """Return the identity under which the partitions are owned. After a removal it stays, and fences commits."""
         if self.is_subscribed and self._settings.enable_auto_commit:
             raise ValueError("committing offsets in a transaction requires GroupSettings(enable_auto_commit=False)")
-        self._commits_in_transactions = True
+        self._keeps_own_offsets = True
         return GroupMetadata(self._settings.group_id, self._committer)
 
     # ---- the listener

@@ -44,6 +44,10 @@ class Loan:
         self._timer = asyncio.get_running_loop().call_later(LOAN_SECONDS, self._withdraw)
         _loans.add(self)
 
+    @property
+    def is_overdue(self) -> bool:
+        return asyncio.get_running_loop().time() > self._timer.when()
+
     def recall(self) -> int:
         """Withdraw the remaining records, and return how many were taken."""
         self._timer.cancel()

@@ -1,7 +1,8 @@
 """Decides whether the application has finished with its last record or batch when it closes a consumer.
 
 A poll or a commit confirms the earlier records. Closing confirms them only if it comes from the code that polled, in
-its normal flow. In any other case they stay uncommitted, since repeating a record is better than losing it.
+its normal flow, and no loop over the batch has ended early. In any other case they stay uncommitted, since repeating a
+record is better than losing it.
 """
 
 from __future__ import annotations
@@ -10,11 +11,32 @@ import asyncio
 import inspect
 import signal
 import threading
+from collections.abc import Iterator
+from operator import length_hint
 from types import FrameType
 
 from ottla.client.logs import client_logger
+from ottla.records.record import Record
 
 _log = client_logger(__name__)
+
+
+class WatchedRecords(list[Record]):
+    """A batch's records. Their iterator reveals a `break`, or an exception that was dismissed before closing."""
+
+    _iterator: Iterator[Record] | None = None
+
+    def __iter__(self) -> Iterator[Record]:
+        self._iterator = super().__iter__()  # the list's own, so a loop costs nothing extra
+        return self._iterator
+
+    def __reduce__(self) -> tuple[type[list[Record]], tuple[list[Record]]]:
+        return list, (self[:],)
+
+    @property
+    def unreached(self) -> int:
+        """The number of records that the latest loop has not reached; 0 if there was none."""
+        return length_hint(self._iterator)
 
 
 def has_task_finished(reader: asyncio.Task[object] | None, subscriber: asyncio.Task[object] | None) -> bool:
