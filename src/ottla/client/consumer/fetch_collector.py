@@ -247,7 +247,8 @@ class FetchCollector:
         opened = self._opened
         if opened is None:
             return None
-        rows = opened.rows[opened.index : opened.index + min(self._loan_records, opened.count_before(end))]
+        count = min(self._loan_records, opened.count_before(end))
+        rows = opened.rows[opened.index : opened.index + count]
         functions: dict[int, Deserializers] = {}
         if preparations is not None:
             for row in rows:
