@@ -7,7 +7,7 @@ import struct
 import pytest
 
 from ottla.broker.adapters.value_fetch import ValueFetch
-from ottla.broker.runtime.response_memory import ENTRY_BYTES
+from ottla.broker.runtime.response_memory import ENTRY_BYTES, FETCH_PATIENCE_SECONDS
 from ottla.errors import FetchSessionIdNotFound
 from ottla.model import TopicPartition
 from ottla.protocol.messages.fetch import FetchResponse
@@ -91,7 +91,8 @@ async def test_a_waiting_fetch_is_counted_and_ends_early_for_other_work(room):
     await until(lambda: memory.is_full)
     second.send(request, 12)
     await until(lambda: memory._patience)
-    room.running.advance(6)
+    room.running.advance(2 * FETCH_PATIENCE_SECONDS)
+    await until(lambda: memory.evictions)
     async with asyncio.timeout(SECONDS):
         while not first.has_received:
             room.running.advance(0.01)

@@ -3,7 +3,7 @@
 import pytest
 
 from ottla.broker.runtime.heap import PEAK_BYTES, QUIET_SECONDS, HeapTrimmer
-from ottla.broker.runtime.response_memory import PATIENCE_SECONDS, STEP_BYTES, ResponseMemory
+from ottla.broker.runtime.response_memory import FETCH_PATIENCE_SECONDS, PATIENCE_SECONDS, STEP_BYTES, ResponseMemory
 from ottla.broker.runtime.time_slices import TimeSlices
 from ottla.broker.runtime.waiting import Promise
 from ottla.clock import Timers
@@ -45,9 +45,9 @@ class Budget:
 
 
 class Holder:
-    def __init__(self, memory, size):
+    def __init__(self, memory, size, is_fetch=False):
         self.memory, self.is_evicted = memory, False
-        memory.hold(self, size + memory.exempt_bytes)
+        memory.hold(self, size + memory.exempt_bytes, is_fetch)
 
     def give_up_memory(self):
         self.is_evicted = True
@@ -111,6 +111,16 @@ def test_only_the_slowest_holder_is_evicted_and_only_for_waiting_work(budget):
     assert not paused.is_evicted
     budget.run(PATIENCE_SECONDS / 2)
     assert (paused.is_evicted, reading.is_evicted, budget.ended) == (True, False, ["large"])
+
+
+def test_a_waiting_fetch_ends_long_before_a_slow_reader_is_closed(budget):
+    reader, fetch = Holder(budget.memory, 3 * LIMIT // 4), Holder(budget.memory, LIMIT // 2, is_fetch=True)
+    budget.run(600)
+    budget.start("large", 10)
+    budget.run()
+    assert not fetch.is_evicted
+    budget.run(FETCH_PATIENCE_SECONDS)
+    assert (fetch.is_evicted, reader.is_evicted, budget.ended) == (True, False, ["large"])
 
 
 def test_holders_are_evicted_at_twice_the_limit(budget):

@@ -5,7 +5,8 @@ builds a response in steps. As their sum nears `ottla.queued.max.response.bytes`
 
 1. Fetches return less (`allowance`), which never delays them.
 2. Claims wait. The oldest ignores all other claims, so work cannot deadlock, and each claim becomes the oldest in turn.
-3. If held memory blocks the oldest claim for long, or doubles the limit, the slowest holders must give theirs up.
+3. If held memory blocks the oldest claim, fetches that wait for records end early, which harms nobody.
+4. If it still does for long, or doubles the limit, the slowest holders must give theirs up.
 """
 
 from __future__ import annotations
@@ -26,6 +27,8 @@ SPAN_BYTES: Final = 256
 STEP_BYTES: Final = 16 * 1024
 """What one step is assumed to allocate: it decodes 64 array elements or builds 32 entries."""
 PATIENCE_SECONDS: Final = 5.0
+FETCH_PATIENCE_SECONDS: Final = 0.1
+"""Not zero, or idle consumers would end each other's waits without a pause."""
 
 
 class Holder(Protocol):
@@ -52,9 +55,11 @@ class ResponseMemory:
         self._time_slices = time_slices
         self._heap = heap
         self._holders: dict[Holder, tuple[int, float]] = {}  # size and time of the last progress
+        self._fetches: set[Holder] = set()  # the holders that wait for records
         self._line: dict[Claim, None] = {}  # oldest first
         self._waiting: dict[Claim, Callable[[], None]] = {}
         self._patience: Timer | None = None
+        self._fetch_patience: Timer | None = None
 
     @property
     def is_full(self) -> bool:
@@ -66,12 +71,16 @@ class ResponseMemory:
 
     # -- held memory --
 
-    def hold(self, holder: Holder, size_bytes: int) -> None:
+    def hold(self, holder: Holder, size_bytes: int, is_fetch: bool = False) -> None:
         """Record that `holder` has made progress and now holds `size_bytes`. Growth may evict other holders."""
         size_bytes = max(0, size_bytes - self.exempt_bytes)
         before = self._holders.pop(holder, (0, 0.0))[0]
         if size_bytes:
             self._holders[holder] = size_bytes, self._clock.monotonic()
+        if size_bytes and is_fetch:
+            self._fetches.add(holder)
+        else:
+            self._fetches.discard(holder)
         self._note_peak()
         self.held_bytes += size_bytes - before
         if size_bytes < before:
@@ -87,14 +96,20 @@ class ResponseMemory:
         self._evict(self.limit_bytes - 1)
         self._wake()
 
-    def _evict(self, target_bytes: int) -> None:
+    def _end_fetches(self) -> None:
+        self._fetch_patience = None
+        if self._waiting:
+            self._evict(self.limit_bytes - 1, only_fetches=True)
+            self._wake()
+
+    def _evict(self, target_bytes: int, *, only_fetches: bool = False) -> None:
         """Evict by size and time without progress."""
         now = self._clock.monotonic()
         waste = {holder: (size * (now - since), size) for holder, (size, since) in self._holders.items()}
         for holder in sorted(waste, key=waste.__getitem__, reverse=True):
             if self.held_bytes <= target_bytes:
                 return
-            if holder in self._holders:
+            if holder in self._holders and (holder in self._fetches or not only_fetches):
                 self.evictions += 1
                 holder.give_up_memory()
 
@@ -158,9 +173,11 @@ class ResponseMemory:
             if self._has_room(claim, claim.wanted_bytes):
                 self._time_slices.wait(self._waiting.pop(claim))
         if next(iter(self._line)) in self._waiting:
+            now = self._clock.monotonic()
             if self._patience is None:
-                deadline = self._clock.monotonic() + PATIENCE_SECONDS
-                self._patience = self._timers.call_at(deadline, self._lose_patience)
+                self._patience = self._timers.call_at(now + PATIENCE_SECONDS, self._lose_patience)
+            if self._fetch_patience is None and self._fetches:
+                self._fetch_patience = self._timers.call_at(now + FETCH_PATIENCE_SECONDS, self._end_fetches)
         elif self._patience is not None:
             self._patience.cancel()
             self._patience = None

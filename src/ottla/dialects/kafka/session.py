@@ -200,7 +200,7 @@ class KafkaSession:
             before = self._held_bytes
             self._held_bytes += more_bytes
             if max(before, self._held_bytes) > self._responses.exempt_bytes:
-                self._responses.hold(self, self._held_bytes)
+                self._responses.hold(self, self._held_bytes, self._api_key == _FETCH)
 
     def _report_stall(self, started_at: float) -> None:
         context = self._context
