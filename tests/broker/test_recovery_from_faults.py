@@ -8,6 +8,7 @@ from unittest.mock import patch
 
 import pytest
 
+from ottla.broker.metadata.controller import MANY_PARTITIONS
 from ottla.errors import CoordinatorNotAvailable, KafkaStorageError, NotCoordinator
 from ottla.storage.tools.repair import repair_partition
 from tests.simulation.clients.admin import Admin
@@ -178,6 +179,15 @@ async def test_topic_already_exists_is_returned_only_once_the_topic_is_durable(w
     quorum = world.machine.process.server.broker.metadata.quorum
     assert quorum.high_watermark == quorum.log_end_offset
     await first
+
+
+@pytest.mark.parametrize("partitions", [1, MANY_PARTITIONS])
+@simulated()
+async def test_a_topic_whose_flush_has_failed_does_not_already_exist(world, client, partitions):
+    world.machine.disk.sync_fails = lambda path: "__cluster_metadata" in path
+    for _ in range(2):
+        with pytest.raises(KafkaStorageError):
+            await client.create("t", partitions, {})
 
 
 @simulated({"log.dirs": "/data,/more"})

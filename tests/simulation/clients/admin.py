@@ -42,13 +42,11 @@ class Admin(Client):
         configs = [{"name": setting, "value": str(value)} for setting, value in settings.items()]
         request = {"name": name, "num_partitions": count, "replication_factor": 1, "configs": configs}
         (result,) = (await self.call("CREATE_TOPICS", topics=[request], timeout_ms=30_000)).topics
-        is_retry = result.error_code == errors.TopicAlreadyExists.code
-        if is_retry:
+        if result.error_code == errors.TopicAlreadyExists.code:
             (result,) = (await self.call("METADATA", topics=[{"name": name}], allow_auto_topic_creation=False)).topics
         check(result.error_code)
         topic = Topic(name, result.topic_id, settings)
-        if not is_retry:
-            self.world.durability.check_topic(topic)
+        self.world.durability.check_topic(topic)
         self.model.grow(topic, count)
         return topic
 

@@ -189,6 +189,8 @@ class MetadataController(ABC):
         chunk: list[NewTopic] = []
         left = PARTITIONS_PER_BATCH
         valid = [topic for topic in topics if errors[topic.name] is None]
+        if not valid:  # a rejection must also wait for the earlier changes that it reveals
+            ticket = (yield from self.change(lambda: Decision((), None), validate_only=validate_only)).ticket
         companions = {topic.name for topic in valid}
         for number, topic in enumerate(valid, 1):
             chunk.append(topic)
