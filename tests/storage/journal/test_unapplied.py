@@ -113,6 +113,15 @@ def test_the_entries_of_a_deleted_topic_are_dropped(unmounted):
     assert not set_aside(disk) and not disk.exists(JOURNAL)
 
 
+def test_waiting_entries_outlast_a_restore_of_metadata_without_their_topic(unmounted):
+    disk, expected = unmounted
+    Storage(disk, has_topic=exists).stop()
+    elect(disk, 0)
+    Storage(disk, has_topic=is_deleted).stop()
+    mount(disk)
+    Storage(disk, has_topic=exists).check_durable(expected)
+
+
 @pytest.mark.parametrize("obstacle", ["older metadata", "cut metadata", "full disk"])
 def test_the_whole_journal_is_kept_if_its_entries_cannot_wait(unmounted, obstacle):
     disk, expected = unmounted

@@ -185,7 +185,9 @@ class _Replay:
         return bool(bases) and bases[-1] >= segment.extents[-1].end_offset
 
     def _is_topic_deleted(self, topic_id: TopicId) -> bool:
-        if self._has_topic is None or self._has_topic(topic_id) or (self._is_late and not self._is_waiting):
+        if self._is_late:  # nothing shows whether the metadata was cut or restored meanwhile
+            return False
+        if self._has_topic is None or self._has_topic(topic_id):
             return False
         markers = (f"{one.partition_path(METADATA_PARTITION)}/{CUT_MARKER}" for one in self._directories)
         if NO_EPOCH < self._quorum_epoch < self._header.quorum_epoch or any(map(self._filesystem.exists, markers)):
