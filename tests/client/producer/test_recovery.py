@@ -110,6 +110,26 @@ def test_a_rejected_record_is_logged_unless_the_application_sees_the_error(notic
     cluster.run(work)
 
 
+@pytest.mark.parametrize("notice", ["await", "result", "callback"])
+def test_seeing_one_error_does_not_hide_the_other_records_of_its_batch(notice, caplog):
+    cluster = ScriptedCluster()
+    cluster.reply(ApiKey.PRODUCE, refuse(InvalidRecord))
+
+    async def work():
+        producer = a_producer(linger_ms=100)
+        first, *_ = [await producer.send(TOPIC, value, partition=0) for value in (b"a", b"b", b"c")]
+        if notice == "callback":
+            first.add_done_callback(bool)
+        await asyncio.sleep(0.5)
+        if notice != "callback":
+            with pytest.raises(InvalidRecord):
+                await first if notice == "await" else first.result()
+        await producer.abandon()
+
+    cluster.run(work)
+    assert [text.startswith("2 records failed: t-0") for text in caplog.messages] == [True]
+
+
 def test_an_expired_record_names_the_last_error():
     cluster = ScriptedCluster()
 

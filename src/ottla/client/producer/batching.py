@@ -41,7 +41,6 @@ class ProducerBatch:
         "data",
         "deadline",
         "done",
-        "is_watched",
         "log_append_time_ms",
         "parts",
         "queue",
@@ -49,6 +48,7 @@ class ProducerBatch:
         "record_errors",
         "reserved_bytes",
         "size_bytes",
+        "watched",
     )
 
     def __init__(self, queue: PartitionQueue, builder: BatchBuilder, reserved_bytes: int, deadline: float) -> None:
@@ -64,8 +64,8 @@ class ProducerBatch:
         self.log_append_time_ms = NO_TIMESTAMP_MS
         self.awaited: set[int] = set()
         """Indexes of the records whose `Delivery` is or was awaited."""
-        self.is_watched = False
-        """Whether the application learns of the result from a callback or `Delivery.result`."""
+        self.watched: set[int] = set()
+        """Indexes of the records whose result the application learns from a callback or `Delivery.result`."""
         self.data: bytes | None = None
         self.rank: tuple[int, ...] = ()
         self.parts: tuple[ProducerBatch, ...] = ()
@@ -82,6 +82,11 @@ class ProducerBatch:
     def unreported_error(self) -> KafkaError | None:
         """Like `error`, but None if every record was awaited."""
         return self.error if len(self.awaited) < self.count else None
+
+    @property
+    def unnoticed_count(self) -> int:
+        """The number of records that are neither awaited nor watched."""
+        return self.count - len(self.awaited | self.watched)
 
     def release_records(self) -> None:
         """Free the records of a completed batch."""

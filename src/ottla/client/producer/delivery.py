@@ -88,7 +88,8 @@ class Delivery:
             asyncio.InvalidStateError: The delivery is not done yet.
         """
         batch, index = self._find()
-        batch.is_watched |= batch.done.done()
+        if batch.done.done():
+            batch.watched.add(index)
         if batch.record_errors is not None and index in batch.record_errors:
             raise batch.record_errors[index]
         base_offset = batch.done.result()
@@ -113,8 +114,8 @@ class Delivery:
             callback: Called on the event loop with this delivery. Its exceptions go to the loop's exception handler.
         """
         check_callback("callback", callback)
-        batch = self._find()[0]
-        batch.is_watched = True
+        batch, index = self._find()
+        batch.watched.add(index)
 
         def batch_is_done(_: asyncio.Future[int]) -> None:
             if batch.parts:

@@ -49,10 +49,10 @@ class Failures:
         """Log one line for the records whose failure the application has not seen."""
         if self._timer is not None:
             self._timer.cancel()
-        batches = [batch for batch in self._unlogged if not batch.is_watched and batch.unreported_error is not None]
+        batches = [batch for batch in self._unlogged if batch.unnoticed_count]
         self._timer, self._unlogged = None, []
         if batches:
-            count = sum(batch.count - len(batch.awaited) for batch in batches)
+            count = sum(batch.unnoticed_count for batch in batches)
             _log.warning("%s failed: %s", records_text(count), batches[0].error)
 
 
