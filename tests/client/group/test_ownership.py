@@ -206,6 +206,34 @@ async def test_a_position_is_not_committed_to_a_recreated_topic(script, protocol
         assert await offsets(consumer, 5) == list(range(5))
 
 
+class Assignments(RebalanceListener):
+    def __init__(self):
+        self.partitions = []
+
+    async def on_assigned(self, partitions):
+        self.partitions += partitions
+
+
+@pytest.mark.parametrize("gap", [3, 3.5, 4])
+@staged
+async def test_a_recreated_topic_is_assigned_once(script, gap):
+    """A follower may still believe that the topic is missing when the leader assigns the new one."""
+    await script.fill("t", 0, partitions=2)
+    async with script.consumer("cooperative") as one, script.consumer("cooperative") as other:
+        listener = Assignments()
+        for consumer in (one, other):
+            await consumer.subscribe("t", listener=listener)
+        polls = asyncio.gather(one.next_record(60_000), other.next_record(60_000))
+        await asyncio.sleep(20)
+        async with Admin(PLAIN_ADDRESS) as admin:
+            listener.partitions.clear()
+            await admin.delete_topic("t")
+            await asyncio.sleep(gap)
+            await admin.create_topic("t", partitions=2)
+        await polls
+        assert sorted(listener.partitions) == [T0, TopicPartition("t", 1)]
+
+
 async def refuse_logins_for(script, seconds):
     script.stage.network.refuses_logins = True
     for socket in script.sockets:
