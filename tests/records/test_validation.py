@@ -60,7 +60,7 @@ def decide(case: Case) -> ValidatedBatch:
 
 
 def allowed_errors(case: Case) -> set[str]:
-    """Return the verdicts that are right for a case, Kafka's own or those that `docs/differences.md` names."""
+    """Return the verdicts that are right for a case: Kafka's own, or ours where we deliberately differ."""
     verdict = case["verdict"]
     if verdict == "UNKNOWN_SERVER_ERROR":
         return FITTING
