@@ -42,6 +42,8 @@ class Group:
         """The highest offset that any member has tried to commit."""
         self.committed = {}
         """The last offset that the coordinator has accepted."""
+        self.rewinds = {}
+        """The offsets that were sent since then after a seek, and may have been stored without a response."""
         stage.world.trace("group:", vars(self))
 
 
@@ -412,8 +414,8 @@ class Member(Application, RebalanceListener):
             unfinished = [one for one in tenure.in_hand if one < offset]
             require(not unfinished, "commit past unfinished work", self, partition, offset, unfinished)
             is_rewound = tenure.is_rewound
-        if is_rewound and log in self.group.committed:  # it may be stored without a response
-            self.group.committed[log] = min(offset, self.group.committed[log])
+        if is_rewound:
+            self.group.rewinds.setdefault(log, []).append(offset)
         self.group.requested[log] = max(offset, self.group.requested.get(log, 0))
         return log, offset, is_rewound
 
@@ -426,7 +428,7 @@ class Member(Application, RebalanceListener):
         }
         for log, offset, is_rewound in commits:
             if log in accepted:
-                previous = self.group.committed.get(log, 0)
+                previous = min([self.group.committed.get(log, 0), *self.group.rewinds.pop(log, ())])
                 require(offset >= previous or is_rewound, "offset moved back", self, log, previous, "to", offset)
                 self.group.committed[log] = offset
 
