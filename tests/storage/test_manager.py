@@ -225,6 +225,21 @@ def test_a_deleted_topics_files_go_when_the_disk_knows_of_the_deletion(tmp_path:
     assert list(tmp_path.glob("*-delete"))
 
 
+def test_a_deleted_log_keeps_its_topic_id_until_its_rename_is_durable(tmp_path: Path) -> None:
+    """Otherwise a power cut could restore its name without its id, and a new topic would adopt its records."""
+    faults = Faults(Random(1))
+    kept = LogHarness(tmp_path, filesystem=FaultyFileSystem(LocalFileSystem(), faults))
+    kept.manager.create(TP, TOPIC_ID, LogConfig(file_delete_delay_ms=0))
+    kept.manager.begin_append(TP, make_batch(), leader_epoch=0)
+    faults.fails = lambda call, path: call == "sync_directory" and path == str(tmp_path)
+    kept.manager.delete(TP)
+    kept.advance(0.1)
+    assert list(tmp_path.glob("*-delete/partition.metadata"))
+    faults.fails = lambda call, path: False
+    kept.advance(60)
+    assert not list(tmp_path.glob("*-delete"))
+
+
 def test_a_deleted_topics_files_stay_when_the_disk_will_never_know(tmp_path: Path) -> None:
     kept = LogHarness(tmp_path)
     metadata = kept.manager.loader.open_metadata_log(kept.manager.directories[0], LogConfig(), 0)

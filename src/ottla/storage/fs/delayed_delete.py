@@ -54,11 +54,17 @@ class DeletionQueue:
 def remove_all(filesystem: FileSystem, paths: Sequence[str], *, kept: Collection[str] = ()) -> None:
     """Delete files and directories, ignoring missing ones. Those in `kept` are only emptied. Raises `OSError`."""
     errors: list[OSError] = []
+    synced: set[str] = set()
     for path in paths:
         try:
             if not filesystem.is_directory(path):
                 filesystem.remove(path)
-            elif path in kept and not os.path.islink(path):  # only `remove_tree` checks that a target is unused
+                continue
+            # If a power cut undid the rename, a new topic of that name would adopt a log that has lost its topic id.
+            if (parent := os.path.dirname(path)) not in synced:
+                filesystem.sync_directory(parent)
+                synced.add(parent)
+            if path in kept and not os.path.islink(path):  # only `remove_tree` checks that a target is unused
                 names = sorted(filter(is_log_file, filesystem.list(path)), reverse=True)  # the topic id before segments
                 remove_all(filesystem, [f"{path}/{name}" for name in names])
             else:
