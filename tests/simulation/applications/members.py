@@ -55,6 +55,8 @@ class Tenure:
     """The first position, or None if `auto_offset_reset` decides."""
     had_offset: set
     """The logs for which the group had committed an offset at the start."""
+    epoch: int
+    """The member's epoch or generation at the start. A commit with a lower one belongs to an earlier tenure."""
     log: tuple | None = None
     reached: int = 0
     """The offset after the last record that was returned."""
@@ -328,8 +330,8 @@ class Member(Application, RebalanceListener):
             self.known_logs, self._first_assigned_at = self.stage.logs(), self.loop.now
         for partition in partitions:
             require(partition not in self.tenures, "assigned twice", self, partition)
-            start = self.consumer.known_position(partition)
-            self.tenures[partition] = Tenure(start, set(self.group.committed), warnings=len(self.warnings))
+            start, epoch = self.consumer.known_position(partition), self.consumer._group.identity.epoch
+            self.tenures[partition] = Tenure(start, set(self.group.committed), epoch, warnings=len(self.warnings))
 
     async def on_revoked(self, partitions):
         self.trace("must give up", *partitions)
@@ -392,12 +394,13 @@ class Member(Application, RebalanceListener):
             return None
         self.check_identity(request)
         names = {topic.topic_id: topic.name for topic in self.stage.topics}
-        commits = []
+        commits, epoch = [], request.generation_id_or_member_epoch
         for topic in request.topics:
             topic_id = self._topic_id(topic)
             for row in topic.partitions:
                 partition = TopicPartition(topic.name or names.get(topic_id), row.partition_index)
-                commits.append(self._check_commit(partition, (topic_id, row.partition_index), row.committed_offset))
+                log = topic_id, row.partition_index
+                commits.append(self._check_commit(partition, log, row.committed_offset, epoch))
         return lambda response: self._observe_commits(commits, response)
 
     def _topic_id(self, topic):
@@ -406,10 +409,11 @@ class Member(Application, RebalanceListener):
     def check_identity(self, request):
         require(request.generation_id_or_member_epoch > 0, "commit as a non-member", self)
 
-    def _check_commit(self, partition, log, offset):
+    def _check_commit(self, partition, log, offset, epoch):
         """Return the log, the offset, and whether the application has asked to go back."""
         is_rewound = False
-        if partition in self.tenures:  # otherwise a retry that the coordinator must reject, or an unheard-of topic
+        is_owned = partition in self.tenures and epoch >= self.tenures[partition].epoch
+        if is_owned:  # otherwise a retry that the coordinator must reject, or an unheard-of topic
             tenure = self._advance(partition, log, offset)
             unfinished = [one for one in tenure.in_hand if one < offset]
             require(not unfinished, "commit past unfinished work", self, partition, offset, unfinished)
