@@ -188,7 +188,9 @@ async def _report_ready_until(
     stopped: asyncio.Event, server: Server, options: argparse.Namespace, ports: Sequence[ChildPort]
 ) -> None:
     gc.freeze()  # startup objects live as long as the process, so exclude them from collection
-    gc.set_threshold(20_000)  # at the default, one request for many partitions triggers several futile collections
+    # By default, one request for many partitions triggers several futile collections. The middle generation is kept
+    # small, because collecting it blocks all clients. A full collection takes about 3 million new objects.
+    gc.set_threshold(20_000, 0, 70)
     gc.enable()
     retain_freed_memory()
     if options.read_only is not None:

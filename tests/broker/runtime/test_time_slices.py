@@ -9,7 +9,7 @@ from itertools import pairwise
 
 import pytest
 
-from ottla.broker.runtime.time_slices import PAUSE_SECONDS, SLICE_SECONDS, Steps, TimeSlices
+from ottla.broker.runtime.time_slices import MAX_NEW_OBJECTS, PAUSE_SECONDS, SLICE_SECONDS, Steps, TimeSlices
 from ottla.clock import Timers
 from ottla.testing.clock import START_WALL_MS, ManualClock
 
@@ -140,6 +140,16 @@ def test_the_collector_pauses_while_something_takes_many_turns(loop: Loop) -> No
     assert not gc.isenabled(), "what was worked on is there still"
     loop.turn()
     assert gc.isenabled() and len(loop.done) == 2
+
+
+def test_new_objects_are_collected_between_slices_during_a_pause(loop: Loop) -> None:
+    loop.begin("long", 10, SLICE_SECONDS)
+    kept = []
+    for _ in range(5):
+        kept.append([[] for _ in range(MAX_NEW_OBJECTS + 1000)])
+        loop.turn()
+        assert not gc.isenabled()
+        assert gc.get_count()[0] < MAX_NEW_OBJECTS
 
 
 def test_where_there_always_is_long_work_the_collector_does_not_pause_for_ever(loop: Loop) -> None:

@@ -5,7 +5,8 @@ event-loop iteration and resumes in FIFO order. Slices measure time instead of c
 item varies tenfold between builds and machines. Work runs to completion even if its client disconnects.
 
 The cyclic garbage collector is paused while work spans several slices, since it would repeatedly scan a large live
-request. Under continuous load it is re-enabled periodically.
+request. New objects are collected between slices instead, once each, so that no long collection builds up. Under
+continuous load the collector is re-enabled periodically.
 """
 
 from __future__ import annotations
@@ -25,6 +26,8 @@ PAUSE_SECONDS: Final = 10.0
 """The longest garbage collector pause. Closed connections accumulate a few megabytes in that time."""
 COLLECT_SECONDS: Final = 1.0
 """How long the collector then stays enabled."""
+MAX_NEW_OBJECTS: Final = 40_000
+"""How many objects may await collection during a pause. Scanning them takes about as long as a slice."""
 
 T = TypeVar("T")
 Steps = Generator[Any, None, T]
@@ -150,6 +153,9 @@ class TimeSlices:
     def _next(self) -> None:
         """Start a new slice and resume waiting work."""
         self._is_begun = False
+        if self._is_collector_paused and gc.get_count()[0] > MAX_NEW_OBJECTS:
+            self._begin(self._clock.monotonic())
+            gc.collect(1)
         if not self._waiting:
             return
         try:
