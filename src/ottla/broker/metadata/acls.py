@@ -15,14 +15,14 @@ class AccessRules:
     __slots__ = ("_ids", "_index", "_prefix_lengths", "_records", "on_change")
 
     def __init__(self) -> None:
-        self._records: dict[bytes, AccessControlEntryRecord] = {}
+        self._records: dict[bytes, tuple[AccessControlEntryRecord, Acl]] = {}
         self._ids: dict[Acl, list[bytes]] = {}  # the log format allows one ACL under several ids
         self._index: dict[tuple[Resource, Pattern, str], dict[str, list[Acl]]] = {}  # by pattern, then principal
         self._prefix_lengths: Counter[int] = Counter()
         self.on_change: Callable[[], None] = lambda: None
 
     def __iter__(self) -> Iterator[AccessControlEntryRecord]:
-        return iter(self._records.values())
+        return (record for record, _ in self._records.values())
 
     def __len__(self) -> int:
         return len(self._records)
@@ -52,8 +52,8 @@ class AccessRules:
 
     def replay(self, record: AccessControlEntryRecord) -> None:
         self._remove(record.id)
-        self._records[record.id] = record
         acl = _acl_of(record)
+        self._records[record.id] = record, acl
         if acl not in self._ids:
             self._index.setdefault((acl.resource, acl.pattern, acl.name), {}).setdefault(acl.principal, []).append(acl)
             if acl.pattern is Pattern.PREFIXED:
@@ -68,9 +68,10 @@ class AccessRules:
     def _remove(self, acl_id: bytes) -> None:
         if acl_id not in self._records:
             return
-        acl = _acl_of(self._records.pop(acl_id))
-        self._ids[acl].remove(acl_id)
-        if self._ids[acl]:
+        _, acl = self._records.pop(acl_id)
+        ids = self._ids[acl]
+        ids.remove(acl_id)
+        if ids:
             return
         del self._ids[acl]
         key = (acl.resource, acl.pattern, acl.name)
@@ -81,7 +82,9 @@ class AccessRules:
         if not by_principal:
             del self._index[key]
         if acl.pattern is Pattern.PREFIXED:
-            self._prefix_lengths -= Counter([len(acl.name)])
+            self._prefix_lengths[len(acl.name)] -= 1
+            if not self._prefix_lengths[len(acl.name)]:
+                del self._prefix_lengths[len(acl.name)]
 
 
 def acl_record(acl_id: bytes, acl: Acl) -> AccessControlEntryRecord:

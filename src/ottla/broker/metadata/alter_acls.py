@@ -40,6 +40,7 @@ def match_acls(rules: AccessRules, filters: Sequence[AclFilter]) -> Steps[Delete
     """Match one filter per step. An ACL is reported for every filter that matches it."""
     results: DeleteAclsResults = []
     count = 0
+    yield  # starts the time slice, so that a long match is followed by a pause before the decision
     for one in filters:
         found = rules.matching(one)
         if not all((one.resource, one.pattern, one.operation, one.permission)):

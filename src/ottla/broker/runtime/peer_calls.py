@@ -32,7 +32,8 @@ _TRANSIENT: Final = (
 )
 
 T = TypeVar("T")
-Send = Callable[[Callable[[T | KafkaError], None]], None]
+CallT = TypeVar("CallT")
+Send = Callable[[CallT, Callable[[T | KafkaError], None]], None]
 
 
 class PeerCalls(NamedTuple):
@@ -46,27 +47,27 @@ class PeerCalls(NamedTuple):
     """Nothing is sent once this is false, because the caller has lost its role."""
 
     def state(self, calls: Sequence[StateCall]) -> Steps[list[ShareState | KafkaError]]:
-        return self._call_all([partial(self.peers.share_state, call) for call in calls])
+        return self._call_all(self.peers.share_state, calls)
 
     def end_offsets(self, partitions: Sequence[TopicPartition]) -> Steps[list[int | KafkaError]]:
-        return self._call_all([partial(self.peers.end_offset, partition) for partition in partitions])
+        return self._call_all(self.peers.end_offset, partitions)
 
     def produce(self, partition: TopicPartition, batch: bytes) -> Steps[list[int | KafkaError]]:
-        return self._call_all([partial(self.peers.produce, partition, batch)])
+        return self._call_all(partial(self.peers.produce, partition), [batch])
 
     def sleep(self, milliseconds: int) -> Steps[None]:
         return Promise[None]().wait_until(self.timers, self.clock.monotonic() + milliseconds / 1000, None)
 
-    def _call_all(self, sends: Sequence[Send[T]]) -> Steps[list[T | KafkaError]]:
+    def _call_all(self, send: Send[CallT, T], calls: Sequence[CallT]) -> Steps[list[T | KafkaError]]:
         deadline = self.clock.monotonic() + self.timeout_ms / 1000
         unknown = CoordinatorNotAvailable()
-        results: list[T | KafkaError] = [unknown] * len(sends)
-        todo = list(range(len(sends)))
+        results: list[T | KafkaError] = [unknown] * len(calls)
+        todo = list(range(len(calls)))
         while todo and self.is_wanted() and self.clock.monotonic() < deadline:
             replies: dict[int, Promise[T | KafkaError]] = {index: Promise() for index in todo[:CONCURRENT_CALLS]}
             del todo[:CONCURRENT_CALLS]
             for index, reply in replies.items():
-                sends[index](reply.resolve)
+                send(calls[index], reply.resolve)
             for index, reply in replies.items():
                 result = yield from reply.wait_until(self.timers, deadline, unknown)
                 if isinstance(result, _TRANSIENT):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
@@ -118,10 +119,10 @@ class ConsumerMember(Owner[TopicIdPartition]):
 
 def by_topic(partitions: Iterable[TopicIdPartition]) -> dict[TopicId, list[int]]:
     """Group partition numbers by topic, sorted."""
-    topics: dict[TopicId, list[int]] = {}
-    for topic_id, partition in sorted(partitions):
-        topics.setdefault(topic_id, []).append(partition)
-    return topics
+    topics: defaultdict[TopicId, list[int]] = defaultdict(list)
+    for topic_id, partition in partitions:
+        topics[topic_id].append(partition)
+    return {topic_id: sorted(topics[topic_id]) for topic_id in sorted(topics)}  # much faster than sorting the pairs
 
 
 def of_topics(topics: Iterable[tuple[bytes, Iterable[int]]]) -> Assignment:

@@ -82,19 +82,22 @@ class StatePartitions(NamedTuple):
 
     def record(self, group_id: str, topics: GroupTopics) -> CoordinatorRecord:
         """Return the record, which omits deleted topics."""
-        names = {topic_id: name for topic_id in self.topic_ids if (name := topics.name_of(topic_id))}
-        initializing, initialized, deleting = self.without(self.topic_ids.difference(names))
 
         def rows(partitions: Assignment) -> list[stored.TopicPartitionsInfo]:
             return [
-                stored.TopicPartitionsInfo(topic_id=topic_id, topic_name=names[topic_id], partitions=numbers)
+                stored.TopicPartitionsInfo(topic_id=topic_id, topic_name=name, partitions=numbers)
                 for topic_id, numbers in by_topic(partitions).items()
+                if (name := topics.name_of(topic_id))
             ]
 
         value = stored.ShareGroupStatePartitionMetadataValue(
-            initializing_topics=rows(initializing),
-            initialized_topics=rows(initialized),
-            deleting_topics=[stored.TopicInfo(topic_id=one, topic_name=names[one]) for one in sorted(deleting)],
+            initializing_topics=rows(self.initializing),
+            initialized_topics=rows(self.initialized),
+            deleting_topics=[
+                stored.TopicInfo(topic_id=topic_id, topic_name=name)
+                for topic_id in sorted(self.deleting)
+                if (name := topics.name_of(topic_id))
+            ],
         )
         return CoordinatorRecord(stored.ShareGroupStatePartitionMetadataKey(group_id=group_id), value, VALUE_VERSION)
 

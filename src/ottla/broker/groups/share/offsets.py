@@ -14,7 +14,7 @@ from ottla.broker.groups.assignors import TopicIdPartition
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.shard import GroupShard
 from ottla.broker.groups.share.group import ShareGroup, StatePartitions, partitions_of
-from ottla.broker.runtime.peer_calls import PeerCalls
+from ottla.broker.runtime.peer_calls import CONCURRENT_CALLS, PeerCalls
 from ottla.broker.runtime.share_state import UNSET, ShareKey, ShareState, StateCall, StateOperation
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise
@@ -89,7 +89,8 @@ class ShareOffsets:
         initializing, initialized, deleting = group.partitions
         deleting -= {topic_id for topic_id, _ in offsets}
         self._record(group, StatePartitions(initializing.union(offsets), initialized, deleting))
-        states = {key: ShareState(group.group_epoch, start_offset=offset) for key, offset in offsets.items()}
+        by_offset = {offset: ShareState(group.group_epoch, start_offset=offset) for offset in set(offsets.values())}
+        states = {key: by_offset[offset] for key, offset in offsets.items()}
         yield from self._change(group, StateOperation.INITIALIZE, states)
         self._record(group, StatePartitions(initializing.difference(offsets), initialized.union(offsets), deleting))
 
@@ -137,7 +138,11 @@ class ShareOffsets:
         self, group: ShareGroup, operation: StateOperation, states: Mapping[TopicIdPartition, ShareState]
     ) -> Steps[None]:
         yield from self._shard.log.wait_durable()
-        calls = [StateCall(operation, ShareKey(group.group_id, *key), state) for key, state in states.items()]
+        calls: list[StateCall] = []
+        for key, state in states.items():
+            calls.append(StateCall(operation, ShareKey(group.group_id, *key), state))
+            if len(calls) % CONCURRENT_CALLS == 0:
+                yield
         for call, result in zip(calls, (yield from self._calls.state(calls)), strict=True):
             if isinstance(result, KafkaError) and self._topics.name_of(call.key.topic_id) is not None:
                 raise CoordinatorNotAvailable if isinstance(result, UnknownTopicOrPartition) else result

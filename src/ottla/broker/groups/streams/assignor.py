@@ -13,6 +13,7 @@ from __future__ import annotations
 import heapq
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from operator import attrgetter
 
 from ottla.broker.groups.streams.member import StreamsMember
 from ottla.broker.groups.streams.tasks import Role, Task, TaskOffsets
@@ -84,10 +85,11 @@ class _Placement:
         loads = [len(assigned) for assigned in self.tasks.values()]
         self._quota, self._spare = divmod(sum(loads) + len(tasks), len(loads))
         self._spare -= sum(load > self._quota for load in loads)
-        # In this order, a member that sheds tasks keeps a part of every subtopology.
-        tasks = sorted(tasks, key=lambda task: (task.partition, task.subtopology_id))
+        if owners or replicas:  # in this order, a member that sheds tasks keeps a part of every subtopology
+            tasks = sorted(tasks, key=attrgetter("partition", "subtopology_id"))
         for candidates, any_thread in ((owners, False), (replicas, False), (replicas, True)):
-            tasks = [task for task in tasks if not self._stick(task, candidates, any_thread=any_thread)]
+            if candidates:
+                tasks = [task for task in tasks if not self._stick(task, candidates, any_thread=any_thread)]
         self._spread(sorted(tasks))
 
     def _stick(self, task: Task, candidates: _Candidates, *, any_thread: bool) -> bool:

@@ -117,8 +117,10 @@ def _rows(epochs: Mapping[Task, int]) -> list[list[_Row]]:
 
 def _epochs(member_epoch: int, *rows: list[_Row]) -> dict[Task, int]:
     """Return assignment epochs. They are stored only for active tasks, and not by older versions of Kafka."""
-    epochs = dict.fromkeys(read_tasks(*rows), member_epoch)
-    for row in rows[Role.ACTIVE]:
-        for partition, epoch in zip(row.partitions, row.assignment_epochs or (), strict=False):
-            epochs[Task(row.subtopology_id, partition)] = epoch
+    active, *others = rows
+    epochs = dict.fromkeys(read_tasks((), *others), member_epoch)
+    for row in active:
+        known = iter(row.assignment_epochs or ())
+        for partition in row.partitions:
+            epochs[Task(row.subtopology_id, partition)] = next(known, member_epoch)
     return epochs

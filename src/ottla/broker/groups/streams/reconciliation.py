@@ -5,9 +5,11 @@ A process has at most one copy of a task, and a task that changes its role on on
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from functools import partial
+from typing import Any, Final
 
 from ottla.broker.groups.modern.member import MemberState
 from ottla.broker.groups.modern.reconciliation import Step, can_step
@@ -15,6 +17,8 @@ from ottla.broker.groups.streams.group import StreamsGroup
 from ottla.broker.groups.streams.member import StreamsMember
 from ottla.broker.groups.streams.tasks import Role, Task
 from ottla.errors import FencedMemberEpoch
+
+_ROLES: Final = tuple(Role)
 
 
 def reconcile(group: StreamsGroup, member: StreamsMember, owned: AbstractSet[Task] | None) -> StreamsMember:
@@ -32,14 +36,15 @@ def reconcile(group: StreamsGroup, member: StreamsMember, owned: AbstractSet[Tas
 
 
 def _is_held(group: StreamsGroup, member: StreamsMember, task: Task) -> bool:
-    if task.role is Role.ACTIVE and task in group.holders:
+    if task in group.holders and task.role is Role.ACTIVE:
         return True
-    return any(
-        group.members[holder].process_id == member.process_id
-        for copy in map(task.as_role, Role)
-        if copy not in member.assigned
-        for holder in group.holders.get(copy, ())
-    )
+    holders: Mapping[Any, tuple[str, ...]] = group.holders
+    for role in _ROLES:
+        copy = task.subtopology_id, task.partition, role  # equal to a `Task`, and several times faster to build
+        for holder in holders.get(copy, ()):
+            if copy not in member.assigned and group.members[holder].process_id == member.process_id:
+                return True
+    return False
 
 
 def _change_roles_in_place(step: Step[Task], owned: AbstractSet[Task] | None) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from enum import IntEnum
 from typing import NamedTuple, Protocol, TypeVar
@@ -26,7 +27,7 @@ class Task(NamedTuple):
     role: Role = Role.ACTIVE
 
     def as_role(self, role: Role) -> Task:
-        return Task(self.subtopology_id, self.partition, role)
+        return self if role is self.role else Task(self.subtopology_id, self.partition, role)
 
 
 TaskOffsets = Mapping[Task, int]
@@ -50,7 +51,7 @@ def read_tasks(*rows_by_role: Iterable[TaskRow]) -> frozenset[Task]:
 
 def task_rows(tasks: Iterable[Task], row_class: Callable[..., RowT]) -> list[list[RowT]]:
     """Return the sorted lists of active, standby and warm-up tasks."""
-    by_role: list[dict[str, list[int]]] = [{} for _ in Role]
-    for task in sorted(tasks):
-        by_role[task.role].setdefault(task.subtopology_id, []).append(task.partition)
-    return [[row_class(subtopology_id=key, partitions=numbers) for key, numbers in rows.items()] for rows in by_role]
+    by_role: list[defaultdict[str, list[int]]] = [defaultdict(list) for _ in Role]
+    for subtopology_id, partition, role in tasks:
+        by_role[role][subtopology_id].append(partition)
+    return [[row_class(subtopology_id=key, partitions=sorted(rows[key])) for key in sorted(rows)] for rows in by_role]

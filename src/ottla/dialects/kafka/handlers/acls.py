@@ -77,7 +77,10 @@ def delete(request: DeleteAclsRequest, context: RequestContext) -> Steps[Settled
         deleted = yield from durably(audit.audited(context, change, audit.deleted_acls))
     except KafkaError as error:
         return fail(error)
-    results = yield from map_in_steps(deleted, _deletion_result)
+    results = []
+    for found in deleted:
+        results.append((yield from _deletion_result(found)))
+        yield
     return DeleteAclsResponse(filter_results=results)
 
 
@@ -120,20 +123,21 @@ def _creation_result(error: KafkaError | None) -> AclCreationResult:
     return AclCreationResult() if error is None else AclCreationResult(error_code=error.code, error_message=str(error))
 
 
-def _deletion_result(deleted: list[Acl] | KafkaError) -> DeleteAclsFilterResult:
+def _deletion_result(deleted: list[Acl] | KafkaError) -> Steps[DeleteAclsFilterResult]:
     if isinstance(deleted, KafkaError):
         return DeleteAclsFilterResult(error_code=deleted.code, error_message=str(deleted))
-    matching = [
-        DeleteAclsMatchingAcl(
-            error_message=None,
-            resource_type=acl.resource,
-            resource_name=acl.name,
-            pattern_type=acl.pattern,
-            principal=acl.principal,
-            host=acl.host,
-            operation=acl.operation,
-            permission_type=acl.permission,
-        )
-        for acl in deleted
-    ]
+    matching = yield from map_in_steps(deleted, _matching_acl)
     return DeleteAclsFilterResult(error_message=None, matching_acls=matching)
+
+
+def _matching_acl(acl: Acl) -> DeleteAclsMatchingAcl:
+    return DeleteAclsMatchingAcl(
+        error_message=None,
+        resource_type=acl.resource,
+        resource_name=acl.name,
+        pattern_type=acl.pattern,
+        principal=acl.principal,
+        host=acl.host,
+        operation=acl.operation,
+        permission_type=acl.permission,
+    )
