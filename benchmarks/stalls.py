@@ -38,6 +38,8 @@ WIDTH: Final = 100
 """Partitions in a topic."""
 CHANGES: Final = 1_000
 """ACLs or quotas in one request."""
+CONVERTED: Final = 10
+"""Batches in a request that are recompressed or converted."""
 SEGMENTS: Final = 2_000
 SHARE_GROUPS: Final = 1_000
 SCRAPE_ATTEMPTS: Final = 10
@@ -127,6 +129,9 @@ class _Audit:
         for name, timestamp in (("a time", 0), ("the newest record", MAX_TIMESTAMP)):
             _, work = self.call("LIST_OFFSETS", replica_id=-1, topics=_each_partition([topic], timestamp=timestamp))
             yield f"ListOffsets for {name} in those", work
+        for name, configs in (("gzip", {"compression.type": "gzip"}), ("jafka", {"ottla.format": "jafka"})):
+            topic = self._target.create_topic(name, CONVERTED, configs)
+            yield f"Produce, {CONVERTED} of those to a {name} topic", partial(self._produce, topic, CONVERTED, large)
         topic = self._target.create_topic("many", 1)
         yield "Produce, one batch of 200,000 records with 12 headers", partial(self.send, [_batches([topic], 1, many)])
         yield (
@@ -138,6 +143,12 @@ class _Audit:
         topic = self._target.create_topic("compacted", 1, {"cleanup.policy": "compact", "segment.ms": "1"})
         self.send([_batches([topic], 1, many)])
         yield COMPACTION, partial(self._compact, topic, len(many))
+
+    def _produce(self, topic: str, partitions: int, records: bytes) -> None:
+        self._connection.send(frame := _batches([topic], partitions, records))
+        rows = frame.decode(self._connection.receive()).responses[0].partition_responses
+        if errors := {row.error_code for row in rows if row.error_code}:
+            raise LoadFailed(f"Produce to {topic} failed with {errors}")
 
     def _compact(self, topic: str, size_bytes: int) -> None:
         """Roll the segment, and wait until its batch has lost its first record."""
@@ -186,6 +197,8 @@ class _Audit:
     def other_groups(self) -> Iterator[tuple[str, Work]]:
         yield self.call("SHARE_GROUP_HEARTBEAT", group_id="shared", member_id="m", subscribed_topic_names=TOPICS)
         yield "Initializing its share state", partial(time.sleep, 5)
+        _, work = self.call("SHARE_GROUP_HEARTBEAT", group_id="shared", member_id="m", subscribed_topic_names=TOPICS)
+        yield "ShareGroupHeartbeat that assigns the partitions", work
         yield self.call("DESCRIBE_SHARE_GROUP_OFFSETS", groups=[{"group_id": "shared", "topics": None}])
         self._connection.send(metadata := _frame("METADATA", topics=[{"name": name} for name in TOPICS]))
         rows = [{"partition_index": it} for it in range(WIDTH)]
