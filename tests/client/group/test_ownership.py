@@ -206,6 +206,24 @@ async def test_a_position_is_not_committed_to_a_recreated_topic(script, protocol
         assert await offsets(consumer, 5) == list(range(5))
 
 
+@staged
+async def test_work_that_starts_before_a_member_hears_of_a_rebalance_has_the_whole_poll_interval(script):
+    await script.fill("t", 3)
+    settings, events = {"max_poll_interval_ms": 20_000, "heartbeat_interval_ms": 10_000}, Events()
+    async with script.consumer("eager", **settings) as worker, script.consumer("eager", **settings) as newcomer:
+        await worker.subscribe("t", listener=events)
+        await offsets(worker, 1)
+        await newcomer.subscribe("t")
+        joining = asyncio.create_task(newcomer.next_record(40_000))
+        await asyncio.sleep(5)
+        await offsets(worker, 1)
+        await asyncio.sleep(19)
+        assert not newcomer.assignment
+        await worker.next_record(15_000)
+        await joining
+        assert "lost" not in events.seen
+
+
 class Assignments(RebalanceListener):
     def __init__(self):
         self.partitions = []

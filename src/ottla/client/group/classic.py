@@ -19,6 +19,7 @@ from ottla.client.group.gate import PollGate
 from ottla.client.group.membership import Assigner, GroupSettings, Membership, race
 from ottla.client.group.offsets import MemberIdentity, topic_id_of
 from ottla.client.metadata import by_topic
+from ottla.config.values import INT32_MAX
 from ottla.errors import (
     IllegalGeneration,
     InconsistentGroupProtocol,
@@ -269,8 +270,13 @@ class ClassicMembership(Membership):
         return _decode_assignment(response.assignment)
 
     @property
+    def _rebalance_timeout_ms(self) -> int:
+        """The coordinator's timer starts up to a heartbeat before the member hears of the rebalance."""
+        return min(self._settings.max_poll_interval_ms + self._settings.heartbeat_interval_ms, INT32_MAX)
+
+    @property
     def _join_timeout_ms(self) -> int:
-        return self._settings.max_poll_interval_ms + JOIN_GRACE_MS
+        return self._rebalance_timeout_ms + JOIN_GRACE_MS
 
     async def _join(self) -> JoinGroupResponse:
         while True:
@@ -278,7 +284,7 @@ class ClassicMembership(Membership):
             request = JoinGroupRequest(
                 group_id=self._link.key,
                 session_timeout_ms=self._settings.session_timeout_ms,
-                rebalance_timeout_ms=self._settings.max_poll_interval_ms,
+                rebalance_timeout_ms=self._rebalance_timeout_ms,
                 member_id=self._member_id,
                 group_instance_id=self._settings.group_instance_id,
                 protocol_type=PROTOCOL_TYPE,
