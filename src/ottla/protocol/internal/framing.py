@@ -54,11 +54,16 @@ class RawCoordinatorRecord(NamedTuple):
 
 def encode_metadata_record(record: Message, version: int) -> bytes:
     """Return a record of `__cluster_metadata` with its frame."""
+    return _metadata_frame(_record_type(record), version) + encode(record, version)
+
+
+@cache
+def _metadata_frame(record_type: int, version: int) -> bytes:
     writer = Writer()
     writer.unsigned_varint(METADATA_FRAME_VERSION)
-    writer.unsigned_varint(_record_type(record))
+    writer.unsigned_varint(record_type)
     writer.unsigned_varint(version)
-    return writer.merged.getvalue() + encode(record, version)
+    return writer.merged.getvalue()
 
 
 def decode_metadata_record(data: bytes | memoryview) -> Message | RawRecord:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import chain, repeat
 
 from ottla.broker.groups.assignors import Assignment, TopicIdPartition
 from ottla.broker.groups.classic.requests import AssignmentProtocol
@@ -127,7 +128,8 @@ def by_topic(partitions: Iterable[TopicIdPartition]) -> dict[TopicId, list[int]]
 
 def of_topics(topics: Iterable[tuple[bytes, Iterable[int]]]) -> Assignment:
     """Flatten partitions that are grouped by topic."""
-    return frozenset(TopicIdPartition(TopicId(topic_id), number) for topic_id, numbers in topics for number in numbers)
+    pairs = chain.from_iterable(zip(repeat(topic_id), numbers) for topic_id, numbers in topics)
+    return frozenset(map(tuple.__new__, repeat(TopicIdPartition), pairs))  # faster than the constructor
 
 
 def _topic_partitions(epochs: Epochs) -> list[TopicPartitions]:

@@ -29,6 +29,8 @@ def assign(members: Members, partitions: Assignment) -> dict[str, Assignment]:
 
 
 def _balance(members: Members, pool: Sequence[TopicIdPartition]) -> dict[str, set[TopicIdPartition]]:
+    if len(members) == 1:
+        return {member_id: set(pool) for member_id in members}
     copies = -(-len(members) // len(pool))
     quota, extras = divmod(copies * len(pool), len(members))
     vacancies = dict.fromkeys(pool, copies)

@@ -78,7 +78,7 @@ def decide_heartbeat(
         return member
     _, subscribed, target = _assignable(draft.group, member, topics)
     member = replace(member, assigned=frozenset(one for one in target if one.topic_id in subscribed))
-    draft.apply(member.assignment_record(beat.group_id))
+    draft.records.append(member.assignment_record(beat.group_id))
     return member
 
 

@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from operator import attrgetter
 
 from ottla.broker.groups.streams.member import StreamsMember
-from ottla.broker.groups.streams.tasks import Role, Task, TaskOffsets
+from ottla.broker.groups.streams.tasks import Role, Task, TaskOffsets, tasks_of
 
 
 def assign(
@@ -36,13 +36,14 @@ def assign(
     placement = _Placement(members)
     owners = {task: [member] for member in members for task in member.assigned if task.role is Role.ACTIVE}
     replicas = _members_with_state(members, offsets)
-    active = [Task(key, partition) for key, count in task_counts.items() for partition in range(count)]
+    active = [task for key, count in task_counts.items() for task in tasks_of(key, range(count))]
     placement.place(active, owners, replicas)
     other_processes = len({member.process_id for member in members}) - 1
     standby = [
         task.as_role(Role.STANDBY)
         for task in active
-        for _ in range(min(standby_replicas.get(task.subtopology_id, 0), other_processes))
+        if task.subtopology_id in standby_replicas
+        for _ in range(min(standby_replicas[task.subtopology_id], other_processes))
     ]
     placement.place(standby, owners, replicas)
     return {member_id: frozenset(tasks) for member_id, tasks in placement.tasks.items()}
@@ -105,6 +106,11 @@ class _Placement:
         return False
 
     def _spread(self, tasks: list[Task]) -> None:
+        if len(self._threads) == 1:  # no processes to rank, and no standby tasks
+            (process_id,) = self._threads
+            for task in tasks:
+                self._add(task, process_id, self._idlest(process_id))
+            return
         heap = sorted(map(self._rank, self._threads))
         for task in tasks:
             tried = [heapq.heappop(heap)[-1]]

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from ottla.broker.groups.modern.member import VALUE_VERSION, MemberState
 from ottla.broker.groups.modern.ownership import Owner
-from ottla.broker.groups.streams.tasks import Role, Task, read_tasks, task_rows
+from ottla.broker.groups.streams.tasks import Role, Task, read_tasks, task_rows, tasks_of
 from ottla.protocol.internal import streams_group_records as stored
 from ottla.protocol.internal.framing import CoordinatorRecord
 
@@ -111,7 +111,7 @@ class StreamsMember(Owner[Task]):
 def _rows(epochs: Mapping[Task, int]) -> list[list[_Row]]:
     rows = task_rows(epochs, _Row)
     for row in rows[Role.ACTIVE]:
-        row.assignment_epochs = [epochs[Task(row.subtopology_id, partition)] for partition in row.partitions]
+        row.assignment_epochs = [epochs[task] for task in tasks_of(row.subtopology_id, row.partitions)]
     return rows
 
 
@@ -121,6 +121,6 @@ def _epochs(member_epoch: int, *rows: list[_Row]) -> dict[Task, int]:
     epochs = dict.fromkeys(read_tasks((), *others), member_epoch)
     for row in active:
         known = iter(row.assignment_epochs or ())
-        for partition in row.partitions:
-            epochs[Task(row.subtopology_id, partition)] = next(known, member_epoch)
+        for task in tasks_of(row.subtopology_id, row.partitions):
+            epochs[task] = next(known, member_epoch)
     return epochs

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import IntEnum
+from itertools import chain, repeat
 from typing import NamedTuple, Protocol, TypeVar
 
 RowT = TypeVar("RowT")
@@ -42,11 +43,17 @@ class TaskRow(Protocol):
 def read_tasks(*rows_by_role: Iterable[TaskRow]) -> frozenset[Task]:
     """Flatten the lists of active, standby and warm-up tasks."""
     return frozenset(
-        Task(row.subtopology_id, partition, role)
-        for role, rows in zip(Role, rows_by_role, strict=True)
-        for row in rows
-        for partition in row.partitions
+        chain.from_iterable(
+            tasks_of(row.subtopology_id, row.partitions, role)
+            for role, rows in zip(Role, rows_by_role, strict=True)
+            for row in rows
+        )
     )
+
+
+def tasks_of(subtopology_id: str, partitions: Iterable[int], role: Role = Role.ACTIVE) -> Iterator[Task]:
+    """Return a task for each partition, faster than the constructor."""
+    return map(tuple.__new__, repeat(Task), zip(repeat(subtopology_id), partitions, repeat(role)))
 
 
 def task_rows(tasks: Iterable[Task], row_class: Callable[..., RowT]) -> list[list[RowT]]:
