@@ -130,6 +130,25 @@ def test_seeing_one_error_does_not_hide_the_other_records_of_its_batch(notice, c
     assert [text.startswith("2 records failed: t-0") for text in caplog.messages] == [True]
 
 
+@pytest.mark.parametrize("steps", range(1, 6))
+def test_a_cancelled_close_does_not_hide_a_failure(steps, caplog):
+    cluster = ScriptedCluster()
+    cluster.reply(ApiKey.PRODUCE, refuse(InvalidRecord))
+
+    async def work():
+        producer = a_producer()
+        await send_each(producer, b"a")
+        await asyncio.sleep(0.5)
+        closing = asyncio.create_task(producer.close())
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        closing.cancel()
+        await asyncio.wait([closing])
+        assert ("t-0" in caplog.text) if closing.cancelled() else isinstance(closing.exception(), InvalidRecord)
+
+    cluster.run(work)
+
+
 def test_an_expired_record_names_the_last_error():
     cluster = ScriptedCluster()
 

@@ -218,6 +218,7 @@ class Producer:
         """
         self._cluster.check_loop()
         self._accumulator.refuse(ClientClosed())
+        failure: KafkaError | None = None
         try:
             if self._transactions is None:
                 await self.flush()
@@ -225,8 +226,16 @@ class Producer:
                 if self._transactions.is_forgotten:
                     _log.warning("aborting the open transaction, because the producer was closed without a commit")
                 await self._abort_quietly()
+        except KafkaError as error:
+            failure = error
+            raise
         finally:
-            await self.abandon()
+            try:
+                await self.abandon()
+            except asyncio.CancelledError:
+                if failure is not None:  # the cancellation replaces it
+                    _log.warning("not all records were delivered: %s", failure)
+                raise
 
     async def abandon(self) -> None:
         """Close immediately. Undelivered records fail with `DeliveryExpired`."""
