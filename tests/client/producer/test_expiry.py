@@ -1,4 +1,4 @@
-"""A batch that expires does not disturb the later ones."""
+"""A batch that expires or fails does not disturb the later ones."""
 
 import asyncio
 
@@ -6,6 +6,7 @@ import pytest
 
 from ottla.client import Consumer, Producer, ProducerSettings
 from ottla.client.errors import DeliveryExpired
+from ottla.errors import OutOfOrderSequenceNumber
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
 
@@ -28,3 +29,22 @@ async def test_a_written_batch_is_not_repeated_after_an_earlier_one_expires(scri
         assert (await later).offset == 2
     async with Consumer(PLAIN_ADDRESS) as consumer:
         assert list((await consumer.end_offsets(await consumer.partitions_of("t"))).values()) == [3]
+
+
+@staged
+async def test_written_batches_are_not_repeated_after_a_restart_from_a_snapshot(script):
+    await script.fill("t", 0)
+    async with Producer(PLAIN_ADDRESS, settings=ProducerSettings(linger_ms=0), clock=script.loop) as producer:
+        await producer.send_and_wait("t", b"first")
+        for socket in script.sockets:
+            socket.incoming.put = lambda response: None
+        forgotten = await producer.send("t", b"forgotten")
+        await asyncio.sleep(1)
+        last = await producer.send("t", b"last")
+        await asyncio.sleep(1)
+        await script.world.machine.stop()
+        assert await script.world.machine.start() is None
+        with pytest.raises(OutOfOrderSequenceNumber):
+            await forgotten
+        assert (await last).offset == 2
+        assert (await producer.send_and_wait("t", b"next")).offset == 3

@@ -41,6 +41,7 @@ class ProducerBatch:
         "data",
         "deadline",
         "done",
+        "is_in_doubt",
         "log_append_time_ms",
         "parts",
         "queue",
@@ -60,6 +61,8 @@ class ProducerBatch:
         self.size_bytes = HEADER_BYTES
         self.count = 0
         self.attempts = 0
+        self.is_in_doubt = False
+        """Whether a failed attempt may have written it under its current sequence number."""
         self.base_sequence = NO_SEQUENCE
         self.log_append_time_ms = NO_TIMESTAMP_MS
         self.awaited: set[int] = set()

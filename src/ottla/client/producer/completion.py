@@ -20,6 +20,7 @@ from ottla.client.retry import Reaction, reaction_to
 from ottla.errors import InvalidProducerEpoch, InvalidRecord, KafkaError, OutOfOrderSequenceNumber, UnknownProducerId
 from ottla.model import NO_SEQUENCE
 from ottla.protocol.messages.produce import BatchIndexAndErrorMessage
+from ottla.records.record import add_sequence
 
 MAX_FENCED_ATTEMPTS: Final = 3
 """How often a batch is retried with a new epoch after INVALID_PRODUCER_EPOCH."""
@@ -71,6 +72,7 @@ class BatchCompletion:
         queue.last_error = error
         queue.confirmed_until = 0.0
         batch.attempts += 1
+        batch.is_in_doubt |= not isinstance(error, OutOfOrderSequenceNumber)
         now = asyncio.get_running_loop().time()
         if reaction_to(error) is Reaction.REFRESH and not has_moved:
             self._refresh()
@@ -100,6 +102,8 @@ class BatchCompletion:
             return error.retriable or (isinstance(error, OutOfOrderSequenceNumber) and queue.has_sent_before(batch))
         if isinstance(error, OutOfOrderSequenceNumber) and batch.base_sequence != NO_SEQUENCE:
             if not queue.has_sent_before(batch):  # otherwise the earlier batch explains the gap
+                if _may_be_forgotten(batch):
+                    return False
                 queue.has_sequence_gap = True
             return True
         if isinstance(error, UnknownProducerId | InvalidProducerEpoch):
@@ -178,6 +182,14 @@ class BatchCompletion:
         self._accumulator.settle(batch, result, record_errors)
         if isinstance(result, KafkaError):
             self._on_failure(batch)
+
+
+def _may_be_forgotten(batch: ProducerBatch) -> bool:
+    """Return whether a batch that was rejected as out of order may be in the log, so that renumbering would repeat it.
+
+    A broker that has restarted from a snapshot recognizes only a producer's last batch as a duplicate.
+    """
+    return batch.is_in_doubt and add_sequence(batch.base_sequence, batch.count) != batch.queue.next_sequence
 
 
 def _note_gap(batch: ProducerBatch) -> None:

@@ -69,7 +69,7 @@ class Sequencing:
         if self.is_transactional:
             return
         for batch in queue.waiting:
-            batch.base_sequence = NO_SEQUENCE
+            batch.base_sequence, batch.is_in_doubt = NO_SEQUENCE, False
         if (queue.producer_id, queue.producer_epoch) != (self._producer_id, self._producer_epoch):
             return  # another partition has renewed it already
         if self._producer_epoch < MAX_EPOCH:
