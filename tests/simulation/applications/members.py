@@ -415,13 +415,20 @@ class Member(Application, RebalanceListener):
         is_owned = partition in self.tenures and epoch >= self.tenures[partition].epoch
         if is_owned:  # otherwise a retry that the coordinator must reject, or an unheard-of topic
             tenure = self._advance(partition, log, offset)
-            unfinished = [one for one in tenure.in_hand if one < offset]
+            unfinished = [one for one in tenure.in_hand if self._reset_past(partition, tenure) <= one < offset]
             require(not unfinished, "commit past unfinished work", self, partition, offset, unfinished)
             is_rewound = tenure.is_rewound
         if is_rewound:
             self.group.rewinds.setdefault(log, []).append(offset)
         self.group.requested[log] = max(offset, self.group.requested.get(log, 0))
         return log, offset, is_rewound
+
+    def _reset_past(self, partition, tenure):
+        """If a reset was logged during the work, return the log start: nobody can read the records below it again."""
+        if not any(f"{partition}: offset" in one and "out of range" in one for one in self.warnings[tenure.warnings :]):
+            return 0
+        topic_id, index = tenure.log
+        return next(one for one in self.stage.topics if one.topic_id == topic_id).partitions[index].trimmed_to
 
     def _observe_commits(self, commits, response):
         accepted = {
