@@ -41,5 +41,5 @@ PLANTED_IN_CLIENT = {
     "failed_job_is_accepted": Planted(
         "client/share/consumer.py", "outcome = AcknowledgeType.RELEASE", "outcome = AcknowledgeType.ACCEPT"
     ),
-    "lock_is_not_renewed": Planted("client/share/locks.py", ">= lock.seconds / 3", ">= lock.seconds * 3"),
+    "lock_is_not_renewed": Planted("client/share/locks.py", ">= lock.seconds / 3", ">= lock.seconds * 3", 43),
 }
