@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ottla.client import Consumer, Producer, ProducerSettings
+from ottla.client import Admin, Consumer, Producer, ProducerSettings
 from ottla.client.errors import DeliveryExpired
 from ottla.errors import OutOfOrderSequenceNumber
 from tests.simulation.applications.network import PLAIN_ADDRESS
@@ -48,3 +48,20 @@ async def test_written_batches_are_not_repeated_after_a_restart_from_a_snapshot(
             await forgotten
         assert (await last).offset == 2
         assert (await producer.send_and_wait("t", b"next")).offset == 3
+
+
+@staged
+async def test_a_batch_does_not_overtake_one_that_was_sent_to_a_deleted_topic(script):
+    await script.fill("t", 0)
+    async with Producer(PLAIN_ADDRESS, settings=ProducerSettings(linger_ms=0), clock=script.loop) as producer:
+        await producer.send_and_wait("t", b"first")
+        async with Admin(PLAIN_ADDRESS) as admin:
+            await admin.delete_topic("t")
+        await script.fill("t", 0)
+        script.stage.network.delay = lambda: 1
+        refreshing = asyncio.create_task(producer._cluster.refresh())
+        await asyncio.sleep(1.5)
+        earlier = await producer.send("t", b"old id")
+        await refreshing
+        later = await producer.send("t", b"new id")
+        assert [(await earlier).offset, (await later).offset] == [0, 1]

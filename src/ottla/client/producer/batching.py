@@ -171,6 +171,7 @@ class PartitionQueue:
         "producer_id",
         "retry_at",
         "sent_count",
+        "topic_id",
         "waiting",
     )
 
@@ -187,6 +188,8 @@ class PartitionQueue:
         """A batch failed permanently, so the partition needs a new producer epoch."""
         self.confirmed_until = 0.0
         """The loop time until which the leader is taken to know the producer's sequence."""
+        self.topic_id: bytes = b""
+        """The id under which the latest batch was sent."""
         self.retry_at = 0.0
         self.last_error: KafkaError | None = None
         """Why the latest attempt failed, until one succeeds."""

@@ -17,7 +17,16 @@ from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.idempotence import Sequencing
 from ottla.client.retry import Reaction, reaction_to
-from ottla.errors import InvalidProducerEpoch, InvalidRecord, KafkaError, OutOfOrderSequenceNumber, UnknownProducerId
+from ottla.errors import (
+    InvalidProducerEpoch,
+    InvalidRecord,
+    KafkaError,
+    NotEnoughReplicas,
+    OutOfOrderSequenceNumber,
+    UnknownProducerId,
+    UnknownTopicId,
+    UnknownTopicOrPartition,
+)
 from ottla.model import NO_SEQUENCE
 from ottla.protocol.messages.produce import BatchIndexAndErrorMessage
 from ottla.records.record import add_sequence
@@ -26,6 +35,8 @@ MAX_FENCED_ATTEMPTS: Final = 3
 """How often a batch is retried with a new epoch after INVALID_PRODUCER_EPOCH."""
 CONFIRMED_SECONDS: Final = 60.0
 """How long after an acknowledgement the leader surely has the producer's state, which expires after a day."""
+NOT_WRITTEN: Final = (NotEnoughReplicas, OutOfOrderSequenceNumber, UnknownTopicId, UnknownTopicOrPartition)
+"""Errors that show that an attempt has left nothing in the log."""
 
 
 class BatchCompletion:
@@ -72,7 +83,7 @@ class BatchCompletion:
         queue.last_error = error
         queue.confirmed_until = 0.0
         batch.attempts += 1
-        batch.is_in_doubt |= not isinstance(error, OutOfOrderSequenceNumber)
+        batch.is_in_doubt |= not isinstance(error, NOT_WRITTEN)
         now = asyncio.get_running_loop().time()
         if reaction_to(error) is Reaction.REFRESH and not has_moved:
             self._refresh()

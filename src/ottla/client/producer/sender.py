@@ -299,7 +299,10 @@ class Sender:
         if not self._settings.is_idempotent:
             return queue.is_draining or self._settings.acks != 0
         # A broker without producer state accepts any sequence, so a second batch could overtake a rejected first one.
-        return queue.is_draining or queue.in_flight[0].base_sequence == 0 or now >= queue.confirmed_until
+        if queue.is_draining or queue.in_flight[0].base_sequence == 0 or now >= queue.confirmed_until:
+            return True
+        info = self._cluster.topics.get(queue.partition.topic)
+        return info is None or info.topic_id != queue.topic_id  # a topic that was created again has no state either
 
     def _send(self, connection: Connection, batches: list[ProducerBatch]) -> None:
         topics: dict[str, TopicProduceData] = {}
@@ -310,6 +313,8 @@ class Sender:
                 info = self._cluster.topics.get(name)
                 topic_id = info.topic_id if info is not None else ZERO_TOPIC_ID
                 topic = topics[name] = TopicProduceData(name=name, topic_id=topic_id, partition_data=[])
+            if batch.queue.topic_id != topic.topic_id:
+                batch.queue.topic_id, batch.queue.confirmed_until = topic.topic_id, 0.0
             topic.partition_data.append(PartitionProduceData(index=index, records=self._sequencing.sealed(batch)))
             if not batch.rank:
                 batch.rank = (batch.queue.sent_count,)
