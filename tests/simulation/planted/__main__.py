@@ -23,8 +23,9 @@ def plant(fault):
     sys.path.insert(0, str(SOURCE))  # ahead of a compiled installation
 
 
-def fails_anyway(seed):
-    command = [sys.executable, "-m", "tests.simulation", str(seed)]
+def fails_anyway(name, seed):
+    package = "tests.simulation" if name in PLANTED else "tests.simulation.applications"
+    command = [sys.executable, "-m", package, str(seed)]
     return subprocess.run(command, env=os.environ | {"PYTHONPATH": str(SOURCE)}, check=False).returncode != 0
 
 
@@ -45,7 +46,7 @@ def main():
         failure, _ = check_seed(seed, argparse.Namespace(scenario=Scenario, trace=False, without=()))
         if failure is not None:
             print(f"{name}: seed {seed} {failure}")
-            return any(f": {mistake}: " in failure for mistake in MISTAKES) or fails_anyway(seed)
+            return any(f": {mistake}: " in failure for mistake in MISTAKES) or fails_anyway(name, seed)
     print(f"{name}: no seed has caught it")
     return True
 
