@@ -452,8 +452,9 @@ class Loner(Member):
             await self.consumer.assign([TopicPartition(self.group.topics[0], 0)])
             await self.consumer.position(self.consumer.assignment[0])
             self.begin_tenures(self.consumer.assignment)
-            if not self.group.requested:
-                self.tenures[self.consumer.assignment[0]].start = None
+            tenure = self.tenures[self.consumer.assignment[0]]
+            if not self.group.committed and tenure.start > max(self.group.requested.values(), default=-1):
+                tenure.start = None  # no commit is known to be stored, and none explains the position
 
     def check_identity(self, request):
         """It is no member."""
