@@ -52,6 +52,10 @@ class Record:
         self.headers = headers
         self.sequence = sequence
 
+    def __reduce__(self) -> tuple[object, tuple[object, ...]]:
+        """A compiled class is otherwise unpickled by calling it without arguments."""
+        return Record, (self.offset, self.timestamp, self.key, self.value, self.headers, self.sequence)
+
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Record):
             return NotImplemented
