@@ -52,7 +52,7 @@ class Operator(Auditor):
             await self.retry(self.append, self.random.choice(topic.partitions), self.random.randint(1, 8))
 
     async def _create_durably(self, name, count):
-        """A retry can find a topic whose record is not on the disk yet. A later acknowledged change flushes it."""
+        """The second change confirms the topic, whatever became of the attempts to create it."""
         topic = await self.create(name, count, {"retention.ms": -1})
         await self.configure(topic, "segment.ms", HOUR * 1000 + next(self.model.serials))
         return topic
