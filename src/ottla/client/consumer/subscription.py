@@ -47,7 +47,7 @@ class PartitionState:
         self.topic_id: TopicId = ZERO_TOPIC_ID
         """The topic that the position belongs to, once known. One that is recreated under its name has another id."""
         self.is_pinned = False
-        """Whether a group has assigned this very topic. It assigns a recreated one anew, perhaps to another member."""
+        """Whether a group has assigned this very topic. It assigns a recreated one again, perhaps to another member."""
         self.position = NO_OFFSET
         self.fetch_offset = NO_OFFSET
         self.reset_timestamp_ms: int | None = None

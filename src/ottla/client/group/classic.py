@@ -347,7 +347,7 @@ class ClassicMembership(Membership):
             await self._retry(cluster.refresh)  # the leader may know of a newer topic
         target = {partition: topic_id_of(cluster, partition.topic) for partition in assigned}
         revoked = sorted(partition for partition, _ in owned.items() - target.items())
-        # A partition whose topic was replaced returns with the next rebalance, which looks up its id and offset anew.
+        # A partition whose topic was replaced returns with the next rebalance, which looks up its id and offset again.
         added = {partition: target[partition] for partition in sorted(target.keys() - owned.keys())}
         committed = await self._fetch_committed(list(added))
 

@@ -177,7 +177,7 @@ class RecordDecoder:
 
 
 async def explain(decoder: RecordDecoder, record: Record, warn: Callable[[str], None] = lambda _: None) -> Record:
-    """Make a record's key and value `Explained`, for `json_line`. `warn` is told what stays raw or may be wrong."""
+    """Make a record's key and value `Explained`, for `json_line`. `warn` gets what stays raw or may be wrong."""
     key = await _explain(decoder, "key", record.key, record.headers, warn)
     value = await _explain(decoder, "value", record.value, record.headers, warn)
     return Record(record.offset, record.timestamp, key, value, record.headers)
