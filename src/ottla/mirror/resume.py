@@ -95,7 +95,7 @@ def missed_deletions(retention_ms: int | None, complete_ms: int) -> Stop | None:
     return Stop(
         f"the copy is more than delete.retention.ms ({retention_ms}) behind, and the source has compacted records that "
         f"it lacks, so deleted keys and aborted transactions could survive; continue with --accept-compaction, or copy "
-        f"it anew: {COPY_AGAIN}"
+        f"it again: {COPY_AGAIN}"
     )
 
 
