@@ -59,6 +59,7 @@ COMPILED: Final = (
     "storage/log/segment.py",
     "storage/log/segment_list.py",
     "storage/log/txn_index.py",
+    "storage/log/write_guard.py",
     "storage/manager.py",
     "storage/partitions/registry.py",
     "broker/broker.py",

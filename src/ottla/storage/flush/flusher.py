@@ -6,6 +6,9 @@ request waits, have a queue of their own and take only some of the slots, so nei
 
 Most flushes sync one open file and go to the kernel (`Offload.sync`); the others run on a thread. A flush that cannot
 open a file is retried after a pause. A failed sync is passed to the log.
+
+That pause is a thread's sleep, not a timer of `Retries`: startup and shutdown wait for flushes while no timers run, and
+a flush must end even if its partition was deleted.
 """
 
 from __future__ import annotations

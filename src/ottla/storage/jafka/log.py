@@ -25,7 +25,8 @@ from ottla.storage.jafka.index import Flushed, Positions
 from ottla.storage.jafka.segment import JafkaSegment, find_starts, segment_path
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import CorruptLog
-from ottla.storage.log.write_probe import probe_write
+from ottla.storage.log.pending_flush import NewFiles
+from ottla.storage.log.write_guard import WriteGuard
 
 _log = logging.getLogger(__name__)
 
@@ -59,17 +60,15 @@ class JafkaLog(ABC):
         """Open the log in `directory`. Raises `OSError`, or `KafkaStorageError` if a segment is missing."""
         self.config = config
         self.partition = partition
-        self._has_torn_end = False
-        self.failure: KafkaStorageError | None = None
+        self.directory = directory
         self.flush_state = 0
         self.prerequisite: Flushable | None = None
-        self.unsynced_paths: tuple[Sequence[str], Sequence[str]] | None = None
-        """Files and directories of a log that was just created, for its first flush to sync."""
+        self.new_files = NewFiles()
         self._context = context
-        self._directory = directory
+        self._guard = WriteGuard(context, partition, directory, _log)
         self._settings = settings
         self._unflushed_messages = 0
-        self._is_directory_dirty = False
+        self._has_torn_end = False
         self._positions = Positions(context.filesystem, context.open_files, directory)
         self._segments: list[JafkaSegment] = []
         try:
@@ -98,7 +97,7 @@ class JafkaLog(ABC):
 
     def _find_segments(self) -> None:
         filesystem = self._context.filesystem
-        starts = find_starts(filesystem, self._directory)
+        starts = find_starts(filesystem, self.directory)
         segments = [self._segment(start, filesystem.size(self._path(start))) for start in starts]
         if not segments:
             segments = [self._make_segment(self._positions.last.position if self._positions else 0)]
@@ -119,7 +118,7 @@ class JafkaLog(ABC):
                 return
 
     def _path(self, start: int) -> str:
-        return segment_path(self._directory, start)
+        return segment_path(self.directory, start)
 
     def _segment(self, start: int, size: int) -> JafkaSegment:
         path = self._path(start)
@@ -128,7 +127,7 @@ class JafkaLog(ABC):
     def _make_segment(self, start: int) -> JafkaSegment:
         segment = self._segment(start, 0)
         segment.file.get()
-        self._is_directory_dirty = True
+        self.new_files.note_directory_change()
         return segment
 
     def _truncate(self, end: int) -> None:
@@ -147,7 +146,7 @@ class JafkaLog(ABC):
     def _sync_directory(self) -> None:
         """Make file creations and deletions durable."""
         if self._context.syncs_appends:
-            self._context.filesystem.sync_directory(self._directory)
+            self._context.filesystem.sync_directory(self.directory)
 
     # -- appending ------------------------------------------------------------------------------------------------
 
@@ -175,12 +174,13 @@ class JafkaLog(ABC):
             raise self.failure.with_traceback(None)
         segment = self._segments[-1]
         try:
-            self._trim()
+            self.trim_torn_end()
             segment.file.get().append(data)
         except OSError as error:
-            raise self._undo_append(segment, error, len(data)) from error
+            self._has_torn_end = True
+            raise self._guard.undo_append(self, error, len(data)) from error
         segment.size += len(data)
-        self._context.health.resolve("append", self.partition)
+        self._guard.note_append()
         self.next_kafka_offset = next_kafka_offset
         self._unflushed_messages += count
         if segment.size > self._settings.file_size_bytes:
@@ -188,24 +188,11 @@ class JafkaLog(ABC):
         elif self._unflushed_messages >= self._settings.flush_messages:
             self.flush()
 
-    def _undo_append(self, segment: JafkaSegment, error: OSError, size_bytes: int) -> KafkaStorageError:
-        """Truncate a partial write. If that fails too, the next append must do it first."""
-        self._has_torn_end = True
-        with suppress(OSError):
-            self._trim()
-        problem = Problem("append", self.partition, f"{segment.path}: append failed: {error.strerror}", is_outage=True)
-        self._context.retries.report(problem, _log, partial(self._probe, size_bytes))
-        return KafkaStorageError(problem.message)
-
-    def _trim(self) -> None:
+    def trim_torn_end(self) -> None:
+        """See `GuardedLog`."""
         if self._has_torn_end:
             self._segments[-1].file.get().truncate(self._segments[-1].size)
             self._has_torn_end = False
-
-    def _probe(self, size_bytes: int) -> None:
-        self._trim()
-        probe_write(self._context.filesystem, self._directory, size_bytes)
-        self._context.health.resolve("append", self.partition)
 
     def _roll(self) -> None:
         """Flush and start a new segment. On failure, the next append retries."""
@@ -213,10 +200,15 @@ class JafkaLog(ABC):
         try:
             self._segments.append(self._make_segment(self.end))
         except OSError as error:
-            _log.warning("%s: cannot roll a new segment; the next append retries: %s", self._directory, error)
+            _log.warning("%s: cannot roll a new segment; the next append retries: %s", self.directory, error)
         self._context.schedule_flush(self)
 
     # -- flushing -------------------------------------------------------------------------------------------------
+
+    @property
+    def failure(self) -> KafkaStorageError | None:
+        """Why the log is read-only."""
+        return self._guard.failure
 
     @property
     def has_unread(self) -> bool:
@@ -226,7 +218,7 @@ class JafkaLog(ABC):
     @property
     def has_unflushed(self) -> bool:
         """True if data or directory entries need a sync."""
-        return self._synced_end < self.end or self._is_directory_dirty
+        return self._synced_end < self.end or self.new_files.is_directory_dirty
 
     def flush(self) -> None:
         """Make appended data readable, after a sync if the flush policy requires one."""
@@ -247,12 +239,7 @@ class JafkaLog(ABC):
         self._flushing = self._reached()
         files = [segment.file for segment in self._segments if segment.end > self._synced_end]
         work = self._new_work(files)
-        if self._is_directory_dirty:
-            work.add_paths((), [self._directory])
-            self._is_directory_dirty = False
-        if self.unsynced_paths is not None:
-            work.add_paths(*self.unsynced_paths)
-            self.unsynced_paths = None
+        self.new_files.drain_created(work, self.directory)
         return work
 
     def _new_work(self, files: Sequence[SegmentFile]) -> FlushWork:
@@ -269,15 +256,7 @@ class JafkaLog(ABC):
                 self._publish(self._flushing)
 
     def fail_flush(self, error: BaseException) -> None:
-        """Fail the log: after a failed fsync the kernel may have dropped the dirty pages."""
-        self.fail(KafkaStorageError(f"{self._directory}: flush failed: {error}"))
-
-    def fail(self, failure: KafkaStorageError) -> None:
-        """Reject further appends. Reads continue to work."""
-        if self.failure is None:
-            self.failure = failure
-            message = f"log is read-only until restart: {failure}"
-            self._context.health.report(Problem("fsync", self.partition, message, is_outage=True), _log)
+        self._guard.fail_flush(error, self.directory, self._synced_end)
 
     # -- reading --------------------------------------------------------------------------------------------------
 
@@ -305,7 +284,7 @@ class JafkaLog(ABC):
                 read()
             self._context.health.resolve("read", self.partition)
 
-        problem = Problem("read", self.partition, f"{self._directory} cannot be read: {error}", is_outage=True)
+        problem = Problem("read", self.partition, f"{self.directory} cannot be read: {error}", is_outage=True)
         self._context.retries.report(problem, _log, read_again)
         return KafkaStorageError(problem.message)
 
@@ -345,7 +324,7 @@ class JafkaLog(ABC):
             if not oldest.size or not (self._is_old(oldest, now_ms) or self._exceeds_size(oldest, size)):
                 return
             if len(self._segments) == 1:
-                self._trim()
+                self.trim_torn_end()
                 self._segments.append(self._make_segment(oldest.end))
                 self._context.schedule_flush(self)
             self._drop_index_before(oldest.end)
@@ -372,12 +351,12 @@ class JafkaLog(ABC):
 
     def close(self) -> None:
         """Close the files. The data must be flushed already. Raises `OSError`."""
-        self._trim()
+        self.trim_torn_end()
         self._close_files()
 
     def discard(self, error: KafkaStorageError) -> None:
         """Close a log that is being deleted, so that no flush touches its files."""
-        self.failure = error
+        self._guard.discard(error)
         self._close_files()
 
     def _close_files(self) -> None:

@@ -118,7 +118,8 @@ class JafkaLogs:
             )
         except OSError as error:
             raise KafkaStorageError(f"{partition} cannot be opened: {error}") from error
-        log.unsynced_paths = self._loader.take_new_paths(log)
+        if (paths := self._loader.take_new_paths(log)) is not None:
+            log.new_files.add_created(*paths)
         location.is_clean = True
         return log
 

@@ -64,7 +64,7 @@ class JafkaMirror(JafkaLog):
             raise KafkaStorageError(f"{self._segments[-1].path} ends at {end}, and the log at {found.position}")
         if 2 * len(needed := self._needed_entries()) < len(positions):
             positions.keep(needed)
-        self._is_directory_dirty = True  # the last shutdown may have been unclean
+        self.new_files.note_directory_change()  # the last shutdown may have been unclean
         return found
 
     def _needed_entries(self) -> list[Flushed]:
@@ -75,7 +75,7 @@ class JafkaMirror(JafkaLog):
     def _new_work(self, files: Sequence[SegmentFile]) -> FlushWork:
         """Sync the messages, then append and sync their index entry. Under the `os` policy, `_publish` appends it."""
         if self._has_old_entries or self._appended_entries >= _MAX_APPENDED_ENTRIES:
-            self._is_directory_dirty = True
+            self.new_files.note_directory_change()
             with suppress(OSError):  # the next flush retries
                 self._positions.keep(self._needed_entries())
                 self._has_old_entries, self._appended_entries = False, 0
@@ -107,13 +107,17 @@ class JafkaMirror(JafkaLog):
             except OSError as failure:
                 error = failure
         if error is not None:  # a restart would convert again what clients have already read
-            message = f"{self._directory}: cannot write the position index: {error.strerror}"
+            message = f"{self.directory}: cannot write the position index: {error.strerror}"
             self._context.retries.report(Problem("mirror", self.partition, message, is_outage=True), _log, self.flush)
             return
         self._context.health.resolve("mirror", self.partition)
         self._positions.remember(reached)
         self._positions.forget_inner(self._segments[-1].start)
         self.readable = reached
+
+    def fail_flush(self, error: BaseException) -> None:
+        """Leave no marker: in this directory it would refer to the Kafka log."""
+        self._guard.fail_flush(error, self.directory, None)
 
     def _before_truncation(self, segments: Sequence[JafkaSegment], position: int) -> None:
         """Allow it: the records are still in the Kafka log."""

@@ -36,7 +36,7 @@ from ottla.records.batch import RecordBatch
 from ottla.records.builder import BatchBuilder
 from ottla.records.jafka import build_set, values_of
 from ottla.records.jafka_reading import Walked, count_records, fill_batch
-from ottla.storage.flush.failure_marker import MARK, keep_marking, rewrite_unflushed, write_again
+from ottla.storage.flush.failure_marker import MARK, rewrite_unflushed, write_again
 from ottla.storage.fs.files import is_out_of_space
 from ottla.storage.jafka.index import Flushed
 from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
@@ -75,7 +75,6 @@ class JafkaTopicLog(JafkaLog):
         self._may_have_holes = may_have_holes and not is_clean and not is_marked
         self._is_foreign = False
         """True if the log has no position index yet."""
-        self._pending: deque[Ticket] = deque()
         self._last_read: Flushed | None = None
         """Where the last read ended; the next usually continues there."""
         self._ends: deque[Flushed] = deque()
@@ -115,7 +114,7 @@ class JafkaTopicLog(JafkaLog):
             self._begin_at_segment(self._find_start(first))
         if last.end < self._positions.last.position and (self._context.syncs_appends or not self._may_have_holes):
             problem = f"{last.path} ends at position {last.end} (expected at least {self._positions.last.position})"
-            raise mark_corrupt(self._context.filesystem, self._directory, problem)
+            raise mark_corrupt(self._context.filesystem, self.directory, problem)
         self._positions.cut(last.end if self._is_clean else self._check_indexed(last))
         if self._needs_sync:
             self._sync_directory()
@@ -208,7 +207,7 @@ class JafkaTopicLog(JafkaLog):
             is_corrupt = was_durable or (is_complete and not self._may_have_holes)
         if is_corrupt:
             problem = f"{first.path} is corrupt at byte {position - first.start}"
-            raise mark_corrupt(self._context.filesystem, self._directory, problem)
+            raise mark_corrupt(self._context.filesystem, self.directory, problem)
         return is_followed
 
     def _count(self, segment: JafkaSegment, position: int, limit: int) -> Iterator[Walked]:
@@ -229,29 +228,13 @@ class JafkaTopicLog(JafkaLog):
             self._index(reached)
         if self._context.on_advance is not None:
             self._context.on_advance(self.partition)
-        while self._pending and self._pending[0].last_offset < reached.kafka_offset:
-            self._pending.popleft().settle(None)
+        self._guard.complete_below(reached.kafka_offset)
 
     def _index(self, reached: Flushed) -> None:
         try:
             self._positions.append(reached)
         except OSError as error:  # the next startup rebuilds missing entries
-            _log.warning("%s: cannot write the position index; the next flush retries: %s", self._directory, error)
-
-    def fail_flush(self, error: BaseException) -> None:
-        if self.failure is None:
-            keep_marking(
-                self._context.filesystem, self._context.retries, self.partition, self._directory, self._synced_end
-            )
-        super().fail_flush(error)
-
-    def fail(self, failure: KafkaStorageError) -> None:
-        super().fail(failure)
-        self._settle_pending(failure)
-
-    def _settle_pending(self, error: KafkaError) -> None:
-        while self._pending:
-            self._pending.popleft().settle(error)
+            _log.warning("%s: cannot write the position index; the next flush retries: %s", self.directory, error)
 
     # ---- Kafka clients
 
@@ -268,7 +251,7 @@ class JafkaTopicLog(JafkaLog):
         start_offset = self.log_start_offset
         ticket = Ticket(self._context.offload, base_offset, last_offset, NO_TIMESTAMP_MS, start_offset, is_durable)
         if not is_durable:
-            self._pending.append(ticket)
+            self._guard.hold(ticket)
         self.flush()
         return ticket
 
@@ -420,7 +403,3 @@ class JafkaTopicLog(JafkaLog):
         if self.failure is None:
             self._index(self.readable)
         super().close()
-
-    def discard(self, error: KafkaStorageError) -> None:
-        super().discard(error)
-        self._settle_pending(error)

@@ -1,15 +1,13 @@
 """One partition's log: its segments, its four offsets, and the appends that wait for a flush.
 
 Under `ottla.flush.policy=os` the high watermark advances with the append. Under `fsync` it advances once the journal
-or a flush has made the append durable, and then the tickets complete. A failed flush makes the log read-only, because
-the kernel may have dropped the dirty pages.
+or a flush has made the append durable, and then the tickets complete. `write_guard` handles failed writes.
 """
 
 from __future__ import annotations
 
 import logging
 import struct
-from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
@@ -24,7 +22,6 @@ from ottla.engine import (
     Ticket,
 )
 from ottla.errors import KafkaError, KafkaStorageError, OffsetOutOfRange, RecordListTooLarge
-from ottla.health import Problem
 from ottla.model import (
     NO_TIMESTAMP_MS,
     AppendOrigin,
@@ -32,7 +29,6 @@ from ottla.model import (
 )
 from ottla.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT
 from ottla.records.validation import ValidatedBatch
-from ottla.storage.flush.failure_marker import keep_marking
 from ottla.storage.flush.flusher import Flushable, FlushWork
 from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
 from ottla.storage.fs.files import may_exist
@@ -49,7 +45,7 @@ from ottla.storage.log.resume_points import ResumeWriter
 from ottla.storage.log.roll_limits import RollLimits
 from ottla.storage.log.segment import LOG_SUFFIX, SNAPSHOT_SUFFIX, Segment, format_offset
 from ottla.storage.log.segment_list import SegmentList
-from ottla.storage.log.write_probe import probe_write
+from ottla.storage.log.write_guard import WriteGuard
 
 _log = logging.getLogger(__name__)
 
@@ -73,8 +69,7 @@ class PartitionLog:
         "_context",
         "_flush_messages",
         "_flushing",
-        "_is_append_failing",
-        "_pending",
+        "_guard",
         "_recovered_offset",
         "_roll_limits",
         "_segments",
@@ -83,7 +78,6 @@ class PartitionLog:
         "config",
         "directory",
         "epochs",
-        "failure",
         "flush_state",
         "flushed_offset",
         "high_watermark",
@@ -129,7 +123,6 @@ class PartitionLog:
         self.high_watermark = log_end_offset
         producers.note_high_watermark(log_end_offset)
         self.flushed_offset = log_end_offset
-        self.failure: KafkaStorageError | None = None
         self.flush_state = 0
         self.prerequisite: Flushable | None = None
         self.last_timed_flush = context.clock.monotonic()
@@ -152,9 +145,8 @@ class PartitionLog:
         self._context = context
         self._syncs_appends = context.syncs(partition)
         self._segments = SegmentList(segments)
-        self._pending: deque[Ticket] = deque()
+        self._guard = WriteGuard(context, partition, str(partition), _log)
         self._flushing: FlushWork | None = None
-        self._is_append_failing = False
         self._recovered_offset = 0
         self.active = segments[-1]
         self._flush_messages: int = min(config.flush_messages, _MAX_UNBOXED)
@@ -200,8 +192,9 @@ class PartitionLog:
 
         `transaction_version` determines whether a marker must bump the producer epoch (KIP-890).
         """
-        if self.failure is not None:
-            raise self.failure.with_traceback(None)  # otherwise tracebacks accumulate
+        failure = self._guard.failure
+        if failure is not None:
+            raise failure.with_traceback(None)  # otherwise tracebacks accumulate
         fields: tuple[int, int, int, int, int, int, int] = _read_append_fields(batch)  # typed, for native arithmetic
         length, attributes, offset_delta, max_timestamp_ms, producer_id, producer_epoch, base_sequence = fields
         base_offset: int = self.log_end_offset
@@ -222,8 +215,8 @@ class PartitionLog:
         if self._roll_limits.should_roll(size_bytes, max_timestamp_ms, last_offset):
             try:
                 active = self._roll_for(size_bytes, origin)
-            except KafkaStorageError as failure:
-                self._report_failed_append(failure, size_bytes)
+            except KafkaStorageError as roll_error:
+                self._guard.report_failed_append(self, roll_error, size_bytes)
                 raise
         if leader_epoch != self.epochs.latest_epoch and leader_epoch >= 0:
             self._enter_epoch(leader_epoch, base_offset)
@@ -248,8 +241,9 @@ class PartitionLog:
         Only batches that change nothing but the log end and one producer's sequence qualify, so a failed write needs no
         other rollback. Rolls, new epochs, duplicates and transactions are left to `append`.
         """
-        if self.failure is not None:
-            raise self.failure.with_traceback(None)
+        failure = self._guard.failure
+        if failure is not None:
+            raise failure.with_traceback(None)
         metadata = self._appendable_prefix(batches)
         active = self.active
         if not metadata or leader_epoch != self.epochs.latest_epoch:
@@ -325,14 +319,14 @@ class PartitionLog:
             context.offload, base_offset, last_offset, log_append_time_ms, self.log_start_offset, is_durable
         )
         if not is_durable:
-            self._pending.append(ticket)
+            self._guard.hold(ticket)
         return ticket
 
     def _publish(self) -> None:
         """Make the appended batches readable: after a flush under `fsync`, at once under `os`."""
         context = self._context
-        if self._is_append_failing:
-            self._resolve_failed_append()
+        if self._guard.is_append_failing:
+            self._guard.note_append()
         if self.journal is not None:
             self.journal.commit()
         elif self._syncs_appends or self._flush_messages <= self.log_end_offset - self.flushed_offset:
@@ -353,37 +347,27 @@ class PartitionLog:
             is_duplicate=True,
         )
         if not is_durable:
-            self._pending.append(ticket)
+            self._guard.hold(ticket)
             self._context.schedule_flush(self)
         return ticket
 
     def _undo_append(self, error: OSError, size_bytes: int) -> KafkaStorageError:
-        """Truncate a partial write. If that fails too, the next append must do it first."""
-        failure = KafkaStorageError(f"{self.partition}: append failed: {error.strerror}")
-        if self.active.file.is_open:  # otherwise opening failed and nothing was written
-            try:
-                if self.active.file.get().size() != self.active.size_bytes:  # truncating releases preallocated space
-                    self.active.trim()
-            except OSError:
-                self.active.has_torn_end = self.active.is_full = True
-        self._report_failed_append(failure, size_bytes)
-        return failure
+        if self._may_be_torn():
+            self.active.has_torn_end = self.active.is_full = True  # until it is trimmed, at the latest by a roll
+        return self._guard.undo_append(self, error, size_bytes)
 
-    def _report_failed_append(self, failure: KafkaStorageError, size_bytes: int) -> None:
-        self._is_append_failing = True
-        problem = Problem("append", self.partition, str(failure), is_outage=True)
-        self._context.retries.report(problem, _log, partial(self._probe, size_bytes))
+    def _may_be_torn(self) -> bool:
+        """False if a failed append wrote nothing. Truncating would then only release preallocated space."""
+        try:
+            return self.active.file.is_open and self.active.file.get().size() != self.active.size_bytes
+        except OSError:
+            return True
 
-    def _probe(self, size_bytes: int) -> None:
+    def trim_torn_end(self) -> None:
+        """See `GuardedLog`. Also fails while the active segment cannot be opened."""
         self.active.file.get()
         if self.active.has_torn_end:
             self.active.trim()
-        probe_write(self._context.filesystem, self.directory, size_bytes)
-        self._resolve_failed_append()
-
-    def _resolve_failed_append(self) -> None:
-        self._is_append_failing = False
-        self._context.health.resolve("append", self.partition)
 
     def _enter_epoch(self, leader_epoch: int, base_offset: int) -> None:
         if self.epochs.replay(leader_epoch, base_offset):
@@ -527,6 +511,11 @@ class PartitionLog:
     # ---- flushing
 
     @property
+    def failure(self) -> KafkaStorageError | None:
+        """Why the log is read-only."""
+        return self._guard.failure
+
+    @property
     def flushing(self) -> FlushWork | None:
         """The flush in progress."""
         return self._flushing
@@ -616,29 +605,13 @@ class PartitionLog:
         """Advance the high watermark to `end_offset`, then complete the tickets below it."""
         if end_offset > self.high_watermark:
             self._advance_high_watermark(end_offset)
-        pending = self._pending
-        while pending and pending[0].last_offset < end_offset:
-            pending.popleft().settle(None)
+        self._guard.complete_below(end_offset)
 
     def fail_flush(self, error: BaseException) -> None:
-        """Fail the log: after a failed fsync the kernel may have dropped the dirty pages."""
-        if self.failure is None:
-            keep_marking(
-                self._context.filesystem, self._context.retries, self.partition, self.directory, self.flushed_offset
-            )
-        self.fail(KafkaStorageError(f"{self.partition}: flush failed: {error}"))
+        self._guard.fail_flush(error, self.directory, self.flushed_offset)
 
     def fail(self, failure: KafkaStorageError) -> None:
-        """Reject further appends and fail the pending ones. Reads continue to work."""
-        if self.failure is None:
-            self.failure = failure
-            message = f"log is read-only until restart: {failure}"
-            self._context.health.report(Problem("fsync", self.partition, message, is_outage=True), _log)
-        self.settle_pending(failure)
-
-    def settle_pending(self, error: KafkaError) -> None:
-        while self._pending:
-            self._pending.popleft().settle(error)
+        self._guard.fail(failure)
 
     # ---- reading
 
@@ -711,7 +684,7 @@ class PartitionLog:
         """
         if self.failure is None:
             self.active.become_inactive()
-            if self.config.preallocate or self._is_append_failing:
+            if self.config.preallocate or self._guard.is_append_failing:
                 self.active.trim()
             self.store_snapshot()
             for path in self._take_unsynced_indexes():
@@ -728,10 +701,9 @@ class PartitionLog:
         """Close a log that is being deleted: fail pending appends and stop threads from renaming its files."""
         self.rename_lock.revoke()
         self._context.health.forget(self.partition)
-        self.failure = KafkaStorageError(f"{self.partition} was deleted")
+        self._guard.discard(error)
         if self.journal is not None:
             self.journal.discard()
-        self.settle_pending(error)
         self.retire()
 
     def share_files(self, open_files: OpenFiles) -> None:

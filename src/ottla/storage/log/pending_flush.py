@@ -13,51 +13,63 @@ from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.segment import Segment
 
 
-class PendingFlush:
-    __slots__ = (
-        "_directories",
-        "_files",
-        "_has_written_epoch",
-        "_indexes",
-        "_is_directory_dirty",
-        "has_epoch",
-        "rolled",
-    )
+class NewFiles:
+    """Files and directory entries that a log has created since its last flush. Both formats use it."""
+
+    __slots__ = ("_directories", "_files", "is_directory_dirty")
 
     def __init__(self) -> None:
-        self.rolled: list[Segment] = []
-        """Rolled segments, oldest first."""
-        self.has_epoch = False
-        """True if the leader epoch checkpoint is out of date."""
-        self._has_written_epoch = False
-        self._is_directory_dirty = False
-        self._indexes: list[str] = []
+        self.is_directory_dirty = False
+        """True if the log's own directory has new entries."""
         self._files: list[str] = []
         self._directories: list[str] = []
-
-    def __bool__(self) -> bool:
-        return self._is_directory_dirty or self.has_epoch or self._has_written_epoch or bool(self._indexes)
-
-    def add_rolled(self, segment: Segment) -> None:
-        self.rolled.append(segment)
-        self._is_directory_dirty = True
-
-    def forget(self, segment: Segment) -> None:
-        """Drop a deleted segment."""
-        if segment in self.rolled:
-            self.rolled.remove(segment)
 
     def add_created(self, files: Sequence[str], directories: Sequence[str]) -> None:
         """Add new files, and directories with new entries."""
         self._files += [path for path in files if path not in self._files]
         self._directories += [path for path in directories if path not in self._directories]
 
+    def note_directory_change(self) -> None:
+        self.is_directory_dirty = True
+
+    def drain_created(self, work: FlushWork, directory: str) -> None:
+        """Have `work` sync them. `directory` is the log's own."""
+        if self.is_directory_dirty:
+            work.add_paths((), [directory])
+            self.is_directory_dirty = False
+        if self._files or self._directories:
+            work.add_paths(self._files, self._directories)
+            self._files, self._directories = [], []
+
+
+class PendingFlush(NewFiles):
+    """Adds what only Kafka's format has."""
+
+    __slots__ = ("_has_written_epoch", "_indexes", "has_epoch", "rolled")
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.rolled: list[Segment] = []
+        """Rolled segments, oldest first."""
+        self.has_epoch = False
+        """True if the leader epoch checkpoint is out of date."""
+        self._has_written_epoch = False
+        self._indexes: list[str] = []
+
+    def __bool__(self) -> bool:
+        return self.is_directory_dirty or self.has_epoch or self._has_written_epoch or bool(self._indexes)
+
+    def add_rolled(self, segment: Segment) -> None:
+        self.rolled.append(segment)
+        self.is_directory_dirty = True
+
+    def forget(self, segment: Segment) -> None:
+        """Drop a deleted segment."""
+        if segment in self.rolled:
+            self.rolled.remove(segment)
+
     def add_indexes(self, paths: Sequence[str]) -> None:
         self._indexes += paths
-
-    def note_directory_change(self) -> None:
-        """Record that the log's own directory has new entries."""
-        self._is_directory_dirty = True
 
     def note_written_epoch(self) -> None:
         """Record that the leader epoch checkpoint was written but not synced."""
@@ -71,13 +83,10 @@ class PendingFlush:
 
     def drain_into(self, work: FlushWork, directory: str, lock: RenameLock, epochs: LeaderEpochs) -> None:
         """Move everything pending into `work`, which has already leased the rolled segments."""
-        if self._is_directory_dirty:
+        if self.is_directory_dirty:
             work.add_side_files([path for segment in self.rolled for path in segment.take_side_paths()])
-            work.add_paths((), [directory])
-            self._is_directory_dirty = False
         self.rolled.clear()
-        work.add_paths(self._files, self._directories)
-        self._files, self._directories = [], []
+        self.drain_created(work, directory)
         if self.has_epoch or self._has_written_epoch:
             work.add_replacement(lock, epochs.path, epochs.encode())
             self.has_epoch = self._has_written_epoch = False
