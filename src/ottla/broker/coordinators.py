@@ -182,3 +182,4 @@ class Coordinators:
     def _prepare_append(self, shard: Shard) -> None:
         # No leadership check: a shard's timers keep appending while a lease is expired, and the commit fences them.
         self._topics.persist_leader_epoch(self._topics.get(shard.topic).any_partition(shard.partition))
+        self._metadata.persist_deletions()  # a record may drop a deleted topic's offsets, or skip its markers

@@ -72,6 +72,9 @@ class MemoryStore:
     def has_space(self) -> bool:
         return not self.is_full
 
+    def sync(self) -> None:
+        """Memory needs none."""
+
     def become_leader(self) -> int:
         self.leader_epoch += 1
         self.next_offset += 1

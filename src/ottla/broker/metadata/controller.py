@@ -376,6 +376,10 @@ class MetadataController(ABC):
         Returns None if it is already recorded.
         """
 
+    @abstractmethod
+    def persist_deletions(self) -> None:
+        """Ensure that no crash restores a topic that `view` shows as deleted. Raises `KafkaStorageError`."""
+
     # -- changes without waiting, for features that only a single broker has, such as lite and Jafka listeners --
 
     def create_topics(

@@ -21,6 +21,7 @@ from ottla.broker.metadata.records import (
     AbortTransactionRecord,
     MetadataRecord,
     PartitionChangeRecord,
+    RemoveTopicRecord,
     encode_record,
 )
 from ottla.broker.metadata.refusal import MetadataRefused
@@ -76,6 +77,9 @@ class MetadataStore(StateStore, Protocol):
     def has_space(self) -> bool:
         """Return False if only the disk space reserved for deletions and config changes is left."""
 
+    def sync(self) -> None:
+        """Make all appends durable before returning. Raises `KafkaStorageError`."""
+
     def become_leader(self) -> int:
         """Begin a new epoch and return it. Everything must have been loaded."""
 
@@ -101,6 +105,7 @@ class LocalController(MetadataController):
         self._epoch = 0
         self._lacks_space = False
         self._last_ticket: Ticket | None = None
+        self._deletion_ticket: Ticket | None = None
         self._snapshot_problem: Problem | None = None
         self._snapshot_timer: SnapshotTimer | None = None
         self._call_soon: Callable[[Callable[[], None]], object] | None = None
@@ -183,6 +188,11 @@ class LocalController(MetadataController):
         assert recorded is not None, "a raised epoch belongs to a partition"
         return self._append(leadership_records(topic_id, recorded, self._identity.node_id), needs_space=True)
 
+    def persist_deletions(self) -> None:
+        if self._deletion_ticket is not None and not self._deletion_ticket.is_durable:
+            self._store.sync()
+        self._deletion_ticket = None
+
     def resign(self, topic_id: TopicId, partition: int) -> None:
         """Record at shutdown that a partition has no leader. Raises `KafkaStorageError`."""
         self.write_leader_epoch(topic_id, partition)
@@ -197,6 +207,8 @@ class LocalController(MetadataController):
         values = [encode_record(record, version) for record in records]
         ticket = self._store.append(METADATA_SHARD, [StateRecord(None, value) for value in values], self._epoch)
         self._last_ticket = ticket
+        if any(isinstance(record, RemoveTopicRecord) for record in records):
+            self._deletion_ticket = ticket
         for value in values:
             self._state.replay(value)
         self._notify_listener()

@@ -88,6 +88,9 @@ class SharedController(MetadataController):
     def write_leader_epoch(self, topic_id: TopicId, partition: int) -> None:
         """Do nothing: in a cluster an epoch is recorded before it begins."""
 
+    def persist_deletions(self) -> None:
+        """Do nothing: in a cluster a change is replayed only once it is committed."""
+
     def _check_new_topic_configs(self, configs: Mapping[str, str]) -> None:
         super()._check_new_topic_configs(configs)
         if self.settings.log_config(configs).is_jafka:

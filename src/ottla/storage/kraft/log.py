@@ -390,6 +390,13 @@ class MetadataLog:
         self._reserved_in, self._reserved_bytes = active, reserved_bytes
         return True
 
+    def sync(self) -> None:
+        """Make all appends durable on this thread. Raises `KafkaStorageError`."""
+        try:
+            self._manager.loader.sync_metadata()
+        except OSError as error:
+            raise KafkaStorageError(f"{METADATA_PARTITION} cannot be synced: {error}") from error
+
     def snapshot(self, shard: Shard, records: Iterator[StateRecord]) -> None:
         """Store the state as of the log end. Raises `OSError`; a failed sync also fails the log."""
         _check_shard(shard)
