@@ -125,6 +125,7 @@ class Server:
         """
         try:
             await self._open()
+            await self.create_declared_topics()
             for listener in self.listeners:
                 await self._listen(listener)
         except (ConfigError, KafkaStorageError, MetadataRefused, OSError) as error:
@@ -135,6 +136,13 @@ class Server:
             raise
         for problem in self.readiness_problems():
             _log.error("not ready: %s", problem)
+
+    async def create_declared_topics(self) -> None:
+        """Create the missing topics of `ottla.topics`, as `start` does. Raises `ConfigError`."""
+        if self.config.text("ottla.topics"):
+            from ottla.broker.metadata.declared_topics import create_declared_topics
+
+            await run_steps(self.broker.time_slices, create_declared_topics(self.broker.metadata))
 
     @staticmethod
     async def _listen(listener: Listener) -> None:

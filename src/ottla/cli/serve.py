@@ -50,6 +50,7 @@ override the file, and the file overrides the environment."""
 EXAMPLES: Final = """\
 Examples:
   ottla serve
+  ottla serve --topic orders:3 --topic prices:1:1:compact --topic audit:retention.ms=-1
   ottla serve server.properties --data /var/lib/ottla --listen 0.0.0.0:9092
   ottla serve --read-only /backup/kafka-logs
   ottla serve --listen 127.0.0.1:0 -o log.retention.hours=24 -o ottla.flush.policy=os
@@ -107,6 +108,14 @@ def serve_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "-o", dest="override", action="append", default=[], metavar="KEY=VALUE", help="override one setting"
+    )
+    parser.add_argument(
+        "-t",
+        "--topic",
+        action="append",
+        default=[],
+        metavar="NAME[:PARTITIONS]",
+        help="create this topic unless it exists; :REPLICAS, :POLICY and :KEY=VALUE may follow",
     )
     parser.add_argument(
         "--container", metavar="DIR", help="follow the conventions of the apache/kafka image; data is in DIR by default"

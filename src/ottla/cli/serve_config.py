@@ -9,7 +9,7 @@ from typing import Final
 
 from ottla.config import container
 from ottla.config.broker_config import BrokerConfig, parse_overrides
-from ottla.config.environment import apache_properties, bitnami_properties, environment_warnings
+from ottla.config.environment import apache_properties, bitnami_properties, environment_topics, environment_warnings
 from ottla.config.listen_flag import listen_properties
 from ottla.config.properties import read_properties, syntax_warnings
 from ottla.config.sources import Source, merge_sources
@@ -31,6 +31,8 @@ def read_config(options: argparse.Namespace) -> BrokerConfig:
     warnings = list(environment_warnings(os.environ, is_container=options.container is not None))
     properties, overridden = merge_sources(_sources(options, warnings.append))
     warnings += overridden
+    if topics := [*filter(None, (environment_topics(os.environ), properties.get("ottla.topics"), *options.topic))]:
+        properties["ottla.topics"] = " ".join(topics)
     if options.read_only is not None and not {"node.id", "broker.id"} & properties.keys():
         properties["node.id"] = stored_node_id(options.read_only)
     if options.container is not None:

@@ -320,6 +320,10 @@ class BrokerConfig:
             self._check_resolved("ottla.jafka.password")
         self._check_cluster()
         self._check_topic_defaults()
+        if topics := self.text("ottla.topics"):
+            from ottla.config.declared_topics import parse_declared_topics
+
+            parse_declared_topics(topics)
         self._check_codec("offsets.topic.compression.codec")
         self._check_order("group.min.session.timeout.ms", "group.max.session.timeout.ms")
         for kind in ("consumer", "share", "streams"):

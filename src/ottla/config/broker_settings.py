@@ -903,6 +903,9 @@ OTTLA_SETTINGS: Final = table(
     Setting("ottla.scram.initial.users", PASSWORD, None, None, MEDIUM, READ_ONLY,
             doc="SCRAM users to create at startup if there are none, such as "
                 "`SCRAM-SHA-512=[name=admin,password=secret]`."),
+    Setting("ottla.topics", STRING, None, None, MEDIUM, READ_ONLY,
+            doc="Topics to create at startup, each as `NAME[:PARTITIONS][:REPLICAS][:POLICY][:KEY=VALUE]...`, such as "
+                "`orders:3,prices:1:1:compact`. `--topic` and `KAFKA_CREATE_TOPICS` add to it."),
 )  # fmt: skip
 """Ottla's settings. DescribeConfigs returns them only when they are requested by name."""
 

@@ -48,6 +48,18 @@ def bitnami_properties(environment: Mapping[str, str]) -> dict[str, str]:
     return {name: text for variable, text in ordered if text and (name := _bitnami_name(variable))}
 
 
+def environment_topics(environment: Mapping[str, str]) -> str:
+    """Return wurstmeister's `KAFKA_CREATE_TOPICS` in the syntax of `ottla.topics`."""
+    text = environment.get("KAFKA_CREATE_TOPICS", "")
+    if not text:
+        return ""
+    # Each character separates, as in a shell's IFS. The image's manual spells a newline $'\n'.
+    for separator in environment.get("KAFKA_CREATE_TOPICS_SEPARATOR", "").replace("\\n", "\n").replace(",", ""):
+        text = text.replace(separator, "\n")
+    # The image passes entries through a shell, which removes quotes and lets users append options of kafka-topics.sh.
+    return re.sub(r"[ \t]+--config[= ]+", ":", text.replace('"', "").replace("'", ""))
+
+
 def environment_warnings(environment: Mapping[str, str], *, is_container: bool) -> Iterator[str]:
     """Name the unused variables that were evidently meant for the broker. Values are never shown."""
     if environment.get("ALLOW_PLAINTEXT_LISTENER", "").lower() in ("no", "false"):

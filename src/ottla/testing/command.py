@@ -18,6 +18,7 @@ from ottla.cli.common.log_format import LogLines
 from ottla.cli.common.options import examples
 from ottla.cli.common.output import say_error
 from ottla.cli.common.signals import SIGNAL_EXIT_BASE
+from ottla.config.declared_topics import with_declared_topics
 from ottla.config.properties import format_properties
 from ottla.errors import KafkaError
 from ottla.schemas.extra import MissingExtra
@@ -35,7 +36,14 @@ NOT_FOUND: Final = 127
     context_settings={"allow_interspersed_args": False},
     epilog=examples("ottla run --topic orders:3 --env BROKERS -- printenv BROKERS"),
 )
-@click.option("-t", "--topic", "topics", multiple=True, metavar="NAME[:PARTITIONS]", help="Create a topic first.")
+@click.option(
+    "-t",
+    "--topic",
+    "topics",
+    multiple=True,
+    metavar="NAME[:PARTITIONS]",
+    help="Create a topic first. :REPLICAS, :POLICY and :KEY=VALUE may follow.",
+)
 @click.option("-o", "--override", "overrides", multiple=True, metavar="KEY=VALUE", help="Set a broker setting.")
 @click.option("-e", "--env", "variables", multiple=True, metavar="NAME", help="Export the address under this name too.")
 @click.option("--secure", is_flag=True, help="Require TLS and SASL, with generated credentials.")
@@ -72,9 +80,7 @@ def run(
         try:
             options = Options(os.urandom(16).hex() if secure else None, brokers, kafka_version)
             broker = stack.enter_context(closing(BrokerService(options)))
-            location = broker.start(parse_overrides(overrides))
-            for topic in topics:
-                broker.create_topic(*_parse_topic(topic), None, {})
+            location = broker.start(with_declared_topics(parse_overrides(overrides), topics))
             exported = _registry_variables(broker.registry_url(), location) if registry else {}
         except (ValueError, KafkaError, MissingExtra) as error:
             raise click.UsageError(str(error)) from None
@@ -90,14 +96,6 @@ def _log_warnings(stack: ExitStack) -> None:
     handler.setFormatter(LogLines())
     logger.addHandler(handler)
     stack.callback(logger.removeHandler, handler)
-
-
-def _parse_topic(text: str) -> tuple[str, int | None]:
-    name, colon, count = text.partition(":")
-    try:
-        return name, int(count) if colon else None
-    except ValueError:
-        raise click.BadParameter(f"{text!r} is not of the form NAME[:PARTITIONS]", param_hint="--topic") from None
 
 
 def _environment(location: Location, variables: Sequence[str], directory: Path) -> dict[str, str]:

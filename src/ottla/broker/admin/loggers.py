@@ -29,6 +29,7 @@ MODULES: Final = (
     "ottla.broker.groups.share.offsets",
     "ottla.broker.groups.streams.service",
     "ottla.broker.local_peers",
+    "ottla.broker.metadata.declared_topics",
     "ottla.broker.metadata.local_controller",
     "ottla.broker.runtime.shards",
     "ottla.broker.runtime.stalls",

@@ -1,0 +1,112 @@
+"""Create the topics of `ottla.topics` at startup, and report how existing ones differ from their declarations.
+
+An existing topic keeps its partitions and settings: more partitions would move keys, and other settings could delete
+records. Every broker of a cluster runs this after it has joined, so any of them may be the one that creates a topic.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+
+from ottla.broker.metadata.auto_create import topic_to_create
+from ottla.broker.metadata.controller import MetadataController
+from ottla.broker.metadata.create_topics import CreatedTopic, NewTopic
+from ottla.broker.metadata.decision import Decision
+from ottla.broker.metadata.image import MetadataView, TopicImage
+from ottla.broker.metadata.leaders import target_replicas
+from ottla.broker.metadata.placement import eligible_brokers
+from ottla.broker.metadata.reassign_partitions import Reassignment, decide_reassignments
+from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.runtime.waiting import durably
+from ottla.config.broker_config import BrokerConfig
+from ottla.config.declared_topics import DECLARED_TOPICS, DeclaredTopic, parse_declared_topics
+from ottla.config.topic_settings import TOPIC_SETTINGS
+from ottla.config.values import ConfigError, Value
+from ottla.errors import KafkaError, TopicAlreadyExists
+
+_log = logging.getLogger(__name__)
+
+
+def create_declared_topics(metadata: MetadataController) -> Steps[None]:
+    """Create the missing topics durably, unless the broker is read-only. Raises `ConfigError` if that fails."""
+    config = metadata.settings.values
+    declared = parse_declared_topics(config.text(DECLARED_TOPICS) or "")
+    if not metadata.is_read_only:
+        try:
+            yield from _create(metadata, [_definition(topic, config) for topic in declared])
+        except KafkaError as error:
+            raise ConfigError(f"cannot create the declared topics: {error.message}") from error
+    for topic in declared:
+        if (existing := metadata.view.topic(topic.name)) is None:
+            _log.warning("the declared topic %s is not created, because the broker is read-only", topic.name)
+        elif differences := "; ".join(_differences(metadata, topic, existing)):
+            _log.warning("topic %s differs from its declaration and is left as it is: %s", topic.name, differences)
+
+
+def _definition(topic: DeclaredTopic, config: BrokerConfig) -> NewTopic:
+    """Start from the automatic definition, which has the settings that an internal topic needs."""
+    default = topic_to_create(topic.name, config)
+    return NewTopic(
+        topic.name,
+        topic.partitions or default.num_partitions,
+        topic.replicas or default.replication_factor,
+        configs=[*default.configs, *topic.configs.items()],
+    )
+
+
+def _create(metadata: MetadataController, topics: Sequence[NewTopic]) -> Steps[None]:
+    view = metadata.view
+    broker_count = max(len(eligible_brokers(view)), 1)
+    missing = [
+        topic._replace(replication_factor=min(topic.replication_factor, broker_count))
+        for topic in topics
+        if view.topic(topic.name) is None
+    ]
+    if missing:
+        results = yield from durably(metadata.create_topics_in_steps(missing))
+        for name, result in results.items():
+            if isinstance(result, CreatedTopic):
+                _log.info("declared topic created", extra={"topic": name, "partitions": result.num_partitions})
+            elif not isinstance(result, TopicAlreadyExists):  # another broker was first
+                raise ConfigError(f"cannot create the declared topic {name}: {result.message}")
+    if view.is_clustered:
+        factors = {topic.name: topic.replication_factor for topic in topics}
+        yield from durably(metadata.change(partial(_decide_more_replicas, view, factors)))
+
+
+def _decide_more_replicas(view: MetadataView, factors: Mapping[str, int]) -> Decision[object]:
+    """Complete the replica lists of topics that were created before enough brokers had joined. No data moves."""
+    brokers = eligible_brokers(view)
+    reassignments = []
+    for topic in filter(None, map(view.topic, factors)):
+        for partition in topic.partitions:
+            replicas = target_replicas(partition)
+            spare = sorted(brokers.difference(replicas))
+            if spare and len(replicas) < factors[topic.name]:
+                first = partition.partition % len(spare)
+                target = [*replicas, *spare[first:], *spare[:first]][: factors[topic.name]]
+                reassignments.append(Reassignment(topic.name, partition.partition, target))
+    return Decision(decide_reassignments(view, reassignments, allow_replication_factor_change=True).records, None)
+
+
+def _differences(metadata: MetadataController, topic: DeclaredTopic, existing: TopicImage) -> Iterator[str]:
+    if topic.partitions not in (None, len(existing.partitions)):
+        yield f"it has {len(existing.partitions)} partition(s), not {topic.partitions}"
+    replicas = len(target_replicas(existing.partitions[0]))
+    if topic.replicas is not None and topic.replicas != replicas:
+        if topic.replicas < replicas:
+            yield f"it has {replicas} replicas, not {topic.replicas}"
+        elif not metadata.view.is_clustered:  # in a cluster, the next brokers to start add themselves
+            yield f"it has 1 replica, not {topic.replicas}, because there is one broker"
+    if topic.configs:
+        actual = {entry.name: entry.value for entry in metadata.describe_topic_configs(existing.configs)}
+        for name, text in topic.configs.items():
+            if _comparable(name, actual.get(name)) != _comparable(name, text):
+                yield f"{name} is {actual.get(name)}, not {text}"
+
+
+def _comparable(name: str, text: str | None) -> Value:
+    value = None if text is None else TOPIC_SETTINGS[name].parse_stored(text)
+    return tuple(sorted(value)) if isinstance(value, tuple) else value
