@@ -1,12 +1,16 @@
 """Programs written against a release keep working, and data stored by a release opens intact."""
 
-import subprocess
+import json
+import socket
 from pkgutil import resolve_name
 
 import pytest
 
+from ottla.client import sync
+from ottla.errors import PolicyViolation
 from tests.released.snapshot import (
     COMMIT_LOG_VALUES,
+    KEEP_RECORDS,
     RELEASES,
     SETTINGS,
     contents,
@@ -14,9 +18,19 @@ from tests.released.snapshot import (
     flags,
     ottla,
     parameters,
+    records,
+    registry_contents,
+    resumed_contents,
+    unpack,
     without_new_fields,
 )
+from tests.support.process import started
+from tests.support.registry import CITY, avro, serve_with_registry
 from tests.support.web import serve_with_http
+
+since_0_3 = pytest.mark.parametrize(
+    "release", [release for release in RELEASES if "extras" in facts_of(release)], ids=lambda path: path.name
+)
 
 
 @pytest.fixture(params=RELEASES, ids=lambda path: path.name)
@@ -26,7 +40,7 @@ def release(request):
 
 @pytest.fixture
 def data(release, tmp_path):
-    subprocess.run(["tar", "xzf", release / "data.tar.gz", "-C", tmp_path], check=True)
+    unpack(release / "data.tar.gz", tmp_path)
     return tmp_path
 
 
@@ -82,3 +96,44 @@ def test_data_directories_open_intact(release, data, stop):
 
 def test_commit_log_files_read_the_same(data):
     assert ottla("commitlog", "read", data / "values.log").splitlines() == list(COMMIT_LOG_VALUES)
+
+
+@since_0_3
+def test_the_journal_restores_what_a_power_cut_took_from_the_segments(release, data):
+    directory, recorded = data / "power-cut", facts_of(release)["extras"]["journaled"]
+    last_value = recorded[-1][2].encode()
+    assert last_value not in b"".join(path.read_bytes() for path in directory.glob("journaled-*/*.log"))
+    with started(directory, KEEP_RECORDS) as broker:
+        assert records(broker.address, "journaled") == recorded
+    assert not list(directory.glob("*.unapplied"))
+
+
+@since_0_3
+def test_recovery_from_resume_points_restores_indexes_transactions_and_producers(release, tmp_path):
+    unpack(release / "resume-points.tar.gz", tmp_path)
+    assert (tmp_path / "resumed/resumed-0/resume-points").stat().st_size
+    with started(tmp_path / "resumed", KEEP_RECORDS) as broker:
+        assert resumed_contents(broker.address) == json.loads((tmp_path / "resumed.json").read_text())
+
+
+@since_0_3
+def test_a_registry_keeps_its_schemas_and_does_not_reuse_their_ids(release, data):
+    recorded = facts_of(release)["extras"]["registry"]
+    with serve_with_registry(data / "power-cut") as broker:
+        assert without_new_fields(registry_contents(broker.api), recorded) == recorded
+        last_id = max(recorded[subject]["id"] for subject in recorded["/subjects"])
+        assert broker.api.register("new-value", avro("Address", CITY)) > last_id
+
+
+@since_0_3
+def test_a_mirror_stays_read_only_until_it_is_promoted(release, data):
+    recorded = facts_of(release)["extras"]["mirror"]
+    with started(data / "mirror", KEEP_RECORDS) as broker, sync.Producer(broker.address) as producer:
+        with pytest.raises(PolicyViolation):
+            producer.send("atomic", b"refused", partition=1)
+        with socket.socket() as lost_source:
+            lost_source.bind(("127.0.0.1", 0))
+            source = f"127.0.0.1:{lost_source.getsockname()[1]}"
+            ottla("mirror", "promote", "--force", "--source", source, "-b", broker.address)
+        offset = producer.send("atomic", b"accepted", partition=1).offset
+        assert records(broker.address, "atomic") == [*recorded, [1, offset, "accepted"]]
