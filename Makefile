@@ -218,6 +218,7 @@ docs: $(DEPENDENCIES) ## generate docs/reference/ from the code
 	PYTHONPATH=src $(BIN)/python -m ottla.dialects.kafka.reference docs/reference
 	PYTHONPATH=src $(BIN)/python -m ottla.cli.reference docs/reference
 	$(BIN)/python -m tools.python_reference docs/reference
+	$(BIN)/python -m tools.problem_reference docs/reference
 
 bench: $(INSTALLED) ## compare with Apache Kafka and the C baseline (15 minutes, or SECTIONS=defaults); writes docs/performance.md
 	$(BIN)/python -m benchmarks.bench $(SECTIONS) --write docs/performance.md

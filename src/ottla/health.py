@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable
+from enum import StrEnum
 from typing import Final, NamedTuple, TypeAlias
 
 from ottla.model import TopicPartition
@@ -21,10 +22,105 @@ Subject: TypeAlias = TopicPartition | str
 """What a problem affects. A partition with an outage counts as offline."""
 
 
-class Problem(NamedTuple):
-    """`kind` is a metric label from a small fixed set, such as `retention`. `message` gives cause and remedy."""
+class ProblemKind(StrEnum):
+    """The `kind` label of `ottla_problems`. `docs/reference/problems.md` is generated from these docstrings."""
 
-    kind: str
+    # A partition's files
+    APPEND = "append"
+    """Outage: a partition cannot be written."""
+    CREATION = "creation"
+    """Outage: a partition cannot be created."""
+    OPEN = "open"
+    """Outage: a partition cannot be opened."""
+    READ = "read"
+    """Outage: a partition cannot be read."""
+    DISK_READ = "disk-read"
+    """Warning: a read failed while a response was being sent. Ends five minutes later, unless it recurs."""
+    FLUSH = "flush"
+    """Outage: a flush cannot open a file. Only a warning if no request waits for flushes of that partition."""
+    FSYNC = "fsync"
+    """Outage: a partition is read-only after a failed fsync. Ends with a restart."""
+    FSYNC_MARKER = "fsync-marker"
+    """Warning: a failed fsync could not be recorded, so reboot the machine before restarting the broker."""
+    JOURNAL = "journal"
+    """Warning: the [journal](../design/journal.md#failures) cannot be used, so partitions are synced separately. It is
+    retried within a minute."""
+    MIRROR = "mirror"
+    """Outage: the index of a partition's Jafka copy cannot be written."""
+
+    # Stored data
+    CORRUPTION = "corruption"
+    """Outage, or a warning if the rest is served: a log has invalid data. Ends with a
+    [repair](../operations/repair.md). In a cluster, a warning: a sealed segment that a consumer requested is missing or
+    corrupt."""
+    DATA_LOSS = "data-loss"
+    """Warning: records were missing at startup. Ends with a restart, unless
+    [journaled records](../operations/repair.md#unapplied-journals) still wait for their partition."""
+    STRAY_LOG = "stray-log"
+    """Warning: startup found a log without a topic, for example after a crash during its deletion. Ends with a restart
+    after you remove it."""
+    TRUNCATION = "truncation"
+    """Warning: [recovery](../design/storage.md#recovery) set aside intact batches that followed a hole. Under `fsync`
+    none was acknowledged, unless the disk lost synced data. Ends with a restart."""
+
+    # Background tasks
+    CHECKPOINT = "checkpoint"
+    """Warning: an offset checkpoint cannot be written."""
+    COMPACTION = "compaction"
+    """Warning: compaction fails."""
+    DELETION = "deletion"
+    """Warning: obsolete files or a deleted partition cannot be removed."""
+    JAFKA_RETENTION = "jafka-retention"
+    """Warning: retention fails for a log in Jafka's format."""
+    MOVE = "move"
+    """Warning: a move to another log directory fails."""
+    RETENTION = "retention"
+    """Warning: retention fails."""
+    SCRUB = "scrub"
+    """Warning: the check for corruption cannot start, or cannot read a segment."""
+    SIZE_CAP = "size-cap"
+    """Warning: the [cap on the total size](../operations/disks.md#cap-the-total-size) cannot be met, or its check
+    fails. Ends when the logs fit."""
+
+    # The broker
+    CERTIFICATE = "certificate"
+    """Outage: a listener's certificate has expired, so clients reject new connections. Ends when you
+    [replace its key store](../security/tls.md)."""
+    COORDINATOR = "coordinator"
+    """Outage: a partition of groups, transactions or share state cannot be loaded; a corrupt one needs a repair.
+    Warning: a transaction marker, timeout or expiry cannot be written."""
+    DEAD_LETTERS = "dead-letters"
+    """Warning: a share group cannot write to its dead letter topic. Ends with the next dead letter, or when the workers
+    leave."""
+    DESCRIPTORS = "descriptors"
+    """Outage: the process is at its limit of open files, and accepts no connections."""
+    MEMBERSHIP = "membership"
+    """Outage: a cluster broker holds no valid lease, or there are too few brokers for a replication factor or for a
+    partition to have a leader. The message gives the remedy."""
+    METADATA = "metadata"
+    """Outage: the disk is too full for new topics, producer ids and first writes after startup. Warning: a snapshot
+    cannot be written, or a new topic or quota cannot be applied."""
+
+    # Only in a cluster
+    ACCESS = "access"
+    """Warning in a cluster: the broker's authorization settings differ from another broker's. Ends when they agree."""
+    CACHE = "cache"
+    """Outage in a cluster: the cache disk keeps failing."""
+    DATABASE = "database"
+    """Outage in a cluster: the database keeps failing."""
+    STORE = "store"
+    """Outage in a cluster: the store keeps failing."""
+    LOAD = "load"
+    """Outage in a cluster: a partition has been loading or draining for 15 s, or cannot be restored. For the latter,
+    put the object back or run `ottla cluster accept-loss`."""
+    MAINTENANCE = "maintenance"
+    """Warning in a cluster: a background task keeps failing."""
+
+
+class Problem(NamedTuple):
+    """`message` gives cause and remedy."""
+
+    kind: ProblemKind
     subject: Subject
     message: str
     is_outage: bool = False
@@ -34,7 +130,7 @@ class Health:
     """Problems that were reported, and checks that derive more from current state. Used on the event loop."""
 
     def __init__(self) -> None:
-        self._reported: dict[Subject, dict[str, tuple[Problem, logging.Logger]]] = {}
+        self._reported: dict[Subject, dict[ProblemKind, tuple[Problem, logging.Logger]]] = {}
         self._checks: list[Callable[[], Iterable[Problem]]] = []
 
     def report(self, problem: Problem, log: logging.Logger) -> None:
@@ -44,7 +140,7 @@ class Health:
             log.log(logging.ERROR if problem.is_outage else logging.WARNING, "%s", problem.message)
         by_kind[problem.kind] = (problem, log)
 
-    def resolve(self, kind: str, subject: Subject) -> None:
+    def resolve(self, kind: ProblemKind, subject: Subject) -> None:
         """Record that a problem has ended. Does nothing if none was reported."""
         by_kind = self._reported.get(subject)
         if by_kind is not None and kind in by_kind:
@@ -53,7 +149,7 @@ class Health:
             if not by_kind:
                 del self._reported[subject]
 
-    def is_reported(self, kind: str, subject: Subject) -> bool:
+    def is_reported(self, kind: ProblemKind, subject: Subject) -> bool:
         return kind in self._reported.get(subject, ())
 
     def forget(self, subject: Subject) -> None:

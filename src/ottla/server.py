@@ -30,7 +30,7 @@ from ottla.engines.base import Engine, EngineParts, StartError
 from ottla.engines.host_name import local_host_name
 from ottla.engines.local import METADATA_FORMAT_LEVEL, LocalEngine
 from ottla.errors import KafkaStorageError
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.storage.fs.files import FileSystem
 from ottla.system import descriptor_limit, has_free_descriptor
 
@@ -113,7 +113,7 @@ class Server:
 
     def _check_membership(self) -> list[Problem]:
         messages = (self.control.problems() if self.control else []) or readiness_problems(self.broker)
-        return [Problem("membership", "broker", message, is_outage=True) for message in messages]
+        return [Problem(ProblemKind.MEMBERSHIP, "broker", message, is_outage=True) for message in messages]
 
     # -- start ----------------------------------------------------------------------------------------------------
 
@@ -291,7 +291,7 @@ def _check_descriptors() -> list[Problem]:
     message = (
         f"all {descriptor_limit()} file descriptors are in use; raise the limit (LimitNOFILE) or set max.connections"
     )
-    return [Problem("descriptors", "process", message, is_outage=True)]
+    return [Problem(ProblemKind.DESCRIPTORS, "process", message, is_outage=True)]
 
 
 def _cannot_listen(host: str, port: int, error: OSError) -> StartError:

@@ -24,6 +24,7 @@ from ottla.errors import ERRORS
 from ottla.protocol.apis import API
 from tests.support.acls import AS_SUPER_USER
 from tests.support.pages import ROOT, Block, Reader, blocks, check_is_taken, is_like, steps
+from tools.problem_reference import problems_page
 from tools.python_reference import python_page
 
 DOCS: Final = ROOT / "docs"
@@ -32,6 +33,7 @@ PAGES: Final = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md")])
 SHOWING: Final = [page for page in PAGES if REFERENCE not in page.parents and "```" in page.read_text(encoding="utf-8")]
 MADE: Final = {
     "apis.md": apis_page,
+    "problems.md": problems_page,
     "cli.md": cli_page,
     "errors.md": errors_page,
     "python.md": python_page,

@@ -25,7 +25,6 @@ from ottla.broker.runtime.heap import PEAK_BYTES, HeapTrimmer
 from ottla.broker.runtime.peers import Peers
 from ottla.broker.runtime.purgatory import Purgatory
 from ottla.broker.runtime.response_memory import ENTRY_BYTES, ResponseMemory
-from ottla.broker.runtime.retries import Retries
 from ottla.broker.runtime.stalls import Stalls
 from ottla.broker.runtime.time_slices import TimeSlices
 from ottla.broker.security.authorizer import Authorizer
@@ -46,7 +45,7 @@ from ottla.errors import (
     NotLeaderOrFollower,
     UnknownTopicOrPartition,
 )
-from ottla.health import Health
+from ottla.health import Health, ProblemKind
 from ottla.model import (
     NO_OFFSET,
     OFFSETS_TOPIC,
@@ -55,6 +54,7 @@ from ottla.model import (
     TxnMarker,
 )
 from ottla.random_ids import random_below, random_uuid
+from ottla.retries import TaskRetries
 
 if TYPE_CHECKING:
     from ottla.broker.admin.administration import Administration
@@ -97,7 +97,7 @@ class Broker:
         self.clock = clock
         self.timers = timers
         self.health = Health() if health is None else health
-        self._retries = Retries("metadata", self.health, timers, clock, _log)
+        self._retries = TaskRetries(ProblemKind.METADATA, self.health, timers, clock, _log)
         self.offload = offload
         self.time_slices = TimeSlices(timers, clock, stalls)
         self.heap = HeapTrimmer(timers, clock, offload)

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ottla.broker.leadership import Leadership
 from ottla.broker.runtime.peers import Peers
-from ottla.broker.runtime.retries import Retries
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably, wait_for
 from ottla.engine import (
@@ -24,11 +23,13 @@ from ottla.errors import (
     CoordinatorNotAvailable,
     RequestTimedOut,
 )
+from ottla.health import ProblemKind
 from ottla.model import (
     OFFSETS_TOPIC,
     SHARE_GROUP_STATE_TOPIC,
     TRANSACTION_TOPIC,
 )
+from ottla.retries import TaskRetries
 
 if TYPE_CHECKING:
     from ottla.broker.groups.coordinator import GroupCoordinator
@@ -52,7 +53,7 @@ class Coordinators:
         self._store = store
         self._leadership = leadership
         self._peers = peers
-        self._retries = Retries("coordinator", broker.health, broker.timers, broker.clock, _log)
+        self._retries = TaskRetries(ProblemKind.COORDINATOR, broker.health, broker.timers, broker.clock, _log)
         self._groups: GroupCoordinator | None = None
         self._transactions: TransactionCoordinator | None = None
         self._share_state: ShareCoordinator | None = None

@@ -20,7 +20,7 @@ from ottla.errors import (
     UnknownTopicId,
     UnknownTopicOrPartition,
 )
-from ottla.health import Health, Problem
+from ottla.health import Health, Problem, ProblemKind
 from ottla.model import (
     ZERO_TOPIC_ID,
     TopicId,
@@ -95,7 +95,7 @@ class Topics:
                 message = (
                     f"the log {stray} belongs to no topic; if that was deleted, stop the broker and remove the log"
                 )
-                health.report(Problem("stray-log", str(stray), message), _log)
+                health.report(Problem(ProblemKind.STRAY_LOG, str(stray), message), _log)
 
     def add(self, image: TopicImage) -> None:
         """Create a topic's partitions, or only the added ones if the topic is known."""

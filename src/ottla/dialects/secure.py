@@ -15,7 +15,7 @@ from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.session import Dialect
 from ottla.dialects.work_queue import WorkQueue
 from ottla.engine import Offload
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.security.sasl.server import load_mechanisms
 
 if TYPE_CHECKING:
@@ -67,4 +67,6 @@ class SecureListeners:
         # Otherwise only a handshake reloads the stores, and a broker that is not ready may get none.
         self._tls_workers.submit(tls, tls.context, lambda _: None)
         message = tls.find_expiry_problem()
-        return [] if message is None else [Problem("certificate", f"listener {name}", message, is_outage=True)]
+        return (
+            [] if message is None else [Problem(ProblemKind.CERTIFICATE, f"listener {name}", message, is_outage=True)]
+        )

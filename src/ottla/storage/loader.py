@@ -16,7 +16,7 @@ from typing import Final
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import (
     METADATA_PARTITION,
     METADATA_TOPIC_ID,
@@ -187,7 +187,7 @@ class LogLoader:
         except KafkaStorageError as error:
             self.report_failed_open(partition, error, self.log)
             raise
-        self._context.health.resolve("open", partition)
+        self._context.health.resolve(ProblemKind.OPEN, partition)
         location.is_clean = True
         names = self.take_new_paths(log)
         if names is not None:
@@ -202,10 +202,10 @@ class LogLoader:
         if isinstance(error, CorruptLog):
             location = self.registry.location(partition)
             location.corruption, location.is_clean = error, False  # so that the next startup validates it on a thread
-            self._context.health.resolve("open", partition)
-            self._context.health.report(Problem("corruption", partition, str(error), is_outage=True), _log)
+            self._context.health.resolve(ProblemKind.OPEN, partition)
+            self._context.health.report(Problem(ProblemKind.CORRUPTION, partition, str(error), is_outage=True), _log)
         else:
-            problem = Problem("open", partition, str(error), is_outage=True)
+            problem = Problem(ProblemKind.OPEN, partition, str(error), is_outage=True)
             self._context.retries.report(problem, _log, partial(open_log, partition))
 
     def _load(self, partition: TopicPartition, location: PartitionLocation, open_files: OpenFiles) -> PartitionLog:
@@ -253,7 +253,7 @@ class LogLoader:
         except OSError as error:
             raise KafkaStorageError(f"{partition} cannot be created: {error}") from error
         if not self.registry.location(partition).is_obsolete:
-            self._context.health.resolve("creation", partition)
+            self._context.health.resolve(ProblemKind.CREATION, partition)
 
     def prepare_open(self, partition: TopicPartition) -> None:
         """Create a new partition's directory. Raises `KafkaStorageError`, also if its topic may not be on disk."""

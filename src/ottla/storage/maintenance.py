@@ -26,7 +26,7 @@ from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.values import INT64_MAX
 from ottla.errors import KafkaStorageError
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.formats import LogFormats
@@ -41,7 +41,6 @@ from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
 from ottla.storage.logdir.checkpointer import Checkpointer
 from ottla.storage.logdir.directory import LogDirectory
 from ottla.storage.partitions.location import PartitionLocation
-from ottla.storage.retries import RETRY_SECONDS
 from ottla.storage.scheduler import Scheduler
 
 if TYPE_CHECKING:
@@ -59,6 +58,8 @@ CLEANER_TASK: Final = "compaction"
 CAP_TASK: Final = "size-cap"
 CAP_BYTES: Final = "ottla.log.max.total.bytes"
 CAP_INTERVAL_MS: Final = 10_000
+EMPTIED_RECHECK_MS: Final = 1000
+"""How often to check whether an emptied directory is still needed; see `PartitionRegistry.find_needed`."""
 
 
 class LogMaintenance:
@@ -81,6 +82,7 @@ class LogMaintenance:
         "_settings",
         "_size_cap",
         "_timers",
+        "_undeleted",
     )
 
     def __init__(
@@ -105,6 +107,8 @@ class LogMaintenance:
         self._scrubber: Scrubber | None = None
         self._cleaner: Cleaner | None = None
         self._is_flush_ms_stale = False
+        self._undeleted: list[str] = []
+        """Paths whose deletion has failed and waits for its retry."""
         self._clean_offsets: dict[TopicPartition, int] = {}
         """Each log's first dirty offset. Owned by the cleaner once that exists."""
 
@@ -125,15 +129,21 @@ class LogMaintenance:
         scheduler.add("boot id", logs.record_boot, checkpoint_ms)
         retention_ms = settings.integer("log.retention.check.interval.ms")
         scheduler.add("rolls", self._roll_without_timestamps, retention_ms)
-        scheduler.add("retention", partial(self._start_task, "retention", self._apply_retention), retention_ms)
-        scheduler.add(CAP_TASK, partial(self._start_task, CAP_TASK, self._check_size), _cap_interval_ms(settings))
+        scheduler.add(
+            "retention", partial(self._start_task, ProblemKind.RETENTION, self._apply_retention), retention_ms
+        )
+        scheduler.add(
+            CAP_TASK, partial(self._start_task, ProblemKind.SIZE_CAP, self._check_size), _cap_interval_ms(settings)
+        )
         scheduler.add("producers", logs.expire_producers, settings.integer("producer.id.expiration.check.interval.ms"))
         scheduler.add(FLUSH_TASK, self._flush_due, self._shortest_flush_ms())
         scheduler.add(
-            CLEANER_TASK, partial(self._start_task, CLEANER_TASK, self._clean), _cleaning_interval_ms(settings)
+            CLEANER_TASK,
+            partial(self._start_task, ProblemKind.COMPACTION, self._clean),
+            _cleaning_interval_ms(settings),
         )
         if settings.integer(SCRUB_RATE):
-            scheduler.add("scrub", partial(self._start_task, "scrub", self._scrub), SCRUB_INTERVAL_MS)
+            scheduler.add("scrub", partial(self._start_task, ProblemKind.SCRUB, self._scrub), SCRUB_INTERVAL_MS)
         self._clean_offsets = self._read_clean_offsets()
         self._scheduler = scheduler
         self._deletions.on_add = scheduler.reschedule
@@ -195,14 +205,14 @@ class LogMaintenance:
 
     # ---- tasks; their modules are imported lazily to keep startup fast
 
-    def _start_task(self, name: str, start: Callable[[], None]) -> None:
+    def _start_task(self, kind: ProblemKind, start: Callable[[], None]) -> None:
         try:
             start()
         except (OSError, ImportError) as error:  # an import needs a file descriptor
-            problem = Problem(name, "task", f"{name} cannot start: {error}")
-            self._context.retries.report(problem, _log, partial(self._start_task, name, start))
+            problem = Problem(kind, "task", f"{kind} cannot start: {error}")
+            self._context.retries.report(problem, _log, partial(self._start_task, kind, start))
         else:
-            self._context.health.resolve(name, "task")
+            self._context.health.resolve(kind, "task")
 
     def _retention_manager(self) -> RetentionManager:
         if self._retention is None:
@@ -277,12 +287,18 @@ class LogMaintenance:
         self._background.submit(work, partial(self._on_deleted, paths, needed))
 
     def _on_deleted(self, paths: list[str], emptied: list[str], error: BaseException | None) -> None:
-        if error is None:
-            self._deletions.add(emptied, int(RETRY_SECONDS * 1000))
-            self._context.health.resolve("deletion", "files")
-        else:
-            self._context.health.report(Problem("deletion", "files", f"cannot delete obsolete files: {error}"), _log)
-            self._deletions.add(paths, int(RETRY_SECONDS * 1000))
+        if error is not None:
+            self._undeleted += paths
+            problem = Problem(ProblemKind.DELETION, "files", f"cannot delete obsolete files: {error}")
+            self._context.retries.report(problem, _log, self._delete_again)
+            return
+        self._deletions.add(emptied, EMPTIED_RECHECK_MS)
+        if not self._undeleted:
+            self._context.health.resolve(ProblemKind.DELETION, "files")
+
+    def _delete_again(self) -> None:
+        paths, self._undeleted = self._undeleted, []
+        self._logs.after_metadata_flush(partial(self._delete_files, paths))
 
     # ---- log access for retention and the cleaner
 

@@ -30,7 +30,7 @@ from ottla.engine import (
     TimestampOffset,
 )
 from ottla.errors import KafkaStorageError, OffsetOutOfRange, UnknownTopicOrPartition
-from ottla.health import Health, Problem
+from ottla.health import Health, Problem, ProblemKind
 from ottla.model import (
     NO_LEADER_EPOCH,
     NO_OFFSET,
@@ -43,6 +43,7 @@ from ottla.model import (
 )
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.records.validation import ValidatedBatch
+from ottla.retries import Retries
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.directory_admin import DirectoryAdmin
 from ottla.storage.flush.flusher import Flusher, flush_concurrency
@@ -72,7 +73,6 @@ from ottla.storage.partitions.future_log import FoundFuture
 from ottla.storage.partitions.location import collect_checkpoints
 from ottla.storage.partitions.moves import LogMoves
 from ottla.storage.partitions.registry import PartitionRegistry
-from ottla.storage.retries import Retries
 from ottla.storage.shutdown import prepare_close, shut_down
 
 if TYPE_CHECKING:
@@ -290,9 +290,11 @@ class LogManager:
             self._create(partition, topic_id, config)
         except (OSError, KafkaStorageError) as error:
             self._registry.location(partition).config = config
-            problem = Problem("creation", partition, f"{partition} cannot be created: {error}", is_outage=True)
+            problem = Problem(
+                ProblemKind.CREATION, partition, f"{partition} cannot be created: {error}", is_outage=True
+            )
             self._context.retries.report(problem, _log, partial(self._create_again, partition, topic_id))
-            self.health.resolve("deletion", partition)  # now part of the creation
+            self.health.resolve(ProblemKind.DELETION, partition)  # now part of the creation
             raise KafkaStorageError(problem.message) from error
 
     def _create(self, partition: TopicPartition, topic_id: TopicId, config: LogConfig) -> None:
@@ -312,7 +314,7 @@ class LogManager:
     def _create_again(self, partition: TopicPartition, topic_id: TopicId) -> None:
         self.create(partition, topic_id, self._registry.location(partition).config)
         self._registry.ensure_created(partition)
-        self.health.resolve("creation", partition)
+        self.health.resolve(ProblemKind.CREATION, partition)
 
     def delete(self, partition: TopicPartition) -> None:
         """After a `KafkaStorageError`, the log is no longer served and its removal is repeated."""
@@ -321,7 +323,7 @@ class LogManager:
         try:
             self._delete(partition)
         except KafkaStorageError as error:
-            problem = Problem("deletion", partition, str(error))
+            problem = Problem(ProblemKind.DELETION, partition, str(error))
             self._context.retries.report(problem, _log, partial(self._delete, partition))
             raise
 
@@ -426,12 +428,14 @@ class LogManager:
         try:
             return log.read(offset, limit)
         except OSError as error:
-            problem = Problem("read", partition, f"{partition} cannot be read at {offset}: {error}", is_outage=True)
+            problem = Problem(
+                ProblemKind.READ, partition, f"{partition} cannot be read at {offset}: {error}", is_outage=True
+            )
             self._context.retries.report(problem, _log, partial(self._read_again, partition, offset, limit))
             raise KafkaStorageError(problem.message) from error
         except KafkaStorageError as error:
             message = f"{partition} is corrupt near offset {offset}: {error}; {REMEDY}"
-            self.health.report(Problem("corruption", partition, message), _log)
+            self.health.report(Problem(ProblemKind.CORRUPTION, partition, message), _log)
             raise
 
     def _read_again(self, partition: TopicPartition, offset: int, limit: ReadLimit) -> None:
@@ -439,10 +443,10 @@ class LogManager:
             for span in self.log(partition).read(offset, limit).spans:
                 if isinstance(span, SegmentSpan):
                     span.release()
-        self.health.resolve("read", partition)
+        self.health.resolve(ProblemKind.READ, partition)
 
     def _report_read_error(self, path: str, error: BaseException) -> None:
-        problem = Problem("disk-read", path, f"{path} cannot be read: {error}")
+        problem = Problem(ProblemKind.DISK_READ, path, f"{path} cannot be read: {error}")
         self.retries.report(problem, _log, partial(self.health.resolve, problem.kind, path), READ_ERROR_SECONDS)
 
     def offsets(self, partition: TopicPartition) -> LogOffsets:

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from ottla.clock import Timer, Timers
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.records.batch import ATTRIBUTES_AT
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.fs.file_names import file_offsets
@@ -124,11 +124,11 @@ class Scrubber:
         except FileNotFoundError:
             pass
         except OSError as error:
-            problem = Problem("scrub", cursor.path, f"{cursor.path} cannot be read: {error}")
+            problem = Problem(ProblemKind.SCRUB, cursor.path, f"{cursor.path} cannot be read: {error}")
         else:
             if cursor.invalid is not None:
                 message = f"{cursor.path}, {cursor.invalid.description}; consumers fail there: {REMEDY}"
-                problem = Problem("corruption", cursor.path, message)
+                problem = Problem(ProblemKind.CORRUPTION, cursor.path, message)
             elif not cursor.is_done:
                 self._segments.appendleft(cursor)
                 return
@@ -138,7 +138,7 @@ class Scrubber:
         if error is not None:
             _log.error("skipping a segment after an internal error", exc_info=error)
         for cursor, problem in self._results:
-            for kind in ("scrub", "corruption"):
+            for kind in (ProblemKind.SCRUB, ProblemKind.CORRUPTION):
                 if problem is None or problem.kind != kind:
                     self._context.health.resolve(kind, cursor.path)
             if problem is not None:

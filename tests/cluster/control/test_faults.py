@@ -266,7 +266,7 @@ async def test_promoting_an_asynchronous_standby_halts_the_cluster_until_the_los
     await until(lambda: node.control.metadata.refresh(refreshed.append) or any(refreshed) or node.control.problems())
 
     assert node.control.problems(), "the broker kept serving"
-    await until(lambda: not node.control._tasks)
+    await until(lambda: node.control._tasks.is_idle)
     with pytest.raises(StartError, match="halted"):
         await nodes.start(2)
 

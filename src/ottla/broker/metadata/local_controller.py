@@ -40,7 +40,7 @@ from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Shard, StateRecord, StateStore, Ticket
 from ottla.errors import KafkaStorageError
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import METADATA_TOPIC, TopicId, TopicPartition
 
 _log = logging.getLogger(__name__)
@@ -241,14 +241,14 @@ class LocalController(MetadataController):
             message = f"the metadata snapshot cannot be written: {error}"
             if self._snapshot_problem is None:
                 _log.error("%s", message)
-            self._snapshot_problem = Problem("metadata", "snapshot", message)
+            self._snapshot_problem = Problem(ProblemKind.METADATA, "snapshot", message)
 
     def problems(self) -> list[Problem]:
         """A check for `Health`."""
         problems = [] if self._snapshot_problem is None else [self._snapshot_problem]
         self._lacks_space = self._lacks_space and not self._store.has_space()
         if self._lacks_space:  # new producers and each partition's first write after startup fail too
-            problems.append(Problem("metadata", TopicPartition(*METADATA_SHARD), DISK_FULL, is_outage=True))
+            problems.append(Problem(ProblemKind.METADATA, TopicPartition(*METADATA_SHARD), DISK_FULL, is_outage=True))
         return problems
 
     def snapshot(self) -> None:

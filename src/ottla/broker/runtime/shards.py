@@ -19,7 +19,6 @@ from weakref import WeakSet
 
 from ottla.broker.runtime.deadlines import Deadline
 from ottla.broker.runtime.lease import Lease
-from ottla.broker.runtime.retries import RETRY_SECONDS, Retries
 from ottla.broker.runtime.time_slices import Steps, TimeSlices, run_to_completion
 from ottla.broker.runtime.waiting import Promise
 from ottla.clock import Clock, Timer, Timers
@@ -33,17 +32,17 @@ from ottla.errors import (
     NotLeaderOrFollower,
     UnknownTopicOrPartition,
 )
-from ottla.health import Health, Problem
+from ottla.health import Health, Problem, ProblemKind
 from ottla.model import ProducerIdentity, TopicPartition, TxnMarker
 from ottla.protocol.primitives import DecodeError
 from ottla.records.hashing import coordinator_partition
+from ottla.retries import RETRY_SECONDS, TaskRetries
 
 _log = logging.getLogger(__name__)
 
 RECORDS_PER_STEP: Final = 256
 """How many records a shard processes between yields."""
 MAX_RELOAD_SECONDS: Final = 30.0
-PROBLEM_KIND: Final = "coordinator"
 
 T = TypeVar("T")
 Done = Callable[[KafkaError | None], None]
@@ -72,7 +71,7 @@ class ShardLog:
         self.shard = shard
         self.epoch = epoch
         self.is_open = True
-        self.retries = Retries(PROBLEM_KIND, services.health, services.timers, services.clock, _log)
+        self.retries = TaskRetries(ProblemKind.COORDINATOR, services.health, services.timers, services.clock, _log)
         self._services = services
         self._on_failure = on_failure
         self._pending: Ticket | None = None  # the last append, until it is durable
@@ -183,7 +182,7 @@ class ShardLog:
         self._services.time_slices.run(self._while_open(steps), lambda _: None, self._log_failure)
 
     def spawn_retrying(self, task: str, attempt: Callable[[], Steps[None]]) -> None:
-        """Like `spawn`, but start again after a `KafkaError`. `task` is as for `Retries`."""
+        """Like `spawn`, but start again after a `KafkaError`. `task` is as for `TaskRetries`."""
 
         def run() -> Steps[None]:
             self.retries.cancel(task)
@@ -315,12 +314,14 @@ class ShardSet(Generic[StateT]):
             self._unreadable[partition], remedy = timer, "a retry succeeds"
         reason = f"{log} cannot be loaded: {error}" if isinstance(error, DecodeError) else error
         message = f"{reason}. Its keys have no coordinator until {remedy}; other partitions are served"
-        services.health.report(Problem(PROBLEM_KIND, TopicPartition(*log.shard), message, is_outage=True), _log)
+        services.health.report(
+            Problem(ProblemKind.COORDINATOR, TopicPartition(*log.shard), message, is_outage=True), _log
+        )
 
     def _forget_failure(self, partition: int) -> None:
         if (timer := self._unreadable.pop(partition, None)) is not None:
             timer.cancel()
-        self._services.health.resolve(PROBLEM_KIND, TopicPartition(self.topic, partition))
+        self._services.health.resolve(ProblemKind.COORDINATOR, TopicPartition(self.topic, partition))
 
     def unload(self, partition: int) -> None:
         """Discard a shard, loaded or loading. Its waiting requests fail with `NotCoordinator`."""

@@ -25,7 +25,7 @@ from ottla.broker.share.settings import Rules
 from ottla.broker.share.state_writer import Outcome
 from ottla.broker.share.window import Window
 from ottla.errors import CorruptMessage, InvalidConfig, KafkaError, NotLeaderOrFollower, OffsetOutOfRange
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import IsolationLevel
 from ottla.records.builder import BatchBuilder
 from ottla.records.reading import PIECE_BYTES, RecordReader
@@ -34,7 +34,6 @@ from ottla.records.record import Headers, Record
 _log = logging.getLogger(__name__)
 
 MAX_LETTERS: Final = 500
-PROBLEM_KIND: Final = "dead-letters"
 RETRY_MS: Final = 1_000
 TOPIC_SETTING: Final = "errors.deadletterqueue.group.enable"
 REJECTED: Final = "Offset rejected by client."
@@ -54,7 +53,7 @@ class DeadLetters:
 
     def resolve_problem(self) -> None:
         """Stop reporting a failed write."""
-        self._broker.health.resolve(PROBLEM_KIND, self._subject)
+        self._broker.health.resolve(ProblemKind.DEAD_LETTERS, self._subject)
 
     def archive(self, window: Window, stored: Outcome, rules: Rules) -> Steps[None]:
         """Write one batch of the window's dead letters once `stored` confirms their state, and archive them."""
@@ -71,7 +70,7 @@ class DeadLetters:
                 return
             where = {"group": self._group_id, "partition": str(self._source.topic_partition), "offset": letters[0][0]}
             message = f"cannot write the dead letters of {self._subject}: {error}"
-            self._broker.health.report(Problem(PROBLEM_KIND, self._subject, message), _log)
+            self._broker.health.report(Problem(ProblemKind.DEAD_LETTERS, self._subject, message), _log)
             if error.retriable and not isinstance(error, CorruptMessage):
                 yield from self._calls.sleep(RETRY_MS)
                 return

@@ -25,7 +25,7 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise, wait_for
 from ottla.engine import Offload, SharedLog, Ticket
 from ottla.errors import KafkaError, RequestTimedOut
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 
 BRIEF_WAIT_SECONDS: Final = 2.0
 """How long a request waits for metadata or for a load, unless it has its own timeout."""
@@ -106,10 +106,10 @@ class ClusterLeadership:
             name, seconds = partition.topic_partition, self._broker.clock.monotonic() - tenure.waiting_since
             if tenure.phase is _Phase.FAILED:
                 remedy = "put the object back, or run `ottla cluster accept-loss`"
-                yield Problem("load", name, f"{partition.load_error}; {remedy}", is_outage=True)
+                yield Problem(ProblemKind.LOAD, name, f"{partition.load_error}; {remedy}", is_outage=True)
             elif seconds >= SLOW_SECONDS:
                 activity = "loading" if tenure.phase is _Phase.LOADING else "draining"
-                yield Problem("load", name, f"{name} has been {activity} for {seconds:.0f} s", is_outage=True)
+                yield Problem(ProblemKind.LOAD, name, f"{name} has been {activity} for {seconds:.0f} s", is_outage=True)
 
     # -- waiting --
 

@@ -22,7 +22,7 @@ from ottla.cluster.services import Services
 from ottla.cluster.store_owner import Claim, Claimant, verify_owner
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.replication import REPLICATION_FACTORS
-from ottla.health import MAX_LISTED, Health, Problem
+from ottla.health import MAX_LISTED, Health, Problem, ProblemKind
 
 MAX_INTERVAL_SECONDS: Final = 2.5
 PROBE_SECONDS: Final = 8.0
@@ -74,7 +74,7 @@ class Monitor:
         self._claimant = Claimant(services, session, round(self._interval * ROUNDS * 1000))
         self._claim: Claim | None = None
         self._store_failures = 0
-        self._faults: dict[str, str] = {}
+        self._faults: dict[ProblemKind, str] = {}
         self._has_successor = False
         self._has_reported = False
         self._absence_rounds = 0
@@ -106,15 +106,16 @@ class Monitor:
         while True:
             await asyncio.sleep(self._interval)
             with suppress(DatabaseError):  # the lease keeper logs outages
-                self._note("store", await self._store_fault())
-            self._note("cache", await self._cache_fault())
+                self._note(ProblemKind.STORE, await self._store_fault())
+            self._note(ProblemKind.CACHE, await self._cache_fault())
 
     async def _store_fault(self) -> str | None:
         """Read the claim. Also write one if no other broker has, or if a request has failed since the last probe."""
         failures = self._services.store.failure_count
         try:
             previous, self._claim = self._claim, await verify_owner(self._services, self._session, PROBE_SECONDS)
-            if self._claim in (None, previous) or failures != self._store_failures or "store" in self._faults:
+            is_suspect = failures != self._store_failures or ProblemKind.STORE in self._faults
+            if self._claim in (None, previous) or is_suspect:
                 self._claim = await self._claimant.claim(PROBE_SECONDS)
         except StoreError as error:
             return str(error)
@@ -129,7 +130,7 @@ class Monitor:
             return f"cannot write to the cache: {str(error) or 'timed out'}"
         return None
 
-    def _note(self, kind: str, fault: str | None) -> None:
+    def _note(self, kind: ProblemKind, fault: str | None) -> None:
         """Record a probe's result. The second failure in a row is an outage."""
         if fault is None:
             self._faults.pop(kind, None)
@@ -152,7 +153,7 @@ class Monitor:
 
     async def report(self) -> None:
         """Publish this broker's state and read that of its peers, if the database is available."""
-        self._note("database", self._services.database.lasting_failure())
+        self._note(ProblemKind.DATABASE, self._services.database.lasting_failure())
         warnings = [problem.message for problem in self._health.problems() if not problem.is_outage]
         can_lead = self._member.is_member and not self._faults
         problems = self._health.outages() + warnings[:MAX_LISTED]
@@ -167,9 +168,9 @@ class Monitor:
             return
         self._has_successor = any(peer.can_lead for peer in peers.values())
         if differences := "; ".join(disagreements(self._access_settings, peers)):
-            self._health.report(Problem("access", "broker", differences), _log)
+            self._health.report(Problem(ProblemKind.ACCESS, "broker", differences), _log)
         else:
-            self._health.resolve("access", "broker")
+            self._health.resolve(ProblemKind.ACCESS, "broker")
 
     # -- returning after a fault --
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Coroutine, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
@@ -35,6 +35,7 @@ from ottla.cluster.control.peer_identity import PeerIdentity
 from ottla.cluster.control.peer_network import PeerNetwork
 from ottla.cluster.control.peers import ClusterPeers
 from ottla.cluster.control.startup import rule_out_copy, rule_out_store_copy
+from ottla.cluster.data.tasks import Tasks
 from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, ServiceError
 from ottla.cluster.ownership import LeaseListener
 from ottla.cluster.services import Services
@@ -99,7 +100,7 @@ class ControlPlane:
         self._monitor = Monitor(config, services, self._session, health=health, member=self, probe_cache=probe_cache)
         self.network = PeerNetwork(self._view, self._lease, self._keeper)
         self._eligible: frozenset[int] = frozenset()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks(self._fail)
         self._joining: asyncio.Task[None] | None = None
         self._failover: asyncio.Task[None] | None = None
         self._leaving: asyncio.Task[None] | None = None
@@ -136,8 +137,8 @@ class ControlPlane:
     async def activate(self, listeners: Sequence[ListenerImage]) -> None:
         """Join the cluster. After a crash this waits until the node's old lease expires. Raises `ClusterError`."""
         self._identity = self._identity._replace(listeners=listeners)
-        self._spawn(self.metadata.run())
-        self._spawn(self._keeper.run())
+        self._tasks.spawn(self.metadata.run())
+        self._tasks.spawn(self._keeper.run())
         self._joining = asyncio.create_task(self._join(is_startup=True))
         while not self._joining.done():  # `_rejoin` may replace it
             await asyncio.wait([self._joining])
@@ -145,8 +146,8 @@ class ControlPlane:
             raise ClusterError(self.failure.result())
         self._joining.result()
         await self._monitor.report()
-        self._spawn(self._monitor.run_probes())
-        self._spawn(self._monitor.run_reports())
+        self._tasks.spawn(self._monitor.run_probes())
+        self._tasks.spawn(self._monitor.run_reports())
 
     async def hand_over(self) -> None:
         """Pass all partitions to other brokers, while clients are still connected and can be redirected."""
@@ -175,9 +176,8 @@ class ControlPlane:
         with suppress(TimeoutError):  # if that change was too slow, this lets a peer make it without waiting
             async with asyncio.timeout(LEAVE_SECONDS):
                 await self._keeper.release()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        self._tasks.cancel_running()
+        await self._tasks.wait()
         with suppress(TimeoutError):
             async with asyncio.timeout(LEAVE_SECONDS):
                 await self._monitor.sign_off(trusts_database=not self.failure.done())
@@ -224,7 +224,7 @@ class ControlPlane:
         if not self._is_stopping and self._joining is not None:
             _log.warning("%s; dropping all partitions and joining again%s", reason, " once fit" if is_faulty else "")
             self._joining.cancel()
-            self._joining = self._spawn(self._join_again(is_faulty=is_faulty))
+            self._joining = self._tasks.spawn(self._join_again(is_faulty=is_faulty))
 
     async def _join_again(self, *, is_faulty: bool) -> None:
         self.metadata.lease_id = None
@@ -286,24 +286,13 @@ class ControlPlane:
 
     def on_peers_fenced(self, leases: Collection[UUID]) -> None:
         if self._failover is None or self._failover.done():
-            self._failover = self._spawn(self._fail_over({lease.bytes for lease in leases}))
+            self._failover = self._tasks.spawn(self._fail_over({lease.bytes for lease in leases}))
 
     async def _fail_over(self, incarnations: set[bytes]) -> None:
         for node_id in await self.metadata.propose(partial(decide_fence, self._view, incarnations)):
             _log.info("fenced broker %d, whose lease has ended", node_id)
 
     # -- failures --
-
-    def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
-        task = asyncio.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._on_task_done)
-        return task
-
-    def _on_task_done(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self._fail(error)
 
     def _fail(self, error: BaseException) -> None:
         """Stop serving for good: the metadata in memory can no longer be trusted, and a replay cannot be undone."""
@@ -316,9 +305,8 @@ class ControlPlane:
         _log.error("%s", reason, exc_info=None if is_expected else error)
         self.failure.set_result(reason)
         self._stop_joining()
-        for task in self._tasks:
-            task.cancel()
-        self._leaving = self._spawn(self._halt() if isinstance(error, CommitsLost) else self._keeper.release())
+        self._tasks.cancel_running()
+        self._leaving = self._tasks.spawn(self._halt() if isinstance(error, CommitsLost) else self._keeper.release())
         self._drop_partitions(reason)
 
     async def _halt(self) -> None:

@@ -20,7 +20,7 @@ from ottla.cluster.errors import ClusterError, CorruptData
 from ottla.cluster.store import Store
 from ottla.engine import Offload, Pending, Ticket
 from ottla.errors import KafkaStorageError
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.storage.remote import SealedSegment
 
 MAX_DOWNLOADS: Final = 12
@@ -106,7 +106,9 @@ class BlockCache:
     def problems(self) -> Iterator[Problem]:
         for (object_key, _), (failed_at, error) in self._corrupt.items():
             if self._clock.monotonic() - failed_at < CORRUPTION_SECONDS:
-                yield Problem("corruption", object_key, f"cannot read old records: {error}; run `ottla cluster check`")
+                yield Problem(
+                    ProblemKind.CORRUPTION, object_key, f"cannot read old records: {error}; run `ottla cluster check`"
+                )
 
     async def close(self) -> None:
         self._tasks.cancel()

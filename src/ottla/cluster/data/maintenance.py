@@ -18,7 +18,7 @@ from ottla.cluster.data.sealer import Sealer
 from ottla.cluster.data.tasks import Backoff, Tasks
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.errors import ServiceError
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 
 TICK_SECONDS: Final = 0.5
 BUDGET_INTERVAL_MS: Final = 1000
@@ -84,10 +84,10 @@ class Maintenance:
     def problems(self) -> Iterator[Problem]:
         for name, (since, error) in self._failures.items():
             if self._clock.monotonic() - since >= REPORT_AFTER_SECONDS:
-                yield Problem("maintenance", name, f"{name} keeps failing: {error}")
+                yield Problem(ProblemKind.MAINTENANCE, name, f"{name} keeps failing: {error}")
         for partition in self._partitions:
             if partition.compaction_failure is not None and partition.log.config.is_compacted:
-                yield Problem("compaction", partition.log.partition, partition.compaction_failure)
+                yield Problem(ProblemKind.COMPACTION, partition.log.partition, partition.compaction_failure)
 
     async def seal(self) -> None:
         await self.sealer.seal(self._partitions)

@@ -32,15 +32,24 @@ class Tasks:
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_cancelled = False
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    @property
+    def is_idle(self) -> bool:
+        return not self._tasks
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._on_done)
         if self._is_cancelled:
             task.cancel()
+        return task
 
     def cancel(self) -> None:
+        """Cancel the running tasks and all later ones."""
         self._is_cancelled = True
+        self.cancel_running()
+
+    def cancel_running(self) -> None:
         for task in self._tasks:
             task.cancel()
 

@@ -6,13 +6,14 @@ import logging
 from typing import Final
 
 from ottla.broker.broker import Broker
-from ottla.broker.runtime.retries import Retries
 from ottla.dialects.kafka.admission import Admission
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.router import Router
 from ottla.dialects.kafka.session import KafkaSession
 from ottla.dialects.session import Channel, Peer
+from ottla.health import ProblemKind
 from ottla.protocol.connection import MAX_FRAME_BYTES, FrameReader, ReceiveBuffers
+from ottla.retries import TaskRetries
 
 IMPORT_AFTER_SECONDS: Final = 10.0
 """The delay before unused handlers are imported, which spares startup and short runs."""
@@ -48,7 +49,7 @@ class KafkaDialect:
             from ottla.dialects.kafka.authorization import Authorization
 
             self.router.admission.attach(Authorization(), fast_path=False)  # Produce and Fetch check their own topics
-        retries = Retries("metadata", broker.health, broker.timers, broker.clock, _log)
+        retries = TaskRetries(ProblemKind.METADATA, broker.health, broker.timers, broker.clock, _log)
         # Watchers run during replay, which a failed import must not interrupt.
         broker.image.client_quotas.watchers.append(
             lambda key: retries.run("enforce client quotas", self._start_throttling)

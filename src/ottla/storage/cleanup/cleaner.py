@@ -14,8 +14,9 @@ from typing import Final, Protocol
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.errors import KafkaError
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
+from ottla.retries import RETRY_SECONDS
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.cleanup.compaction import CleanedGroup, Compaction, CompactionPlan
 from ottla.storage.cleanup.eligibility import Eligible, LocalSummary, assess
@@ -27,7 +28,6 @@ from ottla.storage.log.segment import SWAP_SUFFIX
 from ottla.storage.log.swap import SwapCompletion, abort_swap, commit_swap
 from ottla.storage.logdir.checkpoint_files import CLEANER_OFFSETS
 from ottla.storage.logdir.directory import LogDirectory
-from ottla.storage.retries import RETRY_SECONDS
 
 _log = logging.getLogger(__name__)
 
@@ -297,11 +297,11 @@ class Cleaner:
             if self._logs.find_opened(log.partition) is not log:
                 pass  # they were deleted with the log
             elif error is None:
-                self._context.health.resolve("deletion", log.partition)
+                self._context.health.resolve(ProblemKind.DELETION, log.partition)
             else:
                 self._leftovers[log] = None
                 message = f"{log.partition}: cannot delete the output of an aborted compaction: {error}"
-                self._context.health.report(Problem("deletion", log.partition, message), _log)
+                self._context.health.report(Problem(ProblemKind.DELETION, log.partition, message), _log)
             self._save_and_continue(list(self._unsaved))
 
         self.is_running = True
@@ -334,10 +334,12 @@ class Cleaner:
 
         def done(error: BaseException | None) -> None:
             if error is not None:
-                self._context.health.report(Problem("checkpoint", path, f"cannot write {path}: {error}"), _log)
+                self._context.health.report(
+                    Problem(ProblemKind.CHECKPOINT, path, f"cannot write {path}: {error}"), _log
+                )
             elif directory.removals == removals:  # otherwise the write may have been skipped
                 del self._unsaved[directory]
-                self._context.health.resolve("checkpoint", path)
+                self._context.health.resolve(ProblemKind.CHECKPOINT, path)
             self._save_and_continue(others)
 
         self.is_running = True
@@ -353,11 +355,13 @@ class Cleaner:
     def _mark_uncleanable(self, partition: TopicPartition, error: BaseException) -> None:
         seconds = IO_ERROR_BACKOFF_SECONDS if isinstance(error, OSError) else CORRUPTION_BACKOFF_SECONDS
         self._uncleanable[partition] = self._context.clock.monotonic() + seconds
-        self._context.health.report(Problem("compaction", partition, f"{partition} cannot be compacted: {error}"), _log)
+        self._context.health.report(
+            Problem(ProblemKind.COMPACTION, partition, f"{partition} cannot be compacted: {error}"), _log
+        )
 
     def _resolve(self, partition: TopicPartition) -> None:
         self._uncleanable.pop(partition, None)
-        self._context.health.resolve("compaction", partition)
+        self._context.health.resolve(ProblemKind.COMPACTION, partition)
 
     def _set_idle(self) -> None:
         self.is_running = False

@@ -28,7 +28,7 @@ from typing import Final, NamedTuple, Protocol
 
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaError, KafkaStorageError, UnknownTopicOrPartition
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import NO_TIMESTAMP_MS, TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.flush.failure_marker import write_file_again
@@ -216,7 +216,7 @@ class RetentionManager:
             self._queue.clear()
             self._awaited, self._skipped = self._skipped, set()
             if not self._has_failed:
-                self._context.health.resolve("retention", "pass")
+                self._context.health.resolve(ProblemKind.RETENTION, "pass")
             return
         batch = [self._queue.popleft() for _ in range(min(_LOGS_PER_STEP, len(self._queue)))]
         scans: list[Scan] = []
@@ -246,7 +246,9 @@ class RetentionManager:
 
     def _note_failure(self, message: str) -> None:
         self._has_failed = True
-        self._context.retries.report(Problem("retention", "pass", message), _log, self.apply_retention, _RETRY_SECONDS)
+        self._context.retries.report(
+            Problem(ProblemKind.RETENTION, "pass", message), _log, self.apply_retention, _RETRY_SECONDS
+        )
 
     def _apply(self, scan: Scan) -> None:
         partition = scan.target.partition
@@ -319,9 +321,9 @@ class RetentionManager:
                 return
             if error is None:
                 log.is_deleting = False
-                self._context.health.resolve("retention", log.partition)
+                self._context.health.resolve(ProblemKind.RETENTION, log.partition)
             else:
-                problem = Problem("retention", log.partition, f"expired segments cannot be deleted: {error}")
+                problem = Problem(ProblemKind.RETENTION, log.partition, f"expired segments cannot be deleted: {error}")
                 self._context.retries.report(problem, _log, partial(self._delete_files, log, segments, delay_ms))
 
         log.is_deleting = True

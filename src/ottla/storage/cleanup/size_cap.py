@@ -21,7 +21,7 @@ from typing import Final, NamedTuple, Protocol
 
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaError, UnknownTopicOrPartition
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.cleanup.retention import (
@@ -48,7 +48,6 @@ MIN_SEGMENTS: Final = 10
 _LOGS_PER_STEP: Final = 50
 _SCANS_PER_STEP: Final = 500
 """How many logs are judged from their last scans before requests get a turn."""
-_KIND: Final = "size-cap"
 
 _log = logging.getLogger(__name__)
 
@@ -140,8 +139,8 @@ class SizeCap:
         self.usage.limit_bytes = limit_bytes
         if limit_bytes < 0:
             self._scans.clear()
-            self._context.health.resolve(_KIND, "size")
-            self._context.health.resolve(_KIND, "check")
+            self._context.health.resolve(ProblemKind.SIZE_CAP, "size")
+            self._context.health.resolve(ProblemKind.SIZE_CAP, "check")
 
     def forget(self, partition: TopicPartition) -> None:
         self._scans.pop(partition, None)
@@ -182,7 +181,7 @@ class SizeCap:
         if self._measure(targets) > limit_bytes:
             yield from self._choose(targets, limit_bytes, chosen, failures)
         else:
-            self._context.health.resolve(_KIND, "size")
+            self._context.health.resolve(ProblemKind.SIZE_CAP, "size")
         for count, (partition, end_offset) in enumerate(chosen.items(), 1):
             try:
                 self._delete_below(partition, end_offset, must_roll=partition in to_roll)
@@ -195,7 +194,7 @@ class SizeCap:
         if failures:
             self._report("check", failures[0])
         else:
-            self._context.health.resolve(_KIND, "check")
+            self._context.health.resolve(ProblemKind.SIZE_CAP, "check")
 
     # -- measuring
 
@@ -280,7 +279,7 @@ class SizeCap:
                 "raise it, or shrink compacted, internal, mirrored or Jafka topics",
             )
         else:
-            self._context.health.resolve(_KIND, "size")
+            self._context.health.resolve(ProblemKind.SIZE_CAP, "size")
         yield lambda: chosen.update(choose_oldest(candidates, excess_bytes, self._context.clock.wall_ms()))
 
     def _delete_below(self, partition: TopicPartition, end_offset: int, *, must_roll: bool) -> None:
@@ -309,7 +308,7 @@ class SizeCap:
             log.roll()
 
     def _report(self, subject: str, message: str) -> None:
-        self._context.health.report(Problem(_KIND, subject, f"{SETTING}: {message}"), _log)
+        self._context.health.report(Problem(ProblemKind.SIZE_CAP, subject, f"{SETTING}: {message}"), _log)
 
 
 def _let_requests_run() -> None:

@@ -17,11 +17,11 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Final
 
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
+from ottla.retries import Retries
 from ottla.storage.fs.files import File, FileSystem, is_out_of_space
 from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA
-from ottla.storage.retries import Retries
 
 MARK: Final = "flush-failed"
 _DISPENSABLE_FILE: Final = "leader-epoch-checkpoint"
@@ -53,9 +53,9 @@ def keep_marking(
 ) -> None:
     """Repeat `mark_failed_flush` until it succeeds or the partition is deleted."""
     if mark_failed_flush(filesystem, directory, flushed_offset):
-        retries.health.resolve("fsync-marker", partition)
+        retries.health.resolve(ProblemKind.FSYNC_MARKER, partition)
     else:
-        problem = Problem("fsync-marker", partition, f"{partition}: its failed fsync is not recorded yet")
+        problem = Problem(ProblemKind.FSYNC_MARKER, partition, f"{partition}: its failed fsync is not recorded yet")
         retry = partial(keep_marking, filesystem, retries, partition, directory, flushed_offset)
         retries.report(problem, _log, retry, _RETRY_SECONDS)
 

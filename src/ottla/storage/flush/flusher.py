@@ -23,7 +23,7 @@ from typing import Final, Protocol
 
 from ottla.engine import Offload, Sync
 from ottla.errors import KafkaError
-from ottla.health import Health, Problem
+from ottla.health import Health, Problem, ProblemKind
 from ottla.model import METADATA_PARTITION, TopicPartition
 from ottla.storage.fs.file_cache import SegmentFile
 from ottla.storage.fs.files import File, FileSystem, is_out_of_descriptors
@@ -404,7 +404,7 @@ class Flusher:
         if is_out_of_descriptors(error):
             message = f"flushes wait for file descriptors; raise the limit of open files: {error}"
         is_awaited = self._is_awaited or log.partition == METADATA_PARTITION
-        self._health.report(Problem("flush", log.partition, f"{log.partition}: {message}", is_awaited), _log)
+        self._health.report(Problem(ProblemKind.FLUSH, log.partition, f"{log.partition}: {message}", is_awaited), _log)
         self._blocked.add(log)
         self._waiting.append(flush)
         if len(self._waiting) == 1:
@@ -413,7 +413,7 @@ class Flusher:
     def _unblock(self, log: Flushable) -> None:
         if log in self._blocked:
             self._blocked.remove(log)
-            self._health.resolve("flush", log.partition)
+            self._health.resolve(ProblemKind.FLUSH, log.partition)
 
     def _resume(self, _: BaseException | None) -> None:
         if self._pauses_left:

@@ -17,7 +17,7 @@ from functools import partial
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaError, KafkaStorageError, OffsetOutOfRange
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.flush.flusher import Flushable, FlushWork
 from ottla.storage.fs.file_cache import SegmentFile
@@ -282,9 +282,9 @@ class JafkaLog(ABC):
         def read_again() -> None:
             with suppress(KafkaError):  # for example, retention has deleted the messages
                 read()
-            self._context.health.resolve("read", self.partition)
+            self._context.health.resolve(ProblemKind.READ, self.partition)
 
-        problem = Problem("read", self.partition, f"{self.directory} cannot be read: {error}", is_outage=True)
+        problem = Problem(ProblemKind.READ, self.partition, f"{self.directory} cannot be read: {error}", is_outage=True)
         self._context.retries.report(problem, _log, read_again)
         return KafkaStorageError(problem.message)
 

@@ -25,7 +25,7 @@ from ottla.engine import (
     TimestampOffset,
 )
 from ottla.errors import KafkaError, KafkaStorageError, UnsupportedForMessageFormat
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import (
     EARLIEST_LOCAL_TIMESTAMP,
     EARLIEST_TIMESTAMP,
@@ -100,7 +100,7 @@ class JafkaLogs:
             except KafkaStorageError as error:
                 self._loader.report_failed_open(partition, error, self.of_topic)
                 raise
-            self._context.health.resolve("open", partition)
+            self._context.health.resolve(ProblemKind.OPEN, partition)
         return log
 
     def _open(self, partition: TopicPartition, location: PartitionLocation) -> JafkaTopicLog:
@@ -174,9 +174,9 @@ class JafkaLogs:
                     log.apply_retention()
             except (OSError, KafkaError) as error:
                 message = f"retention cannot be applied to {partition}: {error}"
-                self._context.health.report(Problem("jafka-retention", partition, message), _log)
+                self._context.health.report(Problem(ProblemKind.JAFKA_RETENTION, partition, message), _log)
             else:
-                self._context.health.resolve("jafka-retention", partition)
+                self._context.health.resolve(ProblemKind.JAFKA_RETENTION, partition)
         if self._retention_queue:
             self._context.offload.call_soon(self._continue_retention)
 

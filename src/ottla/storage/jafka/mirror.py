@@ -14,7 +14,7 @@ from typing import Final
 
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.flush.flusher import FlushWork
 from ottla.storage.fs.file_cache import SegmentFile
@@ -108,9 +108,11 @@ class JafkaMirror(JafkaLog):
                 error = failure
         if error is not None:  # a restart would convert again what clients have already read
             message = f"{self.directory}: cannot write the position index: {error.strerror}"
-            self._context.retries.report(Problem("mirror", self.partition, message, is_outage=True), _log, self.flush)
+            self._context.retries.report(
+                Problem(ProblemKind.MIRROR, self.partition, message, is_outage=True), _log, self.flush
+            )
             return
-        self._context.health.resolve("mirror", self.partition)
+        self._context.health.resolve(ProblemKind.MIRROR, self.partition)
         self._positions.remember(reached)
         self._positions.forget_inner(self._segments[-1].start)
         self.readable = reached

@@ -30,7 +30,7 @@ from ottla.errors import (
     KafkaStorageError,
     OffsetOutOfRange,
 )
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import NO_LEADER_EPOCH, NO_TIMESTAMP_MS, TopicPartition
 from ottla.records.batch import RecordBatch
 from ottla.records.builder import BatchBuilder
@@ -184,7 +184,7 @@ class JafkaTopicLog(JafkaLog):
             self._truncate(position)
         else:
             message = f"{segment.path} is corrupt: skipping its last {segment.end - position} bytes"
-            self._context.health.report(Problem("corruption", self.partition, message), _log)
+            self._context.health.report(Problem(ProblemKind.CORRUPTION, self.partition, message), _log)
 
     def _before_truncation(self, segments: Sequence[JafkaSegment], position: int) -> None:
         if self._check_is_torn(segments, position):
@@ -284,7 +284,7 @@ class JafkaTopicLog(JafkaLog):
         except KafkaError as error:
             if not batch.count:  # otherwise the next read reports it
                 message = f"{self.partition} is corrupt near offset {offset}: {error}; {REMEDY}"
-                self._context.health.report(Problem("corruption", self.partition, message), _log)
+                self._context.health.report(Problem(ProblemKind.CORRUPTION, self.partition, message), _log)
                 raise
         if not batch.count:
             return _EMPTY_READ

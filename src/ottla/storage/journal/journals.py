@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 
 from ottla.config.broker_config import BrokerConfig
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.journal.file import read_quorum_epoch, unapplied_names
@@ -62,7 +62,7 @@ class Journals:
         replayed = replay_journal(filesystem, directory, self._registry.all_directories, has_topic, name)
         self._end_offsets.update(replayed.end_offsets)
         if replayed.problem is not None:
-            self._context.health.report(Problem("data-loss", path, f"{path} {replayed.problem}"), _log)
+            self._context.health.report(Problem(ProblemKind.DATA_LOSS, path, f"{path} {replayed.problem}"), _log)
 
     def note_replayed(self) -> None:
         """Tell recovery how far the replayed logs were acknowledged, once the registry has found them for good."""

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import TopicId
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.fs.files import may_exist
@@ -33,7 +33,6 @@ LONE_COMMITS = 64  # not `Final`: the simulation lowers it
 """After this many commits in a row, a log is flushed: it shares no sync, so a second write would only cost CPU."""
 BYTES_PER_FLUSH: Final = 256 * 1024
 """Filling this much of a new journal costs about one flush. It is created once flushes have cost as much as it will."""
-PROBLEM: Final = "journal"
 
 
 class JournaledLog(JournalLink):
@@ -363,7 +362,7 @@ class Journal:
     def _suspend(self, reason: object) -> None:
         self._is_suspended = True
         message = f"cannot use {self._path}, so each partition is flushed separately until a retry succeeds: {reason}"
-        self._context.health.report(Problem(PROBLEM, self._path, message), _log)
+        self._context.health.report(Problem(ProblemKind.JOURNAL, self._path, message), _log)
 
     def maintain(self) -> None:
         """Retry what has failed and start a checkpoint. Called periodically."""
@@ -373,7 +372,7 @@ class Journal:
                 self._close_file()
         else:
             self._is_suspended = False
-            self._context.health.resolve(PROBLEM, self._path)
+            self._context.health.resolve(ProblemKind.JOURNAL, self._path)
         self._release_when_synced()
         self.checkpoint()
 

@@ -27,7 +27,7 @@ from ottla.clock import Clock
 from ottla.config.log_config import LogConfig
 from ottla.engine import Shard, StateBatch, StateRecord, Ticket
 from ottla.errors import KafkaStorageError
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import METADATA_PARTITION, METADATA_TOPIC, AppendOrigin
 from ottla.records.batch import RecordBatch
 from ottla.records.builder import BatchBuilder
@@ -415,10 +415,10 @@ class MetadataLog:
             self._remove_obsolete_files()
             self._remove_old()
         except OSError as error:
-            problem = Problem("retention", METADATA_PARTITION, f"old metadata cannot be removed: {error}")
+            problem = Problem(ProblemKind.RETENTION, METADATA_PARTITION, f"old metadata cannot be removed: {error}")
             self._manager.retries.report(problem, _log, self._apply_retention)
         else:
-            self._manager.health.resolve("retention", METADATA_PARTITION)
+            self._manager.health.resolve(ProblemKind.RETENTION, METADATA_PARTITION)
 
     def _remove_old(self) -> None:
         """Delete the oldest snapshots by age and size, and the segments before the remaining ones, as Kafka does."""

@@ -9,10 +9,10 @@ from ottla.clock import Clock
 from ottla.engine import Offload
 from ottla.health import Health
 from ottla.model import METADATA_PARTITION, TopicPartition
+from ottla.retries import Retries
 from ottla.storage.flush.flusher import Flushable
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import FileSystem
-from ottla.storage.retries import Retries
 
 
 class LogContext:

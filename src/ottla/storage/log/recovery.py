@@ -28,7 +28,7 @@ from typing import Final, NamedTuple
 
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaError, KafkaStorageError
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.records.batch import HEADER_BYTES, RecordBatch
 from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, rewrite_unflushed, write_again, write_file_again
@@ -292,7 +292,7 @@ class _Loader:
             is_inside = bool(bases) and bases[0] < base_offset < bases[-1]
             self._has_lost_segment |= is_inside
             if is_inside and base_offset < point.durable_offset and not self._config.is_compacted:
-                self._context.health.report(Problem("data-loss", self._partition, message), _log)
+                self._context.health.report(Problem(ProblemKind.DATA_LOSS, self._partition, message), _log)
             else:
                 _log.warning("%s", message)
             self._remove([segment])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from enum import Enum, auto
 
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import METADATA_TOPIC, NO_TIMESTAMP_MS, TopicPartition
 from ottla.records.builder import empty_batch
 from ottla.storage.log.context import LogContext
@@ -94,7 +94,7 @@ class TailPolicy:
         )
         if self._damage is Damage.HOLES and not is_mirror:
             _extend(active, end_offset, leader_epoch)
-        self._context.health.report(Problem("truncation", self._partition, message), _log)
+        self._context.health.report(Problem(ProblemKind.TRUNCATION, self._partition, message), _log)
 
     def _save(self, segment: Segment, position: int) -> None:
         file = segment.file.get()
@@ -115,7 +115,7 @@ class TailPolicy:
             raise self.corrupt(problem)
         _extend(active, end_offset, leader_epoch)
         message = f"{problem}: the records in between are lost, and their offsets are skipped"
-        self._context.health.report(Problem("data-loss", self._partition, message), _log)
+        self._context.health.report(Problem(ProblemKind.DATA_LOSS, self._partition, message), _log)
 
     def corrupt(self, problem: str) -> CorruptLog:
         """Mark the log as corrupt, and return the error to raise."""

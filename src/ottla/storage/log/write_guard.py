@@ -18,7 +18,7 @@ from typing import Final, Protocol
 
 from ottla.engine import Ticket
 from ottla.errors import KafkaError, KafkaStorageError
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.flush.failure_marker import keep_marking
 from ottla.storage.log.context import LogContext
@@ -82,14 +82,14 @@ class WriteGuard:
     def report_failed_append(self, log: GuardedLog, failure: KafkaStorageError, size_bytes: int) -> None:
         """Report an outage, and probe the disk until `size_bytes` can be written."""
         self.is_append_failing = True
-        problem = Problem("append", self._partition, str(failure), is_outage=True)
+        problem = Problem(ProblemKind.APPEND, self._partition, str(failure), is_outage=True)
         self._context.retries.report(problem, self._log, partial(self._probe, log, size_bytes))
 
     def note_append(self) -> None:
         """Record that an append has succeeded."""
         if self.is_append_failing:
             self.is_append_failing = False
-            self._context.health.resolve("append", self._partition)
+            self._context.health.resolve(ProblemKind.APPEND, self._partition)
 
     def _probe(self, log: GuardedLog, size_bytes: int) -> None:
         """Write and delete a file as large as the failed append. Raises `OSError`."""
@@ -116,7 +116,7 @@ class WriteGuard:
         if self.failure is None:
             self.failure = failure
             message = f"log is read-only until restart: {failure}"
-            self._context.health.report(Problem("fsync", self._partition, message, is_outage=True), self._log)
+            self._context.health.report(Problem(ProblemKind.FSYNC, self._partition, message, is_outage=True), self._log)
         self._fail_tickets(failure)
 
     def discard(self, error: KafkaError) -> None:

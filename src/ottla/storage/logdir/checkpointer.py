@@ -11,11 +11,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
+from ottla.retries import Retries
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.logdir.directory import LogDirectory
-from ottla.storage.retries import Retries
 
 _log = logging.getLogger(__name__)
 
@@ -72,10 +72,10 @@ class Checkpointer:
         self._is_running = False
         if error is None:
             self._mark_written(changed)
-            self._retries.health.resolve("checkpoint", "offsets")
+            self._retries.health.resolve(ProblemKind.CHECKPOINT, "offsets")
         else:
             self._written.clear()
-            problem = Problem("checkpoint", "offsets", f"checkpoints cannot be written: {error}")
+            problem = Problem(ProblemKind.CHECKPOINT, "offsets", f"checkpoints cannot be written: {error}")
             self._retries.report(problem, _log, self.write_soon)
         if self._is_requested:
             self._is_requested = False

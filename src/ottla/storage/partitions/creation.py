@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from ottla.errors import UnknownTopicOrPartition
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.log.context import LogContext
 from ottla.storage.partitions.registry import PartitionRegistry
@@ -64,7 +64,9 @@ class DirectoryCreator:
         except UnknownTopicOrPartition:  # it was deleted meanwhile
             pass
         except OSError as error:
-            problem = Problem("creation", partition, f"{partition} cannot be created: {error}", is_outage=True)
+            problem = Problem(
+                ProblemKind.CREATION, partition, f"{partition} cannot be created: {error}", is_outage=True
+            )
             self._context.retries.report(problem, _log, partial(self._create, partition))
         else:
-            self._context.health.resolve("creation", partition)
+            self._context.health.resolve(ProblemKind.CREATION, partition)

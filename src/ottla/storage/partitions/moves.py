@@ -21,9 +21,10 @@ from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import FutureLogInfo
 from ottla.errors import KafkaError, KafkaStorageError
-from ottla.health import Problem
+from ottla.health import Problem, ProblemKind
 from ottla.model import TopicId, TopicPartition
 from ottla.random_ids import random_uuid
+from ottla.retries import RETRY_SECONDS
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.flush.flusher import FlushWork
 from ottla.storage.fs.delayed_delete import DeletionQueue
@@ -35,7 +36,6 @@ from ottla.storage.log.recovery import LEADER_EPOCHS
 from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA, format_partition_metadata
 from ottla.storage.logdir.directory import DELETE_SUFFIX, FUTURE_SUFFIX, LogDirectory
 from ottla.storage.partitions.future_log import CHUNK_BYTES, COMPLETE_MARKER, Chunk, FoundFuture, FutureLog
-from ottla.storage.retries import RETRY_SECONDS
 
 _log = logging.getLogger(__name__)
 
@@ -145,7 +145,9 @@ class LogMoves:
             try:
                 self._resume(future)
             except (KafkaError, OSError) as error:
-                problem = Problem("move", future.partition, f"cannot resume the move of {future.partition}: {error}")
+                problem = Problem(
+                    ProblemKind.MOVE, future.partition, f"cannot resume the move of {future.partition}: {error}"
+                )
                 self._context.retries.report(problem, _log, partial(self._resume, future), RESTART_SECONDS)
 
     def configure(self, settings: BrokerConfig) -> None:
@@ -184,7 +186,7 @@ class LogMoves:
                 return
             self._cancel(move)
         if self._logs.directory_of(partition) is destination:
-            self._context.health.resolve("move", partition)
+            self._context.health.resolve(ProblemKind.MOVE, partition)
             return
         path = destination.future_path(partition, random_uuid())
         move = self._new_move(partition, destination)
@@ -227,7 +229,7 @@ class LogMoves:
         _log.info("moving %s from %s to %s", move.partition, move.source.path, move.destination.path)
         move.start(future, self._context.clock.monotonic())
         self._moves[move.partition] = move
-        self._context.health.resolve("move", move.partition)
+        self._context.health.resolve(ProblemKind.MOVE, move.partition)
         self._continue(move)
 
     def _continue(self, move: Move) -> None:
@@ -336,7 +338,7 @@ class LogMoves:
             self._repeat(move, error, self._complete)
             return
         self._background.submit(partial(_remove_marker, self._context.filesystem, move), _ignore_error)
-        self._context.health.resolve("move", move.partition)
+        self._context.health.resolve(ProblemKind.MOVE, move.partition)
         log = move.log
         log.rename_to(path)
         log.pending_flush.add_created((), [move.destination.path])
@@ -358,7 +360,7 @@ class LogMoves:
     def _repeat(self, move: Move, error: BaseException, step: Callable[[Move], None]) -> None:
         """After the switch a move cannot be abandoned, because only the future log has the latest records."""
         message = f"cannot complete the move of {move.partition} to {move.destination.path}: {error}"
-        self._context.health.report(Problem("move", move.partition, message), _log)
+        self._context.health.report(Problem(ProblemKind.MOVE, move.partition, message), _log)
         self._after(RETRY_SECONDS, move, step)
 
     # ---- cancellation
@@ -368,7 +370,7 @@ class LogMoves:
         self._start_over(move.partition, move.destination, error)
 
     def _start_over(self, partition: TopicPartition, destination: LogDirectory, error: BaseException) -> None:
-        problem = Problem("move", partition, f"cannot move {partition} to {destination.path}: {error}")
+        problem = Problem(ProblemKind.MOVE, partition, f"cannot move {partition} to {destination.path}: {error}")
         self._context.retries.report(
             problem, _log, partial(self._begin_if_it_fits, partition, destination), RESTART_SECONDS
         )

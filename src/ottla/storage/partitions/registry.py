@@ -15,7 +15,7 @@ from contextlib import suppress
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.errors import InvalidReplicaAssignment, KafkaStorageError, LogDirNotFound, UnknownTopicOrPartition
-from ottla.health import Health, Problem
+from ottla.health import Health, Problem, ProblemKind
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.random_ids import random_uuid
 from ottla.storage.fs.file_names import is_log_file
@@ -165,7 +165,7 @@ class PartitionRegistry:
                 f"the log of {partition} is missing and restarts empty; it had records up to offset {end}. "
                 "To keep them, stop the broker and restore the partition directory"
             )
-            health.report(Problem("data-loss", partition, message), _log)
+            health.report(Problem(ProblemKind.DATA_LOSS, partition, message), _log)
         if others := [partition for partition in missing if partition not in ends]:
             _log.warning(
                 "the logs of %d partitions are missing and start empty (%s): "

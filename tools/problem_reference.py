@@ -1,0 +1,41 @@
+"""Generate `docs/reference/problems.md` from `ProblemKind`: `python -m tools.problem_reference docs/reference`."""
+
+import ast
+import sys
+from collections.abc import Iterator
+from itertools import pairwise
+from pathlib import Path
+
+SOURCE = Path(__file__).parents[1] / "src/ottla/health.py"
+HEAD = """\
+# Problem kinds
+
+This page is generated from `src/ottla/health.py` by `python -m tools.problem_reference docs/reference`.
+
+These are the values of `kind` in the metric `ottla_problems`. An outage makes the broker not ready, and a warning does
+not; see [Monitoring](../monitoring.md#problems). A problem ends by itself after its cause, unless its entry says
+otherwise. An outage of a partition takes about a second to do so.
+
+| Kind | Meaning |
+|---|---|
+"""
+
+
+def problems_page() -> str:
+    """Return `problems.md`. Raises `ValueError` for a kind without a docstring."""
+    return HEAD + "".join(f"| `{kind}` | {' '.join(meaning.split())} |\n" for kind, meaning in sorted(_kinds()))
+
+
+def _kinds() -> Iterator[tuple[str, str]]:
+    module = ast.parse(SOURCE.read_text(encoding="utf-8"))
+    enum = next(node for node in module.body if isinstance(node, ast.ClassDef) and node.name == "ProblemKind")
+    for member, following in pairwise([*enum.body, None]):
+        if isinstance(member, ast.Assign):
+            kind = ast.literal_eval(member.value)
+            if not isinstance(following, ast.Expr):
+                raise ValueError(f"the problem kind {kind} needs a docstring")
+            yield kind, ast.literal_eval(following.value)
+
+
+if __name__ == "__main__":
+    (Path(sys.argv[1]) / "problems.md").write_text(problems_page(), encoding="utf-8")
