@@ -44,8 +44,16 @@ def test_a_lookup_refuses_other_units_unless_the_time_is_exact(ottla_broker):
     partition = TopicPartition("t", 0)
     ottla_broker.produce("t", b"written with seconds", timestamp_ms=SECONDS)
     with sync.Admin(ottla_broker.address) as admin:
-        for wrong in (SECONDS, float(SECONDS), SECONDS * 10**6):
+        for wrong in (SECONDS, float(SECONDS), SECONDS * 10**6, 20261226, 202612261200, 20261226120000):
             with pytest.raises(ValueError, match="expected milliseconds"):
                 admin.list_offsets({partition: wrong})
-        for exact in (ExactTime(SECONDS), parse_time("1970-01-21", NOW_MS)):
+        for exact in (
+            ExactTime(SECONDS),
+            parse_time("1970-01-21", NOW_MS),
+            ExactTime(20261226),
+            0,
+            2026,
+            202612,
+            20_101_000,
+        ):
             assert admin.list_offsets({partition: exact})[partition].offset == 0

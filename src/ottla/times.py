@@ -51,12 +51,21 @@ def looks_like_seconds(timestamp_ms: int) -> bool:
 
 
 def check_timestamp(name: str, timestamp_ms: int) -> None:
-    """Raise `InvalidTime` if an argument that selects records by time seems to be in another unit."""
-    if unit := other_unit(timestamp_ms):
+    """Raise `InvalidTime` if an argument that selects records by time seems to be in another unit, or a date."""
+    unit = other_unit(timestamp_ms)
+    if unit or _spells_day(timestamp_ms):
         raise InvalidTime(
-            f"{name} is {timestamp_ms}, which looks like {unit}; expected milliseconds since the epoch, "
+            f"{name} is {timestamp_ms}, which looks like {unit or 'a date'}; expected milliseconds since the epoch, "
             "or ottla.times.ExactTime for such a value"
         )
+
+
+def _spells_day(timestamp_ms: int) -> bool:
+    """Programs, unlike people, compute small numbers such as 2026, so a year or a month is not enough."""
+    if isinstance(timestamp_ms, ExactTime) or not 0 < timestamp_ms <= MAX_TIMESTAMP_MS:
+        return False
+    digits = str(timestamp_ms)
+    return _DIGITS_OF_DATE.fullmatch(digits) is not None and "01" <= digits[6:8] <= "31"
 
 
 def parse_time(text: str, now_ms: int) -> int:
