@@ -88,6 +88,24 @@ def test_a_broker_with_another_idea_of_the_sequence_gets_a_new_epoch(error: type
     assert sequences(cluster.logs[0]) == [(1, 0, 0), (1, 1, 0), (1, 1, 1)]
 
 
+@pytest.mark.parametrize("last_error", [OutOfOrderSequenceNumber, UnknownProducerId, TopicAuthorizationFailed])
+def test_a_batch_in_doubt_is_renumbered_only_if_the_broker_recognizes_no_later_one(last_error) -> None:
+    cluster = ScriptedCluster()
+
+    async def work() -> None:
+        async with a_producer() as producer:
+            await producer.send_and_wait(TOPIC, b"a")
+            cluster.reply(ApiKey.PRODUCE, silence, hang_up, refuse(OutOfOrderSequenceNumber), refuse(last_error))
+            await asyncio.gather(*await send_each(producer, b"b", b"c"), return_exceptions=True)
+            await producer.send_and_wait(TOPIC, b"d")
+            assert producer._accumulator.failed_count == 4 - len(cluster.logs[0].values)
+
+    cluster.run(work)
+
+    expected = {OutOfOrderSequenceNumber: b"abcd", UnknownProducerId: b"acd", TopicAuthorizationFailed: b"ad"}
+    assert b"".join(cluster.logs[0].values) == expected[last_error]
+
+
 def test_an_epoch_that_stays_fenced_is_given_up_while_a_gap_is_tried_until_the_delivery_timeout() -> None:
     cluster = ScriptedCluster()
     cluster.reply(ApiKey.PRODUCE, *[refuse(InvalidProducerEpoch)] * 4, *[refuse(UnknownProducerId)] * 10)

@@ -6,7 +6,6 @@ import pytest
 
 from ottla.client import Admin, Consumer, Producer, ProducerSettings
 from ottla.client.errors import DeliveryExpired
-from ottla.errors import OutOfOrderSequenceNumber
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
 
@@ -44,9 +43,7 @@ async def test_written_batches_are_not_repeated_after_a_restart_from_a_snapshot(
         await asyncio.sleep(1)
         await script.world.machine.stop()
         assert await script.world.machine.start() is None
-        with pytest.raises(OutOfOrderSequenceNumber):
-            await forgotten
-        assert (await last).offset == 2
+        assert [(await forgotten).offset, (await last).offset] == [-1, 2]
         assert (await producer.send_and_wait("t", b"next")).offset == 3
 
 

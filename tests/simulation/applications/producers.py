@@ -11,6 +11,7 @@ from ottla.errors import (
     ProducerFenced,
     UnknownTopicOrPartition,
 )
+from ottla.model import NO_OFFSET
 from tests.simulation.applications.process import Application, Bug
 from tests.simulation.model import Transaction, require
 
@@ -43,11 +44,17 @@ class Writer(Application):
                 self.maybe_fail(0.03)
 
     async def burst(self, producer):
+        began = self.loop.now
         sent = await self.send_some(producer)
         if self.world.chance(0.5):
             for partition, write, delivery in sent:
                 self.unconfirmed.remove(write)
-                partition.observe_offset(write, (await delivery).offset)
+                offset = (await delivery).offset
+                confirm([write])
+                if offset != NO_OFFSET:
+                    partition.observe_offset(write, offset)
+                else:
+                    require(self.stage.was_disturbed(began), "no offset", partition, write)
             self.succeeded_at = self.loop.now
         if self.world.chance(0.6):
             flushed, self.unconfirmed = self.unconfirmed, []

@@ -172,6 +172,7 @@ class PartitionQueue:
         "retry_at",
         "sent_count",
         "topic_id",
+        "unresolved",
         "waiting",
     )
 
@@ -181,6 +182,8 @@ class PartitionQueue:
         self.waiting: deque[ProducerBatch] = deque()
         self.in_flight: list[ProducerBatch] = []
         self.failed: list[ProducerBatch] = []
+        self.unresolved: list[ProducerBatch] = []
+        """Batches that are in the log if, and only if, the broker accepts a later one."""
         self.is_due = False
         """The open batch has lingered long enough, or is being flushed."""
         self.is_draining = False
@@ -241,6 +244,8 @@ class PartitionQueue:
             self.waiting.remove(batch)
         elif batch in self.failed:
             self.failed.remove(batch)
+        elif batch in self.unresolved:
+            self.unresolved.remove(batch)
 
     def close_open(self) -> None:
         """Move the open batch to the waiting queue."""

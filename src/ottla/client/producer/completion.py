@@ -2,13 +2,16 @@
 
 Failed batches are requeued in order once their partition has nothing in flight. After a sequence gap, an idempotent
 producer continues with a new epoch (KIP-360), while a transactional producer must abort.
+
+A broker that has restarted from a snapshot recognizes only a producer's last batch as a duplicate, and rejects earlier
+ones as out of order. Renumbering could repeat those, so they stay unresolved until a later batch shows their outcome.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from itertools import islice
+from itertools import islice, pairwise
 from typing import Final
 
 from ottla.client.cluster import Cluster
@@ -27,7 +30,7 @@ from ottla.errors import (
     UnknownTopicId,
     UnknownTopicOrPartition,
 )
-from ottla.model import NO_SEQUENCE
+from ottla.model import NO_OFFSET, NO_SEQUENCE
 from ottla.protocol.messages.produce import BatchIndexAndErrorMessage
 from ottla.records.record import add_sequence
 
@@ -64,6 +67,8 @@ class BatchCompletion:
         batch.queue.in_flight.remove(batch)
         batch.queue.last_error = None
         batch.queue.confirmed_until = asyncio.get_running_loop().time() + CONFIRMED_SECONDS
+        if batch.queue.unresolved:
+            self._resolve(batch.queue, is_written=True)
         if not batch.done.done():  # it may have expired in flight
             self._settle(batch, base_offset)
         self._maybe_drained(batch.queue)
@@ -89,6 +94,9 @@ class BatchCompletion:
             self._refresh()
         if batch.done.done():
             _note_gap(batch)
+        elif self._may_be_forgotten(batch, error):
+            queue.unresolved.append(batch)
+            _note_gap(batch)  # in case the later batches have failed for good
         elif self._can_retry(batch, error) and now < batch.deadline:
             delay = 0.0 if has_moved else self._cluster.retry_delay_seconds(batch.attempts)
             queue.retry_at = max(queue.retry_at, now + delay)
@@ -106,6 +114,32 @@ class BatchCompletion:
         queue.failed += self._accumulator.replace(batch)
         self._maybe_drained(queue)
 
+    def _may_be_forgotten(self, batch: ProducerBatch, error: KafkaError) -> bool:
+        """Return whether a batch may be in the log although the broker has rejected it as out of order."""
+        return (
+            isinstance(error, OutOfOrderSequenceNumber)
+            and not self._sequencing.is_transactional
+            and batch.is_in_doubt
+            and batch.base_sequence != NO_SEQUENCE
+            and not batch.queue.has_sent_before(batch)
+            and add_sequence(batch.base_sequence, batch.count) != batch.queue.next_sequence
+        )
+
+    def _resolve(self, queue: PartitionQueue, *, is_written: bool) -> None:
+        """Complete the unresolved batches. One without a sequence number was sent to a cluster that is gone."""
+        batches, queue.unresolved = queue.unresolved, []
+        for batch in batches:
+            if is_written and batch.base_sequence != NO_SEQUENCE:
+                self._settle(batch, NO_OFFSET)
+            else:
+                self._settle(
+                    batch, OutOfOrderSequenceNumber(f"{queue.partition}: the record may or may not be written")
+                )
+
+    def _renew_epoch(self, queue: PartitionQueue) -> None:
+        self._resolve(queue, is_written=False)  # no batch of the new epoch says anything about them
+        self._sequencing.renew_epoch(queue)
+
     def _can_retry(self, batch: ProducerBatch, error: KafkaError) -> bool:
         """Return whether to retry, and record a sequence mismatch with the broker."""
         queue = batch.queue
@@ -113,9 +147,10 @@ class BatchCompletion:
             return error.retriable or (isinstance(error, OutOfOrderSequenceNumber) and queue.has_sent_before(batch))
         if isinstance(error, OutOfOrderSequenceNumber) and batch.base_sequence != NO_SEQUENCE:
             if not queue.has_sent_before(batch):  # otherwise the earlier batch explains the gap
-                if _may_be_forgotten(batch):
-                    return False
                 queue.has_sequence_gap = True
+                if _are_consecutive([*queue.unresolved, batch]):  # the broker has recognized none of them
+                    queue.failed += queue.unresolved
+                    queue.unresolved.clear()
             return True
         if isinstance(error, UnknownProducerId | InvalidProducerEpoch):
             queue.has_sequence_gap = True
@@ -129,7 +164,7 @@ class BatchCompletion:
         queue.is_draining = False
         queue.requeue_failed()
         if queue.has_sequence_gap:
-            self._sequencing.renew_epoch(queue)
+            self._renew_epoch(queue)
         if queue.has_due:
             self._accumulator.mark_due(queue)
 
@@ -164,7 +199,7 @@ class BatchCompletion:
             queue.remove(batch)
             _note_gap(batch)
             if queue.has_sequence_gap and not queue.in_flight:
-                self._sequencing.renew_epoch(queue)
+                self._renew_epoch(queue)
         self._settle(batch, error)
 
     def give_up_all(self, error: KafkaError) -> None:
@@ -195,12 +230,8 @@ class BatchCompletion:
             self._on_failure(batch)
 
 
-def _may_be_forgotten(batch: ProducerBatch) -> bool:
-    """Return whether a batch that was rejected as out of order may be in the log, so that renumbering would repeat it.
-
-    A broker that has restarted from a snapshot recognizes only a producer's last batch as a duplicate.
-    """
-    return batch.is_in_doubt and add_sequence(batch.base_sequence, batch.count) != batch.queue.next_sequence
+def _are_consecutive(batches: Sequence[ProducerBatch]) -> bool:
+    return all(add_sequence(one.base_sequence, one.count) == after.base_sequence for one, after in pairwise(batches))
 
 
 def _note_gap(batch: ProducerBatch) -> None:
