@@ -120,6 +120,8 @@ class Cluster:
         self.topic_errors: dict[str, KafkaError] = {}
         self.idle_topics: Callable[[float], Iterable[str]] = lambda now: ()
         """Given the loop time, names the topics that refreshes may omit until they are looked up again."""
+        self.on_replaced: Callable[[], None] = lambda: None
+        """Called when the bootstrap address turns out to lead to a new cluster."""
         self.api_timeout_ms = self.settings.api_timeout_ms
         addresses = bootstrap.split(",") if isinstance(bootstrap, str) else list(bootstrap)
         _check_security(addresses, self.settings.connection)
@@ -565,6 +567,7 @@ class Cluster:
                     self.cluster_id,
                 )
                 self._forget_metadata()
+                self.on_replaced()
             self.cluster_id = response.cluster_id
         self.controller_id = response.controller_id
         if response.brokers:  # a broker that is just starting may know none

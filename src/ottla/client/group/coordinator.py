@@ -43,7 +43,11 @@ FIRST_QUIET_SECONDS: Final = 60.0
 class CoordinatorLink:
     """The route to the coordinator of one key."""
 
-    def __init__(self, cluster: Cluster, key: str, key_type: int = GROUP) -> None:
+    def __init__(
+        self, cluster: Cluster, key: str, key_type: int = GROUP, *, before_send: Callable[[], None] = lambda: None
+    ) -> None:
+        """`before_send` may raise to end a `call` whose request has become obsolete."""
+        self._before_send = before_send
         self.cluster = cluster
         self.key = key
         self._key_type = key_type
@@ -90,6 +94,7 @@ class CoordinatorLink:
         attempt = 0
         while True:
             connection = await self.connection(deadline=deadline)
+            self._before_send()
             try:
                 response = await connection.send(api_key, request, connection.version_for(api_key, at_most))
                 assert isinstance(response, response_type)

@@ -23,18 +23,15 @@ class Sequencing:
         self._is_idempotent = is_idempotent
         self._producer_id = NO_PRODUCER_ID
         self._producer_epoch = NO_PRODUCER_EPOCH
-        self._cluster_id: str | None = None
         self._queues: set[PartitionQueue] = set()
 
-    def follow(self, cluster_id: str | None) -> None:
-        """Give up the producer id if the cluster was replaced: the new one may assign it to another producer."""
-        if self._cluster_id not in (None, cluster_id) and not self.is_transactional:
-            self._producer_id = NO_PRODUCER_ID
-            for queue in self._queues:
-                queue.producer_id = NO_PRODUCER_ID
-                for batch in (*queue.in_flight, *queue.failed, *queue.waiting):
-                    batch.base_sequence = NO_SEQUENCE
-        self._cluster_id = cluster_id
+    def forget_cluster(self) -> None:
+        """Give up the producer id of a cluster that was replaced: the new one may assign it to another producer."""
+        self._producer_id = NO_PRODUCER_ID
+        for queue in self._queues:
+            queue.producer_id = NO_PRODUCER_ID
+            for batch in (*queue.unresolved, *queue.in_flight, *queue.failed, *queue.waiting):
+                batch.base_sequence = NO_SEQUENCE
 
     @property
     def needs_id(self) -> bool:

@@ -90,7 +90,6 @@ class Readiness:
 
     def has_producer_id(self) -> bool:
         """Return whether batches can be sequenced. If not, start requesting a producer id."""
-        self._sequencing.follow(self._cluster.cluster_id)
         if not self._sequencing.needs_id:
             return True
         if self._identifying is None:
@@ -165,7 +164,6 @@ class Readiness:
         try:
             response = await self._cluster.call(ApiKey.INIT_PRODUCER_ID, request, InitProducerIdResponse)
             raise_error(response.error_code)
-            self._sequencing.follow(self._cluster.cluster_id)
             self._sequencing.identify(response.producer_id, response.producer_epoch)
         except KafkaError as error:
             await self._react_to(error)
@@ -214,6 +212,7 @@ class Sender:
         self._completion = BatchCompletion(
             cluster, accumulator, self._sequencing, refresh=self._readiness.refresh, on_failure=on_failure
         )
+        cluster.on_replaced = self._forget_cluster
 
     def wake(self) -> None:
         """Schedule a send pass."""
@@ -238,6 +237,11 @@ class Sender:
 
     def _give_up(self, error: KafkaError) -> None:
         self._completion.give_up_all(error)
+
+    def _forget_cluster(self) -> None:
+        self._sequencing.forget_cluster()
+        if self._transactions is not None:
+            self._transactions.forget_cluster()
 
     def _on_refusal(self, error: KafkaError, node_id: int | None) -> None:
         self._completion.fail_blocked(error, node_id, LOGIN_PATIENCE_SECONDS if isinstance(error, REFUSED_LOGIN) else 0)

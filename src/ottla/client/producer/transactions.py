@@ -98,7 +98,7 @@ class TransactionManager:
         self._sequencing = sequencing
         self._wake = wake
         self._lock = asyncio.Lock()
-        self._link = CoordinatorLink(cluster, transactional_id, TRANSACTION)
+        self._link = CoordinatorLink(cluster, transactional_id, TRANSACTION, before_send=self._check_cluster)
         self._group_link: CoordinatorLink | None = None
         self._producer_id = NO_PRODUCER_ID
         self._epoch = NO_PRODUCER_EPOCH
@@ -111,6 +111,8 @@ class TransactionManager:
         self._committing: asyncio.Task[None] | None = None
         self._is_abandoned = False
         """The call that was ending the transaction was cancelled, so the next `begin` ends it."""
+        self._is_orphaned = False
+        """The transaction's cluster was replaced, so no coordinator knows of it."""
         self._is_commit_requested = False
         self._active_sends = 0
         self._send_ended = asyncio.Event()
@@ -182,6 +184,20 @@ class TransactionManager:
         self.error = self.error or error
         self._needs_epoch = True  # fences requests that may still be on their way, and resets the sequences
         self._wake()
+
+    def forget_cluster(self) -> None:
+        """Let the next transaction begin with an id from the cluster that has replaced this producer's."""
+        self._producer_id, self._epoch, self._needs_epoch = NO_PRODUCER_ID, NO_PRODUCER_EPOCH, True
+        self._is_orphaned = self.state is not State.READY
+        if self.state is State.COMMITTING:
+            self.fail(CommitOutcomeUnknown("the cluster was replaced; close the producer"), is_fatal=True)
+        elif self._is_orphaned:
+            self.fail(TransactionAbortable("the cluster was replaced; abort the transaction and begin another"))
+
+    def _check_cluster(self) -> None:
+        """A new cluster may have given this transaction's producer id to another producer."""
+        if self._is_orphaned:
+            self._raise_error()
 
     def _raise_error(self) -> None:
         if self.error is not None:
@@ -299,7 +315,7 @@ class TransactionManager:
 
     async def _commit_offsets(self, offsets: Mapping[TopicPartition, OffsetAndMetadata], group: GroupMetadata) -> None:
         if self._group_link is None or self._group_link.key != group.group_id:
-            self._group_link = CoordinatorLink(self._link.cluster, group.group_id)
+            self._group_link = CoordinatorLink(self._link.cluster, group.group_id, before_send=self._check_cluster)
         key = ApiKey.TXN_OFFSET_COMMIT
         connection = await self._group_link.connection()
         member = group.member if connection.version_for(key) >= GROUP_METADATA_FROM else NON_MEMBER
@@ -392,7 +408,7 @@ class TransactionManager:
         except KafkaError as error:
             # With KIP-98, the coordinator has no transaction to abort if the first registration failed.
             never_began = isinstance(error, InvalidTxnState) and self._needs_epoch and not self._uses_kip_890
-            if not never_began:
+            if not never_began and not self._is_orphaned:
                 self.fail(error, is_fatal=not error.retriable and not isinstance(error, REFUSED_LOGIN))
                 raise
         self._reset()
@@ -410,7 +426,7 @@ class TransactionManager:
             self._set_epoch(response.producer_id, response.producer_epoch)
 
     def _reset(self) -> None:
-        self.state, self.error, self._is_started = State.READY, None, False
+        self.state, self.error, self._is_started, self._is_orphaned = State.READY, None, False, False
         self._added.clear()
         self._pending.clear()
 
