@@ -12,7 +12,7 @@ from ottla.broker.broker import Broker
 from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.broker.metadata.create_partitions import GrownTopic
 from ottla.broker.metadata.create_topics import NewTopic
-from ottla.broker.metadata.reassign_partitions import Reassignment
+from ottla.broker.metadata.reassign_partitions import RequestedReassignment
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.config.resource_type import ResourceType
 from ottla.engine import Ticket
@@ -121,7 +121,7 @@ def test_no_topic_is_made_or_grows_where_every_log_directory_is_cordoned() -> No
         assert isinstance(grown["plain"], InvalidReplicationFactor)
         assert isinstance(grown["own"], InvalidReplicaAssignment)
         (error,) = run_to_completion(
-            metadata.reassign_partitions([Reassignment("plain", 0, [1])], allow_replication_factor_change=True)
+            metadata.reassign_partitions([RequestedReassignment("plain", 0, [1])], allow_replication_factor_change=True)
         ).result
         assert isinstance(error, InvalidReplicaAssignment)
         produce(broker, "plain", 10)

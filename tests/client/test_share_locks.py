@@ -6,7 +6,7 @@ import pytest
 
 from ottla.client import ShareConsumer, ShareRecord
 from ottla.client.share import locks as locks_module
-from ottla.client.share.locks import Lock, Locks
+from ottla.client.share.locks import Locks, RecordLock
 from ottla.testing import ManualClock
 from tests.client.share_conformance import WAIT_MS, Jobs
 from tests.support.share import SETTINGS
@@ -64,7 +64,7 @@ def clock(monkeypatch):
 def acquire(clock, delivery_counts):
     locks = Locks()
     for offset, count in enumerate(delivery_counts):
-        locks.add(Lock(ShareRecord("t", 0, offset, 0, None, None, (), count), 1, (b"", 0), clock.monotonic(), 30))
+        locks.add(RecordLock(ShareRecord("t", 0, offset, 0, None, None, (), count), 1, (b"", 0), clock.monotonic(), 30))
     return locks
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from ottla.config.alter import (
+    AlteredResource,
     ConfigChange,
     Operation,
-    Resource,
     alter_incrementally,
     check_resource,
     check_values,
@@ -18,12 +18,14 @@ from ottla.config.resource_type import ResourceType
 from ottla.errors import InvalidConfig, InvalidRequest, KafkaError
 
 BROKER = BrokerConfig.from_properties({})
-TOPIC = Resource(ResourceType.TOPIC, "t")
-THIS_BROKER = Resource(ResourceType.BROKER, "1")
-ALL_BROKERS = Resource(ResourceType.BROKER, "")
+TOPIC = AlteredResource(ResourceType.TOPIC, "t")
+THIS_BROKER = AlteredResource(ResourceType.BROKER, "1")
+ALL_BROKERS = AlteredResource(ResourceType.BROKER, "")
 
 
-def setting(resource: Resource, name: str, value: str, current: dict[str, str] | None = None) -> dict[str, str | None]:
+def setting(
+    resource: AlteredResource, name: str, value: str, current: dict[str, str] | None = None
+) -> dict[str, str | None]:
     changes = alter_incrementally(resource, current or {}, [ConfigChange(name, Operation.SET, value)])
     check_values(resource, current or {}, changes, BROKER)
     return changes
@@ -89,23 +91,28 @@ def test_a_topics_format_stays_what_it_was_made_with() -> None:
         (THIS_BROKER, "metric.reporters", "a.b.C", InvalidRequest),
         (THIS_BROKER, "max.connections.per.ip", "0", InvalidRequest),
         (THIS_BROKER, "max.connections.per.ip.overrides", "somewhere", InvalidRequest),
-        (Resource(ResourceType.BROKER_LOGGER, "1"), "root", "DEBUG", InvalidRequest),
-        (Resource(ResourceType.TOPIC, ""), "retention.ms", "5", InvalidRequest),
-        (Resource(ResourceType.GROUP, ""), "consumer.session.timeout.ms", "45000", InvalidRequest),
-        (Resource(ResourceType.CLIENT_METRICS, ""), "interval.ms", "1000", InvalidRequest),
+        (AlteredResource(ResourceType.BROKER_LOGGER, "1"), "root", "DEBUG", InvalidRequest),
+        (AlteredResource(ResourceType.TOPIC, ""), "retention.ms", "5", InvalidRequest),
+        (AlteredResource(ResourceType.GROUP, ""), "consumer.session.timeout.ms", "45000", InvalidRequest),
+        (AlteredResource(ResourceType.CLIENT_METRICS, ""), "interval.ms", "1000", InvalidRequest),
         (TOPIC, "", "5", InvalidConfig),
-        (Resource(ResourceType.GROUP, "g"), "consumer.heartbeat.interval.ms", "46000", InvalidConfig),
-        (Resource(ResourceType.GROUP, "g"), "streams.assignor.name", "mine", InvalidConfig),
-        (Resource(ResourceType.GROUP, "g"), "share.delivery.count.limit", "11", InvalidConfig),
-        (Resource(ResourceType.GROUP, "g"), "streams.rack.aware.assignment.tags", "zone,rack, zone", InvalidConfig),
-        (Resource(ResourceType.GROUP, "g"), "errors.deadletterqueue.topic.name", " __letters", InvalidConfig),
-        (Resource(ResourceType.GROUP, "g"), "share.auto.offset.reset", "by_duration:-PT1S", InvalidConfig),
-        (Resource(ResourceType.CLIENT_METRICS, "m"), "match", "client_id=(", InvalidConfig),
-        (Resource(ResourceType.CLIENT_METRICS, "m"), "interval.ms", "3600001", InvalidRequest),
-        (Resource(ResourceType.CLIENT_METRICS, "m"), "interval.ms", "often", InvalidConfig),
+        (AlteredResource(ResourceType.GROUP, "g"), "consumer.heartbeat.interval.ms", "46000", InvalidConfig),
+        (AlteredResource(ResourceType.GROUP, "g"), "streams.assignor.name", "mine", InvalidConfig),
+        (AlteredResource(ResourceType.GROUP, "g"), "share.delivery.count.limit", "11", InvalidConfig),
+        (
+            AlteredResource(ResourceType.GROUP, "g"),
+            "streams.rack.aware.assignment.tags",
+            "zone,rack, zone",
+            InvalidConfig,
+        ),
+        (AlteredResource(ResourceType.GROUP, "g"), "errors.deadletterqueue.topic.name", " __letters", InvalidConfig),
+        (AlteredResource(ResourceType.GROUP, "g"), "share.auto.offset.reset", "by_duration:-PT1S", InvalidConfig),
+        (AlteredResource(ResourceType.CLIENT_METRICS, "m"), "match", "client_id=(", InvalidConfig),
+        (AlteredResource(ResourceType.CLIENT_METRICS, "m"), "interval.ms", "3600001", InvalidRequest),
+        (AlteredResource(ResourceType.CLIENT_METRICS, "m"), "interval.ms", "often", InvalidConfig),
     ],
 )
-def test_refused(resource: Resource, name: str, value: str, error: type[KafkaError]) -> None:
+def test_refused(resource: AlteredResource, name: str, value: str, error: type[KafkaError]) -> None:
     with pytest.raises(error):
         setting(resource, name, value)
 
@@ -133,7 +140,7 @@ def test_refused(resource: Resource, name: str, value: str, error: type[KafkaErr
 )
 def test_a_group_is_told_its_bounds_in_kafkas_words(name: str, value: str, words: str) -> None:
     with pytest.raises(InvalidConfig) as refusal:
-        setting(Resource(ResourceType.GROUP, "g"), name, value)
+        setting(AlteredResource(ResourceType.GROUP, "g"), name, value)
     assert str(refusal.value) == words
 
 
@@ -149,19 +156,19 @@ def test_a_group_is_told_its_bounds_in_kafkas_words(name: str, value: str, words
         (THIS_BROKER, "cordoned.log.dirs", "*"),
         (THIS_BROKER, "metric.reporters", ""),
         (THIS_BROKER, "max.connections.per.ip.overrides", "::1:5,[fe80::1]:6,a.example:0"),
-        (Resource(ResourceType.GROUP, "g"), "streams.assignor.name", "sticky"),
-        (Resource(ResourceType.GROUP, "g"), "streams.rack.aware.assignment.tags", "zone,rack"),
-        (Resource(ResourceType.GROUP, "g"), "consumer.session.timeout.ms", "45000"),
-        (Resource(ResourceType.GROUP, "g"), "consumer.session.timeout.ms", "60000"),
+        (AlteredResource(ResourceType.GROUP, "g"), "streams.assignor.name", "sticky"),
+        (AlteredResource(ResourceType.GROUP, "g"), "streams.rack.aware.assignment.tags", "zone,rack"),
+        (AlteredResource(ResourceType.GROUP, "g"), "consumer.session.timeout.ms", "45000"),
+        (AlteredResource(ResourceType.GROUP, "g"), "consumer.session.timeout.ms", "60000"),
         (THIS_BROKER, "", "x"),
         (THIS_BROKER, "log.retention.ms", "5"),
         (ALL_BROKERS, "log.retention.ms", "5"),
         (ALL_BROKERS, "leader.replication.throttled.rate", "5"),
-        (Resource(ResourceType.GROUP, "g"), "share.auto.offset.reset", "by_duration:PT1H30M"),
-        (Resource(ResourceType.CLIENT_METRICS, "m"), "match", "client_id=a.*,client_source_port=90..\\d"),
+        (AlteredResource(ResourceType.GROUP, "g"), "share.auto.offset.reset", "by_duration:PT1H30M"),
+        (AlteredResource(ResourceType.CLIENT_METRICS, "m"), "match", "client_id=a.*,client_source_port=90..\\d"),
     ],
 )
-def test_taken(resource: Resource, name: str, value: str) -> None:
+def test_taken(resource: AlteredResource, name: str, value: str) -> None:
     assert setting(resource, name, value) == {name: value}
 
 
@@ -180,13 +187,13 @@ def test_lists_grow_from_and_shrink_to_what_is_set() -> None:
         (TOPIC, "retention.ms"),
         (TOPIC, "no.such.setting"),
         (THIS_BROKER, "num.partitions"),
-        (Resource(ResourceType.GROUP, "g"), "streams.rack.aware.assignment.tags"),
-        (Resource(ResourceType.CLIENT_METRICS, "m"), "match"),
+        (AlteredResource(ResourceType.GROUP, "g"), "streams.rack.aware.assignment.tags"),
+        (AlteredResource(ResourceType.CLIENT_METRICS, "m"), "match"),
     ],
 )
 @pytest.mark.parametrize("operation", [Operation.APPEND, Operation.SUBTRACT])
 def test_what_is_no_list_of_a_topic_or_broker_does_not_grow(
-    resource: Resource, name: str, operation: Operation
+    resource: AlteredResource, name: str, operation: Operation
 ) -> None:
     with pytest.raises(InvalidConfig):
         alter_incrementally(resource, {}, [ConfigChange(name, operation, "5")])

@@ -16,7 +16,7 @@ from typing import NamedTuple
 import pytest
 
 from ottla.broker.groups.group import GroupType
-from ottla.broker.groups.group_settings import GroupSettings
+from ottla.broker.groups.group_settings import LiveGroupSettings
 from ottla.broker.metadata.client_quotas import CONNECTION_RATE
 from ottla.broker.security import quotas
 from ottla.config.broker_config import BrokerConfig
@@ -41,7 +41,7 @@ BROKER_READERS = MAPPING_READERS | {
     BrokerConfig.text.__name__,
 }
 LISTENER_READERS = frozenset({BrokerConfig.listener_get.__name__, BrokerConfig.listener_integer.__name__})
-GROUP_READERS = frozenset(name for name in vars(GroupSettings) if not name.startswith("_"))
+GROUP_READERS = frozenset(name for name in vars(LiveGroupSettings) if not name.startswith("_"))
 
 
 @pytest.mark.parametrize("scope", list(Scope))

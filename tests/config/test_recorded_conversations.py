@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from ottla.config.alter import (
+    AlteredResource,
     ConfigChange,
     Operation,
-    Resource,
     alter_incrementally,
     check_resource,
     check_values,
@@ -54,12 +54,12 @@ class Replay:
     """The settings of all resources, changed and described by the rules under test."""
 
     def __init__(self) -> None:
-        self.configs: dict[Resource, dict[str, str]] = {}
+        self.configs: dict[AlteredResource, dict[str, str]] = {}
 
     def create_topics(self, request: Mapping[str, Any]) -> None:
         for topic in request["topics"]:
             configs = {config["name"]: config["value"] for config in topic["configs"]}
-            self.configs[Resource(ResourceType.TOPIC, topic["name"])] = configs
+            self.configs[AlteredResource(ResourceType.TOPIC, topic["name"])] = configs
 
     def alter(self, api: str, request: Mapping[str, Any], index: int) -> int | None:
         """Return the error code of one resource, None where more than settings decides."""
@@ -82,7 +82,7 @@ class Replay:
         return NONE
 
     def decide(
-        self, api: str, resource: Resource, current: Mapping[str, str], rows: list[dict[str, Any]]
+        self, api: str, resource: AlteredResource, current: Mapping[str, str], rows: list[dict[str, Any]]
     ) -> dict[str, str | None]:
         if api == "AlterConfigs":
             return replace_all(resource, current, [(row["name"], row["value"]) for row in rows])

@@ -4,7 +4,7 @@ import pytest
 
 from ottla.console.formats import Part
 from ottla.console.problems import Rejected
-from ottla.console.queries.comparing import Comparison
+from ottla.console.queries.comparing import FieldCondition
 from ottla.console.queries.fields import Fields
 
 VALUE = (
@@ -16,7 +16,7 @@ HEADERS = (("trace.id", b"abc"), ("retries", b"2"), ("none", None))
 
 
 def matches(text, value=VALUE):
-    return Comparison(text).matches(Fields(Part(b"order-7"), Part(value), HEADERS))
+    return FieldCondition(text).matches(Fields(Part(b"order-7"), Part(value), HEADERS))
 
 
 @pytest.mark.parametrize(
@@ -59,4 +59,4 @@ def test_a_tombstone_equals_null():
 @pytest.mark.parametrize("text", ["age", "= 3", "age >", "age => 3", "a..b = 1", "a[x] = 1", '"a = 1', r'a = "\x"'])
 def test_malformed_comparisons_are_explained(text):
     with pytest.raises(Rejected, match="Field: "):
-        Comparison(text)
+        FieldCondition(text)

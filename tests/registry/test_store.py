@@ -11,7 +11,7 @@ from ottla.registry.errors import ApiError
 from ottla.registry.model import Content, Version
 from ottla.registry.storage import records
 from ottla.registry.storage.kafka_topic import KafkaTopic
-from ottla.registry.storage.store import Store
+from ottla.registry.storage.store import RegistryStore
 from ottla.testing import EmbeddedBroker
 from tests.registry.topics import compact
 
@@ -35,7 +35,9 @@ def run(broker, test):
         async with AsyncExitStack() as stack:
             admins = [await stack.enter_async_context(Admin(broker.address)) for _ in range(2)]
             topics = [HookedTopic(admin) for admin in admins]
-            await test(topics[0], *[await stack.enter_async_context(aclosing(Store(topic))) for topic in topics])
+            await test(
+                topics[0], *[await stack.enter_async_context(aclosing(RegistryStore(topic))) for topic in topics]
+            )
 
     asyncio.run(main())
 

@@ -12,7 +12,7 @@ from ottla.config.broker_config import BrokerConfig, parse_overrides
 from ottla.config.environment import apache_properties, bitnami_properties, environment_topics, environment_warnings
 from ottla.config.listen_flag import listen_properties
 from ottla.config.properties import read_properties, syntax_warnings
-from ottla.config.sources import Source, merge_sources
+from ottla.config.sources import SettingsSource, merge_sources
 from ottla.config.values import ConfigError
 from ottla.storage.logdir.directory import META_PROPERTIES
 
@@ -48,38 +48,38 @@ def read_config(options: argparse.Namespace) -> BrokerConfig:
     return config
 
 
-def _sources(options: argparse.Namespace, warn: Warn) -> list[Source]:
+def _sources(options: argparse.Namespace, warn: Warn) -> list[SettingsSource]:
     """Return the sources from the lowest precedence to the highest."""
     is_mounted = options.container is not None and os.path.lexists(container.MOUNTED_PROPERTIES)
     mounted = [_file_source(container.MOUNTED_PROPERTIES, warn)] if is_mounted else []
-    sources = [*mounted, *_main_sources(options, warn), Source("-o", parse_overrides(options.override))]
+    sources = [*mounted, *_main_sources(options, warn), SettingsSource("-o", parse_overrides(options.override))]
     if bitnami := bitnami_properties(os.environ):
         _keep_existing_data(bitnami, merge_sources(sources)[0], options.container, warn)
-        sources.insert(len(mounted), Source("KAFKA_CFG_*", bitnami))
+        sources.insert(len(mounted), SettingsSource("KAFKA_CFG_*", bitnami))
     if options.listen is not None:
         changes = listen_properties(options.listen, merge_sources(sources)[0])
         if "listeners" in sources[-1].properties:  # -o wins, and its listeners need their other settings
             changes = {"listeners": changes["listeners"]}
-        sources.insert(-1, Source("--listen", changes))
+        sources.insert(-1, SettingsSource("--listen", changes))
     return sources
 
 
-def _main_sources(options: argparse.Namespace, warn: Warn) -> Iterator[Source]:
+def _main_sources(options: argparse.Namespace, warn: Warn) -> Iterator[SettingsSource]:
     is_container = options.container is not None
-    yield Source("CLUSTER_ID", container.cluster_id_properties(os.environ, is_container=is_container))
-    yield Source("the environment", apache_properties(os.environ))
+    yield SettingsSource("CLUSTER_ID", container.cluster_id_properties(os.environ, is_container=is_container))
+    yield SettingsSource("the environment", apache_properties(os.environ))
     if is_container:
-        yield Source(container.SECRETS, container.secret_properties(os.environ))
+        yield SettingsSource(container.SECRETS, container.secret_properties(os.environ))
     if options.properties is not None:
         yield _file_source(options.properties, warn)
     if options.data is not None:
-        yield Source("--data", {"log.dirs": options.data})
+        yield SettingsSource("--data", {"log.dirs": options.data})
     if options.read_only is not None:
-        yield Source("--read-only", {"log.dirs": options.read_only})
+        yield SettingsSource("--read-only", {"log.dirs": options.read_only})
 
 
-def _file_source(path: str, warn: Warn) -> Source:
-    return Source(path, read_properties(path, warn))
+def _file_source(path: str, warn: Warn) -> SettingsSource:
+    return SettingsSource(path, read_properties(path, warn))
 
 
 def _keep_existing_data(bitnami: dict[str, str], others: Mapping[str, str], volume: str | None, warn: Warn) -> None:

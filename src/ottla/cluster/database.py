@@ -16,7 +16,7 @@ from ottla.cluster.database_url import parse_database_url
 from ottla.cluster.errors import ClusterError, DatabaseError
 from ottla.cluster.schema import FORMAT_VERSION
 
-__all__ = ["Connection", "Database", "Session"]
+__all__ = ["Connection", "Database", "DatabaseSession"]
 
 TIMEOUT_SECONDS: Final = 10.0
 IDLE_SECONDS: Final = 1.0
@@ -43,14 +43,14 @@ class Database:
         """Receives the duration of each fenced commit."""
         self.name = parsed.name
         """The URL without credentials and parameters."""
-        self.sessions: set[Session] = set()
+        self.sessions: set[DatabaseSession] = set()
         """Those that have been used and not closed."""
         self.connector = Connector(parsed, format_version)
         self._host = self.connector.current_host
 
-    def session(self, *, is_background: bool = False) -> Session:
+    def session(self, *, is_background: bool = False) -> DatabaseSession:
         """Return a new session, which connects on first use. No client waits for one that `is_background`."""
-        return Session(self, is_background=is_background)
+        return DatabaseSession(self, is_background=is_background)
 
     async def connect(self) -> Connection:
         """Open a connection for a session. Raises `DatabaseError`, or `ClusterError` for invalid URL parameters."""
@@ -86,7 +86,7 @@ class Database:
             session.close()
 
 
-class Session:
+class DatabaseSession:
     """One connection, used by one task at a time and replaced after any failure.
 
     A read may see a commit that has not reached the standby. Act on it only after a later write in the same `use` or

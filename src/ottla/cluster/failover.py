@@ -10,13 +10,13 @@ from typing import Final
 import asyncpg
 
 from ottla.cluster.connector import is_standby_missing
-from ottla.cluster.database import Database, Session
+from ottla.cluster.database import Database, DatabaseSession
 from ottla.cluster.errors import ClusterError, DatabaseError
 
 _POLL_SECONDS: Final = 0.1
 
 
-async def find_missing_standby(database: Database, session: Session) -> str | None:
+async def find_missing_standby(database: Database, session: DatabaseSession) -> str | None:
     """Return the problem if commits wait for a synchronous standby that is not there. Raises `DatabaseError`."""
     if not await _lacks_standby(session):
         return None
@@ -55,7 +55,7 @@ async def rule_out_second_primary(database: Database) -> None:
                 )
 
 
-async def _has_running_brokers(session: Session) -> bool:
+async def _has_running_brokers(session: DatabaseSession) -> bool:
     """Watch the brokers' reports until one is replaced or all have expired."""
 
     async def read() -> set[object]:
@@ -73,6 +73,6 @@ async def _has_running_brokers(session: Session) -> bool:
     return bool(latest)
 
 
-async def _lacks_standby(session: Session) -> bool:
+async def _lacks_standby(session: DatabaseSession) -> bool:
     async with session.use() as connection:
         return await is_standby_missing(connection)

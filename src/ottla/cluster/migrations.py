@@ -14,7 +14,7 @@ from typing import Final
 
 import asyncpg
 
-from ottla.cluster.database import Connection, Session
+from ottla.cluster.database import Connection, DatabaseSession
 from ottla.cluster.errors import ClusterError, DatabaseError
 from ottla.cluster.schema import TABLES
 
@@ -94,7 +94,7 @@ ATTEMPTS: Final = 10
 _log = logging.getLogger(__name__)
 
 
-async def migrate(session: Session) -> None:
+async def migrate(session: DatabaseSession) -> None:
     """Apply the missing migrations, each in its own transaction. If there are none, nothing is written.
 
     Raises:
@@ -137,7 +137,7 @@ async def _check_restored(connection: Connection, statements: list[str]) -> None
         )
 
 
-async def _try_migration(session: Session, name: str, lock_timeout_ms: int) -> bool:
+async def _try_migration(session: DatabaseSession, name: str, lock_timeout_ms: int) -> bool:
     async with session.transaction() as connection:
         await connection.execute("select pg_advisory_xact_lock($1)", SCHEMA_LOCK)
         if name not in await _missing(connection):

@@ -10,7 +10,7 @@ import json
 from typing import Final, NamedTuple
 from uuid import UUID, uuid4
 
-from ottla.cluster.database import Connection, Database, Session
+from ottla.cluster.database import Connection, Database, DatabaseSession
 from ottla.cluster.database_store import DATABASE_STORE, DatabaseStore
 from ottla.cluster.errors import ClusterError, MissingObject, StoreError
 from ottla.cluster.failover import rule_out_second_primary
@@ -100,7 +100,7 @@ async def check_marker(services: Services) -> None:
         raise StoreError(f"{services.store.name} has lost this cluster's {MARKER_KEY}; was it emptied or replaced?")
 
 
-async def _find(session: Session, database: Database, store: Store) -> Services | None:
+async def _find(session: DatabaseSession, database: Database, store: Store) -> Services | None:
     async with session.use() as connection:
         services = await _read_cluster(connection, database, store)  # the other kind of store is refused untouched
     if store.is_in_database:
@@ -120,7 +120,7 @@ async def _find(session: Session, database: Database, store: Store) -> Services 
     return services
 
 
-async def _create(session: Session, database: Database, store: Store, cluster_id: str, state: str) -> Services:
+async def _create(session: DatabaseSession, database: Database, store: Store, cluster_id: str, state: str) -> Services:
     store_id, version = uuid4(), format_version(is_in_database=store.is_in_database)
     if not store.is_in_database:
         probe = f"probe-{store_id.hex}"  # read-only credentials must fail before the schema exists

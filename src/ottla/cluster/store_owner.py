@@ -13,7 +13,7 @@ from contextlib import closing
 from typing import Final, NamedTuple, TypeVar
 from uuid import uuid4
 
-from ottla.cluster.database import Connection, Database, Session
+from ottla.cluster.database import Connection, Database, DatabaseSession
 from ottla.cluster.database_store import DatabaseStore
 from ottla.cluster.errors import ClusterError, DatabaseError, MissingObject, NotOwner, ServiceError, StoreError
 from ottla.cluster.failover import find_missing_standby
@@ -34,7 +34,7 @@ class Origin(NamedTuple):
     server: str
 
 
-class Claim(NamedTuple):
+class StoreClaim(NamedTuple):
     """While brokers run, another claim follows within `valid_ms`."""
 
     writer: str
@@ -46,17 +46,17 @@ class Claim(NamedTuple):
 class Claimant:
     """Makes the claims of one process."""
 
-    def __init__(self, services: Services, session: Session, valid_ms: int) -> None:
+    def __init__(self, services: Services, session: DatabaseSession, valid_ms: int) -> None:
         self._store = services.store
         self._session = session
         self._valid_ms = valid_ms
         self._writer = uuid4().hex
         self._number = 0
 
-    async def claim(self, store_seconds: float | None = None) -> Claim:
+    async def claim(self, store_seconds: float | None = None) -> StoreClaim:
         """Make the database the store's owner, whether or not it was. Raises `ServiceError`."""
         self._number += 1
-        claim = Claim(self._writer, self._number, self._valid_ms, await read_origin(self._session))
+        claim = StoreClaim(self._writer, self._number, self._valid_ms, await read_origin(self._session))
         async with self._session.use(QUERY_SECONDS) as connection:
             await connection.execute(
                 """insert into claim as old values ($1, $2)
@@ -68,7 +68,9 @@ class Claimant:
         return claim
 
 
-async def verify_owner(services: Services, session: Session, store_seconds: float | None = None) -> Claim | None:
+async def verify_owner(
+    services: Services, session: DatabaseSession, store_seconds: float | None = None
+) -> StoreClaim | None:
     """Return the store's claim, if it has one. Raises `NotOwner` if the database lacks it, or `ServiceError`."""
     claim = await read_claim(services, store_seconds)
     if claim is None:  # a bucket that was emptied or replaced must not be claimed as if it were new
@@ -82,7 +84,7 @@ async def verify_owner(services: Services, session: Session, store_seconds: floa
     raise not_owner(services)
 
 
-async def rule_out_former_primary(services: Services, session: Session) -> None:
+async def rule_out_former_primary(services: Services, session: DatabaseSession) -> None:
     """Raise `DatabaseError` if the server waits for a standby, while another has made the store's claim."""
     if await find_missing_standby(services.database, session):
         claim = await read_claim(services)
@@ -93,7 +95,7 @@ async def rule_out_former_primary(services: Services, session: Session) -> None:
             )
 
 
-async def rule_out_stale_promotion(services: Services, session: Session) -> None:
+async def rule_out_stale_promotion(services: Services, session: DatabaseSession) -> None:
     """Raise `ClusterError` if brokers went on using the former primary, and none has used the promoted one.
 
     Each server has its own copy of a store in the database, so `verify_owner` cannot tell. A claim enters the store
@@ -123,26 +125,28 @@ def not_owner(services: Services) -> NotOwner:
     )
 
 
-async def read_claim(services: Services, store_seconds: float | None = None) -> Claim | None:
+async def read_claim(services: Services, store_seconds: float | None = None) -> StoreClaim | None:
     """Raises `StoreError`. A claim that a power cut left incomplete counts as missing."""
     try:
         fields = json.loads(await _within(services.store.get(CLAIM_KEY), services.store.name, store_seconds))
-        return Claim(str(fields["writer"]), int(fields["number"]), int(fields["valid_ms"]), Origin(*fields["origin"]))
+        return StoreClaim(
+            str(fields["writer"]), int(fields["number"]), int(fields["valid_ms"]), Origin(*fields["origin"])
+        )
     except (MissingObject, ValueError, KeyError, TypeError):
         return None
 
 
-async def is_known(session: Session, claim: Claim) -> bool:
+async def is_known(session: DatabaseSession, claim: StoreClaim) -> bool:
     async with session.use(QUERY_SECONDS) as connection:
         return await _knows(connection, claim)
 
 
-async def _knows(connection: Connection, claim: Claim) -> bool:
+async def _knows(connection: Connection, claim: StoreClaim) -> bool:
     number = await connection.fetchval("select number from claim where writer = $1", claim.writer)
     return number is not None and number >= claim.number
 
 
-async def read_origin(session: Session) -> Origin:
+async def read_origin(session: DatabaseSession) -> Origin:
     async with session.use(QUERY_SECONDS) as connection:
         ((tables, server, has_system_id),) = await connection.fetch(
             """select oid || '/' || 'cluster'::regclass::oid, extract(epoch from pg_postmaster_start_time())::text,

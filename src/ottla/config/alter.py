@@ -45,26 +45,26 @@ class ConfigChange(NamedTuple):
     value: str | None
 
 
-class Resource(NamedTuple):
+class AlteredResource(NamedTuple):
     """A topic, group, client metrics subscription or broker. An empty broker name means all brokers."""
 
     type: ResourceType
     name: str
 
 
-def check_resource(resource_type: int, name: str, node_id: int) -> Resource:
+def check_resource(resource_type: int, name: str, node_id: int) -> AlteredResource:
     """Parse a resource. Raises `InvalidRequest` for an unknown type or another broker; topics are not checked."""
     try:
         kind = ResourceType(resource_type)
     except ValueError:
         raise InvalidRequest(f"resources of type {resource_type} have no settings") from None
     if kind is ResourceType.BROKER_LOGGER or (kind is ResourceType.BROKER and name):
-        return Resource(kind, _this_broker(name, node_id))
-    return Resource(kind, name)
+        return AlteredResource(kind, _this_broker(name, node_id))
+    return AlteredResource(kind, name)
 
 
 def alter_incrementally(
-    resource: Resource, current: Mapping[str, str], changes: Sequence[ConfigChange]
+    resource: AlteredResource, current: Mapping[str, str], changes: Sequence[ConfigChange]
 ) -> dict[str, str | None]:
     """Return the new value of each changed setting, None for a deleted one.
 
@@ -82,7 +82,7 @@ def alter_incrementally(
 
 
 def replace_all(
-    resource: Resource, current: Mapping[str, str], values: Sequence[tuple[str, str | None]]
+    resource: AlteredResource, current: Mapping[str, str], values: Sequence[tuple[str, str | None]]
 ) -> dict[str, str | None]:
     """Return the changes that leave exactly `values` set (AlterConfigs). Raises `InvalidRequest`."""
     if resource.type is ResourceType.BROKER_LOGGER:
@@ -97,7 +97,7 @@ def replace_all(
 
 
 def check_values(
-    resource: Resource, current: Mapping[str, str], changes: Mapping[str, str | None], broker: BrokerConfig
+    resource: AlteredResource, current: Mapping[str, str], changes: Mapping[str, str | None], broker: BrokerConfig
 ) -> None:
     """Validate the resource's complete config after `changes`. Raises `InvalidConfig` or `InvalidRequest`."""
     values = _merged(current, changes)
@@ -128,7 +128,7 @@ def _this_broker(name: str, node_id: int) -> str:
     return str(node_id)
 
 
-def _check_names(resource: Resource, names: Sequence[str]) -> None:
+def _check_names(resource: AlteredResource, names: Sequence[str]) -> None:
     if len(set(names)) != len(names):
         raise InvalidRequest(f"a setting of {resource.name!r} appears twice in the request")
 

@@ -12,14 +12,14 @@ _SHOWN: Final = ("listeners", "advertised.listeners", "listener.security.protoco
 """Settings whose values appear in warnings. Others may hold secrets."""
 
 
-class Source(NamedTuple):
+class SettingsSource(NamedTuple):
     """Settings from one place; `name` identifies it in warnings. A value of None unsets the setting."""
 
     name: str
     properties: Mapping[str, str | None]
 
 
-def merge_sources(sources: Iterable[Source]) -> tuple[dict[str, str], list[str]]:
+def merge_sources(sources: Iterable[SettingsSource]) -> tuple[dict[str, str], list[str]]:
     """Return the merged settings, in which later sources win, and a warning for each overridden value."""
     merged: dict[str, str] = {}
     origins: dict[str, str] = {}

@@ -13,7 +13,7 @@ from typing import Final
 from ottla.console.formats import MESSAGE_PACK, Part, as_text, content, size
 from ottla.console.forms import parse_pairs
 from ottla.console.queries.wrappers import json_as_message_pack
-from ottla.console.queries.writing import WriterSchema
+from ottla.console.queries.writing import ChosenSchema
 from ottla.records.record import Headers
 from ottla.schemas.wire import unframe
 
@@ -38,7 +38,7 @@ class Editor:
         return self.stored if self.encode is None or text == self.text else self.encode(text)
 
 
-def editor_for(part: Part, schema: WriterSchema | None, headers: Headers, *, is_key: bool) -> Editor:
+def editor_for(part: Part, schema: ChosenSchema | None, headers: Headers, *, is_key: bool) -> Editor:
     """Choose the most readable form from which the other bytes can be written again."""
     stored = part.stored
     if stored is None:
@@ -60,7 +60,7 @@ def editor_for(part: Part, schema: WriterSchema | None, headers: Headers, *, is_
     return Editor(stored, stored.hex(" "), "Bytes in hex.", partial(parse_bytes, encoding="hex"))
 
 
-def _with_schema(schema: WriterSchema, stored: bytes, headers: Headers, is_key: bool) -> Callable[[str], bytes] | None:
+def _with_schema(schema: ChosenSchema, stored: bytes, headers: Headers, is_key: bool) -> Callable[[str], bytes] | None:
     """Keep the schema's name where it was: in front of the payload, or in a header with the payload's first bytes."""
     framed = unframe(stored, headers, is_key=is_key)
     if framed is None or schema.parsed.has_unknown_fields(framed.payload):  # its JSON lacks them

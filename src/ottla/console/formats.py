@@ -64,7 +64,7 @@ def schema_format(schema_type: str) -> str:
     return {"AVRO": "Avro", "PROTOBUF": "Protobuf", "JSON": "JSON Schema"}[schema_type]
 
 
-class Content(NamedTuple):
+class ShownContent(NamedTuple):
     """The first `shown` of `size` bytes as text. `view` is "null", "json", "text" or "hex"."""
 
     view: str
@@ -98,33 +98,33 @@ class Part:
         return self.data if self.encoded is None else self.encoded
 
 
-def preview_part(part: Part) -> Content:
+def preview_part(part: Part) -> ShownContent:
     """Return the `preview` of what is displayed, with any reason why it is raw."""
     return preview(part.data)._replace(problem=part.problem[:PREVIEW_BYTES], format=part.format)
 
 
-def preview(data: bytes | None) -> Content:
+def preview(data: bytes | None) -> ShownContent:
     """Return the start of a key or value for a table row."""
     if data is None:
-        return Content("null")
+        return ShownContent("null")
     text = as_text(data, PREVIEW_BYTES)
     head = data[:PREVIEW_BYTES]
     if text is None:
-        return Content("hex", head.hex(" "), len(data), len(head))
-    return Content("text", _unescaped(text) if text.startswith(("{", "[", '"')) else text, len(data), len(head))
+        return ShownContent("hex", head.hex(" "), len(data), len(head))
+    return ShownContent("text", _unescaped(text) if text.startswith(("{", "[", '"')) else text, len(data), len(head))
 
 
-def content(data: bytes | None, view: str) -> Content:
+def content(data: bytes | None, view: str) -> ShownContent:
     """Return a key or value in one of `VIEWS`. What is not JSON falls back to text, or to hex if it is binary."""
     if data is None:
-        return Content("null")
+        return ShownContent("null")
     head = data[:TEXT_BYTES]
     text = _CONTROL.sub("\ufffd", head.decode(errors="replace")) if view == "text" else as_text(data, TEXT_BYTES)
     if view == "hex" or text is None:
-        return Content("hex", _hex_dump(data[:HEX_BYTES]), len(data), min(len(data), HEX_BYTES))
+        return ShownContent("hex", _hex_dump(data[:HEX_BYTES]), len(data), min(len(data), HEX_BYTES))
     if view != "text" and _is_json(text):
-        return Content("json", _unescaped(_indent_json(text)), len(data), len(head))
-    return Content("text", text, len(data), len(head))
+        return ShownContent("json", _unescaped(_indent_json(text)), len(data), len(head))
+    return ShownContent("text", text, len(data), len(head))
 
 
 def as_text(data: bytes, limit: int) -> str | None:

@@ -11,7 +11,7 @@ from ottla.console.problems import EXPECTED, Rejected, explain
 from ottla.console.visit import Visit
 
 
-class Field(NamedTuple):
+class FormField(NamedTuple):
     """An input. `kind` is an input type, "textarea", or "note" for only a hint; `choices` make it a drop-down list.
 
     Choices may map values to labels. A button inserts the `example`.
@@ -43,7 +43,7 @@ class Form(NamedTuple):
 
     title: str
     back: str
-    fields: Sequence[Field] = ()
+    fields: Sequence[FormField] = ()
     subject: str = ""
     warning: str = ""
     note: str = ""

@@ -35,7 +35,7 @@ _MISSING: Final = (errors.UnknownTopicOrPartition, errors.GroupIdNotFound, error
 _TITLES: Final = {403: "Not allowed", 404: "Not found"}
 
 
-class Problem(NamedTuple):
+class PageProblem(NamedTuple):
     """A failure as shown on a page."""
 
     status: int
@@ -44,36 +44,40 @@ class Problem(NamedTuple):
     advice: str = ""
 
 
-def explain(error: Exception) -> Problem:
+def explain(error: Exception) -> PageProblem:
     """Describe one of the `EXPECTED` errors."""
     if isinstance(error, TimeoutError):
-        return Problem(503, "The cluster is not responding", "The request timed out; a change may still take effect.")
+        return PageProblem(
+            503, "The cluster is not responding", "The request timed out; a change may still take effect."
+        )
     if isinstance(error, RegistryError):
         return _explain_registry(error)
     if not isinstance(error, errors.KafkaError):
         status = error.status if isinstance(error, Rejected) else 400
-        return Problem(status, _TITLES.get(status, "Invalid request"), str(error))
+        return PageProblem(status, _TITLES.get(status, "Invalid request"), str(error))
     if isinstance(error, errors.NetworkException):
         advice = "Check that a broker is running and that its advertised address is reachable."
-        return Problem(503, "Cannot reach the cluster", str(error), advice)
+        return PageProblem(503, "Cannot reach the cluster", str(error), advice)
     detail = f"{error} [{error.name}]"
     if error.name.endswith("AUTHORIZATION_FAILED"):
-        return Problem(403, "No access", detail, "Ask an administrator for an ACL that allows this.")
+        return PageProblem(403, "No access", detail, "Ask an administrator for an ACL that allows this.")
     if isinstance(error, errors.SaslAuthenticationFailed):
-        return Problem(403, "Login failed", str(error))
+        return PageProblem(403, "Login failed", str(error))
     if isinstance(error, _MISSING):
-        return Problem(404, _TITLES[404], detail, "It may have been deleted.")
-    return Problem(503 if error.retriable else 400, "The cluster rejected the request", detail)
+        return PageProblem(404, _TITLES[404], detail, "It may have been deleted.")
+    return PageProblem(503 if error.retriable else 400, "The cluster rejected the request", detail)
 
 
-def _explain_registry(error: RegistryError) -> Problem:
+def _explain_registry(error: RegistryError) -> PageProblem:
     if isinstance(error, RegistryUnavailable):
-        return Problem(503, "Cannot reach the schema registry", str(error), "Check that it is running at this address.")
+        return PageProblem(
+            503, "Cannot reach the schema registry", str(error), "Check that it is running at this address."
+        )
     if error.status in (401, 403):
-        return Problem(403, "No access", str(error), "Ask an administrator for access to the schema registry.")
+        return PageProblem(403, "No access", str(error), "Ask an administrator for access to the schema registry.")
     if error.is_not_found:
-        return Problem(404, _TITLES[404], str(error), "It may have been deleted.")
-    return Problem(400, "The schema registry rejected the request", str(error))
+        return PageProblem(404, _TITLES[404], str(error), "It may have been deleted.")
+    return PageProblem(400, "The schema registry rejected the request", str(error))
 
 
 def raise_first(results: Iterable[object]) -> None:

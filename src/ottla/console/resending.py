@@ -22,7 +22,7 @@ from ottla.client.errors import RefusedWithBatch
 from ottla.client.metadata import TopicInfo
 from ottla.client.producer.delivery import Delivery
 from ottla.client.producer.producer import Producer, ProducerSettings
-from ottla.console.problems import EXPECTED, Problem, Rejected, explain
+from ottla.console.problems import EXPECTED, PageProblem, Rejected, explain
 from ottla.console.queries.browsing import RecordRow, Search, examine_all, row_of
 from ottla.console.queries.decoding import Decoder, lacks_schema
 from ottla.console.queries.fetching import Ranges, count, log_ranges, read_ranges
@@ -55,7 +55,7 @@ class Phase(StrEnum):
 
 
 @dataclass(frozen=True)
-class Plan:
+class ResendPlan:
     """Which records go where. `description` names the filter for the visitor."""
 
     source: TopicInfo
@@ -75,11 +75,11 @@ class Resend:
         refusals: The first of the `refused` records, as partition, offset and reason.
     """
 
-    def __init__(self, bootstrap: str, admin: Admin, plan: Plan, decoder: Decoder) -> None:
+    def __init__(self, bootstrap: str, admin: Admin, plan: ResendPlan, decoder: Decoder) -> None:
         self.id = secrets.token_urlsafe(12)
         self.plan = plan
         self.phase = Phase.SEARCHING
-        self.problem: Problem | None = None
+        self.problem: PageProblem | None = None
         self.undecoded = ""
         self.rows: list[RecordRow] = []
         self.offsets = count(plan.ranges)
@@ -125,7 +125,7 @@ class Resend:
                 self.problem = explain(error)
             elif error is not None:
                 _log.error("resending failed", exc_info=error)
-                self.problem = Problem(500, "Internal error", "The console's log has the details.")
+                self.problem = PageProblem(500, "Internal error", "The console's log has the details.")
             if self.is_running:
                 self.phase = unfinished
             if unfinished is Phase.STOPPED:
@@ -241,7 +241,7 @@ class Resends:
         self._admin = admin
         self._jobs: dict[str, Resend] = {}
 
-    def start(self, plan: Plan, decoder: Decoder) -> Resend:
+    def start(self, plan: ResendPlan, decoder: Decoder) -> Resend:
         """Start a search, in place of the oldest idle job if necessary. Raises `Rejected`."""
         if len(self._jobs) >= MAX_JOBS:
             idle = [job for job in self._jobs.values() if not job.is_running]

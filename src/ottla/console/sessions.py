@@ -22,7 +22,7 @@ VERIFY_SECONDS: Final = 5
 """How often the credentials are checked while a page only refreshes itself."""
 
 
-class Session:
+class VisitorSession:
     """One identity's client. Credentials stay in this process's memory; the browser holds only `id`."""
 
     def __init__(self, bootstrap: str, admin: Admin, clock: Clock, user: str | None = None) -> None:
@@ -46,12 +46,12 @@ class Sessions:
     def __init__(self, settings: ConsoleSettings, clock: Clock) -> None:
         self._settings = settings
         self._clock = clock
-        self._by_id: dict[str, Session] = {}
+        self._by_id: dict[str, VisitorSession] = {}
         admin = Admin(settings.bootstrap, cluster=replace(settings.cluster, allow_auto_create_topics=False))
-        self.anonymous = Session(settings.bootstrap, admin, clock)
+        self.anonymous = VisitorSession(settings.bootstrap, admin, clock)
         self.cursors = Cursors()
 
-    async def find(self, session_id: str) -> Session:
+    async def find(self, session_id: str) -> VisitorSession:
         """Return the session of a cookie, or `anonymous`. Closes expired sessions."""
         now = self._clock.monotonic()
         for session in list(self._by_id.values()):
@@ -61,18 +61,18 @@ class Sessions:
         found.used_at = now
         return found
 
-    async def log_in(self, mechanism: str, user: str, secret: str) -> Session:
+    async def log_in(self, mechanism: str, user: str, secret: str) -> VisitorSession:
         """Open a session if the cluster accepts the credentials. Raises `KafkaError`."""
         default = LoginListener(self._settings.bootstrap, self._settings.cluster, [mechanism])
         bootstrap, admin = await log_in(self._settings.listeners or [default], mechanism, user, secret)
-        session = Session(bootstrap, admin, self._clock, "bearer token" if mechanism == "OAUTHBEARER" else user)
+        session = VisitorSession(bootstrap, admin, self._clock, "bearer token" if mechanism == "OAUTHBEARER" else user)
         self._by_id[session.id] = session
         if len(self._by_id) > MAX_SESSIONS:  # evict from the user with the most, so that nobody can displace others
             counts = Counter(one.user for one in self._by_id.values())
             await self.end(min(self._by_id.values(), key=lambda one: (-counts[one.user], one.used_at)))
         return session
 
-    async def verify(self, session: Session, *, is_refresh: bool) -> None:
+    async def verify(self, session: VisitorSession, *, is_refresh: bool) -> None:
         """Log in again, because open connections outlive a deleted user or a changed password. Raises `KafkaError`."""
         now = self._clock.monotonic()
         if session.user is None or (is_refresh and now - session.verified_at < VERIFY_SECONDS):
@@ -80,7 +80,7 @@ class Sessions:
         await log_in_again(session.bootstrap, session.admin)
         session.verified_at = now
 
-    async def end(self, session: Session) -> None:
+    async def end(self, session: VisitorSession) -> None:
         """Forget a login and close its connections."""
         if self._by_id.pop(session.id, None) is not None:
             await session.close()

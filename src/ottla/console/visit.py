@@ -17,7 +17,7 @@ from ottla.client.registry.client import RegistryClient
 from ottla.console import formats
 from ottla.console.problems import Rejected
 from ottla.console.queries.registry import registry_client
-from ottla.console.sessions import Session, Sessions
+from ottla.console.sessions import Sessions, VisitorSession
 from ottla.console.settings import ConsoleSettings
 
 MAX_FIELDS: Final = 50
@@ -70,7 +70,7 @@ class Visit:
     """What a page function receives. Templates see it as `visit`."""
 
     def __init__(
-        self, request: Request, settings: ConsoleSettings, sessions: Sessions, session: Session, now_ms: int
+        self, request: Request, settings: ConsoleSettings, sessions: Sessions, session: VisitorSession, now_ms: int
     ) -> None:
         self.request = request
         self.settings = settings

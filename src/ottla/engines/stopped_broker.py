@@ -8,19 +8,21 @@ from contextlib import asynccontextmanager, closing
 
 from ottla.broker.runtime.loop import LoopOffload, LoopTimers
 from ottla.clock import SystemClock
-from ottla.cluster.tools.import_source import Source
+from ottla.cluster.tools.import_source import ImportSource
 from ottla.config.broker_config import BrokerConfig
 from ottla.engines.local import LocalEngine
 
 
 class _SourceEngine(LocalEngine):
-    def source(self) -> Source:
+    def source(self) -> ImportSource:
         metadata = self._metadata
-        return Source(metadata.state, self._metadata_log.next_offset, metadata.settings, self._log, self._filesystem)
+        return ImportSource(
+            metadata.state, self._metadata_log.next_offset, metadata.settings, self._log, self._filesystem
+        )
 
 
 @asynccontextmanager
-async def open_stopped_broker(config: BrokerConfig) -> AsyncIterator[Source]:
+async def open_stopped_broker(config: BrokerConfig) -> AsyncIterator[ImportSource]:
     """Lock the directories and recover them in memory, as a read-only broker does.
 
     Raises `StartError`, `MetadataRefused`, `KafkaStorageError` or `OSError`.

@@ -9,7 +9,7 @@ from typing import Final
 
 from ottla.broker.broker import Broker
 from ottla.broker.groups.group import GroupType
-from ottla.broker.groups.share.offsets import Progress
+from ottla.broker.groups.share.offsets import ShareProgress
 from ottla.broker.runtime.loop import run_steps
 from ottla.errors import KafkaError
 from ottla.lag import sum_lags
@@ -58,9 +58,9 @@ async def collect_groups(scrape: Scrape, broker: Broker, reader: LagReader) -> N
                 await _collect_lag(scrape, reader, group.group_id, topic, offsets, progress=progress)
 
 
-async def _share_progress(broker: Broker) -> dict[str, Mapping[TopicPartition, Progress]]:
+async def _share_progress(broker: Broker) -> dict[str, Mapping[TopicPartition, ShareProgress]]:
     """Describe all share groups concurrently, omitting those whose state is partly unavailable."""
-    found: dict[str, Mapping[TopicPartition, Progress]] = {}
+    found: dict[str, Mapping[TopicPartition, ShareProgress]] = {}
 
     async def describe(group_id: str) -> None:
         with suppress(KafkaError, TimeoutError):
@@ -81,14 +81,14 @@ async def _collect_lag(
     topic: str,
     offsets: dict[int, int],
     *,
-    progress: Mapping[TopicPartition, Progress],
+    progress: Mapping[TopicPartition, ShareProgress],
 ) -> None:
     lags = []
     for number, offset in offsets.items():
         await scrape.pause()
         labels = (group_id, topic, str(number))
         scrape.add(OFFSET, offset, *labels)
-        unfinished = progress.get(TopicPartition(topic, number), Progress()).lag
+        unfinished = progress.get(TopicPartition(topic, number), ShareProgress()).lag
         lag = await reader.read(TopicPartition(topic, number), offset, None if unfinished < 0 else unfinished)
         lags.append(None if lag is None else lag.records)
         if lag is not None:

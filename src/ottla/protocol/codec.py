@@ -14,7 +14,7 @@ from importlib import import_module
 from typing import Final, TypeVar, cast
 
 from ottla.errors import UnsupportedVersion
-from ottla.protocol.plans import Codec, StructCodec
+from ottla.protocol.plans import StructCodec, ValueCodec
 from ottla.protocol.primitives import (
     LOW_WIDE_WINDOW_BYTES,
     UNLIMITED,
@@ -44,8 +44,8 @@ __all__ = [
 
 M = TypeVar("M", bound=Message)
 
-_plans: Final[dict[StructType, dict[int, Codec]]] = {}
-_divisible_plans: Final[dict[tuple[StructType, int], Codec]] = {}
+_plans: Final[dict[StructType, dict[int, ValueCodec]]] = {}
+_divisible_plans: Final[dict[tuple[StructType, int], ValueCodec]] = {}
 """Incremental codecs for messages whose flat codec cannot yield."""
 
 FLAT: Final = {
@@ -84,7 +84,7 @@ def decode_with_end(
 
 
 def _read(
-    plan: Codec, buffer: bytes | bytearray | memoryview, position: int, *, windowed: bool, most_elements: int
+    plan: ValueCodec, buffer: bytes | bytearray | memoryview, position: int, *, windowed: bool, most_elements: int
 ) -> tuple[object, int]:
     window_bytes = WINDOW_BYTES if windowed and plan.holds_records else 0
     reader = Reader(buffer, position, window_bytes=window_bytes, most_elements=most_elements)
@@ -151,7 +151,7 @@ def encode_parts_in_steps(message: Message, version: int) -> Generator[None, Non
     return writer.finish()
 
 
-def element_codec(message: StructType, element: StructType, version: int) -> Codec:
+def element_codec(message: StructType, element: StructType, version: int) -> ValueCodec:
     """Return the codec of a struct that is an array element of `message`, for building an `EncodedArray`."""
     versions = _plans.setdefault(element, {})
     if version not in versions:
@@ -159,7 +159,7 @@ def element_codec(message: StructType, element: StructType, version: int) -> Cod
     return versions[version]
 
 
-def _plan(cls: StructType, version: int) -> Codec:
+def _plan(cls: StructType, version: int) -> ValueCodec:
     versions = _plans.get(cls)
     if versions is None:
         versions = _plans.setdefault(cls, {})
@@ -169,17 +169,17 @@ def _plan(cls: StructType, version: int) -> Codec:
     return plan
 
 
-def _new_plan(cls: StructType, version: int) -> Codec:
+def _new_plan(cls: StructType, version: int) -> ValueCodec:
     if version not in cls.SCHEMA.versions:
         raise UnsupportedVersion(f"{cls.__name__} has no version {version}")
     flat = FLAT.get(cls.__module__)
     if flat is None:
         return _struct_plan(cls, version)
-    made: Codec = getattr(import_module(flat), cls.__name__ + "Codec")(version)
+    made: ValueCodec = getattr(import_module(flat), cls.__name__ + "Codec")(version)
     return made
 
 
-def _divisible_plan(cls: StructType, version: int) -> Codec:
+def _divisible_plan(cls: StructType, version: int) -> ValueCodec:
     if cls.__module__ not in FLAT:
         return _plan(cls, version)
     plan = _divisible_plans.get((cls, version))
@@ -189,5 +189,5 @@ def _divisible_plan(cls: StructType, version: int) -> Codec:
     return plan
 
 
-def _struct_plan(cls: StructType, version: int) -> Codec:
+def _struct_plan(cls: StructType, version: int) -> ValueCodec:
     return StructCodec(cls, version, flexible=version in cls.SCHEMA.flexible)

@@ -46,7 +46,7 @@ def module_source(name: str) -> str:
     parts = [_new_struct(cls) for cls in structs] + [_message(cls) for cls in messages]
     body = "\n\n\n".join("\n".join(_folded(lines)) for lines in parts)
     called = ("lacking", "misplaced", "read_unknown_tags", "write_tags", "write_unknown_tags")
-    used = ", ".join(["Codec", *(name for name in called if f" {name}(" in body)])
+    used = ", ".join(["ValueCodec", *(name for name in called if f" {name}(" in body)])
     own = "\n".join(f"    {cls.__name__}," for cls in sorted(structs, key=lambda cls: cls.__name__.lower()))
     return f'''"""Flat codecs of `{name}`.
 
@@ -82,7 +82,7 @@ def _message(cls: StructType) -> Lines:
     flexible = min(version for version in versions if version in schema.flexible)
     parts = _parts(cls, versions)
     holds_records = any(field.type == "records" for part, _ in parts for field in part.SCHEMA.fields)
-    yield f"class {cls.__name__}Codec(Codec):"
+    yield f"class {cls.__name__}Codec(ValueCodec):"
     yield f'    """{cls.__name__} in one version."""'
     yield ""
     yield "    def __init__(self, version: int) -> None:"

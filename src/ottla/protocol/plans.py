@@ -25,7 +25,7 @@ Steps = Generator[None, None, object]
 """Encoding or decoding that the caller can suspend at each yield."""
 
 
-class Codec(ABC):
+class ValueCodec(ABC):
     """Reads and writes one value.
 
     `holds_records` means that most of its bytes may be records. A codec with arrays `is_divisible` into steps.
@@ -50,7 +50,7 @@ class Codec(ABC):
         return None
 
 
-class Boolean(Codec):
+class Boolean(ValueCodec):
     def read(self, reader: Reader) -> object:
         return reader.boolean()
 
@@ -58,7 +58,7 @@ class Boolean(Codec):
         writer.boolean(value)
 
 
-class Int8(Codec):
+class Int8(ValueCodec):
     def read(self, reader: Reader) -> object:
         return reader.int8()
 
@@ -66,7 +66,7 @@ class Int8(Codec):
         writer.int8(value)
 
 
-class Int16(Codec):
+class Int16(ValueCodec):
     def read(self, reader: Reader) -> object:
         return reader.int16()
 
@@ -74,7 +74,7 @@ class Int16(Codec):
         writer.int16(value)
 
 
-class UnsignedInt16(Codec):
+class UnsignedInt16(ValueCodec):
     def read(self, reader: Reader) -> object:
         return reader.uint16()
 
@@ -82,7 +82,7 @@ class UnsignedInt16(Codec):
         writer.uint16(value)
 
 
-class Int32(Codec):
+class Int32(ValueCodec):
     def read(self, reader: Reader) -> object:
         return reader.int32()
 
@@ -90,7 +90,7 @@ class Int32(Codec):
         writer.int32(value)
 
 
-class UnsignedInt32(Codec):
+class UnsignedInt32(ValueCodec):
     def read(self, reader: Reader) -> object:
         return reader.uint32()
 
@@ -98,7 +98,7 @@ class UnsignedInt32(Codec):
         writer.uint32(value)
 
 
-class Int64(Codec):
+class Int64(ValueCodec):
     def read(self, reader: Reader) -> object:
         return reader.int64()
 
@@ -106,7 +106,7 @@ class Int64(Codec):
         writer.int64(value)
 
 
-class Float64(Codec):
+class Float64(ValueCodec):
     def read(self, reader: Reader) -> object:
         return reader.float64()
 
@@ -114,7 +114,7 @@ class Float64(Codec):
         writer.float64(value)
 
 
-class Uuid(Codec):
+class Uuid(ValueCodec):
     def read(self, reader: Reader) -> object:
         return reader.uuid()
 
@@ -122,7 +122,7 @@ class Uuid(Codec):
         writer.uuid(value)
 
 
-class Sized(Codec):
+class Sized(ValueCodec):
     """A value with a length or count prefix."""
 
     def __init__(self, *, compact: bool, nullable: bool) -> None:
@@ -168,7 +168,7 @@ class RecordSet(Sized):
 class Array(Sized):
     is_divisible = True
 
-    def __init__(self, element: Codec, *, compact: bool, nullable: bool) -> None:
+    def __init__(self, element: ValueCodec, *, compact: bool, nullable: bool) -> None:
         super().__init__(compact=compact, nullable=nullable)
         self.element = element
         self.holds_records = element.holds_records
@@ -226,7 +226,7 @@ class Array(Sized):
 class Step:
     """One field of a struct in one version."""
 
-    def __init__(self, name: str, codec: Codec) -> None:
+    def __init__(self, name: str, codec: ValueCodec) -> None:
         self.name = name
         self.codec = codec
 
@@ -234,7 +234,7 @@ class Step:
 class TaggedStep(Step):
     """A field that is written, with its tag in front, only when it is not at its default."""
 
-    def __init__(self, field: Field, codec: Codec) -> None:
+    def __init__(self, field: Field, codec: ValueCodec) -> None:
         super().__init__(field.name, codec)
         self.tag = field.tag
         self.default = field.new_default()
@@ -249,7 +249,7 @@ class Absence:
         self.ignorable = field.ignorable
 
 
-class StructCodec(Codec):
+class StructCodec(ValueCodec):
     """A struct in one version of its message."""
 
     def __init__(self, cls: StructType, version: int, *, flexible: bool) -> None:
@@ -362,7 +362,7 @@ class StructCodec(Codec):
         write_tags(writer, tagged, value.unknown_tags, flexible=self.flexible)
 
 
-class NullableStruct(Codec):
+class NullableStruct(ValueCodec):
     """A struct that may be null: a byte in front, or in a tagged field a varint, 0 for null."""
 
     def __init__(self, content: StructCodec, *, tagged: bool) -> None:
@@ -383,7 +383,7 @@ class NullableStruct(Codec):
 
 
 _new: Final = cast("Callable[[StructType], Struct]", object.__new__)
-_PLAIN: Final[dict[str, Codec]] = {
+_PLAIN: Final[dict[str, ValueCodec]] = {
     "bool": Boolean(),
     "int8": Int8(),
     "int16": Int16(),
@@ -449,7 +449,7 @@ def _tag(pair: tuple[int, bytes]) -> int:
     return pair[0]
 
 
-def codec_for(field: Field, version: int, *, flexible: bool) -> Codec:
+def codec_for(field: Field, version: int, *, flexible: bool) -> ValueCodec:
     """Return the codec of a field that is present in `version`."""
     plain = _PLAIN.get(field.type)
     if plain is not None:
@@ -468,7 +468,7 @@ def codec_for(field: Field, version: int, *, flexible: bool) -> Codec:
     return RecordSet(compact=compact, nullable=nullable)
 
 
-def _element_codec(of: Field | StructType | None, version: int, *, flexible: bool) -> Codec:
+def _element_codec(of: Field | StructType | None, version: int, *, flexible: bool) -> ValueCodec:
     if isinstance(of, StructType):
         return StructCodec(of, version, flexible=flexible)
     return codec_for(cast(Field, of), version, flexible=flexible)

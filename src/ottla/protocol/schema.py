@@ -272,7 +272,7 @@ def _unknown_tags() -> Sequence[UnknownTag]:
 # -- structs and messages -----------------------------------------------------------------------------------------
 
 
-class Schema:
+class StructSchema:
     """What a class declares: its fields in wire order and, for a message, `key`, `versions` and `flexible`.
 
     `key` is the API key or the record type. Flexible versions have compact lengths and tagged fields (KIP-482).
@@ -312,7 +312,7 @@ class EncodedArray(list[Any]):
 class StructType(type):
     """Turns the fields of a declaration into slots, and keeps their specifiers in `SCHEMA`."""
 
-    SCHEMA: Schema
+    SCHEMA: StructSchema
 
     def __new__(
         mcs,
@@ -332,7 +332,7 @@ class StructType(type):
                 del namespace[field_name]
         namespace["__slots__"] = tuple(field.name for field in fields)
         cls = super().__new__(mcs, name, bases, namespace)
-        cls.SCHEMA = Schema(fields, key, versions, flexible)
+        cls.SCHEMA = StructSchema(fields, key, versions, flexible)
         return cls
 
     def __init__(cls, name: str, bases: tuple[type, ...], namespace: dict[str, Any], **_: object) -> None:

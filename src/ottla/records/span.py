@@ -12,7 +12,7 @@ _read_header: Final = struct.Struct(">qiib6xi30xi").unpack_from
 """Base offset, length, leader epoch, magic, last offset delta and record count."""
 
 
-class BatchSpan(NamedTuple):
+class CompleteBatches(NamedTuple):
     """The complete batches at the start of a buffer. Without any, the offsets are those that were asked for.
 
     Attributes:
@@ -32,7 +32,7 @@ class BatchSpan(NamedTuple):
     ends_at_old_format: bool
 
 
-def measure_batches(records: memoryview, offset: int, leader_epoch: int) -> BatchSpan:
+def measure_batches(records: memoryview, offset: int, leader_epoch: int) -> CompleteBatches:
     """Measure the batches that a fetch from `offset` returned. Raises `CorruptMessage` for an invalid length."""
     position, total = 0, len(records)
     first_offset, has_gaps = offset, False
@@ -51,4 +51,4 @@ def measure_batches(records: memoryview, offset: int, leader_epoch: int) -> Batc
         offset, leader_epoch = base_offset + offset_delta + 1, epoch
         position += size_bytes
     is_old = total - position > MAGIC_AT and records[position + MAGIC_AT] < CURRENT_MAGIC
-    return BatchSpan(position, first_offset, offset, leader_epoch, has_gaps, is_old)
+    return CompleteBatches(position, first_offset, offset, leader_epoch, has_gaps, is_old)

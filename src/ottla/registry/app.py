@@ -24,9 +24,9 @@ from ottla.registry.access import Logins
 from ottla.registry.analysis import Analyst
 from ottla.registry.api import schemas, settings, subjects
 from ottla.registry.api.call import Call
-from ottla.registry.api.views import Text
+from ottla.registry.api.views import TextResponse
 from ottla.registry.errors import ApiError, Code
-from ottla.registry.storage.store import Store
+from ottla.registry.storage.store import RegistryStore
 from ottla.registry.storage.topic import TOPIC, SchemasTopic
 from ottla.schemas.model import InvalidSchema
 from ottla.web.hosts import HostRules
@@ -110,7 +110,7 @@ class Registry:
         allowed_hosts: Sequence[str] = (),
         clock: Clock | None = None,
     ) -> None:
-        self.store = Store(topic)
+        self.store = RegistryStore(topic)
         self._analyst = Analyst()
         self._logins = Logins(listeners, clock or SystemClock())
         self._hosts = HostRules("registry", allowed_hosts)
@@ -170,7 +170,7 @@ class Registry:
             return error_response(ApiError(Code.INTERNAL, "Internal error; see the registry's log"))
         if result is None:
             return Response(status_code=204, headers=HEADERS)
-        text = result if isinstance(result, Text) else json.dumps(result, separators=(",", ":"))
+        text = result if isinstance(result, TextResponse) else json.dumps(result, separators=(",", ":"))
         media_type = "application/json" if request.headers.get("accept") == "application/json" else MEDIA_TYPE
         return Response(text.encode(errors="replace"), 200, HEADERS, media_type)
 

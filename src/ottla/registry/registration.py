@@ -21,7 +21,7 @@ from ottla.registry.policies import NORMALIZE, check_writable, config_of, level_
 from ottla.registry.sources import Sources, pin_references
 from ottla.registry.storage import records
 from ottla.registry.storage.state import State
-from ottla.registry.storage.store import Decision, Store
+from ottla.registry.storage.store import Decision, RegistryStore
 from ottla.schemas.limits import MAX_SCHEMA_BYTES
 from ottla.schemas.model import InvalidSchema, ParsedSchema, SchemaType
 from ottla.schemas.wire import guid_of
@@ -30,7 +30,7 @@ MAX_REPRINTED: Final = 100
 """How many of a subject's latest versions are recognised in a spelling other than the stored one."""
 
 
-class Proposal(NamedTuple):
+class SchemaProposal(NamedTuple):
     """A schema that a client sent for a subject, with the id, version and metadata that it asks for, if any."""
 
     subject: str
@@ -68,11 +68,11 @@ class _Basis(NamedTuple):
 class Registrar:
     """Its coroutines raise `ApiError`, `InvalidSchema` and `KafkaError`."""
 
-    def __init__(self, store: Store, analyst: Analyst) -> None:
+    def __init__(self, store: RegistryStore, analyst: Analyst) -> None:
         self._store = store
         self._analyst = analyst
 
-    async def find(self, state: State, proposal: Proposal, *, deleted: bool) -> Version | None:
+    async def find(self, state: State, proposal: SchemaProposal, *, deleted: bool) -> Version | None:
         """Return the subject's newest version that has this schema, or else its normal form."""
         found = await self._find_or_draft(state, proposal, deleted=deleted)
         if isinstance(found, Version):
@@ -82,12 +82,12 @@ class Registrar:
         normal = await self._draft(state, proposal._replace(normalize=True))
         return _with_content(state, proposal, normal.content, deleted=deleted)
 
-    async def check(self, state: State, proposal: Proposal, earlier: Sequence[Version]) -> list[str]:
+    async def check(self, state: State, proposal: SchemaProposal, earlier: Sequence[Version]) -> list[str]:
         """Return why a schema may not follow these versions."""
         draft = await self._draft(state, proposal)
         return await self._analyst.compare(state, config_of(state, proposal.subject), draft.parsed, earlier)
 
-    async def register(self, proposal: Proposal) -> Version:
+    async def register(self, proposal: SchemaProposal) -> Version:
         """Return the version that has this schema, which is added unless the subject has it."""
         names.check_subject(proposal.subject)
         while True:
@@ -111,12 +111,12 @@ class Registrar:
             if (version := await self._store.commit(partial(_decide, proposal, content, basis))) is not None:
                 return version
 
-    async def _imported(self, state: State, proposal: Proposal) -> Content:
+    async def _imported(self, state: State, proposal: SchemaProposal) -> Content:
         """Keep the text, because its GUID depends on it. A Protobuf descriptor in base64 is no text."""
         printed, sent = (await self._draft(state, proposal, registered=True)).content, proposal.content
         return printed if proposal.normalize or sent.is_descriptor else printed._replace(text=sent.text)
 
-    async def _draft(self, state: State, proposal: Proposal, *, registered: bool = False) -> _Draft:
+    async def _draft(self, state: State, proposal: SchemaProposal, *, registered: bool = False) -> _Draft:
         content = pin_references(state, proposal.context, proposal.content, deleted=True)
         source = Sources(state).build(proposal.context, content)
         normalize = _normalizes(state, proposal)
@@ -126,7 +126,7 @@ class Registrar:
         references = sorted(content.references, key=lambda one: one.name) if normalize else content.references
         return _Draft(Content(content.type, text, tuple(references)), parsed)
 
-    async def _find_or_draft(self, state: State, proposal: Proposal, *, deleted: bool) -> Version | _Draft:
+    async def _find_or_draft(self, state: State, proposal: SchemaProposal, *, deleted: bool) -> Version | _Draft:
         if found := _with_content(state, proposal, proposal.content, deleted=deleted):
             return found
         try:
@@ -137,7 +137,7 @@ class Registrar:
             raise
         return await self._find_draft(state, proposal, draft, deleted=deleted) or draft
 
-    async def _find_tolerated(self, state: State, proposal: Proposal, *, deleted: bool) -> Version | None:
+    async def _find_tolerated(self, state: State, proposal: SchemaProposal, *, deleted: bool) -> Version | None:
         """Producers keep sending an invalid schema that another registry accepted, in their own spelling."""
         if proposal.content.type == SchemaType.PROTOBUF or proposal.subject not in state.subjects:
             return None  # protoc tolerates nothing
@@ -147,7 +147,9 @@ class Registrar:
             return None
         return await self._find_draft(state, proposal, draft, deleted=deleted)
 
-    async def _find_draft(self, state: State, proposal: Proposal, draft: _Draft, *, deleted: bool) -> Version | None:
+    async def _find_draft(
+        self, state: State, proposal: SchemaProposal, draft: _Draft, *, deleted: bool
+    ) -> Version | None:
         subject, normalize = proposal.subject, _normalizes(state, proposal)
         if found := _with_content(state, proposal, draft.content, deleted=deleted):
             return found
@@ -163,17 +165,17 @@ class Registrar:
         return next((version for version in similar if version.printed[normalize] == draft.content.text), None)
 
 
-def _normalizes(state: State, proposal: Proposal) -> bool:
+def _normalizes(state: State, proposal: SchemaProposal) -> bool:
     return proposal.normalize or config_of(state, proposal.subject).get(NORMALIZE) is True
 
 
-def _with_content(state: State, proposal: Proposal, content: Content, *, deleted: bool = False) -> Version | None:
+def _with_content(state: State, proposal: SchemaProposal, content: Content, *, deleted: bool = False) -> Version | None:
     stored = state.by_subject_and_content[proposal.subject, content]
     versions = (one for one in stored if (deleted or not one.is_deleted) and proposal.accepts(one))
     return max(versions, key=lambda version: version.number, default=None)
 
 
-def _basis(state: State, proposal: Proposal) -> _Basis:
+def _basis(state: State, proposal: SchemaProposal) -> _Basis:
     config = config_of(state, proposal.subject)
     level = level_of(config)
     earlier = list(islice(state.newest_first(proposal.subject), None if level.transitive else 1))[::-1]
@@ -182,7 +184,7 @@ def _basis(state: State, proposal: Proposal) -> _Basis:
     return _Basis(mode_of(state, proposal.subject), config, level.select(earlier), list(sources.used))
 
 
-def _check_mode(state: State, proposal: Proposal) -> None:
+def _check_mode(state: State, proposal: SchemaProposal) -> None:
     """Check a proposal that is not an import."""
     check_writable(state, proposal.subject)
     if mode_of(state, proposal.subject) == Mode.IMPORT:
@@ -191,7 +193,7 @@ def _check_mode(state: State, proposal: Proposal) -> None:
         raise ApiError(Code.NOT_PERMITTED, f"Subject {proposal.subject!r} must be in IMPORT mode to choose an id")
 
 
-def _decide(proposal: Proposal, content: Content, basis: _Basis, state: State) -> Decision[Version | None]:
+def _decide(proposal: SchemaProposal, content: Content, basis: _Basis, state: State) -> Decision[Version | None]:
     """The result is None if the proposal must be examined again."""
     if _basis(state, proposal) != basis:
         return None, []
@@ -208,7 +210,7 @@ def _decide(proposal: Proposal, content: Content, basis: _Basis, state: State) -
     return version, [*changes, records.put_version(version)]
 
 
-def _new_version(state: State, proposal: Proposal, content: Content) -> Version:
+def _new_version(state: State, proposal: SchemaProposal, content: Content) -> Version:
     subject, context = proposal.subject, proposal.context
     number = _choose_number(state, proposal)
     if proposal.id is not None:
@@ -228,7 +230,7 @@ def _new_version(state: State, proposal: Proposal, content: Content) -> Version:
     return Version(subject, number, schema_id, _guid(content, contract), content, others=contract)
 
 
-def _contract(previous: Version | None, proposal: Proposal) -> Json:
+def _contract(previous: Version | None, proposal: SchemaProposal) -> Json:
     """What a proposal does not replace is inherited: dropping it would switch off rules that clients apply."""
     contract = {} if previous is None else previous.contract
     if proposal.metadata is not None:
@@ -243,7 +245,7 @@ def _guid(content: Content, contract: Json) -> str:
     return guid_of(content.text + json.dumps(contract), content.references)
 
 
-def _choose_number(state: State, proposal: Proposal) -> int:
+def _choose_number(state: State, proposal: SchemaProposal) -> int:
     last = state.latest(proposal.subject, deleted=True)
     following = 1 if last is None else last.number + 1
     number = proposal.number or following
@@ -257,7 +259,7 @@ def _choose_number(state: State, proposal: Proposal) -> int:
     return number
 
 
-def _check_id(state: State, proposal: Proposal, schema_id: int, content: Content, guid: str) -> Version | None:
+def _check_id(state: State, proposal: SchemaProposal, schema_id: int, content: Content, guid: str) -> Version | None:
     """Raise unless an id is new or means this schema. Returns a version that has it."""
     key = proposal.context, schema_id
     if (same := state.by_id.last(key)) is None:

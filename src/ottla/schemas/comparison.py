@@ -15,7 +15,7 @@ _MAX_NESTED_CALLS: Final = 32
 _MAX_PATH: Final = 200  # a message shows only the ends of a longer one
 
 
-class Finding(NamedTuple):
+class SchemaFinding(NamedTuple):
     """An incompatibility, with its path relative to the pair of types that was compared."""
 
     rule: str
@@ -35,7 +35,7 @@ class Comparison(ABC, Generic[_T]):
     """
 
     def __init__(self) -> None:
-        self._results: dict[tuple[int, int], list[Finding]] = {}
+        self._results: dict[tuple[int, int], list[SchemaFinding]] = {}
         self._assumed: set[tuple[int, int]] = set()
         self._postponed: list[tuple[_T, _T]] = []
         self._assumed_wrongly = False
@@ -50,7 +50,7 @@ class Comparison(ABC, Generic[_T]):
             return [Incompatibility(ROOT, "TOO_COMPLEX", f"comparing takes more than {MAX_COMPARISON_STEPS} steps")]
         return [Incompatibility(path_of(each.path), each.rule, each.message) for each in findings]
 
-    def _settle(self, reader: _T, writer: _T) -> list[Finding]:
+    def _settle(self, reader: _T, writer: _T) -> list[SchemaFinding]:
         while not (findings := self.compare(reader, writer)):
             while self._postponed:
                 self.compare(*self._postponed.pop())
@@ -62,7 +62,7 @@ class Comparison(ABC, Generic[_T]):
             self._assumed_wrongly = False
         return findings
 
-    def compare(self, reader: _T, writer: _T, step: str | int | None = None) -> list[Finding]:
+    def compare(self, reader: _T, writer: _T, step: str | int | None = None) -> list[SchemaFinding]:
         """Return the findings for a pair that is reached by `step`. The types must outlive the comparison."""
         pair = id(reader), id(writer)
         if pair in self._results:
@@ -87,5 +87,5 @@ class Comparison(ABC, Generic[_T]):
             raise _TooComplex
 
     @abstractmethod
-    def differences(self, reader: _T, writer: _T) -> list[Finding]:
+    def differences(self, reader: _T, writer: _T) -> list[SchemaFinding]:
         """Apply the format's rules to one pair, calling `compare` for its parts."""

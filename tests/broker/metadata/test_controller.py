@@ -16,7 +16,7 @@ from ottla.broker.metadata.alter_scram_users import (
     decide_alter_scram_users,
 )
 from ottla.broker.metadata.create_partitions import GrownTopic
-from ottla.broker.metadata.create_topics import CreatedTopic, NewTopic
+from ottla.broker.metadata.create_topics import NewTopic, TopicCreation
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.metadata.features import FORMAT_LEVELS
 from ottla.broker.metadata.local_controller import METADATA_SHARD, LocalController
@@ -88,7 +88,7 @@ def test_a_change_is_seen_at_once_and_answered_when_durable() -> None:
 def test_validate_only_answers_and_changes_nothing() -> None:
     controller = start()
     committed = controller.create_topics([NewTopic("t")], validate_only=True)
-    assert isinstance(committed.result["t"], CreatedTopic)
+    assert isinstance(committed.result["t"], TopicCreation)
     assert committed.ticket is None
     assert controller.view.topic("t") is None
 
@@ -211,7 +211,7 @@ def test_topic_ids_are_never_reserved_ones() -> None:
     controller.begin()
     controller.register(IDENTITY)
     created = controller.create_topics([NewTopic("t")]).result["t"]
-    assert isinstance(created, CreatedTopic)
+    assert isinstance(created, TopicCreation)
     assert created.topic_id == topic_id(5)
 
 
@@ -231,7 +231,7 @@ def test_a_snapshot_that_cannot_be_written_fails_no_change(caplog: pytest.LogCap
             raise OSError("no space left")
 
     controller = start(FullStore(format_records()), metadata_log_max_record_bytes_between_snapshots="1")
-    assert isinstance(controller.create_topics([NewTopic("t")]).result["t"], CreatedTopic)
+    assert isinstance(controller.create_topics([NewTopic("t")]).result["t"], TopicCreation)
     assert controller.view.topic("t") is not None
     assert "snapshot cannot be written" in caplog.text
 
@@ -430,7 +430,7 @@ def test_a_topic_that_came_between_two_steps_keeps_a_colliding_one_away() -> Non
     controller.create_topics([NewTopic("t_299", 1, 1)])
     committed, _ = finish(steps)
     assert isinstance(committed.result["t.299"], InvalidTopicException)
-    assert all(isinstance(committed.result[f"t.{number}"], CreatedTopic) for number in range(299))
+    assert all(isinstance(committed.result[f"t.{number}"], TopicCreation) for number in range(299))
 
 
 def test_a_few_topics_are_created_by_one_batch() -> None:
@@ -455,7 +455,7 @@ def test_what_keeps_later_topics_from_being_created_is_told_of_them() -> None:
     topics = [NewTopic(f"t{number}", 63, 1) for number in range(4)]
     committed, _ = finish(controller.create_topics_in_steps(topics))
     outcomes = list(committed.result.values())
-    assert [isinstance(outcome, CreatedTopic) for outcome in outcomes] == [True, True, False, False]
+    assert [isinstance(outcome, TopicCreation) for outcome in outcomes] == [True, True, False, False]
     assert isinstance(outcomes[3], KafkaStorageError) and committed.ticket is store.tickets[-1]
     with pytest.raises(KafkaStorageError):
         finish(controller.create_topics_in_steps(topics[2:]))

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 
 import pytest
 
-from ottla.broker.metadata.create_topics import CreatedTopic, NewTopic, TopicPlacement, decide_create_topics
+from ottla.broker.metadata.create_topics import NewTopic, TopicCreation, TopicPlacement, decide_create_topics
 from ottla.broker.metadata.records import (
     ClearElrRecord,
     ConfigRecord,
@@ -32,7 +32,7 @@ def accept(configs: Mapping[str, str]) -> None:
 
 def decide(
     *topics: NewTopic, state: MetadataState | None = None
-) -> tuple[Sequence[MetadataRecord], Mapping[str, CreatedTopic | KafkaError]]:
+) -> tuple[Sequence[MetadataRecord], Mapping[str, TopicCreation | KafkaError]]:
     state = state_of(BROKER) if state is None else state
     decision = decide_create_topics(
         state, topics, PLACEMENT, check_configs=accept, new_topic_id=lambda: TopicId(NEW_ID)
@@ -50,7 +50,7 @@ def refusal(topic: NewTopic, state: MetadataState | None = None) -> str:
 
 def test_a_topic_becomes_its_record_its_settings_and_its_partitions() -> None:
     records, answer = decide(NewTopic("t", 2, 1, configs=[("retention.ms", "5")]))
-    assert answer == {"t": CreatedTopic("t", NEW_ID, 2, 1, {"retention.ms": "5"})}
+    assert answer == {"t": TopicCreation("t", NEW_ID, 2, 1, {"retention.ms": "5"})}
     assert [type(record) for record in records] == [TopicRecord, ConfigRecord, PartitionRecord, PartitionRecord]
     last = records[-1]
     assert isinstance(last, PartitionRecord)
@@ -61,14 +61,14 @@ def test_a_topic_becomes_its_record_its_settings_and_its_partitions() -> None:
 def test_counts_of_minus_one_are_the_brokers_defaults() -> None:
     _, answer = decide(NewTopic("t"))
     created = answer["t"]
-    assert isinstance(created, CreatedTopic)
+    assert isinstance(created, TopicCreation)
     assert (created.num_partitions, created.replication_factor) == (2, 1)
 
 
 def test_the_last_of_a_repeated_setting_wins() -> None:
     _, answer = decide(NewTopic("t", configs=[("retention.ms", "5"), ("retention.ms", "6")]))
     created = answer["t"]
-    assert isinstance(created, CreatedTopic)
+    assert isinstance(created, TopicCreation)
     assert created.configs == {"retention.ms": "6"}
 
 
@@ -116,7 +116,7 @@ def test_a_topic_that_cannot_be_is_refused(topic: NewTopic, error: str) -> None:
 def test_an_assignment_decides_the_number_of_partitions() -> None:
     _, answer = decide(NewTopic("t", assignments=[(1, [1]), (0, [1]), (2, [1])]))
     created = answer["t"]
-    assert isinstance(created, CreatedTopic)
+    assert isinstance(created, TopicCreation)
     assert created.num_partitions == 3
 
 
@@ -129,13 +129,13 @@ def test_an_existing_topic_is_refused_also_when_its_name_has_dots() -> None:
 
 def test_an_internal_topic_can_be_created_by_anyone() -> None:
     _, answer = decide(NewTopic(OFFSETS_TOPIC, 1, 1))
-    assert isinstance(answer[OFFSETS_TOPIC], CreatedTopic)
+    assert isinstance(answer[OFFSETS_TOPIC], TopicCreation)
 
 
 def test_names_of_one_request_may_collide_with_each_other() -> None:
     """Kafka compares with existing topics only (seen on a running 4.4.0)."""
     _, answer = decide(NewTopic("q.b"), NewTopic("q_b"))
-    assert all(isinstance(row, CreatedTopic) for row in answer.values())
+    assert all(isinstance(row, TopicCreation) for row in answer.values())
 
 
 def test_a_name_that_stands_twice_has_one_refused_row_and_harms_no_other() -> None:

@@ -12,7 +12,7 @@ from ottla.broker.metadata import leaders
 from ottla.broker.metadata.create_topics import NewTopic, TopicPlacement, decide_create_topics
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.placement import eligible_brokers, live_brokers
-from ottla.broker.metadata.reassign_partitions import Reassignment, decide_reassignments
+from ottla.broker.metadata.reassign_partitions import RequestedReassignment, decide_reassignments
 from ottla.broker.metadata.records import encode_record
 from ottla.broker.metadata.registration import BrokerIdentity, format_records
 from ottla.broker.metadata.state import MetadataState
@@ -78,7 +78,7 @@ class Cluster:
         self.apply(decide_create_topics(self.view, topics, TopicPlacement(1, 1, bytes(16)), **hooks))
 
     def reassign(self, replicas):
-        wanted = [Reassignment("t0", 0, replicas)]
+        wanted = [RequestedReassignment("t0", 0, replicas)]
         self.apply(decide_reassignments(self.view, wanted, allow_replication_factor_change=True))
 
     def settle(self, topic=None):

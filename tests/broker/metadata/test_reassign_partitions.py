@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from ottla.broker.metadata.reassign_partitions import Reassignment, decide_reassignments
+from ottla.broker.metadata.reassign_partitions import RequestedReassignment, decide_reassignments
 from ottla.broker.metadata.records import (
     MetadataRecord,
     PartitionRecord,
@@ -34,7 +34,7 @@ STATE = state_of(*RECORDS)
 
 
 def outcome(partition: int, replicas: Sequence[int] | None, topic: str = "t", *, may_change: bool = True) -> str | None:
-    asked = [Reassignment(topic, partition, replicas)]
+    asked = [RequestedReassignment(topic, partition, replicas)]
     decision = decide_reassignments(STATE, asked, allow_replication_factor_change=may_change)
     (error,) = decision.result
     assert error is None or not decision.records
@@ -69,7 +69,7 @@ def test_topics_must_be_known_and_the_number_of_replicas_may_be_kept() -> None:
 
 
 def test_a_partition_that_stays_is_not_recorded() -> None:
-    asked = [Reassignment("t", 0, [1])]
+    asked = [RequestedReassignment("t", 0, [1])]
     assert decide_reassignments(STATE, asked, allow_replication_factor_change=True).records == []
 
 
@@ -79,7 +79,9 @@ def test_replicas_that_are_gone_are_given_up_and_the_leader_epoch_does_not_fall(
     controller = start(store)
     before = controller.view.topic("t")
     assert before is not None
-    run_to_completion(controller.reassign_partitions([Reassignment("t", 1, [1])], allow_replication_factor_change=True))
+    run_to_completion(
+        controller.reassign_partitions([RequestedReassignment("t", 1, [1])], allow_replication_factor_change=True)
+    )
     after = controller.view.topic("t")
     assert after is not None
     moved = after.partitions[1]
@@ -89,7 +91,7 @@ def test_replicas_that_are_gone_are_given_up_and_the_leader_epoch_does_not_fall(
 
 
 def test_a_reassignment_that_is_taken_back_leaves_the_replicas_of_before() -> None:
-    decision = decide_reassignments(STATE, [Reassignment("t", 2, None)], allow_replication_factor_change=True)
+    decision = decide_reassignments(STATE, [RequestedReassignment("t", 2, None)], allow_replication_factor_change=True)
     partition = state_of(*RECORDS, *decision.records).topic("t")
     assert partition is not None
     kept = partition.partitions[2]

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
-from ottla.broker.runtime.share_state import ARCHIVING, Run, merge_runs
+from ottla.broker.runtime.share_state import ARCHIVING, StateRun, merge_runs
 from ottla.client.sync import Admin
 from ottla.testing import EmbeddedBroker
 from ottla.testing.clock import ManualClock
@@ -17,7 +17,7 @@ from tests.broker.kafka_directories import DIRECTORIES, expectation
 from tests.support.share import ACCEPT, RELEASE, SETTINGS, Queue, error_name, on_manual_clock
 from tests.support.wire import open_broker
 
-RUNS = st.builds(Run, st.integers(0, 20), st.integers(0, 20), st.sampled_from((0, 2, 4)), st.integers(1, 3))
+RUNS = st.builds(StateRun, st.integers(0, 20), st.integers(0, 20), st.sampled_from((0, 2, 4)), st.integers(1, 3))
 
 
 def by_offset(runs):

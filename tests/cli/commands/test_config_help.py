@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ottla.cli.commands.config_help import Explained, explained
+from ottla.cli.commands.config_help import SettingHelp, explained
 
 
 def test_a_setting_is_explained_in_each_scope_that_has_it() -> None:
@@ -21,7 +21,7 @@ def test_a_pattern_finds_all_that_match_and_nothing_else() -> None:
 
 
 def test_every_setting_has_a_sentence() -> None:
-    def is_bare(row: Explained) -> bool:
+    def is_bare(row: SettingHelp) -> bool:
         return not row.documentation
 
     assert not list(filter(is_bare, explained("*")))

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from ottla.client.group.assignors import (
     ASSIGNORS,
-    GroupMember,
+    SubscribedMember,
     assign_cooperative_sticky,
     assign_range,
     assign_round_robin,
@@ -23,35 +23,35 @@ def short(assigned: dict[str, list[TopicPartition]]) -> dict[str, str]:
 
 
 def test_range_gives_each_member_the_same_run_of_each_topic() -> None:
-    members = {"a": GroupMember(["t", "u"]), "b": GroupMember(["t", "u"])}
+    members = {"a": SubscribedMember(["t", "u"]), "b": SubscribedMember(["t", "u"])}
 
     assert short(assign_range(members, {"t": 3, "u": 3})) == {"a": "t0 t1 u0 u1", "b": "t2 u2"}
 
 
 def test_range_passes_over_members_that_do_not_want_a_topic() -> None:
-    members = {"a": GroupMember(["t"]), "b": GroupMember(["t", "u"])}
+    members = {"a": SubscribedMember(["t"]), "b": SubscribedMember(["t", "u"])}
 
     assert short(assign_range(members, {"t": 2, "u": 3})) == {"a": "t0", "b": "t1 u0 u1 u2"}
 
 
 def test_round_robin_deals_out_one_by_one() -> None:
-    members = {"a": GroupMember(["t", "u"]), "b": GroupMember(["t", "u"])}
+    members = {"a": SubscribedMember(["t", "u"]), "b": SubscribedMember(["t", "u"])}
 
     assert short(assign_round_robin(members, {"t": 3, "u": 3})) == {"a": "t0 t2 u1", "b": "t1 u0 u2"}
 
 
 def test_static_members_come_first_in_the_order_of_their_instances() -> None:
-    members = {"x": GroupMember(["t"]), "y": GroupMember(["t"], "i2"), "z": GroupMember(["t"], "i1")}
+    members = {"x": SubscribedMember(["t"]), "y": SubscribedMember(["t"], "i2"), "z": SubscribedMember(["t"], "i1")}
 
     assert short(assign_range(members, {"t": 3})) == {"z": "t0", "y": "t1", "x": "t2"}
 
 
-def owning(topic: str, *numbers: int, generation_id: int = 1) -> GroupMember:
-    return GroupMember([topic], None, [TopicPartition(topic, number) for number in numbers], generation_id)
+def owning(topic: str, *numbers: int, generation_id: int = 1) -> SubscribedMember:
+    return SubscribedMember([topic], None, [TopicPartition(topic, number) for number in numbers], generation_id)
 
 
 def test_what_moves_is_given_to_nobody_until_its_owner_has_let_go() -> None:
-    members = {"a": owning("t", 0, 1, 2, 3), "b": GroupMember(["t"])}
+    members = {"a": owning("t", 0, 1, 2, 3), "b": SubscribedMember(["t"])}
 
     first = assign_cooperative_sticky(members, {"t": 4})
     assert short(first) == {"a": "t0 t1", "b": ""}
@@ -80,10 +80,10 @@ def test_members_keep_what_they_have_only_if_all_their_assignors_allow_it() -> N
 
 
 @st.composite
-def groups(draw: st.DrawFn) -> tuple[dict[str, GroupMember], dict[str, int]]:
+def groups(draw: st.DrawFn) -> tuple[dict[str, SubscribedMember], dict[str, int]]:
     topics = {name: draw(st.integers(0, 6)) for name in draw(st.sets(st.sampled_from("tuv"), min_size=1))}
     members = {
-        f"m{number}": GroupMember(
+        f"m{number}": SubscribedMember(
             sorted(draw(st.sets(st.sampled_from("tuvw")))),
             draw(st.sampled_from([None, f"i{number}"])),
             [
@@ -101,7 +101,7 @@ def groups(draw: st.DrawFn) -> tuple[dict[str, GroupMember], dict[str, int]]:
 @given(groups())
 @settings(max_examples=50, deadline=None)
 def test_nothing_is_given_twice_or_to_who_does_not_want_it(
-    assignor: str, group: tuple[dict[str, GroupMember], dict[str, int]]
+    assignor: str, group: tuple[dict[str, SubscribedMember], dict[str, int]]
 ) -> None:
     members, topics = group
 
@@ -117,11 +117,11 @@ def test_nothing_is_given_twice_or_to_who_does_not_want_it(
 
 @given(groups())
 @settings(max_examples=50, deadline=None)
-def test_a_second_round_gives_out_everything_evenly(group: tuple[dict[str, GroupMember], dict[str, int]]) -> None:
+def test_a_second_round_gives_out_everything_evenly(group: tuple[dict[str, SubscribedMember], dict[str, int]]) -> None:
     members, topics = group
     first = assign_cooperative_sticky(members, topics)
     members = {
-        member_id: GroupMember(member.topics, member.instance_id, first[member_id], 3)
+        member_id: SubscribedMember(member.topics, member.instance_id, first[member_id], 3)
         for member_id, member in members.items()
     }
 

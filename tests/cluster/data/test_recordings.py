@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, contextmanager
 
 import pytest
 
-from ottla.cluster.database import Session
+from ottla.cluster.database import DatabaseSession
 from ottla.cluster.store import ObjectStore
 from tests.behaviour.moved_time import MovedTimeLoop, Threads
 from tests.behaviour.recordings import listed, recorded_server
@@ -17,7 +17,7 @@ from tests.behaviour.scenario import areas, load_area
 
 @pytest.fixture(autouse=True)
 def stop_time_during_requests(monkeypatch):
-    use, request = Session.use, ObjectStore._request
+    use, request = DatabaseSession.use, ObjectStore._request
 
     @contextmanager
     def busy():
@@ -39,7 +39,7 @@ def stop_time_during_requests(monkeypatch):
             async with request(*arguments, **options):
                 yield
 
-    monkeypatch.setattr(Session, "use", counted_use)
+    monkeypatch.setattr(DatabaseSession, "use", counted_use)
     monkeypatch.setattr(ObjectStore, "_request", counted_request)
 
 

@@ -7,7 +7,7 @@ from ottla.dialects.kafka.entries import (
 )
 from ottla.dialects.kafka.error_responses import error_response
 from ottla.dialects.kafka.router import Router
-from ottla.dialects.kafka.served_apis import SERVED_APIS, Wait
+from ottla.dialects.kafka.served_apis import SERVED_APIS, Awaited
 from ottla.errors import NotEnoughReplicas
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import decode, encode
@@ -45,7 +45,7 @@ def test_an_error_reaches_the_client_in_every_version(api):
         assert f"error_code={NotEnoughReplicas.code}" in repr(received), version
 
 
-@pytest.mark.parametrize("key", [key for key, api in SERVED_APIS.items() if api.waits_for is Wait.PARTITIONS])
+@pytest.mark.parametrize("key", [key for key, api in SERVED_APIS.items() if api.waits_for is Awaited.PARTITIONS])
 def test_the_cluster_gate_finds_the_partitions_that_it_waits_for(key):
     topics, name, partitions, number = partition_fields(key)
     (topic,) = getattr(example(API[key].request, API[key].min_version), topics)

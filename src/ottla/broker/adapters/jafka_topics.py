@@ -19,7 +19,7 @@ from ottla.broker.adapters.value_reader import CHUNK_BYTES, read_values
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.create_partitions import GrownTopic
-from ottla.broker.metadata.create_topics import CreatedTopic, NewTopic
+from ottla.broker.metadata.create_topics import NewTopic, TopicCreation
 from ottla.broker.metadata.decision import Committed, ResultT
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.partition import Partition
@@ -184,7 +184,7 @@ class JafkaTopics:
         found = self.broker.find_topic(topic)
         if found is None and count:
             created = self._track(self.broker.metadata.create_topics([self.settings.new_topic(topic, count)]))[topic]
-            if not isinstance(created, CreatedTopic):
+            if not isinstance(created, TopicCreation):
                 raise created
             log_change(topic_created(topic, count), ANONYMOUS)
             return count

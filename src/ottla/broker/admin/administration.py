@@ -21,7 +21,7 @@ from ottla.broker.metadata.client_quotas import QuotaEntity, QuotaFilter
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.decision import Committed
 from ottla.broker.metadata.quorum import QuorumImage
-from ottla.broker.metadata.reassign_partitions import Reassignment, ReassignmentResults
+from ottla.broker.metadata.reassign_partitions import ReassignmentResults, RequestedReassignment
 from ottla.broker.metadata.unregister import decide_unregister_broker, decide_unregister_controller
 from ottla.broker.metadata.update_features import FeatureUpdate, decide_update_features
 from ottla.broker.read_only import refuse_change
@@ -87,7 +87,7 @@ class Administration:
         return self._metadata.change(partial(decide_unregister_controller, self._metadata.view, controller_id))
 
     def reassign_partitions(
-        self, reassignments: Sequence[Reassignment], *, allow_replication_factor_change: bool
+        self, reassignments: Sequence[RequestedReassignment], *, allow_replication_factor_change: bool
     ) -> Steps[Committed[ReassignmentResults]]:
         """Change partitions' replicas. Raises `KafkaStorageError`."""
         return self._metadata.reassign_partitions(

@@ -30,7 +30,7 @@ from ottla.broker.groups.consumer.group import ConsumerGroup
 from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatOutcome, check_heartbeat
 from ottla.broker.groups.consumer.service import ConsumerProtocol
 from ottla.broker.groups.group import Group, GroupType, MemberClaim
-from ottla.broker.groups.group_settings import GROUP_VERSION, STREAMS_VERSION, GroupSettings
+from ottla.broker.groups.group_settings import GROUP_VERSION, STREAMS_VERSION, LiveGroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.offset_commits import OffsetCommits, Outcomes
 from ottla.broker.groups.offsets import NO_EXPIRY, CommittedOffset, OffsetToCommit
@@ -94,7 +94,7 @@ class GroupCoordinator:
         self._is_read_only = is_read_only
         self._services = services
         self._share_calls = share_calls
-        self._settings = GroupSettings(metadata, services.settings)
+        self._settings = LiveGroupSettings(metadata, services.settings)
         self._topics = GroupTopics(metadata)
         self.shards = ShardSet(OFFSETS_TOPIC, runtime, self._create_shard, self._on_load)
 

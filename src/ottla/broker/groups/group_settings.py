@@ -18,7 +18,7 @@ GROUP_VERSION: Final = "group.version"
 """Level 1 of this feature enables the consumer protocol."""
 
 
-class GroupSettings:
+class LiveGroupSettings:
     """A live view: group and broker settings can change at run time."""
 
     __slots__ = ("_broker", "_view")

@@ -17,9 +17,9 @@ from ottla.broker.metadata.image import MetadataView
 from ottla.broker.metadata.records import ClearElrRecord, MetadataRecord
 from ottla.broker.metadata.topic_names import check_topic_name
 from ottla.config.alter import (
+    AlteredResource,
     ConfigChange,
     Operation,
-    Resource,
     alter_incrementally,
     check_resource,
     check_values,
@@ -90,7 +90,7 @@ def _alter(view: MetadataView, alteration: ConfigAlteration, config: BrokerConfi
 
 
 def _check_security(
-    view: MetadataView, resource: Resource, changes: Mapping[str, str | None], config: BrokerConfig
+    view: MetadataView, resource: AlteredResource, changes: Mapping[str, str | None], config: BrokerConfig
 ) -> None:
     from ottla.security.reconfiguration import check_security_changes
 
@@ -105,7 +105,7 @@ def _check_security(
 
 
 def _changed_values(
-    current: Mapping[str, str], resource: Resource, alteration: ConfigAlteration
+    current: Mapping[str, str], resource: AlteredResource, alteration: ConfigAlteration
 ) -> dict[str, str | None]:
     if alteration.replaces:
         return replace_all(resource, current, [(key, value) for key, _, value in alteration.changes])
@@ -117,7 +117,7 @@ def _changed_values(
     return alter_incrementally(resource, current, changes)
 
 
-def _clear_eligible_leaders(resource: Resource, changes: Mapping[str, str | None]) -> list[MetadataRecord]:
+def _clear_eligible_leaders(resource: AlteredResource, changes: Mapping[str, str | None]) -> list[MetadataRecord]:
     """Clear the eligible leader replicas (KIP-966), which were chosen under the old min.insync.replicas."""
     if resource.type is ResourceType.BROKER and changes[MIN_INSYNC_REPLICAS] is None:
         raise InvalidConfig(f"{MIN_INSYNC_REPLICAS} of the cluster cannot be removed.")

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from ottla.broker.metadata.auto_create import topic_to_create
 from ottla.broker.metadata.create_topics import (
-    CreatedTopic,
     CreateTopicsResults,
     NewTopic,
+    TopicCreation,
     TopicPlacement,
     check_total,
     decide_create_topics,
@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from ottla.broker.metadata.change_mirrors import MirrorChange
     from ottla.broker.metadata.create_partitions import CreatePartitionsResults, GrownTopic
     from ottla.broker.metadata.delete_topics import DeletedTopic, TopicReference
-    from ottla.broker.metadata.reassign_partitions import Reassignment, ReassignmentResults
+    from ottla.broker.metadata.reassign_partitions import ReassignmentResults, RequestedReassignment
     from ottla.config.describe import ConfigEntry
 
 
@@ -184,7 +184,7 @@ class MetadataController(ABC):
             decide = partial(self._decide_new_topics, topics)
             return (yield from self.change(decide, validate_only=validate_only, needs_space=True))
         errors = yield from name_errors(self._state, topics)
-        results: dict[str, CreatedTopic | KafkaError] = {}
+        results: dict[str, TopicCreation | KafkaError] = {}
         ticket: Ticket | None = None
         chunk: list[NewTopic] = []
         left = PARTITIONS_PER_BATCH
@@ -325,7 +325,7 @@ class MetadataController(ABC):
         )
 
     def reassign_partitions(
-        self, reassignments: Sequence[Reassignment], *, allow_replication_factor_change: bool
+        self, reassignments: Sequence[RequestedReassignment], *, allow_replication_factor_change: bool
     ) -> Steps[Committed[ReassignmentResults]]:
         """Change partitions' replicas."""
         from ottla.broker.metadata.reassign_partitions import decide_reassignments

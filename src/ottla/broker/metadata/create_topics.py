@@ -50,7 +50,7 @@ class NewTopic(NamedTuple):
     configs: Sequence[tuple[str, str | None]] = ()
 
 
-class CreatedTopic(NamedTuple):
+class TopicCreation(NamedTuple):
     """A topic that was created, or would be."""
 
     name: str
@@ -70,7 +70,7 @@ class TopicPlacement(NamedTuple):
     """Whether all of this broker's log directories are cordoned."""
 
 
-CreateTopicsResults = Mapping[str, CreatedTopic | KafkaError]
+CreateTopicsResults = Mapping[str, TopicCreation | KafkaError]
 
 
 def decide_create_topics(
@@ -89,7 +89,7 @@ def decide_create_topics(
     """
     check_total(sum(partitions_of(topic, placement) for topic in topics))
     counts = Counter(topic.name for topic in topics)
-    results: dict[str, CreatedTopic | KafkaError] = {}
+    results: dict[str, TopicCreation | KafkaError] = {}
     records: list[MetadataRecord] = []
     candidates = Candidates.of(view, is_closed=placement.is_closed)
     for topic in topics:
@@ -105,7 +105,7 @@ def decide_create_topics(
         except KafkaError as error:
             results[topic.name] = error
         else:
-            results[topic.name] = CreatedTopic(
+            results[topic.name] = TopicCreation(
                 topic.name, topic_id, len(partitions), len(partitions[0].replicas), configs
             )
             records += _topic_records(view, TopicImage(topic.name, topic_id, partitions, configs))

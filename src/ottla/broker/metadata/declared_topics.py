@@ -12,12 +12,12 @@ from functools import partial
 
 from ottla.broker.metadata.auto_create import topic_to_create
 from ottla.broker.metadata.controller import MetadataController
-from ottla.broker.metadata.create_topics import CreatedTopic, NewTopic
+from ottla.broker.metadata.create_topics import NewTopic, TopicCreation
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import MetadataView, TopicImage
 from ottla.broker.metadata.leaders import target_replicas
 from ottla.broker.metadata.placement import eligible_brokers
-from ottla.broker.metadata.reassign_partitions import Reassignment, decide_reassignments
+from ottla.broker.metadata.reassign_partitions import RequestedReassignment, decide_reassignments
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
 from ottla.config.broker_config import BrokerConfig
@@ -67,7 +67,7 @@ def _create(metadata: MetadataController, topics: Sequence[NewTopic]) -> Steps[N
     if missing:
         results = yield from durably(metadata.create_topics_in_steps(missing))
         for name, result in results.items():
-            if isinstance(result, CreatedTopic):
+            if isinstance(result, TopicCreation):
                 _log.info("declared topic created", extra={"topic": name, "partitions": result.num_partitions})
             elif not isinstance(result, TopicAlreadyExists):  # another broker was first
                 raise ConfigError(f"cannot create the declared topic {name}: {result.message}")
@@ -87,7 +87,7 @@ def _decide_more_replicas(view: MetadataView, factors: Mapping[str, int]) -> Dec
             if spare and len(replicas) < factors[topic.name]:
                 first = partition.partition % len(spare)
                 target = [*replicas, *spare[first:], *spare[:first]][: factors[topic.name]]
-                reassignments.append(Reassignment(topic.name, partition.partition, target))
+                reassignments.append(RequestedReassignment(topic.name, partition.partition, target))
     return Decision(decide_reassignments(view, reassignments, allow_replication_factor_change=True).records, None)
 
 

@@ -25,7 +25,7 @@ from ottla.errors import (
 from ottla.model import TopicId
 
 
-class Reassignment(NamedTuple):
+class RequestedReassignment(NamedTuple):
     """A partition and its target replicas; None cancels an ongoing reassignment."""
 
     topic: str
@@ -38,7 +38,7 @@ ReassignmentResults = Sequence[KafkaError | None]
 
 def decide_reassignments(
     view: MetadataView,
-    reassignments: Sequence[Reassignment],
+    reassignments: Sequence[RequestedReassignment],
     *,
     allow_replication_factor_change: bool,
     is_closed: bool = False,
@@ -73,7 +73,7 @@ def decide_reassignments(
     return Decision([record for records in changes.values() for record in records], results)
 
 
-def _find(view: MetadataView, requested: Reassignment) -> tuple[TopicId, PartitionImage]:
+def _find(view: MetadataView, requested: RequestedReassignment) -> tuple[TopicId, PartitionImage]:
     topic = view.topic(requested.topic)
     if topic is None:
         raise UnknownTopicOrPartition(f"There is no topic '{requested.topic}'.")

@@ -37,7 +37,7 @@ class ShareKey(NamedTuple):
         return share_partition_key(self.group_id, format_uuid(self.topic_id), self.partition)
 
 
-class Run(NamedTuple):
+class StateRun(NamedTuple):
     """Consecutive offsets with the same state, which Kafka calls a state batch."""
 
     first_offset: int
@@ -57,11 +57,11 @@ class ShareState(NamedTuple):
     start_offset: int = UNSET
     delivery_complete_count: int = UNSET
     """The number of finished records above `start_offset`."""
-    runs: Sequence[Run] = ()
+    runs: Sequence[StateRun] = ()
 
     @classmethod
     def of(cls, numbers: Mapping[str, int], runs: Iterable[Iterable[int]]) -> ShareState:
-        return cls(runs=[Run(*run) for run in runs], **numbers)
+        return cls(runs=[StateRun(*run) for run in runs], **numbers)
 
 
 class StateOperation(Enum):
@@ -82,7 +82,7 @@ class StateCall(NamedTuple):
     state: ShareState = ShareState()
 
 
-def merge_runs(stored: Sequence[Run], changes: Iterable[Run], start_offset: int) -> list[Run]:
+def merge_runs(stored: Sequence[StateRun], changes: Iterable[StateRun], start_offset: int) -> list[StateRun]:
     """Apply changes to ordered, disjoint runs, and drop what lies below `start_offset`.
 
     The higher delivery count wins, then the higher state, so repeated and reordered writes have the same result.
@@ -99,8 +99,8 @@ def merge_runs(stored: Sequence[Run], changes: Iterable[Run], start_offset: int)
     return runs
 
 
-def _overlay(touched: Sequence[Run], change: Run) -> list[Run]:
-    merged: list[Run] = []
+def _overlay(touched: Sequence[StateRun], change: StateRun) -> list[StateRun]:
+    merged: list[StateRun] = []
     first, last, state, count = change
     for old_first, old_last, old_state, old_count in touched:
         if (old_count, old_state) > (count, state):
@@ -115,9 +115,9 @@ def _overlay(touched: Sequence[Run], change: Run) -> list[Run]:
     return merged
 
 
-def append_run(runs: list[Run], first: int, last: int, state: int, count: int) -> None:
+def append_run(runs: list[StateRun], first: int, last: int, state: int, count: int) -> None:
     """Append a run unless it is empty, extending the previous one if possible."""
     if first <= last:
         if runs and runs[-1][1:] == (first - 1, state, count):
             first = runs.pop().first_offset
-        runs.append(Run(first, last, state, count))
+        runs.append(StateRun(first, last, state, count))

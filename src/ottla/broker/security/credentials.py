@@ -21,7 +21,7 @@ from ottla.broker.security.delegation_tokens import DelegationTokens
 from ottla.clock import Clock
 from ottla.config.values import ConfigError
 from ottla.security.sasl.exchange import Identity
-from ottla.security.sasl.scram import HASHES, MIN_ITERATIONS, RANDOM_BYTES, ScramCredential, salt_password
+from ottla.security.sasl.scram import HASHES, MIN_ITERATIONS, RANDOM_BYTES, ScramVerifier, salt_password
 
 INITIAL_USERS: Final = "ottla.scram.initial.users"
 
@@ -38,11 +38,11 @@ class MetadataCredentials:
         self._metadata = metadata
         self._tokens = DelegationTokens(metadata, clock)
 
-    def user(self, mechanism: str, name: str) -> ScramCredential | None:
+    def user(self, mechanism: str, name: str) -> ScramVerifier | None:
         record = self._metadata.view.scram_users.of(name).get(_mechanism_id(mechanism))
         if record is None:
             return None
-        return ScramCredential(record.salt, record.iterations, record.stored_key, record.server_key)
+        return ScramVerifier(record.salt, record.iterations, record.stored_key, record.server_key)
 
     def token(self, token_id: str) -> tuple[Identity, str] | None:
         token = self._tokens.find_valid(token_id)

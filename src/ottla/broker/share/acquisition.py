@@ -13,10 +13,10 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from ottla.broker.runtime.share_state import Run
-from ottla.broker.share.log_reader import BASE_OFFSET, Chunk
+from ottla.broker.runtime.share_state import StateRun
+from ottla.broker.share.log_reader import BASE_OFFSET, ShareChunk
 from ottla.broker.share.settings import Rules
-from ottla.broker.share.window import Span, Window
+from ottla.broker.share.window import OffsetSpan, Window
 
 MIN_SUSPECT_COUNT: Final = 2
 UNLIMITED: Final = 1 << 62
@@ -62,7 +62,7 @@ def plan(window: Window, demand: Demand, rules: Rules) -> Plan:
     return Plan(ranges, budget if free > 0 else 0)
 
 
-def _throttled_limit(spans: Sequence[Span], suspect_count: int, delivery_limit: int) -> int:
+def _throttled_limit(spans: Sequence[OffsetSpan], suspect_count: int, delivery_limit: int) -> int:
     """Return how many of a lot's available records may be delivered together."""
     before = limit = 0
     for span in spans:
@@ -75,7 +75,7 @@ def _throttled_limit(spans: Sequence[Span], suspect_count: int, delivery_limit: 
     return limit
 
 
-def acquire(window: Window, planned: Plan, chunk: Chunk, demand: Demand, expires_at: float) -> list[Run]:
+def acquire(window: Window, planned: Plan, chunk: ShareChunk, demand: Demand, expires_at: float) -> list[StateRun]:
     """Lock the planned offsets that `chunk` covers. Aborted records are archived instead."""
     ranges = [range(one.start, min(one.stop, chunk.stop)) for one in planned.ranges]
     if planned.new_count and chunk.stop > window.end_offset:
@@ -87,7 +87,7 @@ def acquire(window: Window, planned: Plan, chunk: Chunk, demand: Demand, expires
     return [run for one in ranges for run in window.lock(one.start, one.stop, demand.member_id, expires_at)]
 
 
-def _add_lots(window: Window, wanted_stop: int, chunk: Chunk, demand: Demand) -> list[range]:
+def _add_lots(window: Window, wanted_stop: int, chunk: ShareChunk, demand: Demand) -> list[range]:
     """Extend the window to a batch boundary, and return the ranges to acquire."""
     batches = chunk.batches
     count = bisect_right(batches, wanted_stop - 1, key=BASE_OFFSET)

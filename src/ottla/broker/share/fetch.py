@@ -15,7 +15,7 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise
 from ottla.broker.share.acquisition import Demand
 from ottla.broker.share.manager import PartitionId, ShareManager, ShareSession
-from ottla.broker.share.share_partition import Delivery, SharePartition
+from ottla.broker.share.share_partition import AcquiredBatches, SharePartition
 from ottla.errors import KafkaError
 
 LOAD_WAIT_MS: Final = 500
@@ -23,7 +23,7 @@ LOAD_WAIT_MS: Final = 500
 MAX_UNKNOWN_PARTITIONS: Final = 1_000
 """A session with more is closed, since it could otherwise grow without limit."""
 
-Results = dict[PartitionId, Delivery | KafkaError]
+Results = dict[PartitionId, AcquiredBatches | KafkaError]
 
 
 class ShareFetch:
@@ -94,7 +94,7 @@ class ShareFetch:
                 if self._is_wanted:
                     self._shares[partition_id] = self._manager.load(self._session, partition, is_new=is_new)
                     if is_new:
-                        self._results[partition_id] = Delivery()
+                        self._results[partition_id] = AcquiredBatches()
             except KafkaError as error:
                 self._results[partition_id] = error.with_traceback(None)
             if len(entries) > 1:
@@ -148,7 +148,7 @@ class ShareFetch:
     def _update_session(self) -> None:
         unknown = 0
         for (topic_id, number), result in self._results.items():
-            if isinstance(result, Delivery) and result.acquired:
+            if isinstance(result, AcquiredBatches) and result.acquired:
                 self._session.partitions.pop((topic_id, number), None)
             has_failed = self._session.partitions[topic_id, number] = isinstance(result, KafkaError)
             if has_failed:

@@ -21,7 +21,7 @@ _NEXT_OFFSET: Final = attrgetter("next_offset")
 _SIZE: Final = attrgetter("size_in_bytes")
 
 
-class Chunk(NamedTuple):
+class ShareChunk(NamedTuple):
     """Consecutive batches, their bytes, the offset after them, and the offsets of aborted batches."""
 
     batches: Batches
@@ -46,7 +46,7 @@ class LogReader:
         self._batch_bytes = FIRST_READ_BYTES
         self._is_warmed = False
 
-    def read(self, start: int, stop: int, max_bytes: int, isolation: IsolationLevel) -> Chunk:
+    def read(self, start: int, stop: int, max_bytes: int, isolation: IsolationLevel) -> ShareChunk:
         """Read at least one batch, if there is any, and more until `stop` or `max_bytes`.
 
         Raises:
@@ -76,7 +76,7 @@ class LogReader:
             left_bytes, offset = left_bytes - size, found[-1].next_offset
             self._bytes_per_offset = size / max(1, offset - found[0].base_offset)
             self._batch_bytes = size // len(found)
-        return Chunk(batches, parts[0] if len(parts) == 1 else memoryview(b"".join(parts)), offset, aborted)
+        return ShareChunk(batches, parts[0] if len(parts) == 1 else memoryview(b"".join(parts)), offset, aborted)
 
     def _warm(self, read: PartitionRead) -> Ticket | None:
         """Start loading a cold read into the page cache. The next read proceeds regardless, to ensure progress."""

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from ottla.broker.groups.group_settings import GroupSettings
+from ottla.broker.groups.group_settings import LiveGroupSettings
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.purgatory import Purgatory
 from ottla.broker.runtime.share_state import ShareKey
@@ -67,7 +67,7 @@ class ShareManager:
         self.purgatory: Purgatory[SharePartition] = Purgatory(broker.timers)
         self.session_count = 0
         self.broker = broker
-        self.settings = GroupSettings(broker.image, broker.metadata.settings)
+        self.settings = LiveGroupSettings(broker.image, broker.metadata.settings)
         self._groups: dict[str, _Group] = {}
         self._by_connection: dict[object, dict[ShareSession, None]] = {}  # dicts as ordered sets
         self._by_partition: dict[Partition, dict[SharePartition, None]] = {}

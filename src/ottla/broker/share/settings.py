@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from ottla.broker.groups.group_settings import SHARE_VERSION, GroupSettings
+from ottla.broker.groups.group_settings import SHARE_VERSION, LiveGroupSettings
 from ottla.broker.metadata.image import MetadataView
 from ottla.config.group_settings import DEAD_LETTER_TOPIC
 from ottla.config.resource_type import ResourceType
@@ -28,7 +28,7 @@ class Rules(NamedTuple):
 class GroupRules:
     """One group's rules, parsed again when its settings change. The broker's defaults for them are static."""
 
-    def __init__(self, group_id: str, view: MetadataView, settings: GroupSettings) -> None:
+    def __init__(self, group_id: str, view: MetadataView, settings: LiveGroupSettings) -> None:
         self._group_id = group_id
         self._view = view
         self._settings = settings

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from ottla.broker.runtime.shards import ShardLog
-from ottla.broker.runtime.share_state import UNSET, Run, ShareKey, ShareState, merge_runs
+from ottla.broker.runtime.share_state import UNSET, ShareKey, ShareState, StateRun, merge_runs
 from ottla.broker.runtime.time_slices import Steps
 from ottla.clock import Clock
 from ottla.config.current_config import CurrentConfig
@@ -38,7 +38,7 @@ class ShareServices(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Entry:
+class _StateEntry:
     state: ShareState
     snapshot_epoch: int = 0
     created_ms: int = 0
@@ -54,7 +54,7 @@ class ShareShard:
     def __init__(self, log: ShardLog, services: ShareServices) -> None:
         self.log = log
         self._services = services
-        self._entries: dict[ShareKey, _Entry] = {}
+        self._entries: dict[ShareKey, _StateEntry] = {}
         self._record_count = 0
         self._end_offset = 0
         self._obsolete_below = 0  # until those records are deleted
@@ -84,7 +84,9 @@ class ShareShard:
     def _snapshot(self, key: ShareKey, state: ShareState) -> None:
         now_ms = self._services.clock.wall_ms()
         old = self._entries.get(key)
-        entry = _Entry(state, 0, now_ms) if old is None else _Entry(state, old.snapshot_epoch + 1, old.created_ms)
+        entry = (
+            _StateEntry(state, 0, now_ms) if old is None else _StateEntry(state, old.snapshot_epoch + 1, old.created_ms)
+        )
         entry.is_used = self.is_used(key)
         value = stored.ShareSnapshotValue(
             snapshot_epoch=entry.snapshot_epoch,
@@ -165,9 +167,9 @@ class ShareShard:
             key, value = ShareKey(record.key.group_id, TopicId(record.key.topic_id), record.key.partition), record.value
             if isinstance(value, stored.ShareSnapshotValue):
                 state = _merged(ShareState(value.state_epoch), _change_of(value))
-                self._entries[key] = _Entry(state, value.snapshot_epoch, value.create_timestamp)
+                self._entries[key] = _StateEntry(state, value.snapshot_epoch, value.create_timestamp)
             elif isinstance(value, stored.ShareUpdateValue):
-                entry = self._entries.setdefault(key, _Entry(ShareState()))
+                entry = self._entries.setdefault(key, _StateEntry(ShareState()))
                 entry.state = _merged(entry.state, _change_of(value))
                 entry.updates += 1
                 entry.is_used = True
@@ -187,7 +189,9 @@ def _merged(state: ShareState, change: ShareState) -> ShareState:
 
 
 def _change_of(value: stored.ShareSnapshotValue | stored.ShareUpdateValue) -> ShareState:
-    runs = [Run(it.first_offset, it.last_offset, it.delivery_state, it.delivery_count) for it in value.state_batches]
+    runs = [
+        StateRun(it.first_offset, it.last_offset, it.delivery_state, it.delivery_count) for it in value.state_batches
+    ]
     return ShareState(UNSET, value.leader_epoch, value.start_offset, value.delivery_complete_count, runs)
 
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.deadlines import Deadline
-from ottla.broker.runtime.share_state import ACQUIRED, UNSET, Run, ShareKey, ShareState, StateCall, StateOperation
+from ottla.broker.runtime.share_state import ACQUIRED, UNSET, ShareKey, ShareState, StateCall, StateOperation, StateRun
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import when_available
 from ottla.broker.share import acquisition
@@ -33,11 +33,11 @@ from ottla.model import IsolationLevel
 _log = logging.getLogger(__name__)
 
 
-class Delivery(NamedTuple):
+class AcquiredBatches(NamedTuple):
     """Whole batches, and which of their offsets were acquired."""
 
     records: bytes | memoryview = b""
-    acquired: Sequence[Run] = ()
+    acquired: Sequence[StateRun] = ()
 
 
 class SharePartition:
@@ -156,7 +156,7 @@ class SharePartition:
         read.release()
         return at_most if read.is_behind or read.pending else max(read.size_bytes, read.available_bytes)
 
-    def acquire(self, demand: Demand, rules: Rules, *, is_first: bool) -> Delivery | None:
+    def acquire(self, demand: Demand, rules: Rules, *, is_first: bool) -> AcquiredBatches | None:
         """Lock records, after `can_deliver`. Only the response's first batch may exceed the byte limit.
 
         Returns None if it only skipped offsets or started to load them. Raises the errors of the log.
@@ -170,7 +170,7 @@ class SharePartition:
         finally:
             self._store()
 
-    def _acquire(self, demand: Demand, rules: Rules, is_first: bool) -> Delivery | None:
+    def _acquire(self, demand: Demand, rules: Rules, is_first: bool) -> AcquiredBatches | None:
         window, start = self._window, self._window.next_offset()
         if start < (log_start := self.partition.offsets().log_start_offset):
             window.skip_to(log_start)
@@ -186,11 +186,11 @@ class SharePartition:
             window.archive(start, first_offset)
             return None
         if len(chunk.data) > demand.max_bytes and not is_first:
-            return Delivery()
+            return AcquiredBatches()
         expires_at = self._broker.clock.monotonic() + rules.lock_ms / 1000
         runs = acquisition.acquire(window, plan, chunk, demand, expires_at)
         self._expire_by(expires_at)
-        return Delivery(chunk.bytes_of(runs[0].first_offset, runs[-1].last_offset), runs) if runs else None
+        return AcquiredBatches(chunk.bytes_of(runs[0].first_offset, runs[-1].last_offset), runs) if runs else None
 
     def acknowledge(self, member_id: str, batches: Sequence[Acknowledgement], rules: Rules) -> Outcome:
         """Apply acknowledgements and start storing them. Raises as `Window.acknowledge`."""

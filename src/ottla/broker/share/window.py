@@ -13,7 +13,15 @@ from itertools import groupby, islice
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from ottla.broker.runtime.share_state import ACKNOWLEDGED, ACQUIRED, ARCHIVED, ARCHIVING, AVAILABLE, Run, append_run
+from ottla.broker.runtime.share_state import (
+    ACKNOWLEDGED,
+    ACQUIRED,
+    ARCHIVED,
+    ARCHIVING,
+    AVAILABLE,
+    StateRun,
+    append_run,
+)
 from ottla.broker.share.settings import Rules
 from ottla.errors import InvalidRecordState, InvalidRequest
 from ottla.model import AcknowledgeType
@@ -24,7 +32,7 @@ _START: Final = attrgetter("start")
 
 
 @dataclass(slots=True)
-class Span:
+class OffsetSpan:
     """The offsets from `start` up to `stop`. A lot was first delivered together, and is redelivered together."""
 
     start: int
@@ -65,13 +73,13 @@ class Window:
         "start_offset",
     )
 
-    def __init__(self, start_offset: int, stored: Sequence[Run] = ()) -> None:
+    def __init__(self, start_offset: int, stored: Sequence[StateRun] = ()) -> None:
         self.start_offset = self.end_offset = self._search_from = start_offset
         self.complete_count = 0
-        self.changes: list[Run] = []
+        self.changes: list[StateRun] = []
         self.has_dead_letters = any(run.delivery_state == ARCHIVING for run in stored)
         """Set whenever records become `ARCHIVING`."""
-        self._spans: list[Span] = []
+        self._spans: list[OffsetSpan] = []
         for first, last, state, count in stored:
             self.extend(first, is_lot=False)
             if self.extend(last + 1, is_lot=False):
@@ -86,23 +94,23 @@ class Window:
             self._search_from = next((span.start for span in self.available()), self.end_offset)
         return self._search_from
 
-    def available(self) -> Iterator[Span]:
+    def available(self) -> Iterator[OffsetSpan]:
         return (span for span in islice(self._spans, self._index(self._search_from), None) if span.state == AVAILABLE)
 
-    def in_state(self, state: int) -> Iterator[Span]:
+    def in_state(self, state: int) -> Iterator[OffsetSpan]:
         return (span for span in self._spans if span.state == state)
 
     def extend(self, stop: int, *, is_lot: bool = True) -> bool:
         """Add available offsets up to `stop`, and return whether there were any."""
         start = self.end_offset
         if stop > start:
-            self._spans.append(Span(start, stop, range(start, stop) if is_lot else NO_LOT))
+            self._spans.append(OffsetSpan(start, stop, range(start, stop) if is_lot else NO_LOT))
             self.end_offset = stop
         return stop > start
 
-    def lock(self, start: int, stop: int, owner: str, expires_at: float) -> list[Run]:
+    def lock(self, start: int, stop: int, owner: str, expires_at: float) -> list[StateRun]:
         """Acquire the available offsets in a range."""
-        acquired: list[Run] = []
+        acquired: list[StateRun] = []
         for span in self._cut(start, stop):
             if span.state == AVAILABLE:
                 span.state, span.owner, span.expires_at = ACQUIRED, owner, expires_at
@@ -117,7 +125,7 @@ class Window:
             InvalidRecordState: The member does not hold a record, or may not renew it.
             InvalidRequest: An offset was never delivered.
         """
-        decided: list[tuple[Span, int]] = []
+        decided: list[tuple[OffsetSpan, int]] = []
         for batch in batches:
             if batch.last_offset < self.start_offset:
                 continue
@@ -134,7 +142,7 @@ class Window:
                 self._settle(span, _state_after(kind, span, rules))
         self._advance()
 
-    def _held_spans(self, owner: str, batch: Acknowledgement, rules: Rules) -> Iterator[tuple[Span, int]]:
+    def _held_spans(self, owner: str, batch: Acknowledgement, rules: Rules) -> Iterator[tuple[OffsetSpan, int]]:
         for start, stop, kind in batch.pieces():
             for span in self._cut(start, stop):
                 if span.state != ACQUIRED or span.owner != owner:
@@ -143,7 +151,7 @@ class Window:
                     raise InvalidRecordState("the group's share.renew.acknowledge.enable is false")
                 yield span, kind
 
-    def release(self, is_released: Callable[[Span], bool], rules: Rules) -> None:
+    def release(self, is_released: Callable[[OffsetSpan], bool], rules: Rules) -> None:
         """End locks that have expired or whose owner is gone."""
         for span in filter(is_released, self.in_state(ACQUIRED)):
             self._settle(span, _state_after(AcknowledgeType.RELEASE, span, rules))
@@ -164,7 +172,7 @@ class Window:
                 self._settle(span, ARCHIVED)
         self._advance()
 
-    def _settle(self, span: Span, state: int) -> None:
+    def _settle(self, span: OffsetSpan, state: int) -> None:
         span.state = state
         append_run(self.changes, span.start, span.stop - 1, state, span.delivery_count)
         if state == AVAILABLE:
@@ -188,7 +196,7 @@ class Window:
     def _index(self, offset: int) -> int:
         return max(0, bisect_right(self._spans, offset, key=_START) - 1)
 
-    def _cut(self, start: int, stop: int) -> list[Span]:
+    def _cut(self, start: int, stop: int) -> list[OffsetSpan]:
         """Return the spans of a range, splitting those that cross its ends."""
         return self._spans[self._split(start) : self._split(stop)] if start < stop else []
 
@@ -206,7 +214,7 @@ class Window:
         return index + 1
 
 
-def _state_after(kind: int, span: Span, rules: Rules) -> int:
+def _state_after(kind: int, span: OffsetSpan, rules: Rules) -> int:
     if kind == AcknowledgeType.ACCEPT:
         return ACKNOWLEDGED
     if kind == AcknowledgeType.RELEASE and span.delivery_count < rules.delivery_limit:

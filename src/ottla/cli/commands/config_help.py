@@ -10,7 +10,7 @@ from ottla.config.documentation import sentence
 from ottla.config.reference import SECTIONS, facts
 
 
-class Explained(NamedTuple):
+class SettingHelp(NamedTuple):
     """The description of one setting."""
 
     name: str
@@ -19,10 +19,10 @@ class Explained(NamedTuple):
     documentation: str
 
 
-def explained(pattern: str) -> Iterator[Explained]:
+def explained(pattern: str) -> Iterator[SettingHelp]:
     """Yield the settings of every scope whose names match, in the order of the reference page."""
     for _, _, scope, table in SECTIONS:
         for name, setting in table.items():
             if fnmatchcase(name, pattern):
                 summary = "; ".join(facts(setting)).replace("`", "")
-                yield Explained(name, scope.value, summary, sentence(scope, name) or "")
+                yield SettingHelp(name, scope.value, summary, sentence(scope, name) or "")

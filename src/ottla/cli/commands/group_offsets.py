@@ -13,7 +13,14 @@ from ottla.cli.common.options import bootstrap_option, cluster_settings, example
 from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, report_changes, run, say
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, GroupDescription
-from ottla.client.admin.offset_reset import Change, ResetRefused, ResetTarget, TopicRequired, apply_reset, plan_reset
+from ottla.client.admin.offset_reset import (
+    PlannedOffset,
+    ResetRefused,
+    ResetTarget,
+    TopicRequired,
+    apply_reset,
+    plan_reset,
+)
 from ottla.clock import SystemClock
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
@@ -95,7 +102,7 @@ def _parse_target(text: str) -> ResetTarget:
 
 
 def _print_changes(
-    changes: Sequence[Change], results: Mapping[TopicPartition, KafkaError | None], *, as_json: bool
+    changes: Sequence[PlannedOffset], results: Mapping[TopicPartition, KafkaError | None], *, as_json: bool
 ) -> None:
     if as_json:
         print_json(

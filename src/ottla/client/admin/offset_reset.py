@@ -31,14 +31,14 @@ class ResetTarget:
     text: str
     timestamp_ms: int | None = None
 
-    def in_partition(self, row: PartitionLag, at_time: int | None) -> Change:
+    def in_partition(self, row: PartitionLag, at_time: int | None) -> PlannedOffset:
         """Resolve the target for one partition. `at_time` is the offset found for the timestamp, if any.
 
         Raises `ResetRefused` for a relative shift without a committed offset.
         """
         beginning, end = row.beginning or 0, row.high_watermark or 0
         if self.text in ("start", "end"):
-            return Change(row, beginning if self.text == "start" else end)
+            return PlannedOffset(row, beginning if self.text == "start" else end)
         if self.timestamp_ms is not None:
             return _clamp(row, end, "has no record at or after that time") if at_time is None else _clamp(row, at_time)
         if self.text[0] not in "+-":
@@ -48,7 +48,7 @@ class ResetTarget:
         return _clamp(row, row.committed + int(self.text))
 
 
-class Change(NamedTuple):
+class PlannedOffset(NamedTuple):
     """A partition's new offset, with a remark if it differs from the requested one."""
 
     row: PartitionLag
@@ -56,19 +56,19 @@ class Change(NamedTuple):
     remark: str | None = None
 
 
-def _clamp(row: PartitionLag, offset: int, remark: str | None = None) -> Change:
+def _clamp(row: PartitionLag, offset: int, remark: str | None = None) -> PlannedOffset:
     """Clamp an offset to the log's range."""
     beginning, end = row.beginning or 0, row.high_watermark or 0
     if offset < beginning:
-        return Change(row, beginning, f"begins at {beginning}, and {offset} is before that")
+        return PlannedOffset(row, beginning, f"begins at {beginning}, and {offset} is before that")
     if offset > end:
-        return Change(row, end, f"ends at {end}, and {offset} is after that")
-    return Change(row, offset, remark)
+        return PlannedOffset(row, end, f"ends at {end}, and {offset} is after that")
+    return PlannedOffset(row, offset, remark)
 
 
 async def plan_reset(
     admin: Admin, name: str, to: ResetTarget, topics: Sequence[str], partitions: Sequence[int]
-) -> list[Change]:
+) -> list[PlannedOffset]:
     """Return a group's new offsets without changing any. Empty `topics` or `partitions` select all.
 
     Raises `ResetRefused` or `KafkaError`.

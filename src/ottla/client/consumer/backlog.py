@@ -29,7 +29,7 @@ class Poll(Protocol):
     async def __call__(self, take: Callable[[], T | None], timeout_ms: int | None) -> T | None: ...
 
 
-class Reader(Protocol):
+class BacklogReader(Protocol):
     """The public calls of `Consumer` that a backlog uses."""
 
     async def end_offsets(self, partitions: Iterable[TopicPartition]) -> Mapping[TopicPartition, int]: ...
@@ -48,7 +48,7 @@ class Backlog:
 
     def __init__(
         self,
-        consumer: Reader,
+        consumer: BacklogReader,
         subscription: Subscription,
         collector: FetchCollector,
         *,

@@ -19,7 +19,14 @@ from ottla.client.group.classic import ClassicMembership
 from ottla.client.group.consumer import ConsumerMembership
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.gate import PollGate
-from ottla.client.group.membership import CLASSIC, Committed, GroupSettings, Membership, Partitions, RebalanceListener
+from ottla.client.group.membership import (
+    CLASSIC,
+    Committed,
+    GroupMembership,
+    GroupSettings,
+    Partitions,
+    RebalanceListener,
+)
 from ottla.client.group.offsets import (
     NON_MEMBER,
     GroupMetadata,
@@ -83,7 +90,7 @@ class GroupConsumer:
         self._link = CoordinatorLink(cluster, settings.group_id)
         self._gate = PollGate(wake, settings.max_poll_interval_ms)
         self._listener = RebalanceListener()
-        self._membership: Membership | None = None
+        self._membership: GroupMembership | None = None
         self._task: asyncio.Task[None] | None = None
         self._failure: BaseException | None = None
         self._commit_timer: asyncio.TimerHandle | None = None

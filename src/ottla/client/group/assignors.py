@@ -18,7 +18,7 @@ from ottla.model import TopicPartition
 
 
 @dataclass(frozen=True, slots=True)
-class GroupMember:
+class SubscribedMember:
     """A member's subscription, with the partitions that it owned in `generation_id`."""
 
     topics: Sequence[str]
@@ -27,7 +27,7 @@ class GroupMember:
     generation_id: int = -1
 
 
-Members = Mapping[str, GroupMember]
+Members = Mapping[str, SubscribedMember]
 PartitionCounts = Mapping[str, int]
 """The partition count of each existing topic."""
 Assignment = dict[str, list[TopicPartition]]
@@ -70,7 +70,7 @@ def _subscribers(members: Members, topic: str) -> list[str]:
     return sorted(wanting, key=lambda member_id: _order(member_id, members[member_id]))
 
 
-def _order(member_id: str, member: GroupMember) -> tuple[bool, str]:
+def _order(member_id: str, member: SubscribedMember) -> tuple[bool, str]:
     """Sort static members first, by instance id, so that their order survives restarts."""
     return member.instance_id is None, member_id if member.instance_id is None else member.instance_id
 

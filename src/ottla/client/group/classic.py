@@ -13,10 +13,10 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ottla.client.errors import raise_error
-from ottla.client.group.assignors import ASSIGNORS, GroupMember, is_cooperative
+from ottla.client.group.assignors import ASSIGNORS, SubscribedMember, is_cooperative
 from ottla.client.group.coordinator import GROUP_CHANNEL, CoordinatorLink
 from ottla.client.group.gate import PollGate
-from ottla.client.group.membership import Assigner, GroupSettings, Membership, race
+from ottla.client.group.membership import Assigner, GroupMembership, GroupSettings, race
 from ottla.client.group.offsets import MemberIdentity, topic_id_of
 from ottla.client.metadata import by_topic
 from ottla.config.values import INT32_MAX
@@ -72,7 +72,7 @@ class TopicShape(NamedTuple):
     partitions: int
 
 
-class ClassicMembership(Membership):
+class ClassicMembership(GroupMembership):
     """A member of a classic group."""
 
     def __init__(
@@ -361,7 +361,7 @@ class ClassicMembership(Membership):
         await self._gate.submit(change)
 
 
-def _read_member(row: JoinGroupResponseMember | DescribedGroupMember, metadata: bytes) -> GroupMember:
+def _read_member(row: JoinGroupResponseMember | DescribedGroupMember, metadata: bytes) -> SubscribedMember:
     """Decode a member's subscription. Raises `InconsistentGroupProtocol` if it is malformed."""
     try:
         subscription = decode_versioned(ConsumerProtocolSubscription, metadata)
@@ -370,7 +370,7 @@ def _read_member(row: JoinGroupResponseMember | DescribedGroupMember, metadata: 
             f"the subscription of member {row.member_id} cannot be read: {error}"
         ) from error
     owned = [TopicPartition(one.topic, number) for one in subscription.owned_partitions for number in one.partitions]
-    return GroupMember(subscription.topics, row.group_instance_id, owned, subscription.generation_id)
+    return SubscribedMember(subscription.topics, row.group_instance_id, owned, subscription.generation_id)
 
 
 def _encode_assignment(partitions: Iterable[TopicPartition]) -> bytes:

@@ -15,7 +15,7 @@ from uuid import uuid4
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import GROUP_CHANNEL, CoordinatorLink
 from ottla.client.group.gate import PollGate
-from ottla.client.group.membership import Assigner, GroupSettings, Membership, Partitions, race, wait_for_event
+from ottla.client.group.membership import Assigner, GroupMembership, GroupSettings, Partitions, race, wait_for_event
 from ottla.client.group.offsets import MemberIdentity
 from ottla.errors import KafkaError, UnreleasedInstanceId
 from ottla.model import TopicId, TopicPartition, format_uuid
@@ -33,7 +33,7 @@ FIRST_INTERVAL_MS: Final = 1_000
 """The heartbeat interval until the coordinator sets one."""
 
 
-class ConsumerMembership(Membership):
+class ConsumerMembership(GroupMembership):
     """A member of a KIP-848 group."""
 
     def __init__(

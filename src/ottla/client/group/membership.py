@@ -144,7 +144,7 @@ class Assigner(Protocol):
         """Have the next poll raise an error."""
 
 
-class Membership(ABC):
+class GroupMembership(ABC):
     """A member of a group. Heartbeats, rebalances and the poll timeout are separate tasks, so none delays another."""
 
     def __init__(

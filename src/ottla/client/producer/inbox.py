@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batching import max_record_bytes
-from ottla.client.producer.router import OutgoingRecord, Router
+from ottla.client.producer.router import OutgoingRecord, RecordRouter
 from ottla.errors import KafkaError
 
 MAX_INBOX_BYTES: Final = 1 << 20
@@ -29,7 +29,7 @@ def size_of(record: OutgoingRecord) -> int:
 class Inbox:
     """The records that the loop has not seen yet. `schedule` makes it call `drain`."""
 
-    def __init__(self, router: Router, accumulator: Accumulator, schedule: Callable[[], object]) -> None:
+    def __init__(self, router: RecordRouter, accumulator: Accumulator, schedule: Callable[[], object]) -> None:
         self.records: deque[OutgoingRecord] = deque()
         self.backlog_bytes = 0
         """The size of the records that the loop has taken, but could not put into a batch yet."""

@@ -31,7 +31,7 @@ from ottla.client.producer.batching import ProducerBatch
 from ottla.client.producer.delivery import Delivery, RecordMetadata, Written
 from ottla.client.producer.failures import MAX_FAILED_BATCHES, Failures, first_unreported, records_text  # noqa: F401
 from ottla.client.producer.idempotence import Sequencing
-from ottla.client.producer.router import LAST_TIMESTAMP_MS, OutgoingRecord, Router, TopicQueues  # noqa: F401
+from ottla.client.producer.router import LAST_TIMESTAMP_MS, OutgoingRecord, RecordRouter, TopicQueues  # noqa: F401
 from ottla.client.producer.sender import Sender, SenderSettings
 from ottla.client.producer.serializing import TopicSerializers, split
 from ottla.client.serializers import PreparedSerializer, Serializer, checked
@@ -179,7 +179,7 @@ class Producer:
             self._transactions,
             self._on_failure,
         )
-        self._router = Router(
+        self._router = RecordRouter(
             self._cluster.topics,
             self._cluster.loop_guard,
             self._accumulator,
@@ -346,7 +346,7 @@ class Producer:
     async def _send_in_steps(
         self, topic: str, value: Any, key: Any, partition: int | None, headers: HeadersLike, timestamp_ms: int | None
     ) -> Delivery:
-        """`Router.send` with what may have to happen between its steps."""
+        """`RecordRouter.send` with what may have to happen between its steps."""
         self._cluster.check_loop()
         transactions = self._transactions
         transaction = 0 if transactions is None else transactions.start_send()

@@ -89,7 +89,7 @@ class TopicQueues:
         return self.sticky.draw(partitions, [self.queues[partition].length for partition in partitions])
 
 
-class Router:
+class RecordRouter:
     """Puts the records of one producer into batches. `metadata` is the cluster's cache of topics."""
 
     def __init__(

@@ -68,7 +68,7 @@ Discard = Callable[[KafkaError], Awaitable[None]]
 """Fails all incomplete batches and waits for the requests in flight."""
 
 
-class State(Enum):
+class TransactionPhase(Enum):
     """The phase of a transactional producer. Values are used in error messages."""
 
     READY = "no transaction is open; use `producer.transaction()`"
@@ -79,7 +79,7 @@ class State(Enum):
     FAILED = "the producer has failed"
 
 
-_WRITABLE: Final = (State.OPEN, State.FLUSHING)
+_WRITABLE: Final = (TransactionPhase.OPEN, TransactionPhase.FLUSHING)
 
 
 class TransactionManager:
@@ -88,7 +88,7 @@ class TransactionManager:
     def __init__(
         self, cluster: Cluster, transactional_id: str, timeout_ms: int, sequencing: Sequencing, wake: Callable[[], None]
     ) -> None:
-        self.state = State.READY
+        self.state = TransactionPhase.READY
         self.error: KafkaError | None = None
         """Why the transaction can only be aborted or, in state FAILED, why the producer is unusable."""
         self.number = 0
@@ -119,9 +119,9 @@ class TransactionManager:
 
     # ---- state
 
-    def _require(self, action: str, *states: State) -> None:
+    def _require(self, action: str, *states: TransactionPhase) -> None:
         """Raise the producer's fatal error, or `RuntimeError` unless it is in one of `states`."""
-        if self.state is State.FAILED:
+        if self.state is TransactionPhase.FAILED:
             self._raise_error()
         if self.state not in states:
             raise RuntimeError(f"cannot {action}: {self.state.value}")
@@ -129,7 +129,7 @@ class TransactionManager:
     @property
     def is_forgotten(self) -> bool:
         """Whether the open transaction could commit, but the application has not tried to end it."""
-        return self.state is State.OPEN and self.error is None and not self._is_abandoned
+        return self.state is TransactionPhase.OPEN and self.error is None and not self._is_abandoned
 
     def start_send(self) -> int:
         """Make the commit wait until `end_send`, and return the transaction's number."""
@@ -140,13 +140,13 @@ class TransactionManager:
     def open_number(self) -> int:
         """Return the number of the open transaction, or raise if there is none. Any thread may call this."""
         number = self.number
-        if self.state is not State.OPEN:
-            self._require("send", State.OPEN)
+        if self.state is not TransactionPhase.OPEN:
+            self._require("send", TransactionPhase.OPEN)
         return number
 
     def is_open(self, number: int) -> bool:
         """Return whether transaction `number` has begun, and its end has not."""
-        return number == self.number and self.state is State.OPEN
+        return number == self.number and self.state is TransactionPhase.OPEN
 
     def end_send(self, number: int) -> None:
         if number == self.number:
@@ -179,8 +179,8 @@ class TransactionManager:
 
     def fail(self, error: KafkaError, *, is_fatal: bool = False) -> None:
         """Record an error after which the transaction must not commit."""
-        if self.state is not State.FAILED and (is_fatal or isinstance(error, FATAL_ERRORS)):
-            self.state, self.error = State.FAILED, error
+        if self.state is not TransactionPhase.FAILED and (is_fatal or isinstance(error, FATAL_ERRORS)):
+            self.state, self.error = TransactionPhase.FAILED, error
         self.error = self.error or error
         self._needs_epoch = True  # fences requests that may still be on their way, and resets the sequences
         self._wake()
@@ -188,8 +188,8 @@ class TransactionManager:
     def forget_cluster(self) -> None:
         """Let the next transaction begin with an id from the cluster that has replaced this producer's."""
         self._producer_id, self._epoch, self._needs_epoch = NO_PRODUCER_ID, NO_PRODUCER_EPOCH, True
-        self._is_orphaned = self.state is not State.READY
-        if self.state is State.COMMITTING:
+        self._is_orphaned = self.state is not TransactionPhase.READY
+        if self.state is TransactionPhase.COMMITTING:
             self.fail(CommitOutcomeUnknown("the cluster was replaced; close the producer"), is_fatal=True)
         elif self._is_orphaned:
             self.fail(TransactionAbortable("the cluster was replaced; abort the transaction and begin another"))
@@ -235,14 +235,14 @@ class TransactionManager:
     async def begin(self, discard: Discard) -> None:
         """Open a transaction, after ending an interrupted one. The coordinator learns of it on the first write."""
         async with self._lock:
-            if self._is_abandoned and self.state is State.COMMITTING:
+            if self._is_abandoned and self.state is TransactionPhase.COMMITTING:
                 await self._commit()
-            if self.state is State.ABORTING or (self._is_abandoned and self.state in _WRITABLE):
+            if self.state is TransactionPhase.ABORTING or (self._is_abandoned and self.state in _WRITABLE):
                 await self._abort(discard)
-            self._require("begin a transaction", State.READY)
+            self._require("begin a transaction", TransactionPhase.READY)
             await self.initialize()
             self.number += 1
-            self.state = State.OPEN
+            self.state = TransactionPhase.OPEN
             self._active_sends, self._is_abandoned, self._is_commit_requested = 0, False, False
 
     # ---- partitions and offsets
@@ -347,11 +347,11 @@ class TransactionManager:
     # ---- ending
 
     @asynccontextmanager
-    async def _ending(self, action: str, repeated: State) -> AsyncIterator[None]:
+    async def _ending(self, action: str, repeated: TransactionPhase) -> AsyncIterator[None]:
         """Hold the lock to end the current transaction, leaving that to the next `begin` if cancelled."""
         number = self.number
         try:
-            if repeated is State.COMMITTING:
+            if repeated is TransactionPhase.COMMITTING:
                 await asyncio.sleep(0)  # records and offsets that are scheduled as tasks belong to this transaction
             async with self._lock:
                 self._require(action, *_WRITABLE, repeated)
@@ -365,15 +365,15 @@ class TransactionManager:
     async def commit(self, flush: Callable[[], Awaitable[None]]) -> None:
         """Flush and commit, or repeat a commit whose outcome is unknown."""
         self._is_commit_requested = True
-        async with self._ending("commit", State.COMMITTING):
-            if self.state is not State.COMMITTING:
-                self.state = State.FLUSHING
+        async with self._ending("commit", TransactionPhase.COMMITTING):
+            if self.state is not TransactionPhase.COMMITTING:
+                self.state = TransactionPhase.FLUSHING
                 while self._active_sends and self.error is None:
                     self._send_ended.clear()
                     await self._send_ended.wait()
                 await flush()
                 self._raise_error()
-                self.state = State.COMMITTING
+                self.state = TransactionPhase.COMMITTING
             await self._commit()
 
     async def _commit(self) -> None:
@@ -386,7 +386,7 @@ class TransactionManager:
             # A login may be refused on a reconnect, after the coordinator has received an earlier attempt.
             if error.retriable or isinstance(error, (ClientClosed, *REFUSED_LOGIN)):
                 raise CommitOutcomeUnknown(f"the transaction may or may not be committed: {error}") from error
-            self.state = State.FLUSHING
+            self.state = TransactionPhase.FLUSHING
             self.fail(error, is_fatal=isinstance(error, InvalidProducerEpoch))
         if error is not None:
             raise error
@@ -394,15 +394,15 @@ class TransactionManager:
 
     async def abort(self, discard: Discard) -> None:
         """Drop the incomplete batches and abort."""
-        async with self._ending("abort", State.ABORTING):
+        async with self._ending("abort", TransactionPhase.ABORTING):
             await self._abort(discard)
 
     async def _abort(self, discard: Discard) -> None:
-        self.state = State.ABORTING
+        self.state = TransactionPhase.ABORTING
         await discard(TransactionAborted())
         if self._adding is not None:
             await asyncio.wait([self._adding])
-        self._require("abort", State.ABORTING)
+        self._require("abort", TransactionPhase.ABORTING)
         try:
             await self._end(commit=False)
         except KafkaError as error:
@@ -426,7 +426,7 @@ class TransactionManager:
             self._set_epoch(response.producer_id, response.producer_epoch)
 
     def _reset(self) -> None:
-        self.state, self.error, self._is_started, self._is_orphaned = State.READY, None, False, False
+        self.state, self.error, self._is_started, self._is_orphaned = TransactionPhase.READY, None, False, False
         self._added.clear()
         self._pending.clear()
 

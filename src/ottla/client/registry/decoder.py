@@ -44,7 +44,7 @@ class Undecoded(NamedTuple):
         return self.reason == NO_SCHEMA_ID
 
 
-class _Failure(NamedTuple):
+class _LookupFailure(NamedTuple):
     reason: str
     until: float
 
@@ -111,8 +111,8 @@ class RecordDecoder:
         self._context = context_prefix(context)
         self._retry_after = retry_after_ms / 1000
         self._clock = clock or SystemClock()
-        self._failures: Cache[int | str, _Failure] = Cache(registry.settings.cache_capacity)
-        self._outage: _Failure | None = None
+        self._failures: Cache[int | str, _LookupFailure] = Cache(registry.settings.cache_capacity)
+        self._outage: _LookupFailure | None = None
 
     @property
     def outage(self) -> str | None:
@@ -147,7 +147,7 @@ class RecordDecoder:
             return Undecoded(NO_SCHEMA_ID)
         schema_id, payload = named
         found = cached_schema(self._registry, schema_id, self._context) or await self._load(schema_id)
-        if isinstance(found, _Failure):
+        if isinstance(found, _LookupFailure):
             return Undecoded(found.reason, schema_id)
         schema, parsed = found
         try:
@@ -156,7 +156,7 @@ class RecordDecoder:
             return Undecoded(f"it does not match schema {schema_id}: {error}", schema_id)
         return _Reading(Decoded(value, schema_id, schema.type), parsed, payload)
 
-    async def _load(self, schema_id: int | str) -> ReadySchema | _Failure:
+    async def _load(self, schema_id: int | str) -> ReadySchema | _LookupFailure:
         for failure in (self._failures.get(schema_id), self._outage):
             if failure is not None and self._clock.monotonic() < failure.until:
                 return failure
@@ -172,8 +172,8 @@ class RecordDecoder:
         self._failures.put(schema_id, failure)
         return failure
 
-    def _failure(self, reason: str) -> _Failure:
-        return _Failure(reason, self._clock.monotonic() + self._retry_after)
+    def _failure(self, reason: str) -> _LookupFailure:
+        return _LookupFailure(reason, self._clock.monotonic() + self._retry_after)
 
 
 async def explain(decoder: RecordDecoder, record: Record, warn: Callable[[str], None] = lambda _: None) -> Record:

@@ -23,7 +23,7 @@ from ottla.client.deserializing import Deserializers, Preparations, plain_deseri
 from ottla.client.errors import ClientClosed, LockLost, NotAssigned
 from ottla.client.logs import client_logger
 from ottla.client.serializers import Deserializer, PreparedDeserializer
-from ottla.client.share.member import ShareMember
+from ottla.client.share.member import ShareGroupMember
 from ottla.client.share.records import ShareRecord, deserialize_all
 from ottla.client.validation import checked_arguments, conform, hot_path, wrong_type
 from ottla.clock import real_monotonic
@@ -68,7 +68,7 @@ class ShareConsumer:
         if not group.strip():
             raise ValueError("the share group's id must not be empty")
         self._cluster = Cluster(bootstrap, cluster)
-        self._member = ShareMember(self._cluster, group)
+        self._member = ShareGroupMember(self._cluster, group)
         self._locks = self._member.locks
         self._deserializers = plain_deserializers(key_deserializer, value_deserializer) or Preparations(
             key_deserializer, value_deserializer, self._locks.changed.set

@@ -24,7 +24,7 @@ _log = client_logger(__name__)
 
 
 @dataclass(slots=True, eq=False)
-class Lock:
+class RecordLock:
     """An acquired record. Its time counts from when the request was sent, so it expires here first."""
 
     record: ShareRecord
@@ -57,8 +57,8 @@ class Locks:
         self.changed = asyncio.Event()
         self.error: KafkaError | None = None
         """Raised by the next poll."""
-        self._held: dict[tuple[str, int, int], Lock] = {}
-        self._buffer: deque[Lock] = deque()
+        self._held: dict[tuple[str, int, int], RecordLock] = {}
+        self._buffer: deque[RecordLock] = deque()
         self._active_at = self._polled_at = real_monotonic()
         self._polls = 0
         self._was_poll_empty = True
@@ -73,7 +73,7 @@ class Locks:
         """How many records to acquire now."""
         return 0 if self._buffer or self.error else self.demand
 
-    def add(self, lock: Lock) -> None:
+    def add(self, lock: RecordLock) -> None:
         lock.received_at = real_monotonic()
         self._held[lock.record[:3]] = lock
         self._buffer.append(lock)
@@ -83,17 +83,17 @@ class Locks:
         self.error = error
         self.changed.set()
 
-    def find(self, record: ShareRecord) -> Lock | None:
+    def find(self, record: ShareRecord) -> RecordLock | None:
         """Return the lock of this delivery of a record, if it is still held."""
         lock = self._held.get(record[:3])
         return None if lock is None or lock.is_expired or lock.record.delivery_count != record.delivery_count else lock
 
-    def remove(self, lock: Lock) -> None:
+    def remove(self, lock: RecordLock) -> None:
         lock.block = None
         if self._held.get(lock.record[:3]) is lock:
             del self._held[lock.record[:3]]
 
-    def drop(self, is_lost: Callable[[Lock], bool]) -> None:
+    def drop(self, is_lost: Callable[[RecordLock], bool]) -> None:
         self._held = {key: lock for key, lock in self._held.items() if not is_lost(lock)}
 
     def _drop_expired(self) -> None:
@@ -127,11 +127,11 @@ class Locks:
                 self._buffer.appendleft(lock)
                 self.changed.set()
 
-    def start_processing(self, lock: Lock, block: object) -> None:
+    def start_processing(self, lock: RecordLock, block: object) -> None:
         lock.block = block
         self._oldest_processed = min(self._oldest_processed, lock.poll)
 
-    def unclaimed(self) -> list[Lock]:
+    def unclaimed(self) -> list[RecordLock]:
         """Return the buffered records to release because no poll is expected soon.
 
         A release uses up a delivery attempt. Only first deliveries qualify, so it cannot exhaust a record's limit.
@@ -144,7 +144,7 @@ class Locks:
         surplus = (lock for lock in self._held.values() if not lock.poll and lock.record.delivery_count == 1)
         return [lock for lock in surplus if max(self._polled_at, lock.received_at) <= cutoff]
 
-    def due_for_renewal(self) -> list[Lock]:
+    def due_for_renewal(self) -> list[RecordLock]:
         """Drop expired locks, and return those to renew because a third of their time has passed.
 
         Records returned with or after one that is being processed are waiting for it. Earlier ones were passed over.

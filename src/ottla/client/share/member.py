@@ -10,9 +10,9 @@ from typing import Any, Final
 
 from ottla.client.cluster import Cluster
 from ottla.client.group.coordinator import CoordinatorLink
-from ottla.client.share.locks import Lock, Locks
+from ottla.client.share.locks import Locks, RecordLock
 from ottla.client.share.membership import PartitionId, ShareMembership
-from ottla.client.share.session import Acknowledgement, ShareSession
+from ottla.client.share.session import PendingAcknowledgement, ShareSessionHandler
 from ottla.clock import real_monotonic
 from ottla.errors import KafkaError
 from ottla.model import AcknowledgeType, TopicPartition
@@ -22,7 +22,7 @@ TICK_SECONDS: Final = 0.2
 CLOSE_SECONDS: Final = 5.0
 
 
-class ShareMember:
+class ShareGroupMember:
     """One member of a share group."""
 
     def __init__(self, cluster: Cluster, group_id: str) -> None:
@@ -31,10 +31,10 @@ class ShareMember:
         self.fatal_error: BaseException | None = None
         self._cluster = cluster
         self._group_id = group_id
-        self._sessions: dict[int, ShareSession] = {}
+        self._sessions: dict[int, ShareSessionHandler] = {}
         self._session_tasks: set[asyncio.Task[None]] = set()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._renewing: set[Lock] = set()
+        self._renewing: set[RecordLock] = set()
 
     def subscribe(self, topics: Iterable[str]) -> None:
         self.membership.subscribe(topics)
@@ -53,21 +53,21 @@ class ShareMember:
         for session in self._sessions.values():
             session.changed.set()
 
-    async def acknowledge(self, kind: AcknowledgeType, locks: Iterable[Lock]) -> dict[Lock, KafkaError]:
+    async def acknowledge(self, kind: AcknowledgeType, locks: Iterable[RecordLock]) -> dict[RecordLock, KafkaError]:
         """Send acknowledgements, even if cancelled, and return those that the broker did not confirm."""
         sent_at = real_monotonic()
-        grouped: defaultdict[tuple[int, PartitionId], list[Lock]] = defaultdict(list)
+        grouped: defaultdict[tuple[int, PartitionId], list[RecordLock]] = defaultdict(list)
         for lock in dict.fromkeys(locks):
             grouped[lock.node_id, lock.partition].append(lock)
             if kind is not AcknowledgeType.RENEW:
                 self.locks.remove(lock)
-        sent: list[Acknowledgement] = []
+        sent: list[PendingAcknowledgement] = []
         for (node_id, partition), group in grouped.items():
             sent.append(
-                Acknowledgement(partition, kind, [range(it.record.offset, it.record.offset + 1) for it in group])
+                PendingAcknowledgement(partition, kind, [range(it.record.offset, it.record.offset + 1) for it in group])
             )
             self._sessions[node_id].acknowledge(sent[-1])
-        failed: dict[Lock, KafkaError] = {}
+        failed: dict[RecordLock, KafkaError] = {}
         for acknowledgement, group in zip(sent, grouped.values(), strict=True):
             if error := await asyncio.shield(acknowledgement.done):
                 failed |= dict.fromkeys(group, error)
@@ -110,7 +110,7 @@ class ShareMember:
     async def _release_unclaimed(self) -> None:
         await self.acknowledge(AcknowledgeType.RELEASE, self.locks.unclaimed())  # a poll may have run meanwhile
 
-    async def _renew(self, locks: list[Lock]) -> None:
+    async def _renew(self, locks: list[RecordLock]) -> None:
         self._renewing.update(locks)
         await self.acknowledge(AcknowledgeType.RENEW, (one for one in locks if self.locks.find(one.record) is one))
         self._renewing.difference_update(locks)
@@ -127,7 +127,7 @@ class ShareMember:
             elif name in self.membership.topics:
                 routes[leader].add((topic_id, number))
         for node_id in routes.keys() - self._sessions.keys():
-            session = ShareSession(cluster, node_id, self._group_id, self.membership.member_id, self.locks)
+            session = ShareSessionHandler(cluster, node_id, self._group_id, self.membership.member_id, self.locks)
             self._sessions[node_id] = session
             self._spawn(session.run(), self._session_tasks)
         for node_id, session in self._sessions.items():

@@ -18,7 +18,7 @@ from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
 from ottla.client.errors import ClientClosed, about_partition, raise_error
 from ottla.client.logs import client_logger
-from ottla.client.share.locks import Lock, Locks
+from ottla.client.share.locks import Locks, RecordLock
 from ottla.client.share.membership import PartitionId
 from ottla.client.share.records import read_acquired
 from ottla.clock import real_monotonic
@@ -63,7 +63,7 @@ BUSY_WAIT_MS: Final = 20
 
 
 @dataclass(slots=True, eq=False)
-class Acknowledgement:
+class PendingAcknowledgement:
     """One call's offsets in one partition. `done` receives the error or None."""
 
     partition: PartitionId
@@ -74,7 +74,7 @@ class Acknowledgement:
     """Sent alone, because the broker rejects all of a partition's acknowledgements if one is invalid."""
 
 
-class ShareSession:
+class ShareSessionHandler:
     """Fetches from one broker on demand, and sends it acknowledgements."""
 
     def __init__(self, cluster: Cluster, node_id: int, group_id: str, member_id: str, locks: Locks) -> None:
@@ -89,12 +89,12 @@ class ShareSession:
         self._connection: Connection | None = None
         self._epoch = OPEN_EPOCH
         self._in_session: set[PartitionId] = set()
-        self._queue: list[Acknowledgement] = []
+        self._queue: list[PendingAcknowledgement] = []
         self._failures = 0
         self._backoff: asyncio.TimerHandle | None = None
         self._is_closing = False
 
-    def acknowledge(self, acknowledgement: Acknowledgement) -> None:
+    def acknowledge(self, acknowledgement: PendingAcknowledgement) -> None:
         self._queue.append(acknowledgement)
         self.changed.set()
 
@@ -214,11 +214,11 @@ class ShareSession:
         if row.acquired_records and self._connection is not None:
             acquired = read_acquired(named.topic, row)
             for record in acquired.records:
-                self._locks.add(Lock(record, self._node_id, partition, sent_at, lock_ms / 1000))
+                self._locks.add(RecordLock(record, self._node_id, partition, sent_at, lock_ms / 1000))
             if acquired.gaps:
-                self.acknowledge(Acknowledgement(partition, AcknowledgeType.GAP, acquired.gaps))
+                self.acknowledge(PendingAcknowledgement(partition, AcknowledgeType.GAP, acquired.gaps))
             if acquired.error is not None:
-                self.acknowledge(Acknowledgement(partition, AcknowledgeType.RELEASE, acquired.corrupt))
+                self.acknowledge(PendingAcknowledgement(partition, AcknowledgeType.RELEASE, acquired.corrupt))
                 self._locks.report(about_partition(named, acquired.error))
         return None if error is None else about_partition(named, error)
 
@@ -235,7 +235,9 @@ class ShareSession:
                 one.done.set_result(error)
         self._queue = [one for one in self._queue if not one.done.done()]
 
-    async def _send_acknowledgements(self, sent: Sequence[Acknowledgement]) -> dict[PartitionId, KafkaError | None]:
+    async def _send_acknowledgements(
+        self, sent: Sequence[PendingAcknowledgement]
+    ) -> dict[PartitionId, KafkaError | None]:
         assert self._connection is not None
         is_renewal = any(one.kind is AcknowledgeType.RENEW for one in sent)
         if is_renewal and self._connection.version_for(ApiKey.SHARE_ACKNOWLEDGE) < RENEW_FROM_VERSION:
@@ -263,7 +265,7 @@ def _by_topic(partitions: Iterable[PartitionId]) -> Iterable[tuple[TopicId, list
     return topics.items()
 
 
-def _acknowledge_topics(acknowledgements: Sequence[Acknowledgement]) -> list[AcknowledgeTopic]:
+def _acknowledge_topics(acknowledgements: Sequence[PendingAcknowledgement]) -> list[AcknowledgeTopic]:
     """Order the offsets and merge neighbours of one kind."""
     spans = sorted((one.partition, span.start, span[-1], one.kind) for one in acknowledgements for span in one.offsets)
     batches: defaultdict[PartitionId, list[AcknowledgementBatch]] = defaultdict(list)

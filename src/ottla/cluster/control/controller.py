@@ -26,7 +26,7 @@ from ottla.cluster.control.announcements import Announcements
 from ottla.cluster.control.halt import check_active
 from ottla.cluster.control.leases import QUERY_SECONDS
 from ottla.cluster.control.metadata_log import Batch, Proposal, read_batches, read_log, write_snapshot
-from ottla.cluster.database import Connection, Session
+from ottla.cluster.database import Connection, DatabaseSession
 from ottla.cluster.errors import CommitsLost, DatabaseError, LeaseLost
 from ottla.config.broker_config import BrokerConfig
 from ottla.errors import InvalidConfig, RequestTimedOut
@@ -51,7 +51,7 @@ class SharedController(MetadataController):
 
     def __init__(
         self,
-        session: Session,
+        session: DatabaseSession,
         identity: BrokerIdentity,
         config: BrokerConfig,
         on_replayed: Callable[[TopicChanges], None],

@@ -7,7 +7,7 @@ from ottla.broker.metadata.lost_ids import EPOCH_MARGIN, PRODUCER_ID_MARGIN
 from ottla.broker.metadata.partition_records import partition_record
 from ottla.broker.metadata.records import MetadataRecord, ProducerIdsRecord
 from ottla.cluster.control.metadata_log import Proposal, load_state
-from ottla.cluster.database import Connection, Session
+from ottla.cluster.database import Connection, DatabaseSession
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.schema import ACTIVE, HALTED
 from ottla.cluster.services import Services
@@ -24,14 +24,14 @@ def check_active(state: str) -> None:
         raise ClusterError(f"the cluster is {state}; brokers can run once that is complete")
 
 
-async def halt(session: Session) -> None:
+async def halt(session: DatabaseSession) -> None:
     """Stop all brokers from committing, and new ones from starting. Raises `DatabaseError`."""
     async with session.transaction() as connection:
         await connection.execute("update cluster set state = $1", HALTED)
         await connection.execute("update lease set fenced = true where not fenced")
 
 
-async def resume(services: Services, session: Session) -> None:
+async def resume(services: Services, session: DatabaseSession) -> None:
     """Fence all brokers, skip the epochs and producer ids that lost commits may have used, and let brokers join.
 
     Raises:

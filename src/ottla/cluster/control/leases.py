@@ -19,7 +19,7 @@ from uuid import UUID
 
 from ottla.broker.metadata.image import MetadataView
 from ottla.cluster.control.peer_identity import PeerIdentity
-from ottla.cluster.database import Connection, Session
+from ottla.cluster.database import Connection, DatabaseSession
 from ottla.cluster.errors import DatabaseError
 
 # Fractions of the lease timeout.
@@ -64,7 +64,7 @@ class WatchedLease:
 class LeaseKeeper:
     """Holds one lease at a time. Keep `run` running."""
 
-    def __init__(self, session: Session, view: MetadataView, holder: LeaseHolder, timeout_ms: int) -> None:
+    def __init__(self, session: DatabaseSession, view: MetadataView, holder: LeaseHolder, timeout_ms: int) -> None:
         self.watched: dict[UUID, WatchedLease] = {}
         self._session = session
         self._view = view
@@ -170,7 +170,7 @@ class LeaseKeeper:
         self.watched = watched
 
 
-async def find_silent_leases(session: Session) -> set[UUID]:
+async def find_silent_leases(session: DatabaseSession) -> set[UUID]:
     """Return the unfenced leases that are not renewed within their timeout. Raises `DatabaseError`."""
 
     async def read() -> set[tuple[UUID, int, int]]:

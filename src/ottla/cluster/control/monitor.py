@@ -16,10 +16,10 @@ from typing import Final, Protocol
 from ottla.cluster.control.access_settings import access_settings, disagreements
 from ottla.cluster.control.leases import QUERY_SECONDS
 from ottla.cluster.control.reports import Report, publish_report, read_reports, withdraw_report
-from ottla.cluster.database import Session
+from ottla.cluster.database import DatabaseSession
 from ottla.cluster.errors import ClusterError, DatabaseError, StoreError
 from ottla.cluster.services import Services
-from ottla.cluster.store_owner import Claim, Claimant, verify_owner
+from ottla.cluster.store_owner import Claimant, StoreClaim, verify_owner
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.replication import REPLICATION_FACTORS
 from ottla.health import MAX_LISTED, Health, Problem, ProblemKind
@@ -38,7 +38,7 @@ MAX_ABSENCE_ROUNDS: Final = 120
 _log = logging.getLogger(__name__)
 
 
-class Member(Protocol):
+class MonitoredBroker(Protocol):
     @property
     def is_member(self) -> bool: ...
 
@@ -56,10 +56,10 @@ class Monitor:
         self,
         config: BrokerConfig,
         services: Services,
-        session: Session,
+        session: DatabaseSession,
         *,
         health: Health,
-        member: Member,
+        member: MonitoredBroker,
         probe_cache: Callable[[], None],
     ) -> None:
         self._node_id = config.node_id
@@ -72,7 +72,7 @@ class Monitor:
         self._probe_cache = probe_cache
         self._interval = min(config.integer("ottla.cluster.lease.ms") / 1000 / ROUNDS, MAX_INTERVAL_SECONDS)
         self._claimant = Claimant(services, session, round(self._interval * ROUNDS * 1000))
-        self._claim: Claim | None = None
+        self._claim: StoreClaim | None = None
         self._store_failures = 0
         self._faults: dict[ProblemKind, str] = {}
         self._has_successor = False

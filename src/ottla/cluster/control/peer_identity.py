@@ -10,7 +10,7 @@ import json
 import secrets
 from typing import Final, NamedTuple, Self
 
-from ottla.security.sasl.scram import MIN_ITERATIONS, RANDOM_BYTES, ScramCredential, derive_credential, salt_password
+from ottla.security.sasl.scram import MIN_ITERATIONS, RANDOM_BYTES, ScramVerifier, derive_credential, salt_password
 from ottla.security.tls.certificates import create_authority, issue_certificate
 
 MECHANISM: Final = "SCRAM-SHA-256"
@@ -37,9 +37,9 @@ class PeerIdentity(NamedTuple):
         return json.dumps(self._asdict())
 
     @property
-    def credential(self) -> ScramCredential:
+    def credential(self) -> ScramVerifier:
         salt, stored_key, server_key = map(bytes.fromhex, (self.salt, self.stored_key, self.server_key))
-        return ScramCredential(salt, self.iterations, stored_key, server_key)
+        return ScramVerifier(salt, self.iterations, stored_key, server_key)
 
 
 class PeerSecrets:

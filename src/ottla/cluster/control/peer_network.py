@@ -20,7 +20,7 @@ from ottla.cluster.control.peer_identity import MECHANISM, PeerIdentity, PeerSec
 from ottla.errors import KafkaError
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
-from ottla.security.sasl.scram import ScramCredential
+from ottla.security.sasl.scram import ScramVerifier
 
 CONNECT_TIMEOUT_MS: Final = 3_000
 RECONNECT_SECONDS: Final = 0.1
@@ -42,7 +42,7 @@ class PeerNetwork:
         self._links: dict[tuple[bytes, ApiKey], asyncio.Task[Connection | None]] = {}
         self._unreachable: set[bytes] = set()
 
-    def user(self, mechanism: str, name: str) -> ScramCredential | None:
+    def user(self, mechanism: str, name: str) -> ScramVerifier | None:
         peer = next((one.peer for lease_id, one in self._keeper.watched.items() if lease_id.hex == name), None)
         return None if peer is None else peer.credential
 

@@ -7,7 +7,7 @@ import json
 from datetime import timedelta
 from typing import Final, NamedTuple
 
-from ottla.cluster.database import Connection, Session
+from ottla.cluster.database import Connection, DatabaseSession
 
 _POLL_SECONDS: Final = 0.1
 
@@ -34,7 +34,7 @@ async def withdraw_report(connection: Connection, node_id: int) -> None:
     await connection.execute("delete from report where node_id = $1", node_id)
 
 
-async def wait_for_new_reports(session: Session) -> None:
+async def wait_for_new_reports(session: DatabaseSession) -> None:
     """Return when each current report has been replaced or has expired. Raises `DatabaseError`."""
 
     async def read() -> set[object]:

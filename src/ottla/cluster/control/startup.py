@@ -13,7 +13,7 @@ from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.monitor import MAX_INTERVAL_SECONDS, PROBE_SECONDS, ROUNDS
 from ottla.cluster.control.reports import read_reports
 from ottla.cluster.data.orphans import HOLD, has_uncommitted_objects, hold_inherited_objects, mark_orphans
-from ottla.cluster.database import Session
+from ottla.cluster.database import DatabaseSession
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.services import Services
 from ottla.cluster.store_owner import Claimant, not_owner, read_claim, read_origin, verify_owner
@@ -26,7 +26,7 @@ _RUNNING: Final = "select true from lease where not fenced and id <> all($1::uui
 _log = logging.getLogger(__name__)
 
 
-async def rule_out_copy(services: Services, session: Session) -> None:
+async def rule_out_copy(services: Services, session: DatabaseSession) -> None:
     """Raise `NotOwner` if the database is a copy whose original has been used since. Also raises `ServiceError`.
 
     A copy that is seconds old still knows the store's claim. Its leases stand still, though, and by the time they have
@@ -53,7 +53,7 @@ async def rule_out_copy(services: Services, session: Session) -> None:
         _log.info("keeping %d object(s) that the database does not reference for %d days", count, HOLD.days)
 
 
-async def _adopt_possible_backup(services: Services, session: Session, silent: list[UUID]) -> None:
+async def _adopt_possible_backup(services: Services, session: DatabaseSession, silent: list[UUID]) -> None:
     """A copy that contains its store is complete, but clients may hold ids that its original handed out later.
 
     A restored snapshot of the server's disk looks like a restart, so the first broker skips ids after either.
@@ -70,7 +70,7 @@ async def _adopt_possible_backup(services: Services, session: Session, silent: l
     _log.info("the database may be a restored backup, so some producer ids and leader epochs were skipped")
 
 
-async def rule_out_store_copy(services: Services, session: Session, *, trusts_address: bool) -> None:
+async def rule_out_store_copy(services: Services, session: DatabaseSession, *, trusts_address: bool) -> None:
     """Raise `ClusterError` if the database has healthy brokers whose claims do not arrive in this store.
 
     That takes until their next claim, unless the caller `trusts_address` and one of them uses the same.

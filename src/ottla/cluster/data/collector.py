@@ -10,7 +10,7 @@ from uuid import UUID
 
 from ottla.cluster.data.orphans import find_unreferenced, mark_orphans
 from ottla.cluster.data.wal import delete_rows, read_live_runs
-from ottla.cluster.database import Session
+from ottla.cluster.database import DatabaseSession
 from ottla.cluster.schema import ACTIVE
 from ottla.cluster.services import Services
 from ottla.cluster.store import Store
@@ -34,7 +34,7 @@ def delete_delay_ms(config: BrokerConfig, store: Store) -> int:
 class Collector:
     """Each broker collects its own WAL. The one with the lowest lease id also does the shared work."""
 
-    def __init__(self, services: Services, session: Session, lease: UUID, delete_delay_ms: int) -> None:
+    def __init__(self, services: Services, session: DatabaseSession, lease: UUID, delete_delay_ms: int) -> None:
         self._services = services
         self._session = session
         self._lease = lease

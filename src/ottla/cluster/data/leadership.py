@@ -23,7 +23,7 @@ from ottla.model import TopicPartition
 _log = logging.getLogger(__name__)
 
 
-class Leadership:
+class PartitionLeadership:
     """A partition is loading, then serving, then draining. A failure of any task ends all of them."""
 
     def __init__(self, resources: Resources, lease: UUID, listener: LeaseListener) -> None:

@@ -14,7 +14,7 @@ from ottla.cluster.data.partition import LedPartition, cache_config
 from ottla.cluster.data.resources import Resources
 from ottla.cluster.data.restore import CONCURRENT_DOWNLOADS, download_tails, open_log
 from ottla.cluster.data.segments import download_segment
-from ottla.cluster.data.tasks import Backoff, Tasks, for_each, new_ticket
+from ottla.cluster.data.tasks import LoggedBackoff, Tasks, for_each, new_ticket
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.errors import CorruptData, ServiceError, StoreError
@@ -97,7 +97,7 @@ class Loader:
 
     async def _load_queued(self) -> None:
         loads, self._queue = self._queue, []
-        cache, backoff = self._resources.cache, Backoff("a restore")
+        cache, backoff = self._resources.cache, LoggedBackoff("a restore")
         while loads := [load for load in loads if load.is_pending]:
             for load in loads:
                 load.directory = cache.new_path(str(load.partition))

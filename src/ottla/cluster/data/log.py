@@ -10,7 +10,7 @@ from ottla.clock import Clock
 from ottla.cluster.data.block_cache import BlockCache
 from ottla.cluster.data.cache_directory import CacheDirectory
 from ottla.cluster.data.cold_reads import ColdReader
-from ottla.cluster.data.leadership import Leadership
+from ottla.cluster.data.leadership import PartitionLeadership
 from ottla.cluster.data.partition import LedPartition, cache_config
 from ottla.cluster.data.resources import KnownPartition, Resources
 from ottla.cluster.data.tasks import new_ticket
@@ -54,7 +54,7 @@ class ClusterLog:
         self._resources = Resources(services, cache, self._context, config)
         self._known = self._resources.known
         self.blocks = BlockCache(services.store, cache, clock, offload, self._resources.cache_share_bytes)
-        self._leadership: Leadership | None = None
+        self._leadership: PartitionLeadership | None = None
         self._is_maintained = False
 
     # ---- the lease
@@ -62,7 +62,7 @@ class ClusterLog:
     def attach(self, lease: UUID, listener: LeaseListener) -> None:
         """Start writing under a new lease, whose row is committed."""
         self.detach()
-        self._leadership = Leadership(self._resources, lease, listener)
+        self._leadership = PartitionLeadership(self._resources, lease, listener)
         self._cold = ColdReader(self.blocks, self._leadership.pager)
         if self._is_maintained:
             self.start_maintenance()
@@ -73,7 +73,7 @@ class ClusterLog:
             self._leadership.close()
 
     @property
-    def leadership(self) -> Leadership | None:
+    def leadership(self) -> PartitionLeadership | None:
         """The state under the current lease, if there is one."""
         leadership = self._leadership
         return None if leadership is None or leadership.is_closed else leadership

@@ -15,7 +15,7 @@ from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.resources import Resources
 from ottla.cluster.data.retention import apply_retention
 from ottla.cluster.data.sealer import Sealer
-from ottla.cluster.data.tasks import Backoff, Tasks
+from ottla.cluster.data.tasks import LoggedBackoff, Tasks
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.errors import ServiceError
 from ottla.health import Problem, ProblemKind
@@ -130,7 +130,7 @@ class Maintenance:
 
     async def _repeat(self, name: str, job: Callable[[], Awaitable[None]], interval_ms: Callable[[], int]) -> None:
         """Poll, because intervals change. The first run is within `log.initial.task.delay.ms`."""
-        last_run, backoff = self._clock.monotonic(), Backoff(name)
+        last_run, backoff = self._clock.monotonic(), LoggedBackoff(name)
         max_wait_ms: float = self._resources.settings.integer("log.initial.task.delay.ms")
         while True:
             await asyncio.sleep(TICK_SECONDS)
@@ -143,4 +143,4 @@ class Maintenance:
                     await backoff.wait(error)
                 else:
                     self._failures.pop(name, None)
-                    last_run, backoff, max_wait_ms = self._clock.monotonic(), Backoff(name), float("inf")
+                    last_run, backoff, max_wait_ms = self._clock.monotonic(), LoggedBackoff(name), float("inf")

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import Final
 
-from ottla.cluster.database import Connection, Session
+from ottla.cluster.database import Connection, DatabaseSession
 from ottla.cluster.services import Services
 
 HOLD: Final = timedelta(days=7)
@@ -21,7 +21,7 @@ _UNKNOWN: Final = f"{_UNREFERENCED} and not exists (select from garbage where ob
 _SCAN_SECONDS: Final = 600.0
 
 
-async def mark_orphans(services: Services, session: Session, hold: timedelta = timedelta()) -> int:
+async def mark_orphans(services: Services, session: DatabaseSession, hold: timedelta = timedelta()) -> int:
     """List the store, mark new orphans as garbage from `hold` from now, and count them. Raises `ServiceError`."""
     count = 0
     async for page in services.store.list(services.key_prefix):
@@ -33,7 +33,7 @@ async def mark_orphans(services: Services, session: Session, hold: timedelta = t
     return count
 
 
-async def hold_inherited_objects(session: Session) -> None:
+async def hold_inherited_objects(session: DatabaseSession) -> None:
     """Keep the objects of all leases so far for `HOLD`, even if they become garbage. Raises `DatabaseError`.
 
     A copy of the database does this before it takes over the store, because its original references them too.
@@ -52,7 +52,7 @@ async def find_unreferenced(connection: Connection, keys: Sequence[str]) -> list
     return [key for (key,) in await connection.fetch(f"select key {_UNREFERENCED}", keys)]
 
 
-async def has_uncommitted_objects(services: Services, session: Session) -> bool:
+async def has_uncommitted_objects(services: Services, session: DatabaseSession) -> bool:
     """Return whether an unfenced lease has uploaded more than the database knows of. Raises `ServiceError`."""
     async for page in services.store.list(services.key_prefix):
         async with session.use() as connection:

@@ -14,7 +14,7 @@ from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.segments import corrupt_cache, read_exactly
 from ottla.cluster.data.wal import PartitionKey, Run, delete_rows, encode_directory, read_live_runs
 from ottla.cluster.data.writer import LeaseWriter
-from ottla.cluster.database import Connection, Session
+from ottla.cluster.database import Connection, DatabaseSession
 from ottla.cluster.store import Store
 from ottla.records.crc32c import crc32c
 from ottla.storage.remote import log_path
@@ -81,7 +81,7 @@ def _is_fragmented(runs: Sequence[Run]) -> bool:
 class Packer:
     """Visits each row of its lease once. Rows that hold a partition which has moved away are left to the collector."""
 
-    def __init__(self, writer: LeaseWriter, store: Store, session: Session) -> None:
+    def __init__(self, writer: LeaseWriter, store: Store, session: DatabaseSession) -> None:
         self._writer = writer
         self._store = store
         self._session = session

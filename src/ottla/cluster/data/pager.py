@@ -16,7 +16,7 @@ from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.segments import COLUMNS
 from ottla.cluster.data.tasks import Tasks, new_ticket
 from ottla.cluster.data.writer import LeaseWriter
-from ottla.cluster.database import Session
+from ottla.cluster.database import DatabaseSession
 from ottla.cluster.errors import DatabaseError
 from ottla.engine import Offload, Pending, Ticket
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower
@@ -39,7 +39,7 @@ _PAGES: Final = f"""
 class Pager:
     """Its coroutines raise `DatabaseError`, or as `LeaseWriter.confirm_reads` does."""
 
-    def __init__(self, writer: LeaseWriter, session: Session, tasks: Tasks, offload: Offload) -> None:
+    def __init__(self, writer: LeaseWriter, session: DatabaseSession, tasks: Tasks, offload: Offload) -> None:
         self._writer = writer
         self._session = session
         self._tasks = tasks

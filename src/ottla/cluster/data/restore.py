@@ -12,7 +12,7 @@ from typing import Final
 from ottla.cluster.data.manifest import Manifest, StoredRun, WalRow
 from ottla.cluster.data.tasks import for_each
 from ottla.cluster.data.wal import PartitionKey
-from ottla.cluster.database import Session
+from ottla.cluster.database import DatabaseSession
 from ottla.cluster.errors import CorruptData, MissingObject, StoreError
 from ottla.cluster.store import Store
 from ottla.config.log_config import LogConfig
@@ -35,7 +35,7 @@ REQUEST_BYTES: Final = 8 << 20
 
 
 async def download_tails(
-    store: Store, session: Session, manifests: Iterable[Manifest], directories: Mapping[PartitionKey, str]
+    store: Store, session: DatabaseSession, manifests: Iterable[Manifest], directories: Mapping[PartitionKey, str]
 ) -> dict[PartitionKey, CorruptData | StoreError]:
     """Write the `.log` files of each manifest's tail into its directory, unsynced.
 
@@ -56,7 +56,7 @@ async def download_tails(
 class _Download:
     """Works by WAL row instead of by partition, because a row holds runs of many partitions."""
 
-    def __init__(self, store: Store, session: Session, directories: Mapping[PartitionKey, str]) -> None:
+    def __init__(self, store: Store, session: DatabaseSession, directories: Mapping[PartitionKey, str]) -> None:
         self.failures: dict[PartitionKey, CorruptData | StoreError] = {}
         self._store = store
         self._session = session

@@ -62,7 +62,7 @@ class Tasks:
             self._on_failure(error)
 
 
-class Backoff:
+class LoggedBackoff:
     """Spaces out the retries of one operation and logs its first failure."""
 
     def __init__(self, operation: str) -> None:

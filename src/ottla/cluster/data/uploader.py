@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from ottla.cluster.data.tasks import Backoff
+from ottla.cluster.data.tasks import LoggedBackoff
 from ottla.cluster.errors import StoreError
 from ottla.cluster.store import Store
 
@@ -47,7 +47,7 @@ class Uploader:
                 put.cancel()
 
     async def _put(self, key: str, payload: bytes, deadline: float) -> str:
-        backoff = Backoff("an upload")
+        backoff = LoggedBackoff("an upload")
         while True:
             started_at = self._loop.time()
             try:

@@ -16,7 +16,7 @@ from time import perf_counter
 from typing import Final
 from uuid import UUID
 
-from ottla.cluster.data.tasks import Backoff
+from ottla.cluster.data.tasks import LoggedBackoff
 from ottla.cluster.data.wal import RUN_BYTES
 from ottla.cluster.database import Connection
 from ottla.cluster.errors import CommitsLost, DatabaseError, LeaseLost
@@ -109,7 +109,7 @@ class LeaseWriter:
     async def _commit(self, attempt: Callable[[int], Awaitable[bool]]) -> None:
         started_at = perf_counter()
         seq = self.confirmed_seq + 1
-        backoff = Backoff("a commit")
+        backoff = LoggedBackoff("a commit")
         is_unknown = False
         while True:
             try:

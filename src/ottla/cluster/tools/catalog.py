@@ -10,7 +10,7 @@ from ottla.broker.metadata.state import MetadataState
 from ottla.cluster.control.metadata_log import load_state
 from ottla.cluster.data.manifest import Manifest, read_manifests
 from ottla.cluster.data.wal import PartitionKey
-from ottla.cluster.database import Session
+from ottla.cluster.database import DatabaseSession
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.schema import IMPORTING
 from ottla.cluster.services import Services
@@ -30,7 +30,7 @@ class Catalog(NamedTuple):
     manifests: dict[PartitionKey, Manifest]
 
 
-async def read_catalog(services: Services, session: Session) -> Catalog:
+async def read_catalog(services: Services, session: DatabaseSession) -> Catalog:
     """Read the metadata and all manifests in one snapshot. Raises `ClusterError` or `MetadataRefused`."""
     if services.state == IMPORTING:
         raise ClusterError(f"the import into {services.database.name} is incomplete; run it again to finish it")

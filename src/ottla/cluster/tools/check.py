@@ -10,7 +10,7 @@ from ottla.cluster.data.manifest import Manifest, StoredRun, WalRow
 from ottla.cluster.data.segments import block_count, download_block
 from ottla.cluster.data.tasks import for_each
 from ottla.cluster.data.wal import PartitionKey
-from ottla.cluster.database import Session
+from ottla.cluster.database import DatabaseSession
 from ottla.cluster.errors import CorruptData, MissingObject
 from ottla.cluster.services import Services
 from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, Catalog, StartProgress, named_partitions, read_catalog
@@ -19,18 +19,18 @@ from ottla.records.crc32c import crc32c
 from ottla.storage.remote import CorruptLog, SealedSegment, check_checkpoint
 
 
-class Finding(NamedTuple):
+class ClusterFinding(NamedTuple):
     partition: str
     problem: str
 
 
-class CheckResult(NamedTuple):
+class ClusterCheckResult(NamedTuple):
     """Unreferenced objects are normal: they are about to be committed or collected."""
 
     partitions: int
     objects: int
     unreferenced_objects: int
-    findings: list[Finding]
+    findings: list[ClusterFinding]
 
 
 class Inspection(NamedTuple):
@@ -43,7 +43,7 @@ class Inspection(NamedTuple):
     corrupt_segments: set[str]
 
 
-async def check_cluster(services: Services, start_progress: StartProgress, *, is_deep: bool) -> CheckResult:
+async def check_cluster(services: Services, start_progress: StartProgress, *, is_deep: bool) -> ClusterCheckResult:
     """Check that all logs are continuous and their objects exist. With `is_deep`, also verify all checksums.
 
     Raises `ClusterError` or `MetadataRefused` if the check cannot be completed.
@@ -51,11 +51,18 @@ async def check_cluster(services: Services, start_progress: StartProgress, *, is
     session = services.database.session()
     found = await inspect_cluster(services, session, start_progress, reads_wal=is_deep, reads_segments=is_deep)
     findings = name_findings(found.catalog, found.problems)
-    return CheckResult(len(found.catalog.manifests), len(found.object_sizes), found.unreferenced_objects, findings)
+    return ClusterCheckResult(
+        len(found.catalog.manifests), len(found.object_sizes), found.unreferenced_objects, findings
+    )
 
 
 async def inspect_cluster(
-    services: Services, session: Session, start_progress: StartProgress, *, reads_wal: bool, reads_segments: bool
+    services: Services,
+    session: DatabaseSession,
+    start_progress: StartProgress,
+    *,
+    reads_wal: bool,
+    reads_segments: bool,
 ) -> Inspection:
     """Find the problems for `check_cluster`. Objects that are not read are verified by their size."""
     catalog = await read_catalog(services, session)  # before the listing: an object exists before its row does
@@ -68,9 +75,11 @@ async def inspect_cluster(
     return Inspection(catalog, sizes, unreferenced, [*check_rows(catalog), *objects.problems], objects.corrupt_segments)
 
 
-def name_findings(catalog: Catalog, problems: list[tuple[PartitionKey, str]]) -> list[Finding]:
+def name_findings(catalog: Catalog, problems: list[tuple[PartitionKey, str]]) -> list[ClusterFinding]:
     names = dict(named_partitions(catalog.metadata))
-    return sorted({Finding(str(names.get(key, f"{format_uuid(key[0])}-{key[1]}")), text) for key, text in problems})
+    return sorted(
+        {ClusterFinding(str(names.get(key, f"{format_uuid(key[0])}-{key[1]}")), text) for key, text in problems}
+    )
 
 
 def raise_first(catalog: Catalog, problems: list[tuple[PartitionKey, str]]) -> None:
@@ -111,7 +120,13 @@ def _check_sealed(manifest: Manifest) -> None:
 
 class _ObjectCheck:
     def __init__(
-        self, services: Services, session: Session, sizes: dict[str, int], *, reads_wal: bool, reads_segments: bool
+        self,
+        services: Services,
+        session: DatabaseSession,
+        sizes: dict[str, int],
+        *,
+        reads_wal: bool,
+        reads_segments: bool,
     ) -> None:
         self.corrupt_segments: set[str] = set()
         self.problems: list[tuple[PartitionKey, str]] = []

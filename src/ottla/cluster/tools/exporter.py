@@ -14,7 +14,7 @@ from ottla.cluster.data.manifest import Manifest
 from ottla.cluster.data.restore import download_tails, open_log
 from ottla.cluster.data.segments import download_segment, matches_files
 from ottla.cluster.data.tasks import for_each
-from ottla.cluster.database import Session
+from ottla.cluster.database import DatabaseSession
 from ottla.cluster.errors import ClusterError, StoreError
 from ottla.cluster.schema import IMPORTING
 from ottla.cluster.services import Services
@@ -45,7 +45,7 @@ async def export_cluster(services: Services, path: str, node_id: int, start_prog
         raise ClusterError("no broker has joined the cluster yet, so there is nothing to export")
     raise_first(catalog, list(check_rows(catalog)))
     with exporting_to(path, f"{services.store_id} {version}\n"):
-        download = _Download(services, catalog, path, start_progress)
+        download = _ExportDownload(services, catalog, path, start_progress)
         await download.run(session)
         write_broker_files(path, catalog, node_id, SystemClock().wall_ms())
         async with session.use() as connection:
@@ -54,7 +54,7 @@ async def export_cluster(services: Services, path: str, node_id: int, start_prog
     return Migrated(services.cluster_id, len(catalog.manifests), download.total_bytes, download.reused_bytes)
 
 
-class _Download:
+class _ExportDownload:
     def __init__(self, services: Services, catalog: Catalog, path: str, start_progress: StartProgress) -> None:
         self._store = services.store
         self._catalog = catalog
@@ -66,7 +66,7 @@ class _Download:
         self.reused_bytes = 0
         self._advance = start_progress(self.total_bytes)
 
-    async def run(self, session: Session) -> None:
+    async def run(self, session: DatabaseSession) -> None:
         manifests = self._catalog.manifests.values()
         await for_each(self._segments, self._download_segment, CONCURRENT_TRANSFERS)
         failures = await download_tails(self._store, session, manifests, self._directories)

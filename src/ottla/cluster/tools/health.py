@@ -35,7 +35,7 @@ class BrokerHealth(NamedTuple):
     partitions: int
 
 
-class Health(NamedTuple):
+class ClusterHealth(NamedTuple):
     cluster_id: str
     state: str
     brokers: list[BrokerHealth]
@@ -48,7 +48,7 @@ class Health(NamedTuple):
     garbage_objects: int
 
 
-async def read_health(services: Services) -> Health:
+async def read_health(services: Services) -> ClusterHealth:
     """Wait for each broker's next heartbeat and describe the cluster. Raises `ClusterError` or `MetadataRefused`."""
     session = services.database.session()
     silent, _ = await asyncio.gather(find_silent_leases(session), wait_for_new_reports(session))
@@ -65,7 +65,7 @@ async def read_health(services: Services) -> Health:
         problems.insert(0, str(not_owner(services)))
     if missing_standby := await find_missing_standby(services.database, session):
         problems.insert(0, missing_standby)
-    return Health(services.cluster_id, services.state, brokers, led.total(), problems, **totals)
+    return ClusterHealth(services.cluster_id, services.state, brokers, led.total(), problems, **totals)
 
 
 def _describe(broker: BrokerImage, live: set[UUID], partitions: int) -> BrokerHealth:

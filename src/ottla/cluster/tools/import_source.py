@@ -13,7 +13,7 @@ from ottla.storage.logdir.directory import list_partitions
 from ottla.storage.remote import LogManager, SourceLog, open_source_log
 
 
-class Source(NamedTuple):
+class ImportSource(NamedTuple):
     """Recovered log directories. `filesystem` keeps all changes in memory."""
 
     metadata: MetadataState

@@ -22,13 +22,13 @@ from ottla.cluster.errors import ClusterError
 from ottla.cluster.schema import ACTIVE, IMPORTING
 from ottla.cluster.services import Services, open_services
 from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, SCAN_SECONDS, Advance, StartProgress, named_partitions
-from ottla.cluster.tools.import_source import Source
+from ottla.cluster.tools.import_source import ImportSource
 from ottla.cluster.tools.migration import Migrated, relocated_snapshot
 from ottla.storage.remote import SealedSegment, SourceLog, SourceSegment
 
 
 async def import_cluster(
-    source: Source, database_url: str, store_url: str, start_progress: StartProgress, *, converts_jafka: bool
+    source: ImportSource, database_url: str, store_url: str, start_progress: StartProgress, *, converts_jafka: bool
 ) -> Migrated:
     """Import into an empty database and store, or continue an interrupted import.
 
@@ -98,7 +98,7 @@ class _Import:
                 await delete_segments(connection, [earlier])
             await insert_segment(connection, key, sealed)
 
-    async def activate(self, source: Source) -> None:
+    async def activate(self, source: ImportSource) -> None:
         values = list(relocated_snapshot(source.metadata, source.metadata.node_id, NO_DIRECTORY, is_leader=False))
         epochs = {
             (topic.topic_id, one.partition): one.leader_epoch

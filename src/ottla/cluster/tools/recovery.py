@@ -14,11 +14,11 @@ from typing import Final, NamedTuple
 from ottla.cluster.control.halt import check_active, halt, resume
 from ottla.cluster.control.startup import rule_out_store_copy
 from ottla.cluster.data.orphans import HOLD, hold_inherited_objects, mark_orphans
-from ottla.cluster.database import Session
+from ottla.cluster.database import DatabaseSession
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.schema import HALTED
 from ottla.cluster.services import Services
-from ottla.cluster.store_owner import Claim, Claimant, is_known, read_claim, read_origin
+from ottla.cluster.store_owner import Claimant, StoreClaim, is_known, read_claim, read_origin
 from ottla.cluster.tools.catalog import StartProgress
 from ottla.cluster.tools.check import inspect_cluster
 from ottla.cluster.tools.salvage import Loss, salvage_cluster
@@ -70,7 +70,7 @@ async def accept_loss(
     return Recovered(losses, held_objects)
 
 
-async def _rule_out_other_brokers(services: Services, session: Session, first: Claim) -> None:
+async def _rule_out_other_brokers(services: Services, session: DatabaseSession, first: StoreClaim) -> None:
     deadline = time.monotonic() + max(first.valid_ms / 1000, MIN_WATCH_SECONDS)
     while time.monotonic() < deadline:
         await asyncio.sleep(_POLL_SECONDS)

@@ -11,7 +11,7 @@ from ottla.clock import SystemClock
 from ottla.cluster.data.manifest import Manifest, StoredRun
 from ottla.cluster.data.orphans import HOLD
 from ottla.cluster.data.segments import delete_segments, insert_segment, upload_segment
-from ottla.cluster.database import Connection, Session
+from ottla.cluster.database import Connection, DatabaseSession
 from ottla.cluster.errors import ClusterError, CorruptData
 from ottla.cluster.services import Services
 from ottla.cluster.store import PART_BYTES
@@ -31,7 +31,7 @@ class Loss(NamedTuple):
     effect: str
 
 
-async def salvage_cluster(services: Services, session: Session, inspection: Inspection) -> AsyncIterator[Loss]:
+async def salvage_cluster(services: Services, session: DatabaseSession, inspection: Inspection) -> AsyncIterator[Loss]:
     """Repair one partition after the other, and yield its losses. Raises `ClusterError` or `OSError`."""
     lease, numbers = uuid4(), itertools.count()
     async with session.use() as connection:
@@ -60,7 +60,7 @@ class _Salvage:
     def __init__(
         self,
         services: Services,
-        session: Session,
+        session: DatabaseSession,
         inspection: Inspection,
         manifest: Manifest,
         new_key: Callable[[], str],

@@ -7,11 +7,11 @@ is unchanged, so the cluster need not be locked.
 from __future__ import annotations
 
 from ottla.cluster.control.leases import find_silent_leases
-from ottla.cluster.database import Session
+from ottla.cluster.database import DatabaseSession
 from ottla.cluster.errors import ClusterError
 
 
-async def fence_stopped_brokers(session: Session, operation: str) -> int:
+async def fence_stopped_brokers(session: DatabaseSession, operation: str) -> int:
     """Fence crashed or paused brokers and return `metadata_end`. Raises `ClusterError` if any other is running."""
     silent = await find_silent_leases(session)
     async with session.transaction() as connection:

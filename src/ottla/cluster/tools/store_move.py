@@ -14,7 +14,7 @@ from ottla.cluster.control.halt import check_active
 from ottla.cluster.control.startup import rule_out_copy
 from ottla.cluster.data.segments import BLOCK_BYTES
 from ottla.cluster.data.tasks import for_each
-from ottla.cluster.database import Session
+from ottla.cluster.database import DatabaseSession
 from ottla.cluster.errors import ClusterError, CorruptData
 from ottla.cluster.schema import ACTIVE
 from ottla.cluster.services import Services, format_version, mark_store, open_store
@@ -66,7 +66,7 @@ async def move_store(services: Services, target_url: str, start_progress: StartP
     return Moved(services.cluster_id, len(sizes), sum(sizes.values()), copy.reused_bytes)
 
 
-async def _find_objects(services: Services, session: Session) -> dict[str, int]:
+async def _find_objects(services: Services, session: DatabaseSession) -> dict[str, int]:
     """Return the sizes of the objects that must move. Raises `CorruptData` if one is missing or truncated."""
     found = await inspect_cluster(services, session, lambda _: lambda _: None, reads_wal=False, reads_segments=False)
     raise_first(found.catalog, found.problems)
@@ -80,7 +80,7 @@ async def _find_objects(services: Services, session: Session) -> dict[str, int]:
     return {key: found.object_sizes[key] for (key,) in rows if key in found.object_sizes}
 
 
-async def _claim(target: Services, session: Session) -> None:
+async def _claim(target: Services, session: DatabaseSession) -> None:
     await mark_store(target)
     claim = await read_claim(target)
     if claim is not None and not await is_known(session, claim):
@@ -88,7 +88,7 @@ async def _claim(target: Services, session: Session) -> None:
     await Claimant(target, session, valid_ms=0).claim()
 
 
-async def _switch(services: Services, session: Session, metadata_end: int) -> None:
+async def _switch(services: Services, session: DatabaseSession, metadata_end: int) -> None:
     is_leaving = services.store.is_in_database
     async with session.transaction(SCAN_SECONDS) as connection:
         is_unchanged = await connection.fetchval(

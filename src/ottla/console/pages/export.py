@@ -96,7 +96,7 @@ async def download(visit: Visit) -> Response:
     ranges = await selection.selected_ranges(visit, selection.chosen_partitions(visit, topic), search.isolation)
     chunks = _chunks(visit, ranges, search, output)
     first = await anext(chunks)  # up to here, a failure such as a missing ACL still gets its page
-    return _Download(visit, f"{topic.name}.{output.extension}", output, first, chunks)
+    return _RecordDownload(visit, f"{topic.name}.{output.extension}", output, first, chunks)
 
 
 def _output(visit: Visit, search: Search) -> _JsonLines | _Csv:
@@ -127,7 +127,7 @@ async def _chunks(visit: Visit, ranges: Ranges, search: Search, output: _JsonLin
         raise Rejected(f"some records could not be decoded: {decoder.outage}")
 
 
-class _Download(Response):
+class _RecordDownload(Response):
     """After a failure, the file ends with a line that says so, and the response is broken off.
 
     Either alone is not enough: nginx speaks HTTP/1.0 to us by default, where a broken response looks complete.

@@ -9,8 +9,8 @@ from starlette.responses import Response
 from ottla.client.admin.controller import only
 from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.lag import total_lag
-from ottla.client.admin.offset_reset import Change, ResetRefused, ResetTarget, apply_reset, plan_reset
-from ottla.console.forms import Field, Form, run_form
+from ottla.client.admin.offset_reset import PlannedOffset, ResetRefused, ResetTarget, apply_reset, plan_reset
+from ottla.console.forms import Form, FormField, run_form
 from ottla.console.problems import Rejected, explain, raise_first
 from ottla.console.queries.lag import list_groups, time_lags
 from ottla.console.queries.partitions import all_topics
@@ -76,7 +76,7 @@ async def reset(visit: Visit) -> Response:
     return visit.render("reset.html", group=group, table=paginate(visit, changes), plan=plan, problem=problem)
 
 
-async def _preview(visit: Visit) -> list[Change]:
+async def _preview(visit: Visit) -> list[PlannedOffset]:
     to, at = visit.text("to"), visit.text("at").strip()
     if to in ("start", "end"):
         target = ResetTarget(to)
@@ -117,7 +117,7 @@ async def forget(visit: Visit) -> Response:
             raise_first((await visit.admin.groups.delete_offsets(group.group_id, chosen)).values())
         return visit.redirect(_home(visit), f"Deleted the offsets for {topic}.")
 
-    fields = [Field("topic", "Topic", choices=sorted({partition.topic for partition in partitions}))]
+    fields = [FormField("topic", "Topic", choices=sorted({partition.topic for partition in partitions}))]
     warning = "The group loses its position in this topic."
     return await run_form(visit, Form("Delete offsets", _home(visit), fields, group.group_id, warning), submit)
 

@@ -6,7 +6,7 @@ import re
 
 from starlette.responses import Response
 
-from ottla.console.forms import Field, Form, run_form
+from ottla.console.forms import Form, FormField, run_form
 from ottla.console.visit import Visit
 
 
@@ -23,9 +23,9 @@ async def log_in(visit: Visit) -> Response:
 
     takes_tokens = "OAUTHBEARER" in visit.settings.mechanisms
     fields = [
-        Field("user", "User name", is_required=not takes_tokens),
-        Field("password", "Password or token" if takes_tokens else "Password", "password", is_required=True),
-        Field("mechanism", "Mechanism", choices=visit.settings.mechanisms, hint="Use your Kafka credentials."),
+        FormField("user", "User name", is_required=not takes_tokens),
+        FormField("password", "Password or token" if takes_tokens else "Password", "password", is_required=True),
+        FormField("mechanism", "Mechanism", choices=visit.settings.mechanisms, hint="Use your Kafka credentials."),
     ]
     return await run_form(visit, Form("Log in", "", fields), submit)
 

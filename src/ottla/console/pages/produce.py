@@ -13,14 +13,14 @@ from ottla.client.metadata import TopicInfo
 from ottla.client.producer.producer import Producer
 from ottla.client.registry.errors import RegistryError
 from ottla.console.editing import ENCODINGS, parse_bytes
-from ottla.console.forms import Field, Form, encode_fields, parse_pairs, run_form
+from ottla.console.forms import Form, FormField, encode_fields, parse_pairs, run_form
 from ottla.console.pages import selection
 from ottla.console.pages.topics import check_not_mirror
 from ottla.console.problems import Rejected
 from ottla.console.queries.browsing import Search, browse
 from ottla.console.queries.decoding import may_name_schema
 from ottla.console.queries.fetching import log_ranges
-from ottla.console.queries.writing import WriterSchema, stored_schema, subject_schema
+from ottla.console.queries.writing import ChosenSchema, stored_schema, subject_schema
 from ottla.console.resending import PRODUCER
 from ottla.console.visit import Visit, parse_integer, url
 from ottla.errors import KafkaError
@@ -30,8 +30,8 @@ from ottla.schemas.model import InvalidSchema, InvalidValue
 from ottla.schemas.wire import frame
 
 RAW: Final = "raw"
-PARTITION: Final = Field("partition", "Partition", "number", hint="Leave empty to choose by key.")
-TOMBSTONE: Final = Field(
+PARTITION: Final = FormField("partition", "Partition", "number", hint="Leave empty to choose by key.")
+TOMBSTONE: Final = FormField(
     "tombstone", "Send a tombstone instead", "checkbox", hint="In a compacted topic, this deletes the key."
 )
 
@@ -43,7 +43,7 @@ class _Schemas:
     `is_unknown` means that the registry failed.
     """
 
-    by_id: dict[str, WriterSchema] = field(default_factory=dict)
+    by_id: dict[str, ChosenSchema] = field(default_factory=dict)
     doubt: str = ""
     is_unknown: bool = False
 
@@ -60,11 +60,13 @@ async def produce(visit: Visit) -> Response:
         return await send(visit, topic, encoded["key"], encoded["value"], headers)
 
     fields = [
-        *_inputs(Field("key", "Key", hint="Leave empty for no key."), schemas["key"]),
-        *_inputs(Field("value", "Value", "textarea"), schemas["value"]),
+        *_inputs(FormField("key", "Key", hint="Leave empty for no key."), schemas["key"]),
+        *_inputs(FormField("value", "Value", "textarea"), schemas["value"]),
         TOMBSTONE,
-        Field("encoding", "Encoding", choices=ENCODINGS, hint="How a key or value without a schema is written above."),
-        Field("headers", "Headers", "textarea", hint="One NAME=VALUE per line."),
+        FormField(
+            "encoding", "Encoding", choices=ENCODINGS, hint="How a key or value without a schema is written above."
+        ),
+        FormField("headers", "Headers", "textarea", hint="One NAME=VALUE per line."),
         PARTITION,
     ]
     form = Form("Produce record", url(f"/topics/{topic.name}"), fields, topic.name, note=schemas["value"].doubt)
@@ -113,10 +115,10 @@ async def _schemas_for(visit: Visit, topic: TopicInfo, part: str, sample: Record
     return schemas
 
 
-def _inputs(text: Field, schemas: _Schemas) -> list[Field]:
+def _inputs(text: FormField, schemas: _Schemas) -> list[FormField]:
     """Return the input for a key or value, after the choice of its schema if there is one."""
     choices = {name: schema.label for name, schema in schemas.by_id.items()} | {RAW: "None: store it raw"}
-    choice = Field(f"{text.name}_schema", f"{text.label} schema", value=next(iter(choices)), choices=choices)
+    choice = FormField(f"{text.name}_schema", f"{text.label} schema", value=next(iter(choices)), choices=choices)
     if not schemas.by_id:
         return [choice, text] if schemas.is_unknown else [text]
     with suppress(InvalidValue):

@@ -11,7 +11,7 @@ from ottla.client.admin.rules import check_not_internal
 from ottla.client.metadata import TopicInfo
 from ottla.console.editing import Editor, HeaderEditor, editor_for
 from ottla.console.formats import Part
-from ottla.console.forms import Field, Form, InvalidFields, encode_fields, run_form
+from ottla.console.forms import Form, FormField, InvalidFields, encode_fields, run_form
 from ottla.console.pages import produce, selection
 from ottla.console.pages.topics import check_not_mirror
 from ottla.console.problems import EXPECTED, explain
@@ -19,14 +19,14 @@ from ottla.console.queries.browsing import write_of
 from ottla.console.queries.decoding import may_name_schema
 from ottla.console.queries.outcomes import Outcome, Outcomes, find_outcomes
 from ottla.console.queries.writing import stored_schema
-from ottla.console.resending import Phase, Plan
+from ottla.console.resending import Phase, ResendPlan
 from ottla.console.visit import Visit, url
 from ottla.model import IsolationLevel
 from ottla.records.record import Headers
 
 PATIENCE_SECONDS: Final = 1.0
 """How long a request waits for a job, so that a short one needs no page of progress."""
-_ALLOW_RAW: Final = Field("allow_raw", "Send it even if it has no schema and the topic has one", "checkbox")
+_ALLOW_RAW: Final = FormField("allow_raw", "Send it even if it has no schema and the topic has one", "checkbox")
 
 
 async def one(visit: Visit) -> Response:
@@ -53,15 +53,17 @@ async def one(visit: Visit) -> Response:
             raise InvalidFields({_ALLOW_RAW.name: f"{target.name} has a schema, so its consumers may fail on this."})
         return await produce.send(visit, target, edited["key"], value, headers)
 
-    fields = [Field("target", "Send to topic", value=source.name, is_required=True)]
+    fields = [FormField("target", "Send to topic", value=source.name, is_required=True)]
     for name, editor in editors.items():
-        fields.append(Field(name, name.title(), "textarea" if editor.encode else "note", editor.text, editor.hint))
-        fields.append(Field(f"{name}_form", "", "hidden", editor.hint))
+        fields.append(FormField(name, name.title(), "textarea" if editor.encode else "note", editor.text, editor.hint))
+        fields.append(FormField(f"{name}_form", "", "hidden", editor.hint))
     fields.append(produce.TOMBSTONE)
     if header_editor.is_editable:
-        fields.append(Field("headers", "Headers", "textarea", header_editor.text, "One NAME=VALUE per line."))
+        fields.append(FormField("headers", "Headers", "textarea", header_editor.text, "One NAME=VALUE per line."))
     else:
-        fields.append(Field("headers", "Headers", "note", hint="They are too many to edit, and are sent as stored."))
+        fields.append(
+            FormField("headers", "Headers", "note", hint="They are too many to edit, and are sent as stored.")
+        )
     fields += [produce.PARTITION, *([_ALLOW_RAW] if visit.settings.registry else [])]
     subject = f"{source.name}, partition {run.partition.partition}, offset {record.offset}"
     back = url(visit.path.removesuffix("/resend"))
@@ -106,14 +108,14 @@ async def matches(visit: Visit) -> Response:
             problem = f"{target.name} has no partition {partitions[-1].partition}."
             raise InvalidFields({"keep_partitions": problem})
         ranges = await selection.selected_ranges(visit, partitions, IsolationLevel.READ_COMMITTED)
-        plan = Plan(source, ranges, search, description, target.name, keeps_partitions)
+        plan = ResendPlan(source, ranges, search, description, target.name, keeps_partitions)
         job = visit.session.resends.start(plan, selection.decoder_of(visit))
         await job.wait(PATIENCE_SECONDS)
         return visit.redirect(url("/resends", id=job.id))
 
     fields = [
-        Field("target", "Send to topic", hint="Keys, values and headers are sent as stored.", is_required=True),
-        Field("keep_partitions", "Keep each record's partition", "checkbox", hint="Otherwise its key decides."),
+        FormField("target", "Send to topic", hint="Keys, values and headers are sent as stored.", is_required=True),
+        FormField("keep_partitions", "Keep each record's partition", "checkbox", hint="Otherwise its key decides."),
     ]
     back = url(f"/topics/{source.name}", **visit.request.query_params)
     return await run_form(visit, Form("Preview resend", back, fields, description), submit)

@@ -17,7 +17,7 @@ from ottla.client.registry.client import LATEST, RegistryClient, context_of
 from ottla.client.registry.diff import diff_lines
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.registry.model import RegisteredSchema, Schema
-from ottla.console.formats import TEXT_BYTES, Content, content, size
+from ottla.console.formats import TEXT_BYTES, ShownContent, content, size
 from ottla.console.problems import Rejected
 from ottla.console.tables import paginate, search
 from ottla.console.visit import Page, Visit, parse_integer
@@ -141,5 +141,5 @@ def _offered(versions: list[int], *chosen: int) -> list[int]:
     return sorted({*versions[-MAX_OFFERED:], *chosen}, reverse=True)
 
 
-def _text(schema: Schema) -> Content:
+def _text(schema: Schema) -> ShownContent:
     return content(schema.text.encode(errors="replace"), "text" if schema.type is SchemaType.PROTOBUF else "json")

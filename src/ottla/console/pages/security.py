@@ -10,7 +10,7 @@ from starlette.responses import Response
 from ottla.acls import CLUSTER_NAME, WILDCARD, Acl, AclFilter, Operation, Pattern, Permission, Resource
 from ottla.client.admin.controller import only
 from ottla.client.admin.rules import check_acls, check_password, check_user_name, parse_principal
-from ottla.console.forms import Field, Form, run_form
+from ottla.console.forms import Form, FormField, run_form
 from ottla.console.problems import Rejected
 from ottla.console.tables import paginate, search
 from ottla.console.visit import Visit
@@ -35,8 +35,8 @@ async def set_user(visit: Visit) -> Response:
         return visit.redirect("/users", f"Saved the password of {name}.")
 
     fields = [
-        Field("name", "User name", value=visit.text("name"), is_required=True),
-        Field("password", "Password", "password", hint="For SCRAM-SHA-256 and SCRAM-SHA-512.", is_required=True),
+        FormField("name", "User name", value=visit.text("name"), is_required=True),
+        FormField("password", "Password", "password", hint="For SCRAM-SHA-256 and SCRAM-SHA-512.", is_required=True),
     ]
     return await run_form(visit, Form("Save user", "/users", fields), submit)
 
@@ -71,13 +71,15 @@ async def create_acl(visit: Visit) -> Response:
         )
 
     fields = [
-        Field("principal", "Principal", hint="For example User:alice, or User:* for everyone.", is_required=True),
-        Field("permission", "Permission", value="ALLOW", choices=_choices(Permission)),
-        Field("operation", "Operation", value="READ", choices=_choices(Operation)),
-        Field("resource", "Resource type", choices=_choices(Resource)),
-        Field("name", "Resource name", hint=f"* matches all. The cluster is named {CLUSTER_NAME}.", is_required=True),
-        Field("pattern", "Pattern", choices=_choices(Pattern)),
-        Field("host", "Host", value=WILDCARD, hint="An IP address, a CIDR range, or * for all.", is_required=True),
+        FormField("principal", "Principal", hint="For example User:alice, or User:* for everyone.", is_required=True),
+        FormField("permission", "Permission", value="ALLOW", choices=_choices(Permission)),
+        FormField("operation", "Operation", value="READ", choices=_choices(Operation)),
+        FormField("resource", "Resource type", choices=_choices(Resource)),
+        FormField(
+            "name", "Resource name", hint=f"* matches all. The cluster is named {CLUSTER_NAME}.", is_required=True
+        ),
+        FormField("pattern", "Pattern", choices=_choices(Pattern)),
+        FormField("host", "Host", value=WILDCARD, hint="An IP address, a CIDR range, or * for all.", is_required=True),
     ]
     return await run_form(visit, Form("Create ACL", "/acls", fields), submit)
 

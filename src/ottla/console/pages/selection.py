@@ -12,7 +12,7 @@ from ottla.client.registry.client import RegistryClient
 from ottla.client.registry.errors import RegistryError
 from ottla.console.problems import Rejected
 from ottla.console.queries.browsing import Search
-from ottla.console.queries.comparing import Comparison
+from ottla.console.queries.comparing import FieldCondition
 from ottla.console.queries.decoding import Decoder, decoder_for
 from ottla.console.queries.fetching import Ranges, Run, list_offsets, log_ranges, read_ranges
 from ottla.console.queries.fields import parse_columns
@@ -39,7 +39,7 @@ def search_of(visit: Visit) -> Search:
         text=visit.text("q"),
         field=visit.text("in"),
         isolation=isolation_of(visit),
-        comparison=Comparison(where) if where else None,
+        comparison=FieldCondition(where) if where else None,
         columns=parse_columns(visit.text("columns")),
     )
 

@@ -21,7 +21,7 @@ from ottla.config.documentation import has_effect, sentence
 from ottla.config.setting import Scope
 from ottla.config.topic_settings import MIRROR
 from ottla.console.formats import UNKNOWN, duration
-from ottla.console.forms import Field, Form, parse_pairs, run_form
+from ottla.console.forms import Form, FormField, parse_pairs, run_form
 from ottla.console.problems import Rejected
 from ottla.console.queries.lag import list_groups
 from ottla.console.queries.mirrors import mirror_source, source_in
@@ -134,7 +134,10 @@ async def edit_setting(visit: Visit) -> Response:
 
     description = sentence(Scope.TOPIC, name)
     hint = description.replace("`", "") if description and has_effect(Scope.TOPIC, name) else ""
-    fields = [Field("value", name, value=entry.value or "", hint=hint), Field("reset", "Use the default", "checkbox")]
+    fields = [
+        FormField("value", name, value=entry.value or "", hint=hint),
+        FormField("reset", "Use the default", "checkbox"),
+    ]
     can_delete = "retention" in name or name == "cleanup.policy"
     warning = "Records that the new value no longer retains are deleted permanently." if can_delete else ""
     return await run_form(visit, Form("Change setting", back, fields, topic, warning), submit)
@@ -156,10 +159,10 @@ async def create(visit: Visit) -> Response:
         return visit.redirect(url(f"/topics/{name}"), f"Created topic {name}.")
 
     fields = [
-        Field("name", "Name", hint="Letters, digits, dots, underscores and hyphens.", is_required=True),
-        Field("partitions", "Partitions", "number", hint="Leave empty for the broker's default."),
-        Field("replicas", "Replication factor", "number", hint="Leave empty for the broker's default."),
-        Field("settings", "Settings", "textarea", hint="One per line, such as cleanup.policy=compact."),
+        FormField("name", "Name", hint="Letters, digits, dots, underscores and hyphens.", is_required=True),
+        FormField("partitions", "Partitions", "number", hint="Leave empty for the broker's default."),
+        FormField("replicas", "Replication factor", "number", hint="Leave empty for the broker's default."),
+        FormField("settings", "Settings", "textarea", hint="One per line, such as cleanup.policy=compact."),
     ]
     return await run_form(visit, Form("Create topic", "/topics", fields), submit)
 
@@ -174,7 +177,7 @@ async def grow(visit: Visit) -> Response:
         await visit.admin.grow_topic(topic.name, parse_integer("New total", visit.text("total"), 1))
         return await _changed(visit, back, "Added partitions.")
 
-    fields = [Field("total", "New total", "number", str(len(topic.partitions) + 1), is_required=True)]
+    fields = [FormField("total", "New total", "number", str(len(topic.partitions) + 1), is_required=True)]
     warning = "Partitions cannot be removed later, and existing keys may map to different partitions."
     return await run_form(visit, Form("Add partitions", back, fields, topic.name, warning), submit)
 
@@ -189,7 +192,7 @@ async def delete(visit: Visit) -> Response:
         await visit.admin.delete_topic(name)
         return await _changed(visit, "/topics", f"Deleted topic {name}.")
 
-    fields = [Field("confirm", "Type the topic's name to confirm", is_required=True)]
+    fields = [FormField("confirm", "Type the topic's name to confirm", is_required=True)]
     warning = "All of its records are deleted permanently."
     return await run_form(visit, Form("Delete topic", url(f"/topics/{name}"), fields, name, warning), submit)
 

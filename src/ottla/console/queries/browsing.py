@@ -18,8 +18,8 @@ from functools import cached_property
 from typing import Final, NamedTuple
 
 from ottla.client.cluster import Cluster
-from ottla.console.formats import Content, preview, preview_part
-from ottla.console.queries.comparing import Comparison
+from ottla.console.formats import ShownContent, preview, preview_part
+from ottla.console.queries.comparing import FieldCondition
 from ottla.console.queries.decoding import Decoder, lacks_schema
 from ottla.console.queries.fetching import PARTITION_BYTES, RESPONSE_BYTES, Ranges, Run, read_ranges
 from ottla.console.queries.fields import FieldPath, Fields
@@ -50,7 +50,7 @@ class Search:
     field: str = ""
     isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED
     seconds: float = 3.0
-    comparison: Comparison | None = None
+    comparison: FieldCondition | None = None
     columns: Sequence[FieldPath] = ()
 
     @cached_property
@@ -84,11 +84,11 @@ class RecordRow(NamedTuple):
     timestamp_ms: int
     offset: int
     partition: int
-    key: Content
-    value: Content
+    key: ShownContent
+    value: ShownContent
     size: int
     write: Write | None
-    cells: Sequence[Content]
+    cells: Sequence[ShownContent]
     is_raw: bool
 
 
@@ -127,7 +127,7 @@ class _Pacer:
         self.due = time.monotonic() + SLICE_SECONDS
 
 
-class _Scan:
+class _PartitionScan:
     """One partition's matches in display order, and the offsets that are still to be read."""
 
     def __init__(self, partition: TopicPartition, offsets: range, search: Search, capacity: int) -> None:
@@ -199,10 +199,10 @@ class _Scan:
 async def browse(cluster: Cluster, ranges: Ranges, search: Search, decoder: Decoder | None = None) -> Found:
     """Return the first page of matches within `ranges`. Raises `KafkaError`."""
     capacity = min(search.limit, MAX_BUFFERED_ROWS // (len(ranges) + 1) + 1)
-    scans = [_Scan(partition, offsets, search, capacity) for partition, offsets in ranges.items() if offsets]
+    scans = [_PartitionScan(partition, offsets, search, capacity) for partition, offsets in ranges.items() if offsets]
     decoder, pacer, loop = decoder or Decoder(), _Pacer(), asyncio.get_running_loop()
 
-    async def read_round(chosen: Sequence[_Scan]) -> None:
+    async def read_round(chosen: Sequence[_PartitionScan]) -> None:
         by_partition = {scan.partition: scan for scan in chosen}
         async for run in read_ranges(cluster, {scan.partition: scan.window for scan in chosen}, search.isolation):
             await by_partition[run.partition].add(run, decoder, pacer)
@@ -215,7 +215,7 @@ async def browse(cluster: Cluster, ranges: Ranges, search: Search, decoder: Deco
     with suppress(TimeoutError):
         async with asyncio.timeout_at(deadline + OVERRUN_SECONDS):
             while len(rows) < search.limit and (scans := [scan for scan in scans if scan.rows or scan.unread]):
-                scans.sort(key=_Scan.head, reverse=search.is_newest_first)
+                scans.sort(key=_PartitionScan.head, reverse=search.is_newest_first)
                 if scans[0].rows:
                     rows.append(scans[0].rows.popleft())
                 elif loop.time() < deadline:

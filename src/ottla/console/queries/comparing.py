@@ -18,7 +18,7 @@ _ORDERS: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": o
 _USAGE: Final = "expected a field, one of = != < <= > >= ~ and a value, as in customer.age >= 30"
 
 
-class Comparison:
+class FieldCondition:
     """A condition on a field.
 
     An array matches if an element does, and a missing field never matches. An unquoted number also equals a string

@@ -14,7 +14,7 @@ from ottla.schemas.model import ParsedSchema
 
 
 @dataclass(frozen=True)
-class WriterSchema:
+class ChosenSchema:
     """A schema by its id or GUID, and for Protobuf one of its messages."""
 
     id: int | str
@@ -33,16 +33,16 @@ class WriterSchema:
         return json.dumps(example_of(self.parsed, self.message), indent=2, ensure_ascii=False)
 
 
-async def subject_schema(registry: RegistryClient, topic: str, part: str) -> WriterSchema | None:
+async def subject_schema(registry: RegistryClient, topic: str, part: str) -> ChosenSchema | None:
     """Return the latest schema for a topic's "key" or "value". Raises `RegistryError` or `InvalidSchema`."""
     found = await unless_missing(registry.version(f"{topic}-{part}"))
     if found is None:
         return None
     label = f"{found.subject}, version {found.version} ({schema_format(found.schema.type)})"
-    return WriterSchema(found.id, label, await registry.parse(found.schema, subject=found.subject))
+    return ChosenSchema(found.id, label, await registry.parse(found.schema, subject=found.subject))
 
 
-async def stored_schema(registry: RegistryClient, data: bytes, headers: Headers, part: str) -> WriterSchema | None:
+async def stored_schema(registry: RegistryClient, data: bytes, headers: Headers, part: str) -> ChosenSchema | None:
     """Return the schema that a key or value was written with. Raises `RegistryError` or `ValueError`."""
     named = named_schema(data, headers, part == "key")
     found = None if named is None else await unless_missing(load_schema(registry, named[0], None))
@@ -51,4 +51,4 @@ async def stored_schema(registry: RegistryClient, data: bytes, headers: Headers,
     (schema_id, payload), (schema, parsed) = named, found
     parsed.decode(payload)  # binary data may only look as if it had a schema id
     label = f"schema {schema_id} ({schema_format(schema.type)})"
-    return WriterSchema(schema_id, label, parsed, parsed.message_of(payload))
+    return ChosenSchema(schema_id, label, parsed, parsed.message_of(payload))

@@ -52,7 +52,7 @@ class Malformed(ValueError):
 
 
 @dataclass(frozen=True, slots=True)
-class Produce:
+class JafkaProduce:
     topic: str
     partition: int
     """-1 selects a random partition."""
@@ -61,7 +61,7 @@ class Produce:
 
 
 @dataclass(frozen=True, slots=True)
-class Fetch:
+class JafkaFetch:
     topic: str
     partition: int
     offset: int
@@ -70,16 +70,16 @@ class Fetch:
 
 @dataclass(frozen=True, slots=True)
 class MultiProduce:
-    produces: Sequence[Produce]
+    produces: Sequence[JafkaProduce]
 
 
 @dataclass(frozen=True, slots=True)
 class MultiFetch:
-    fetches: Sequence[Fetch]
+    fetches: Sequence[JafkaFetch]
 
 
 @dataclass(frozen=True, slots=True)
-class Offsets:
+class JafkaOffsets:
     topic: str
     partition: int
     time_ms: int
@@ -98,10 +98,10 @@ class Delete:
     password: str
 
 
-Request = Produce | Fetch | MultiProduce | MultiFetch | Offsets | Create | Delete
+Request = JafkaProduce | JafkaFetch | MultiProduce | MultiFetch | JafkaOffsets | Create | Delete
 
 
-class _Reader:
+class _RequestReader:
     """Reads a request's fields in order. Raises `Malformed` if it is truncated."""
 
     __slots__ = ("_data", "_position")
@@ -132,7 +132,7 @@ class _Reader:
 
 def decode_request(frame: bytes | memoryview) -> Steps[Request]:
     """Decode a request without its size prefix. Raises `Malformed`."""
-    reader = _Reader(frame)
+    reader = _RequestReader(frame)
     kind = reader.number(_I16)
     if kind == RequestType.PRODUCE:
         return _produce(reader)
@@ -143,7 +143,7 @@ def decode_request(frame: bytes | memoryview) -> Steps[Request]:
     if kind == RequestType.MULTIFETCH:
         return MultiFetch((yield from _parts(reader, _fetch)))
     if kind == RequestType.OFFSETS:
-        return Offsets(reader.text(), reader.number(_I32), reader.number(_I64), reader.number(_I32))
+        return JafkaOffsets(reader.text(), reader.number(_I32), reader.number(_I64), reader.number(_I32))
     if kind == RequestType.CREATE:
         create = Create(reader.text(), reader.number(_I32))
         reader.take(1)  # the enlarge flag; topics are always enlarged
@@ -153,7 +153,7 @@ def decode_request(frame: bytes | memoryview) -> Steps[Request]:
     raise Malformed(f"unknown request type {kind}")
 
 
-def _parts(reader: _Reader, read: Callable[[_Reader], PartT]) -> Steps[list[PartT]]:
+def _parts(reader: _RequestReader, read: Callable[[_RequestReader], PartT]) -> Steps[list[PartT]]:
     parts: list[PartT] = []
     for _ in range(reader.number(_I16)):
         parts.append(read(reader))
@@ -162,12 +162,12 @@ def _parts(reader: _Reader, read: Callable[[_Reader], PartT]) -> Steps[list[Part
     return parts
 
 
-def _produce(reader: _Reader) -> Produce:
-    return Produce(reader.text(), reader.number(_I32), reader.take(reader.number(_I32)))
+def _produce(reader: _RequestReader) -> JafkaProduce:
+    return JafkaProduce(reader.text(), reader.number(_I32), reader.take(reader.number(_I32)))
 
 
-def _fetch(reader: _Reader) -> Fetch:
-    return Fetch(reader.text(), reader.number(_I32), reader.number(_I64), reader.number(_I32))
+def _fetch(reader: _RequestReader) -> JafkaFetch:
+    return JafkaFetch(reader.text(), reader.number(_I32), reader.number(_I64), reader.number(_I32))
 
 
 def encode_messages(error: ErrorCode, messages: bytes) -> bytes:

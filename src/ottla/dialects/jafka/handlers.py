@@ -21,12 +21,12 @@ from ottla.dialects.jafka.codec import (
     Create,
     Delete,
     ErrorCode,
-    Fetch,
+    JafkaFetch,
+    JafkaOffsets,
+    JafkaProduce,
     Malformed,
     MultiFetch,
     MultiProduce,
-    Offsets,
-    Produce,
     Request,
     encode_count,
     encode_messages,
@@ -68,15 +68,15 @@ class JafkaHandlers:
 
         Raises `KafkaError`, `Malformed` or `OSError` to close the connection.
         """
-        if isinstance(request, Produce):
+        if isinstance(request, JafkaProduce):
             yield from self.produce(request, host)
-        elif isinstance(request, Fetch | MultiFetch):
+        elif isinstance(request, JafkaFetch | MultiFetch):
             return (yield from self._read_within_memory(request, host))
         elif isinstance(request, MultiProduce):
             for produce in request.produces:
                 yield from self.produce(produce, host)
                 yield
-        elif isinstance(request, Offsets):
+        elif isinstance(request, JafkaOffsets):
             yield from self.topics.wait_for_conversion_time(request.topic)
             self._require(host, Operation.DESCRIBE, request.topic)
             return encode_offsets(self._offsets(request))
@@ -89,7 +89,7 @@ class JafkaHandlers:
             return encode_count(self._delete(request))
         return None
 
-    def produce(self, request: Produce, host: str, *, is_acknowledged: bool = False) -> Steps[Ticket | None]:
+    def produce(self, request: JafkaProduce, host: str, *, is_acknowledged: bool = False) -> Steps[Ticket | None]:
         """Validate and append a message set. Returns the ticket that an acknowledgement must wait for, if any.
 
         Raises `KafkaError` or `OSError`.
@@ -106,7 +106,7 @@ class JafkaHandlers:
     def _require(self, host: str, operation: Operation, topic: str) -> None:
         require_anonymous(self.topics.broker.authorizer, host, operation, topic)
 
-    def _choose(self, request: Produce, host: str) -> Partition:
+    def _choose(self, request: JafkaProduce, host: str) -> Partition:
         """Return the target partition, creating the topic if necessary."""
         if self.topics.broker.find_topic(request.topic) is None:
             self._require(host, Operation.CREATE, request.topic)
@@ -117,10 +117,10 @@ class JafkaHandlers:
             number = self._random_below(len(topic.partitions)) if topic is not None else 0
         return self.topics.partition(request.topic, number)
 
-    def _read_within_memory(self, request: Fetch | MultiFetch, host: str) -> Steps[bytes]:
+    def _read_within_memory(self, request: JafkaFetch | MultiFetch, host: str) -> Steps[bytes]:
         claim = Claim(self.topics.broker.responses)
         try:
-            if isinstance(request, Fetch):
+            if isinstance(request, JafkaFetch):
                 response = yield from self._fetch(request, host, self._max_response_bytes, claim)
             else:
                 response = yield from self._multi_fetch(request.fetches, host, claim)
@@ -130,7 +130,7 @@ class JafkaHandlers:
         claim.release()
         return response
 
-    def _multi_fetch(self, requests: Sequence[Fetch], host: str, claim: Claim) -> Steps[bytes]:
+    def _multi_fetch(self, requests: Sequence[JafkaFetch], host: str, claim: Claim) -> Steps[bytes]:
         """Run fetches in order, within one shared response size limit."""
         responses: list[bytes] = []
         left_bytes = self._max_response_bytes
@@ -142,7 +142,7 @@ class JafkaHandlers:
             yield
         return encode_several(responses)
 
-    def _fetch(self, request: Fetch, host: str, left_bytes: int, claim: Claim) -> Steps[bytes]:
+    def _fetch(self, request: JafkaFetch, host: str, left_bytes: int, claim: Claim) -> Steps[bytes]:
         yield from self.topics.wait_for_conversion_time(request.topic)
         self._require(host, Operation.READ, request.topic)
         if not is_legal_topic_name(request.topic):
@@ -161,7 +161,7 @@ class JafkaHandlers:
             return encode_messages(ErrorCode.OFFSET_OUT_OF_RANGE, b"")
         return encode_messages(ErrorCode.NONE, messages)
 
-    def _offsets(self, request: Offsets) -> list[int]:
+    def _offsets(self, request: JafkaOffsets) -> list[int]:
         _check_name(request.topic)
         topic = self.topics.broker.find_topic(request.topic)
         if topic is None:

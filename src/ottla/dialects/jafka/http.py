@@ -11,7 +11,7 @@ from typing import Final
 
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import wait_for
-from ottla.dialects.jafka.codec import Malformed, Produce, RequestType
+from ottla.dialects.jafka.codec import JafkaProduce, Malformed, RequestType
 from ottla.dialects.jafka.conversation import RECEIVE_BYTES, Conversation
 from ottla.dialects.jafka.handlers import JafkaHandlers
 from ottla.dialects.session import Channel, Peer
@@ -87,7 +87,7 @@ class JafkaHttpSession(Conversation):
         if not partition.isdecimal() or len(partition) > MAX_DIGITS or int(partition) > MAX_PARTITION:
             raise Malformed(f"{partition!r} is not a valid partition")
         if key == RequestType.PRODUCE.name:
-            handlers, request = self._dialect.handlers, Produce(topic, int(partition), build_set([body]))
+            handlers, request = self._dialect.handlers, JafkaProduce(topic, int(partition), build_set([body]))
             ticket = yield from handlers.produce(request, self._peer.host, is_acknowledged=True)
             yield from wait_for(handlers.topics.metadata_ticket)
             yield from wait_for(ticket)

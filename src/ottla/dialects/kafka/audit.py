@@ -27,7 +27,7 @@ if TYPE_CHECKING:  # Metadata imports this module, and needs none of these decis
     from ottla.broker.metadata.create_partitions import CreatePartitionsResults, GrownTopic
     from ottla.broker.metadata.create_topics import CreateTopicsResults
     from ottla.broker.metadata.delete_topics import DeletedTopic
-    from ottla.broker.metadata.reassign_partitions import Reassignment, ReassignmentResults
+    from ottla.broker.metadata.reassign_partitions import ReassignmentResults, RequestedReassignment
     from ottla.broker.metadata.records import DelegationTokenRecord
 
 T = TypeVar("T")
@@ -67,7 +67,7 @@ def deleted_topics(results: Sequence[DeletedTopic]) -> Entries:
     return (topic_deleted(one.name) for one in results if one.name and one.error is None)
 
 
-def reassigned(requested: Sequence[Reassignment], errors: ReassignmentResults) -> Entries:
+def reassigned(requested: Sequence[RequestedReassignment], errors: ReassignmentResults) -> Entries:
     results = zip(requested, errors, strict=True)
     return (AuditEntry("partition reassigned", one._asdict()) for one, error in results if error is None)
 

@@ -27,7 +27,7 @@ from ottla.dialects.kafka.errors import CloseConnection
 from ottla.dialects.kafka.handlers.produce import copy_records
 from ottla.dialects.kafka.leader_hints import add_leader_hints
 from ottla.dialects.kafka.responses import HandlerResult, RequestContext, Settled, map_in_steps
-from ottla.dialects.kafka.served_apis import SERVED_APIS, Wait
+from ottla.dialects.kafka.served_apis import SERVED_APIS, Awaited
 from ottla.engine import Ticket
 from ottla.errors import NotLeaderOrFollower
 from ottla.protocol.codec import Message
@@ -50,11 +50,11 @@ class ClusterGate(Interceptor):
 
     def on_request(self, exchange: Exchange) -> HandlerResult:
         api, request, is_long = SERVED_APIS[exchange.header.api_key], exchange.request, exchange.context.is_long
-        if api.waits_for is Wait.NOTHING:
+        if api.waits_for is Awaited.NOTHING:
             return None
         if api.needs_lease and not self._lease.is_valid():
             return self._handle_when_renewed(exchange)
-        if api.waits_for is Wait.METADATA:
+        if api.waits_for is Awaited.METADATA:
             return self._handle_when_current(exchange)
         is_served = not is_long and _are_led(self._partitions(exchange))
         if not isinstance(request, ProduceRequest):

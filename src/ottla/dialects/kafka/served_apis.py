@@ -16,7 +16,7 @@ from ottla.dialects.kafka.permissions import Requirement, cluster, each, group
 from ottla.protocol.apis import ApiKey
 
 
-class Wait(Enum):
+class Awaited(Enum):
     """What a request waits for on a cluster broker before its handler runs."""
 
     METADATA = auto()
@@ -40,7 +40,7 @@ class ServedApi(NamedTuple):
     """Whether an injected fault can fail some topics or partitions and pass the others to the handler."""
     error_fields: Mapping[str, object] = {}
     """The fields that Kafka sets differently from other APIs when it fails a whole request."""
-    waits_for: Wait = Wait.METADATA
+    waits_for: Awaited = Awaited.METADATA
     needs_lease: bool = False
     """Whether a broker that is cut off from its cluster disconnects instead, so that clients find the others."""
     is_pipelined: bool = False
@@ -67,39 +67,39 @@ _DESCRIBE_GROUPS: Final = [each(Op.DESCRIBE, Resource.GROUP), each(Op.DESCRIBE)]
 _TABLE: Final = (
     ServedApi(ApiKey.PRODUCE, [_TRANSACTION, each(Op.WRITE)],
               entries="topic_data>responses partition_data>partition_responses", is_divisible=True,
-              error_fields={"error_message": None}, waits_for=Wait.PARTITIONS, is_pipelined=True, is_for_peers=True),
+              error_fields={"error_message": None}, waits_for=Awaited.PARTITIONS, is_pipelined=True, is_for_peers=True),
     ServedApi(ApiKey.FETCH, [each(Op.READ)], entries="topics>responses partitions", error_fields={"records": b""},
-              waits_for=Wait.PARTITIONS, needs_lease=True, is_for_peers=True),
+              waits_for=Awaited.PARTITIONS, needs_lease=True, is_for_peers=True),
     ServedApi(ApiKey.LIST_OFFSETS, [each(Op.DESCRIBE)], entries="topics partitions", is_divisible=True,
-              waits_for=Wait.PARTITIONS, is_for_peers=True),
+              waits_for=Awaited.PARTITIONS, is_for_peers=True),
     ServedApi(ApiKey.METADATA, [each(Op.DESCRIBE)], entries="topics", needs_lease=True),
     ServedApi(ApiKey.OFFSET_COMMIT, [group(Op.READ), each(Op.READ)], entries="topics partitions", is_divisible=True),
     ServedApi(ApiKey.OFFSET_FETCH, _DESCRIBE_GROUPS, entries="topics partition_indexes>partitions, groups"),
     ServedApi(ApiKey.FIND_COORDINATOR, [each(Op.DESCRIBE, Resource.GROUP),
               each(Op.DESCRIBE, Resource.TRANSACTIONAL_ID)], entries="coordinator_keys>coordinators", needs_lease=True),
     ServedApi(ApiKey.JOIN_GROUP, [group(Op.READ)], error_fields={"protocol_name": None}),
-    ServedApi(ApiKey.HEARTBEAT, [group(Op.READ)], waits_for=Wait.NOTHING),
+    ServedApi(ApiKey.HEARTBEAT, [group(Op.READ)], waits_for=Awaited.NOTHING),
     ServedApi(ApiKey.LEAVE_GROUP, [group(Op.READ)]),
     ServedApi(ApiKey.SYNC_GROUP, [group(Op.READ)]),
     ServedApi(ApiKey.DESCRIBE_GROUPS, [each(Op.DESCRIBE, Resource.GROUP)], entries="groups"),
     ServedApi(ApiKey.LIST_GROUPS, [each(Op.DESCRIBE, Resource.GROUP)]),
-    ServedApi(ApiKey.SASL_HANDSHAKE, OPEN, waits_for=Wait.NOTHING),
-    ServedApi(ApiKey.API_VERSIONS, OPEN, waits_for=Wait.NOTHING),
+    ServedApi(ApiKey.SASL_HANDSHAKE, OPEN, waits_for=Awaited.NOTHING),
+    ServedApi(ApiKey.API_VERSIONS, OPEN, waits_for=Awaited.NOTHING),
     ServedApi(ApiKey.CREATE_TOPICS, [each(Op.CREATE)], entries="topics", is_divisible=True),
     ServedApi(ApiKey.DELETE_TOPICS, [each(Op.DELETE)], entries="topics>responses, topic_names>responses",
               is_divisible=True),
     ServedApi(ApiKey.DELETE_RECORDS, [each(Op.DELETE)], entries="topics partitions", is_divisible=True,
-              waits_for=Wait.PARTITIONS),
+              waits_for=Awaited.PARTITIONS),
     ServedApi(ApiKey.INIT_PRODUCER_ID, [_TRANSACTION, each(Op.IDEMPOTENT_WRITE, Resource.CLUSTER)]),
     ServedApi(ApiKey.OFFSET_FOR_LEADER_EPOCH, [each(Op.DESCRIBE)], entries="topics partitions", is_divisible=True,
-              waits_for=Wait.PARTITIONS),
+              waits_for=Awaited.PARTITIONS),
     ServedApi(ApiKey.ADD_PARTITIONS_TO_TXN,
               [_TRANSACTION._replace(field="v3_and_below_transactional_id", versions=range(4)),
               cluster(Op.CLUSTER_ACTION)._replace(versions=range(4, 1 << 15)), each(Op.WRITE)],
               entries="v3_and_below_topics>results_by_topic_v3_and_below partitions>results_by_partition",
               is_for_peers=True),
-    ServedApi(ApiKey.ADD_OFFSETS_TO_TXN, [_TRANSACTION, group(Op.READ)], waits_for=Wait.NOTHING),
-    ServedApi(ApiKey.END_TXN, [_TRANSACTION], waits_for=Wait.NOTHING),
+    ServedApi(ApiKey.ADD_OFFSETS_TO_TXN, [_TRANSACTION, group(Op.READ)], waits_for=Awaited.NOTHING),
+    ServedApi(ApiKey.END_TXN, [_TRANSACTION], waits_for=Awaited.NOTHING),
     ServedApi(ApiKey.WRITE_TXN_MARKERS, [cluster(Op.CLUSTER_ACTION)._replace(alternative=Op.ALTER)],
               entries="markers topics partition_indexes>partitions", is_for_peers=True),
     ServedApi(ApiKey.TXN_OFFSET_COMMIT, [_TRANSACTION, group(Op.READ), each(Op.READ)], entries="topics partitions",
@@ -111,7 +111,7 @@ _TABLE: Final = (
     ServedApi(ApiKey.ALTER_CONFIGS, _configs(Op.ALTER_CONFIGS), entries="resources>responses", is_divisible=True),
     ServedApi(ApiKey.ALTER_REPLICA_LOG_DIRS, [cluster(Op.ALTER)], entries="dirs.topics>results partitions"),
     ServedApi(ApiKey.DESCRIBE_LOG_DIRS, [cluster(Op.DESCRIBE)]),
-    ServedApi(ApiKey.SASL_AUTHENTICATE, OPEN, waits_for=Wait.NOTHING),
+    ServedApi(ApiKey.SASL_AUTHENTICATE, OPEN, waits_for=Awaited.NOTHING),
     ServedApi(ApiKey.CREATE_PARTITIONS, [each(Op.ALTER)], entries="topics>results", is_divisible=True),
     ServedApi(ApiKey.CREATE_DELEGATION_TOKEN, [each(Op.CREATE_TOKENS, Resource.USER)],
               handler="delegation_tokens.create"),
@@ -139,7 +139,7 @@ _TABLE: Final = (
     ServedApi(ApiKey.UPDATE_FEATURES, [cluster(Op.ALTER)]),
     ServedApi(ApiKey.DESCRIBE_CLUSTER, OPEN),
     ServedApi(ApiKey.DESCRIBE_PRODUCERS, [each(Op.READ)], entries="topics partition_indexes>partitions",
-              is_divisible=True, waits_for=Wait.PARTITIONS),
+              is_divisible=True, waits_for=Awaited.PARTITIONS),
     ServedApi(ApiKey.UNREGISTER_BROKER, [cluster(Op.ALTER)]),
     ServedApi(ApiKey.DESCRIBE_TRANSACTIONS, [each(Op.DESCRIBE, Resource.TRANSACTIONAL_ID), each(Op.DESCRIBE)],
               entries="transactional_ids>transaction_states"),
@@ -157,9 +157,9 @@ _TABLE: Final = (
     ServedApi(ApiKey.SHARE_GROUP_DESCRIBE, _DESCRIBE_GROUPS, handler="share_group.describe",
               entries="group_ids>groups"),
     ServedApi(ApiKey.SHARE_FETCH, [group(Op.READ), each(Op.READ)], handler="share_delivery.fetch",
-              error_fields={"error_message": None}, waits_for=Wait.PARTITIONS, needs_lease=True),
+              error_fields={"error_message": None}, waits_for=Awaited.PARTITIONS, needs_lease=True),
     ServedApi(ApiKey.SHARE_ACKNOWLEDGE, [group(Op.READ), each(Op.READ)], handler="share_delivery.acknowledge",
-              error_fields={"error_message": None}, waits_for=Wait.NOTHING),
+              error_fields={"error_message": None}, waits_for=Awaited.NOTHING),
     ServedApi(ApiKey.ADD_RAFT_VOTER, [cluster(Op.ALTER)]),
     ServedApi(ApiKey.REMOVE_RAFT_VOTER, [cluster(Op.ALTER)]),
     ServedApi(ApiKey.INITIALIZE_SHARE_GROUP_STATE, [cluster(Op.CLUSTER_ACTION)], handler="share_state.handle",

@@ -25,7 +25,7 @@ from ottla.protocol.messages.fetch import (
     ReplicaState,
     SnapshotId,
 )
-from ottla.protocol.plans import Codec, lacking, misplaced, read_unknown_tags, write_tags, write_unknown_tags
+from ottla.protocol.plans import ValueCodec, lacking, misplaced, read_unknown_tags, write_tags, write_unknown_tags
 from ottla.protocol.primitives import Reader, Writer
 from ottla.protocol.schema import ZERO_UUID, Records, UnknownTag
 
@@ -255,7 +255,7 @@ def new_fetch_response(
     return value
 
 
-class FetchRequestCodec(Codec):
+class FetchRequestCodec(ValueCodec):
     """FetchRequest in one version."""
 
     def __init__(self, version: int) -> None:
@@ -476,7 +476,7 @@ class FetchRequestCodec(Codec):
         return bool(value.replica_id != -1 or value.replica_epoch != -1 or value.unknown_tags)
 
 
-class FetchResponseCodec(Codec):
+class FetchResponseCodec(ValueCodec):
     """FetchResponse in one version."""
 
     def __init__(self, version: int) -> None:

@@ -21,7 +21,7 @@ from ottla.protocol.messages.produce import (
     TopicProduceData,
     TopicProduceResponse,
 )
-from ottla.protocol.plans import Codec, lacking, misplaced, read_unknown_tags, write_tags, write_unknown_tags
+from ottla.protocol.plans import ValueCodec, lacking, misplaced, read_unknown_tags, write_tags, write_unknown_tags
 from ottla.protocol.primitives import Reader, Writer
 from ottla.protocol.schema import ZERO_UUID, Records, UnknownTag
 
@@ -164,7 +164,7 @@ def new_produce_response(
     return value
 
 
-class ProduceRequestCodec(Codec):
+class ProduceRequestCodec(ValueCodec):
     """ProduceRequest in one version."""
 
     def __init__(self, version: int) -> None:
@@ -233,7 +233,7 @@ class ProduceRequestCodec(Codec):
         write_unknown_tags(writer, value.unknown_tags, flexible=self.compact)
 
 
-class ProduceResponseCodec(Codec):
+class ProduceResponseCodec(ValueCodec):
     """ProduceResponse in one version."""
 
     def __init__(self, version: int) -> None:

@@ -20,7 +20,7 @@ from ottla.registry.model import MAX_NUMBER, Json
 from ottla.registry.registration import Registrar
 from ottla.registry.storage.records import decode_object
 from ottla.registry.storage.state import State
-from ottla.registry.storage.store import Store
+from ottla.registry.storage.store import RegistryStore
 
 MAX_BODY_BYTES: Final = 4 * 1024 * 1024
 _FORM_TYPES: Final = ("application/x-www-form-urlencoded", "multipart/form-data", "text/plain")
@@ -35,7 +35,7 @@ class Call:
 
     request: Request
     caller: Caller
-    store: Store
+    store: RegistryStore
     analyst: Analyst
 
     @property

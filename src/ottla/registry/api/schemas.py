@@ -8,7 +8,7 @@ from itertools import islice
 from ottla.acls import Operation
 from ottla.registry import names
 from ottla.registry.api.call import Call, parse_number
-from ottla.registry.api.views import Text, describe, show
+from ottla.registry.api.views import TextResponse, describe, show
 from ottla.registry.errors import ApiError, Code
 from ottla.registry.lookup import context_of_id
 from ottla.registry.model import Json, Version
@@ -61,8 +61,8 @@ async def _one_readable(call: Call, versions: Versions) -> Version:
     return (await _readable(call, [one for one in versions if one.content == last.content]))[-1]
 
 
-async def get_text(call: Call) -> Text:
-    return Text((await get_schema(call))["schema"])
+async def get_text(call: Call) -> TextResponse:
+    return TextResponse((await get_schema(call))["schema"])
 
 
 async def list_subjects(call: Call) -> list[str]:

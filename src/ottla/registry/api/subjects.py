@@ -8,11 +8,11 @@ from typing import Final
 from ottla.acls import Operation
 from ottla.registry import deletion, metadata, names
 from ottla.registry.api.call import Call, invalid_as, refuse_unsupported
-from ottla.registry.api.views import Text, show
+from ottla.registry.api.views import TextResponse, show
 from ottla.registry.errors import ApiError, Code
 from ottla.registry.lookup import find_version, latest_version, subject_of_reference
 from ottla.registry.model import Content, Json, Version
-from ottla.registry.registration import Proposal
+from ottla.registry.registration import SchemaProposal
 from ottla.registry.storage.records import decode_references, field
 from ottla.registry.storage.state import State
 from ottla.schemas.limits import MAX_REFERENCES
@@ -59,8 +59,8 @@ async def latest_with_metadata(call: Call) -> Json:
     raise ApiError(Code.NO_SCHEMA, f"No version of subject {call.subject!r} has that metadata")
 
 
-async def get_text(call: Call) -> Text:
-    return Text((await get_version(call))["schema"])
+async def get_text(call: Call) -> TextResponse:
+    return TextResponse((await get_version(call))["schema"])
 
 
 async def referenced_by(call: Call) -> list[int]:
@@ -122,7 +122,7 @@ async def delete_version(call: Call) -> int:
     return await call.store.commit(partial(deletion.delete_version, call.subject, call.version, call.flag("permanent")))
 
 
-async def _read_proposal(call: Call) -> Proposal:
+async def _read_proposal(call: Call) -> SchemaProposal:
     body = await call.body()
     refuse_unsupported(body, _UNSUPPORTED)
     with invalid_as(Code.INVALID_SCHEMA, "Invalid schema"):
@@ -136,7 +136,7 @@ async def _read_proposal(call: Call) -> Proposal:
             raise InvalidSchema(f"a reference's name or subject has more than {names.MAX_NAME_LENGTH} characters")
         schema_id, number = (max(field(body, name, int, 0), 0) or None for name in ("id", "version"))
         given = None if body.get("metadata") is None else metadata.normalized(body["metadata"])
-    proposal = Proposal(call.subject, content, call.flag("normalize"), schema_id, number, given)
+    proposal = SchemaProposal(call.subject, content, call.flag("normalize"), schema_id, number, given)
     targets = (names.qualify(reference.subject, proposal.context) for reference in content.references)
     await call.caller.require(Operation.DESCRIBE, *targets)
     return proposal

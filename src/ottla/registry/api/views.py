@@ -11,7 +11,7 @@ from ottla.registry.storage.state import State
 from ottla.schemas.model import SchemaType
 
 
-class Text(str):
+class TextResponse(str):
     """A response that is sent as it is, rather than as a JSON string."""
 
 

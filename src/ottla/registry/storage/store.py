@@ -35,7 +35,7 @@ Decision = tuple[T, Sequence[Change]]
 _log = logging.getLogger("ottla.registry")
 
 
-class Store:
+class RegistryStore:
     """Its coroutines raise `KafkaError` and `ApiError`. Callers limit their duration.
 
     Attributes:

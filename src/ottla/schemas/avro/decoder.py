@@ -10,7 +10,7 @@ from typing import Any, Final
 from avro.errors import InvalidAvroBinaryEncoding
 from avro.io import BinaryDecoder
 
-from ottla.schemas.avro.encoder import Encoder
+from ottla.schemas.avro.encoder import AvroEncoder
 from ottla.schemas.avro.logical import logical_type, read_logical
 from ottla.schemas.avro.scalars import Output, label
 from ottla.schemas.avro.unions import RECORDS, BranchRecord
@@ -32,7 +32,7 @@ _PRIMITIVES: Final[dict[str, Callable[[BinaryDecoder], Any]]] = {
 }
 
 
-def decode(root: Any, payload: bytes, encoder: Encoder, *, as_json: bool) -> Any:
+def decode(root: Any, payload: bytes, encoder: AvroEncoder, *, as_json: bool) -> Any:
     """Return the value that is all of `payload`, so that `encoder` writes it back. Raises `InvalidValue`."""
     decoder = _Decoder(payload, encoder, as_json)
     try:
@@ -45,7 +45,7 @@ def decode(root: Any, payload: bytes, encoder: Encoder, *, as_json: bool) -> Any
 
 
 class _Decoder(BinaryDecoder):
-    def __init__(self, payload: bytes, encoder: Encoder, as_json: bool) -> None:
+    def __init__(self, payload: bytes, encoder: AvroEncoder, as_json: bool) -> None:
         super().__init__(BytesIO(payload))
         self._encoder = encoder
         self._trials = Output()

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from avro.schema import make_avsc_object
 
-from ottla.schemas.avro.scalars import Form, Output, Writer, expected, scalar_writer, write_long
+from ottla.schemas.avro.scalars import Output, ValueForm, Writer, expected, scalar_writer, write_long
 from ottla.schemas.avro.unions import RECORDS, Union
 from ottla.schemas.json_text import shortened, shown
 from ottla.schemas.limits import MAX_EXPANSION, MAX_VALUE_BYTES, MAX_VALUE_DEPTH
@@ -22,12 +22,12 @@ _DEFAULT_CREDIT: Final = 8  # a large value may omit many fields with small defa
 _TOO_DEEP: Final = f"the value is nested more than {MAX_VALUE_DEPTH} levels deep"
 
 
-class Encoder:
+class AvroEncoder:
     """The writers of one schema's types, for values in one form. Threads may share it."""
 
-    def __init__(self, form: Form) -> None:
+    def __init__(self, form: ValueForm) -> None:
         self._form = form
-        self._defaults: Encoder = self if form is Form.DEFAULT else Encoder(Form.DEFAULT)
+        self._defaults: AvroEncoder = self if form is ValueForm.DEFAULT else AvroEncoder(ValueForm.DEFAULT)
         self._writers: dict[int, Writer] = {}
         self._unions: dict[int, Union] = {}
         self._has_warned = False
@@ -50,7 +50,7 @@ class Encoder:
         write = self._writers.get(id(type_))
         if write is None:
             write = self._make(type_)
-            if self._form is Form.DEFAULT:
+            if self._form is ValueForm.DEFAULT:
                 write = _metered(write, 1 + len(type_.schemas) // 8 if type_.type == "union" else 1)
             self._writers[id(type_)] = write
         return write
@@ -69,7 +69,7 @@ class Encoder:
 
     def _record(self, record: Any) -> Writer:
         names = frozenset(field.name for field in record.fields)
-        is_closed = self._form is not Form.DEFAULT
+        is_closed = self._form is not ValueForm.DEFAULT
         plan: list[tuple[str, Writer, Any]] | None = None  # made on first use, since a record may contain itself
 
         def write(out: Output, value: Any, depth: int) -> None:
@@ -98,7 +98,7 @@ class Encoder:
     def _omitted(self, out: Output, field: Any, depth: int) -> None:
         type_ = field.type
         if field.has_default:
-            if self._form is not Form.DEFAULT:
+            if self._form is not ValueForm.DEFAULT:
                 out.allowance += _DEFAULT_CREDIT
             self._defaults.writer(type_)(out, field.default, depth)
         elif type_.type == "union" and any(branch.type == "null" for branch in type_.schemas):

@@ -14,10 +14,10 @@ from ottla.schemas.json_text import dump
 
 def print_type(root: Schema, referenced: Iterable[str], *, normalize: bool) -> str:
     """Return the text of `root`, in which the `referenced` types appear only by name."""
-    return dump(_Printer(referenced, normalize).type(root, ""), _java_double)
+    return dump(_AvroPrinter(referenced, normalize).type(root, ""), _java_double)
 
 
-class _Printer:
+class _AvroPrinter:
     def __init__(self, referenced: Iterable[str], normalize: bool) -> None:
         self._known = set(referenced)
         self._normalize = normalize

@@ -9,14 +9,14 @@ from __future__ import annotations
 from avro.compatibility import ReaderWriterCompatibilityChecker, schema_name_equals
 from avro.schema import ArraySchema, EnumSchema, FixedSchema, MapSchema, NamedSchema, RecordSchema, Schema, UnionSchema
 
-from ottla.schemas.comparison import Comparison, Finding
+from ottla.schemas.comparison import Comparison, SchemaFinding
 from ottla.schemas.json_text import shortened
 
 
 class Resolution(Comparison[Schema]):
     """The rules have the names that Avro's own libraries report."""
 
-    def differences(self, reader: Schema, writer: Schema) -> list[Finding]:
+    def differences(self, reader: Schema, writer: Schema) -> list[SchemaFinding]:
         if isinstance(writer, UnionSchema):
             return [finding for branch in writer.schemas for finding in self.compare(reader, branch)]
         if isinstance(reader, UnionSchema):
@@ -35,9 +35,9 @@ class Resolution(Comparison[Schema]):
         result = checker.get_compatibility(reader, writer)
         return [_finding(rule.name.upper(), reader, writer) for rule in result.incompatibilities]
 
-    def _any_branch(self, reader: UnionSchema, writer: Schema) -> list[Finding]:
+    def _any_branch(self, reader: UnionSchema, writer: Schema) -> list[SchemaFinding]:
         self.spend(len(reader.schemas) // 10)
-        closest: list[Finding] = []
+        closest: list[SchemaFinding] = []
         for branch in reader.schemas:
             if isinstance(writer, NamedSchema) and not self._same_name(branch, writer):
                 continue
@@ -46,15 +46,15 @@ class Resolution(Comparison[Schema]):
                 return []
             if branch.type == writer.type:
                 closest = findings
-        return closest or [Finding("MISSING_UNION_BRANCH", f"the reader's union has no {_described(writer)}")]
+        return closest or [SchemaFinding("MISSING_UNION_BRANCH", f"the reader's union has no {_described(writer)}")]
 
     def _same_name(self, reader: Schema, writer: NamedSchema) -> bool:
         self.spend(_count(reader, "aliases") // 20)
         return isinstance(reader, NamedSchema) and schema_name_equals(reader, writer)
 
-    def _fields(self, reader: RecordSchema, writer: RecordSchema) -> list[Finding]:
+    def _fields(self, reader: RecordSchema, writer: RecordSchema) -> list[SchemaFinding]:
         self.spend(len(writer.fields) // 20)
-        findings: list[Finding] = []
+        findings: list[SchemaFinding] = []
         fields = writer.fields_dict
         for field in reader.fields:
             names = field.name, *field.props["aliases"]
@@ -62,12 +62,12 @@ class Resolution(Comparison[Schema]):
             written = {each for each in names if each in fields}
             if len(written) > 1:
                 message = f"the field and its aliases match {shortened(', '.join(sorted(written)))}"
-                findings.append(Finding("AMBIGUOUS_ALIAS", message, (field.name,)))
+                findings.append(SchemaFinding("AMBIGUOUS_ALIAS", message, (field.name,)))
             elif written:
                 findings += self.compare(field.type, fields[written.pop()].type, field.name)
             elif not field.has_default:
                 message = "the writer lacks this field, and the reader has no default for it"
-                findings.append(Finding("READER_FIELD_MISSING_DEFAULT_VALUE", message, (field.name,)))
+                findings.append(SchemaFinding("READER_FIELD_MISSING_DEFAULT_VALUE", message, (field.name,)))
         return findings
 
 
@@ -76,12 +76,12 @@ def _count(type_: Schema, key: str) -> int:
     return len(values) if isinstance(values, list) else 0
 
 
-def _finding(rule: str, reader: Schema, writer: Schema) -> Finding:
+def _finding(rule: str, reader: Schema, writer: Schema) -> SchemaFinding:
     if rule == "MISSING_ENUM_SYMBOLS" and isinstance(reader, EnumSchema) and isinstance(writer, EnumSchema):
         missing = ", ".join(sorted(set(writer.symbols).difference(reader.symbols)))
-        return Finding(rule, f"the reader's enum lacks {shortened(missing)} and has no default")
+        return SchemaFinding(rule, f"the reader's enum lacks {shortened(missing)} and has no default")
     advice = " without an alias" if rule == "NAME_MISMATCH" else ""
-    return Finding(rule, f"{_described(writer)} cannot be read as {_described(reader)}{advice}")
+    return SchemaFinding(rule, f"{_described(writer)} cannot be read as {_described(reader)}{advice}")
 
 
 def _described(type_: Schema) -> str:

@@ -18,7 +18,7 @@ _DOUBLE: Final = struct.Struct("<d")
 _REAL: Final = (float, int, Decimal)
 
 
-class Form(enum.Enum):
+class ValueForm(enum.Enum):
     """How a value is given."""
 
     PYTHON = enum.auto()
@@ -74,13 +74,13 @@ def long_bytes(value: int) -> bytes:
     return bytes(out)
 
 
-def scalar_writer(type_: Any, form: Form) -> Writer:
+def scalar_writer(type_: Any, form: ValueForm) -> Writer:
     """Return the writer of a type that is neither a union nor holds other values."""
     write = _MAKERS[type_.type](type_, form)
-    name = None if form is Form.DEFAULT else logical_type(type_)
+    name = None if form is ValueForm.DEFAULT else logical_type(type_)
     if name is None:
         return write
-    convert = converter(type_, name, from_json=form is Form.JSON)
+    convert = converter(type_, name, from_json=form is ValueForm.JSON)
 
     def write_logical(out: Output, value: Any, depth: int) -> None:
         try:
@@ -92,7 +92,7 @@ def scalar_writer(type_: Any, form: Form) -> Writer:
     return write_logical
 
 
-def _null(type_: Any, form: Form) -> Writer:
+def _null(type_: Any, form: ValueForm) -> Writer:
     def write(out: Output, value: Any, depth: int) -> None:
         if value is not None:
             raise expected(type_, value)
@@ -100,7 +100,7 @@ def _null(type_: Any, form: Form) -> Writer:
     return write
 
 
-def _boolean(type_: Any, form: Form) -> Writer:
+def _boolean(type_: Any, form: ValueForm) -> Writer:
     def write(out: Output, value: Any, depth: int) -> None:
         if type(value) is not bool:
             raise expected(type_, value)
@@ -109,14 +109,14 @@ def _boolean(type_: Any, form: Form) -> Writer:
     return write
 
 
-def _integer(type_: Any, form: Form) -> Writer:
+def _integer(type_: Any, form: ValueForm) -> Writer:
     highest = 2**31 - 1 if type_.type == "int" else 2**63 - 1
     lowest = ~highest
 
     def converted(value: Any) -> int:
         if isinstance(value, int) and not isinstance(value, bool):
             return int(value)
-        if form is Form.JSON and isinstance(value, float) and value.is_integer() and abs(value) < 2**53:
+        if form is ValueForm.JSON and isinstance(value, float) and value.is_integer() and abs(value) < 2**53:
             return int(exact(value))  # data frames export 3 as 3.0, and have rounded what is larger
         raise expected(type_, value)
 
@@ -133,7 +133,7 @@ def _integer(type_: Any, form: Form) -> Writer:
     return write
 
 
-def _floating(type_: Any, form: Form) -> Writer:
+def _floating(type_: Any, form: ValueForm) -> Writer:
     pack = FLOAT.pack if type_.type == "float" else _DOUBLE.pack
 
     def write(out: Output, value: Any, depth: int) -> None:
@@ -147,7 +147,7 @@ def _floating(type_: Any, form: Form) -> Writer:
     return write
 
 
-def _string(type_: Any, form: Form) -> Writer:
+def _string(type_: Any, form: ValueForm) -> Writer:
     def write(out: Output, value: Any, depth: int) -> None:
         if not isinstance(value, str):
             raise expected(type_, value)
@@ -164,11 +164,11 @@ def _string(type_: Any, form: Form) -> Writer:
     return write
 
 
-def _bytes(type_: Any, form: Form) -> Writer:
+def _bytes(type_: Any, form: ValueForm) -> Writer:
     size = type_.size if type_.type == "fixed" else None
 
     def write(out: Output, value: Any, depth: int) -> None:
-        if isinstance(value, str) and form is not Form.PYTHON:
+        if isinstance(value, str) and form is not ValueForm.PYTHON:
             try:
                 value = value.encode("latin-1")
             except UnicodeEncodeError:
@@ -184,7 +184,7 @@ def _bytes(type_: Any, form: Form) -> Writer:
     return write
 
 
-def _enum(type_: Any, form: Form) -> Writer:
+def _enum(type_: Any, form: ValueForm) -> Writer:
     indexes = {symbol: long_bytes(index) for index, symbol in enumerate(type_.symbols)}
 
     def write(out: Output, value: Any, depth: int) -> None:
@@ -198,7 +198,7 @@ def _enum(type_: Any, form: Form) -> Writer:
     return write
 
 
-_MAKERS: Final[dict[str, Callable[[Any, Form], Writer]]] = {
+_MAKERS: Final[dict[str, Callable[[Any, ValueForm], Writer]]] = {
     "null": _null,
     "boolean": _boolean,
     **dict.fromkeys(("int", "long"), _integer),

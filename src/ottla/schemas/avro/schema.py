@@ -8,11 +8,11 @@ from typing import Any, Self
 from avro.schema import NamedSchema, RecordSchema, Schema
 
 from ottla.schemas.avro.decoder import decode
-from ottla.schemas.avro.encoder import Encoder
+from ottla.schemas.avro.encoder import AvroEncoder
 from ottla.schemas.avro.parser import Parser
 from ottla.schemas.avro.printer import print_type
 from ottla.schemas.avro.resolution import Resolution
-from ottla.schemas.avro.scalars import Form, Output, long_bytes
+from ottla.schemas.avro.scalars import Output, ValueForm, long_bytes
 from ottla.schemas.json_text import shown
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import Incompatibility, InvalidSchema, InvalidValue, ParsedSchema, Source
@@ -25,7 +25,7 @@ class AvroSchema(ParsedSchema):
         self.root = root
         self._referenced = referenced
         self._is_bare = root.type == "bytes"  # Confluent's format has no length before such a value
-        self._python, self._json = Encoder(Form.PYTHON), Encoder(Form.JSON)
+        self._python, self._json = AvroEncoder(ValueForm.PYTHON), AvroEncoder(ValueForm.JSON)
 
     def printed(self, *, normalize: bool = False) -> str:
         return print_type(self.root, self._referenced, normalize=normalize)
@@ -69,7 +69,7 @@ def parse(source: Source, *, registered: bool = False) -> AvroSchema:
 
 
 def _check_defaults(types: Iterable[NamedSchema]) -> None:
-    encoder, out = Encoder(Form.DEFAULT), Output()
+    encoder, out = AvroEncoder(ValueForm.DEFAULT), Output()
     for record in types:
         for field in record.fields if isinstance(record, RecordSchema) else ():
             if not field.has_default:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
-from ottla.schemas.avro.scalars import Form, Output, Writer, WrongType, expected, label, long_bytes
+from ottla.schemas.avro.scalars import Output, ValueForm, Writer, WrongType, expected, label, long_bytes
 from ottla.schemas.json_text import Number, exact, shortened
 from ottla.schemas.mismatch import Mismatch
 
@@ -47,7 +47,7 @@ class _Branch(NamedTuple):
     fields: frozenset[str] | None
 
 
-class _Reading(NamedTuple):
+class _Interpretation(NamedTuple):
     """A way in which a value fits, with its encoding or the ambiguity further inside it."""
 
     branch: _Branch
@@ -58,7 +58,7 @@ class _Reading(NamedTuple):
 class Union:
     """One union, for values in one form."""
 
-    def __init__(self, type_: Any, form: Form, writer_of: Callable[[Any], Writer]) -> None:
+    def __init__(self, type_: Any, form: ValueForm, writer_of: Callable[[Any], Writer]) -> None:
         self._type = type_
         self._form = form
         self._branches = [
@@ -117,7 +117,7 @@ class Union:
                 ranked = [each for each in self._branches if each.type.type in (unchanged or _EXACT[list])]
             else:
                 ranked = [each for each in self._branches if each.type.type != "null"]
-                if self._form is not Form.DEFAULT:  # which belongs to the first branch that holds it
+                if self._form is not ValueForm.DEFAULT:  # which belongs to the first branch that holds it
                     ranked.sort(key=lambda each: _conversion(each.type, unchanged))
             self._ranked[kind] = ranked
         return self._ranked[kind]
@@ -125,15 +125,15 @@ class Union:
     def _named(self, value: Any) -> tuple[Sequence[_Branch], Any]:
         """Return the branches that a value may be naming, and its content in that case."""
         name, content = None, value
-        if self._form is Form.JSON and isinstance(value, dict) and len(value) == 1:
+        if self._form is ValueForm.JSON and isinstance(value, dict) and len(value) == 1:
             ((name, content),) = value.items()
-        elif self._form is Form.PYTHON and isinstance(value, tuple) and len(value) == 2:
+        elif self._form is ValueForm.PYTHON and isinstance(value, tuple) and len(value) == 2:
             name, content = value
         elif isinstance(value, BranchRecord):
             name = value.name
         return self._by_name.get(name, ()) if isinstance(name, str) else (), content
 
-    def _choose(self, out: Output, value: Any, depth: int) -> _Reading:
+    def _choose(self, out: Output, value: Any, depth: int) -> _Interpretation:
         """Raises `Mismatch` if the value fits no branch, or several."""
         if not isinstance(value, _CONTAINERS):
             outcome = self._examine(out, value, depth)
@@ -144,23 +144,27 @@ class Union:
             if key not in out.choices:
                 out.choices[key] = self._examine(out, value, depth), value  # keeping the value keeps its id unique
             outcome = out.choices[key][0]
-            if self._form is Form.DEFAULT and isinstance(outcome, _Reading) and isinstance(outcome.result, bytes):
+            if (
+                self._form is ValueForm.DEFAULT
+                and isinstance(outcome, _Interpretation)
+                and isinstance(outcome.result, bytes)
+            ):
                 out.allowance -= len(outcome.result)
         if isinstance(outcome, Mismatch):
             raise outcome
         return outcome
 
-    def _examine(self, out: Output, value: Any, depth: int) -> _Reading | Mismatch:
+    def _examine(self, out: Output, value: Any, depth: int) -> _Interpretation | Mismatch:
         errors: list[Mismatch] = []
-        plain: list[_Reading] = []
-        named: list[_Reading] = []
+        plain: list[_Interpretation] = []
+        named: list[_Interpretation] = []
         branches, content = self._named(value)
         for branch in branches:
             named += _attempt(out, branch, True, content, depth, errors)
-        if named and self._form is not Form.JSON:
+        if named and self._form is not ValueForm.JSON:
             return named[0]
         for branch in self._candidates(value):
-            if not plain or (self._form is Form.JSON and _is_rival(plain[0].branch, branch, value)):
+            if not plain or (self._form is ValueForm.JSON and _is_rival(plain[0].branch, branch, value)):
                 plain += _attempt(out, branch, False, value, depth, errors)
         if plain and len(named) == 1 and not self.selects(out, content, named[0].branch.type, depth):
             return named[0]  # there is no other way to write that, whereas the plain reading can be named
@@ -192,14 +196,14 @@ def _is_rival(first: _Branch, later: _Branch, value: Any) -> bool:
 
 def _attempt(
     out: Output, branch: _Branch, is_named: bool, value: Any, depth: int, errors: list[Mismatch]
-) -> list[_Reading]:
+) -> list[_Interpretation]:
     """Return the reading if the value fits, and otherwise add to `errors`. Either way, nothing stays written."""
     start = len(out)
     try:
         branch.write(out, value, depth)
-        return [_Reading(branch, is_named, branch.prefix + out[start:])]
+        return [_Interpretation(branch, is_named, branch.prefix + out[start:])]
     except Ambiguous as error:
-        return [_Reading(branch, is_named, error)]
+        return [_Interpretation(branch, is_named, error)]
     except Mismatch as error:
         errors.append(error)
         return []
@@ -207,6 +211,6 @@ def _attempt(
         del out[start:]
 
 
-def _ambiguity(readings: Sequence[_Reading]) -> Ambiguous:
+def _ambiguity(readings: Sequence[_Interpretation]) -> Ambiguous:
     names = [shortened(label(reading.branch.type)) for reading in readings[:5]]
     return Ambiguous(f'the value could be {" or ".join(names)}; name the branch, as in {{"{names[0]}": ...}}')

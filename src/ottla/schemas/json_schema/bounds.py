@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from typing import Any, Final
 
-from ottla.schemas.comparison import Finding
+from ottla.schemas.comparison import SchemaFinding
 from ottla.schemas.json_schema.nodes import Node, is_multiple
 from ottla.schemas.json_text import shortened, shown
 
@@ -38,17 +38,17 @@ def rule_name(keyword: str, change: str) -> str:
     return f"{re.sub('(?=[A-Z])', '_', keyword).upper()}_{change}"
 
 
-def type_findings(reader: Node, types: frozenset[str]) -> list[Finding]:
+def type_findings(reader: Node, types: frozenset[str]) -> list[SchemaFinding]:
     """Check that the reader allows all of a writer's types."""
     lost = types - types_of(reader)
     if not lost:
         return []
     names = "any type" if types == ALL_TYPES else " or ".join(sorted(lost - {"integer"} if "number" in lost else lost))
     rule = "TYPE_NARROWED" if types & types_of(reader) else "TYPE_CHANGED"
-    return [Finding(rule, f"{names} cannot be read as {' or '.join(reader['type'])}")]
+    return [SchemaFinding(rule, f"{names} cannot be read as {' or '.join(reader['type'])}")]
 
 
-def bound_findings(reader: Node, writer: Node, types: frozenset[str]) -> Iterator[Finding]:
+def bound_findings(reader: Node, writer: Node, types: frozenset[str]) -> Iterator[SchemaFinding]:
     """Check the keywords that restrict values of the writer's `types`."""
     if "enum" in reader:
         yield from _enum(reader["enum"], writer, types)
@@ -57,9 +57,9 @@ def bound_findings(reader: Node, writer: Node, types: frozenset[str]) -> Iterato
             yield from count_findings(reader, writer, counted)
     if "string" in types and reader.get("pattern") not in (None, writer.get("pattern")):
         change = "CHANGED" if "pattern" in writer else "ADDED"
-        yield Finding(f"PATTERN_{change}", f"only the reader has the pattern {shown(reader['pattern'])}")
+        yield SchemaFinding(f"PATTERN_{change}", f"only the reader has the pattern {shown(reader['pattern'])}")
     if "array" in types and reader.get("uniqueItems") and not writer.get("uniqueItems"):
-        yield Finding("UNIQUE_ITEMS_ADDED", "only the reader demands unique items")
+        yield SchemaFinding("UNIQUE_ITEMS_ADDED", "only the reader demands unique items")
     if "integer" in types or "number" in types:
         yield from _range(reader, writer, "minimum", "exclusiveMinimum", 1)
         yield from _range(reader, writer, "maximum", "exclusiveMaximum", -1)
@@ -68,7 +68,7 @@ def bound_findings(reader: Node, writer: Node, types: frozenset[str]) -> Iterato
             yield _stricter(reader, writer, "multipleOf", "CHANGED")
 
 
-def count_findings(reader: Node, writer: Node, counted: str, least: int = 0) -> Iterator[Finding]:
+def count_findings(reader: Node, writer: Node, counted: str, least: int = 0) -> Iterator[SchemaFinding]:
     """Check a pair of keywords such as minItems and maxItems. `least` is the minimum's default."""
     low, high = f"min{counted}", f"max{counted}"
     if reader.get(low, least) > writer.get(low, least):
@@ -77,19 +77,19 @@ def count_findings(reader: Node, writer: Node, counted: str, least: int = 0) -> 
         yield _stricter(reader, writer, high, "DECREASED")
 
 
-def _enum(allowed: dict[str, Any], writer: Node, types: frozenset[str]) -> Iterator[Finding]:
+def _enum(allowed: dict[str, Any], writer: Node, types: frozenset[str]) -> Iterator[SchemaFinding]:
     if "enum" in writer:
         written = [text for text, value in writer["enum"].items() if type_of(value) in types]
     elif types <= {"null", "boolean"}:
         written = ["null"] * ("null" in types) + ["true", "false"] * ("boolean" in types)
     else:
-        yield Finding("ENUM_ADDED", "only the reader is limited to listed values")
+        yield SchemaFinding("ENUM_ADDED", "only the reader is limited to listed values")
         return
     if missing := ", ".join(text for text in written if text not in allowed):
-        yield Finding("ENUM_ARRAY_NARROWED", f"the reader does not allow {shortened(missing)}")
+        yield SchemaFinding("ENUM_ARRAY_NARROWED", f"the reader does not allow {shortened(missing)}")
 
 
-def _range(reader: Node, writer: Node, inclusive: str, exclusive: str, sign: int) -> Iterator[Finding]:
+def _range(reader: Node, writer: Node, inclusive: str, exclusive: str, sign: int) -> Iterator[SchemaFinding]:
     def strictness(node: Node, keyword: str) -> tuple[float, bool]:
         return (sign * node[keyword], keyword == exclusive) if keyword in node else (-math.inf, False)
 
@@ -99,8 +99,8 @@ def _range(reader: Node, writer: Node, inclusive: str, exclusive: str, sign: int
             yield _stricter(reader, writer, keyword, "INCREASED" if sign > 0 else "DECREASED")
 
 
-def _stricter(reader: Node, writer: Node, keyword: str, change: str) -> Finding:
+def _stricter(reader: Node, writer: Node, keyword: str, change: str) -> SchemaFinding:
     if keyword not in writer:
-        return Finding(rule_name(keyword, "ADDED"), f"only the reader has {keyword} {shown(reader[keyword])}")
+        return SchemaFinding(rule_name(keyword, "ADDED"), f"only the reader has {keyword} {shown(reader[keyword])}")
     message = f"{keyword} is {shown(reader[keyword])} for the reader, but {shown(writer[keyword])} for the writer"
-    return Finding(rule_name(keyword, change), message)
+    return SchemaFinding(rule_name(keyword, change), message)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from ottla.schemas.comparison import Comparison, Finding
+from ottla.schemas.comparison import Comparison, SchemaFinding
 from ottla.schemas.json_schema.bounds import bound_findings, count_findings, rule_name, type_findings, written_types
 from ottla.schemas.json_schema.nodes import Node, Schema
 from ottla.schemas.json_schema.parts import ANYTHING, Parts, branches_of, has_default
@@ -24,25 +24,25 @@ class Inclusion(Comparison[Schema]):
         self._parts = Parts(self.spend)
         self._last_match: dict[int, int] = {}
 
-    def compare(self, reader: Schema, writer: Schema, step: str | int | None = None) -> list[Finding]:
+    def compare(self, reader: Schema, writer: Schema, step: str | int | None = None) -> list[SchemaFinding]:
         return super().compare(self._parts.simplest(reader), self._parts.simplest(writer), step)
 
-    def differences(self, reader: Schema, writer: Schema) -> list[Finding]:
+    def differences(self, reader: Schema, writer: Schema) -> list[SchemaFinding]:
         demands, promises = self._parts.of(reader), self._parts.of(writer)
         if promises is None or demands == []:
             return []
         if demands is None:
-            return [Finding("SCHEMA_REMOVED", "the reader allows no value here")]
+            return [SchemaFinding("SCHEMA_REMOVED", "the reader allows no value here")]
         if len(demands) > 1:
             return [finding for demand in demands for finding in self.compare(demand, writer)]
         if len(promises) > 1:
             return self._any_promise(demands[0], writer)
         promise = promises[0] if promises else ANYTHING
         if _becomes_one_of(demands[0], promise):
-            return [Finding("COMBINED_TYPE_CHANGED", "the reader has oneOf where the writer has none; use anyOf")]
+            return [SchemaFinding("COMBINED_TYPE_CHANGED", "the reader has oneOf where the writer has none; use anyOf")]
         return self._single_parts(demands[0], promise)
 
-    def _single_parts(self, reader: Node, writer: Node) -> list[Finding]:
+    def _single_parts(self, reader: Node, writer: Node) -> list[SchemaFinding]:
         written = branches_of(writer)
         if branches_of(reader) is not None:
             alternatives = [writer] if written is None else written
@@ -52,9 +52,9 @@ class Inclusion(Comparison[Schema]):
         try:
             return list(self._keywords(reader, writer))
         except UnsupportedPattern as error:
-            return [Finding("PATTERN_UNSUPPORTED", str(error))]
+            return [SchemaFinding("PATTERN_UNSUPPORTED", str(error))]
 
-    def _alternative(self, reader: Node, writer: Schema) -> list[Finding]:
+    def _alternative(self, reader: Node, writer: Schema) -> list[SchemaFinding]:
         """Find one of the reader's branches that accepts `writer`, or one for each of its types or branches."""
         findings = self._any_branch(reader, writer)
         promises = self._parts.of(writer)
@@ -65,7 +65,7 @@ class Inclusion(Comparison[Schema]):
         by_type = self._parts.by_type(promises[0] if promises else ANYTHING)
         return [finding for each in by_type for finding in self._any_branch(reader, each)]
 
-    def _any_promise(self, reader: Node, writer: Schema) -> list[Finding]:
+    def _any_promise(self, reader: Node, writer: Schema) -> list[SchemaFinding]:
         """A writer's values satisfy all of its parts, so one part that the reader accepts is enough."""
         is_union = branches_of(reader) is not None
         promises = self._parts.pooled(writer)
@@ -83,10 +83,10 @@ class Inclusion(Comparison[Schema]):
             return []
         return min(failures[: len(alike) or None], key=_distance)
 
-    def _any_branch(self, reader: Node, writer: Schema) -> list[Finding]:
+    def _any_branch(self, reader: Node, writer: Schema) -> list[SchemaFinding]:
         branches = branches_of(reader) or []
         start = self._last_match.get(id(reader), 0)  # versions mostly keep their order, which makes this linear
-        closest: list[Finding] = []
+        closest: list[SchemaFinding] = []
         for offset in range(len(branches)):
             index = (start + offset) % len(branches)
             findings = self.compare(branches[index], writer)
@@ -96,9 +96,11 @@ class Inclusion(Comparison[Schema]):
             closest = min(closest or findings, findings, key=_distance)
         if closest and not _distance(closest)[0]:
             return closest
-        return [Finding("SUM_TYPE_NARROWED", "none of the reader's alternatives accepts one of the writer's types")]
+        return [
+            SchemaFinding("SUM_TYPE_NARROWED", "none of the reader's alternatives accepts one of the writer's types")
+        ]
 
-    def _keywords(self, reader: Node, writer: Node) -> Iterator[Finding]:
+    def _keywords(self, reader: Node, writer: Node) -> Iterator[SchemaFinding]:
         self.spend(len(writer.get("enum", ())) // 20)
         types = written_types(writer)
         if findings := type_findings(reader, types):
@@ -114,7 +116,7 @@ class Inclusion(Comparison[Schema]):
             yield from self._items(reader, writer)
         yield from self._conditions(reader, writer)
 
-    def _properties(self, reader: Node, writer: Node) -> Iterator[Finding]:
+    def _properties(self, reader: Node, writer: Node) -> Iterator[SchemaFinding]:
         read, written = reader.get("properties", {}), writer.get("properties", {})
         self.spend(len(read) + len(written))
         for name, schema in written.items():
@@ -126,10 +128,12 @@ class Inclusion(Comparison[Schema]):
                     continue
                 if cover is False:
                     message = "the reader lacks this property and allows no others"
-                    yield Finding("PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL", message, (name,))
+                    yield SchemaFinding("PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL", message, (name,))
                 else:
                     message = "the reader lacks this property, and its schema for other properties does not accept it"
-                    yield Finding("PROPERTY_REMOVED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL", message, (name,))
+                    yield SchemaFinding(
+                        "PROPERTY_REMOVED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL", message, (name,)
+                    )
         for name, schema in read.items():
             if name in written:
                 continue
@@ -138,13 +142,13 @@ class Inclusion(Comparison[Schema]):
                 continue
             if any(self._parts.of(cover) for cover in covers):
                 message = "the writer's schema for other properties allows values that the reader's property does not"
-                yield Finding("PROPERTY_ADDED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL", message, (name,))
+                yield SchemaFinding("PROPERTY_ADDED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL", message, (name,))
             elif not self._lenient:
                 message = (
                     "the writer lacks this property but allows any others, so its data may hold any value here; "
                     'use "additionalProperties": false from the first version, or the LENIENT compatibility policy'
                 )
-                yield Finding("PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL", message, (name,))
+                yield SchemaFinding("PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL", message, (name,))
 
     def _covers(self, node: Node, name: str) -> list[Schema]:
         """Return the schemas that apply to a property which `node` does not declare."""
@@ -152,7 +156,7 @@ class Inclusion(Comparison[Schema]):
         matching = [schema for pattern, schema in patterns.items() if matches(pattern, name, self.spend)]
         return matching or [node.get("additionalProperties", True)]
 
-    def _undeclared_properties(self, reader: Node, writer: Node) -> Iterator[Finding]:
+    def _undeclared_properties(self, reader: Node, writer: Node) -> Iterator[SchemaFinding]:
         read, written = reader.get("patternProperties", {}), writer.get("patternProperties", {})
         read_rest, written_rest = reader.get("additionalProperties", True), writer.get("additionalProperties", True)
         for pattern, schema in written.items():
@@ -168,29 +172,29 @@ class Inclusion(Comparison[Schema]):
                     yield from self.compare(schema, declared, name)
         if self.compare(read_rest, written_rest):
             if read_rest is False:
-                yield Finding("ADDITIONAL_PROPERTIES_REMOVED", "only the writer allows undeclared properties")
+                yield SchemaFinding("ADDITIONAL_PROPERTIES_REMOVED", "only the writer allows undeclared properties")
             else:
-                yield Finding("ADDITIONAL_PROPERTIES_NARROWED", "the reader allows fewer undeclared properties")
+                yield SchemaFinding("ADDITIONAL_PROPERTIES_NARROWED", "the reader allows fewer undeclared properties")
 
-    def _requirements(self, reader: Node, writer: Node) -> Iterator[Finding]:
+    def _requirements(self, reader: Node, writer: Node) -> Iterator[SchemaFinding]:
         present = set(writer.get("required", ()))
         self.spend((len(present) + len(reader.get("required", ()))) // 20)
         for name in reader.get("required", ()):
             if name not in present and not has_default(reader.get("properties", {}).get(name, True)):
                 message = "only the reader requires this property, and it has no default"
-                yield Finding("REQUIRED_ATTRIBUTE_ADDED", message, (name,))
+                yield SchemaFinding("REQUIRED_ATTRIBUTE_ADDED", message, (name,))
         for name, needed in reader.get("dependentRequired", {}).items():
             promised = writer.get("dependentRequired", {}).get(name, ())
             self.spend(1 + (len(needed) + len(promised)) // 20)
             if missing := sorted(set(needed).difference(promised) - present):
                 message = f"only the reader requires {shown(missing[0])} with this property"
-                yield Finding("DEPENDENCY_ARRAY_EXTENDED", message, (name,))
+                yield SchemaFinding("DEPENDENCY_ARRAY_EXTENDED", message, (name,))
         for name, schema in reader.get("dependentSchemas", {}).items():
             if self.compare(schema, writer.get("dependentSchemas", {}).get(name, True)):
                 message = "the reader demands more of an object with this property"
-                yield Finding("DEPENDENCY_SCHEMA_NARROWED", message, (name,))
+                yield SchemaFinding("DEPENDENCY_SCHEMA_NARROWED", message, (name,))
 
-    def _items(self, reader: Node, writer: Node) -> Iterator[Finding]:
+    def _items(self, reader: Node, writer: Node) -> Iterator[SchemaFinding]:
         read, written = reader.get("prefixItems", ()), writer.get("prefixItems", ())
         read_rest, written_rest = reader.get("items", True), writer.get("items", True)
         longest = max(len(read), len(written))
@@ -204,14 +208,14 @@ class Inclusion(Comparison[Schema]):
             yield from self.compare(read_rest, written_rest, "[]")
         yield from self._subschemas(reader, writer, "unevaluatedItems")
         if "contains" in reader and "contains" not in writer:
-            yield Finding("CONTAINS_ADDED", "only the reader has contains")
+            yield SchemaFinding("CONTAINS_ADDED", "only the reader has contains")
         elif "contains" in reader:
             yield from self._subschemas(reader, writer, "contains")
             yield from count_findings(reader, writer, "Contains", least=1)
 
-    def _conditions(self, reader: Node, writer: Node) -> Iterator[Finding]:
+    def _conditions(self, reader: Node, writer: Node) -> Iterator[SchemaFinding]:
         if "not" in reader and self.compare(writer.get("not", False), reader["not"]):
-            yield Finding("NOT_TYPE_EXTENDED", 'the reader excludes more with "not"')
+            yield SchemaFinding("NOT_TYPE_EXTENDED", 'the reader excludes more with "not"')
         if "if" not in reader:
             return
         if "if" in writer and not (
@@ -220,12 +224,12 @@ class Inclusion(Comparison[Schema]):
             for keyword in ("then", "else"):
                 yield from self.compare(reader.get(keyword, True), writer.get(keyword, True))
         elif any(self.compare(reader.get(keyword, True), writer) for keyword in ("then", "else")):
-            yield Finding("CONDITION_CHANGED", 'the reader has an "if" that the writer lacks')
+            yield SchemaFinding("CONDITION_CHANGED", 'the reader has an "if" that the writer lacks')
 
-    def _subschemas(self, reader: Node, writer: Node, *keywords: str) -> Iterator[Finding]:
+    def _subschemas(self, reader: Node, writer: Node, *keywords: str) -> Iterator[SchemaFinding]:
         for keyword in keywords:
             if keyword in reader and self.compare(reader[keyword], writer.get(keyword, True)):
-                yield Finding(rule_name(keyword, "NARROWED"), f"the reader's {keyword} allows less")
+                yield SchemaFinding(rule_name(keyword, "NARROWED"), f"the reader's {keyword} allows less")
 
 
 def _becomes_one_of(reader: Node, writer: Node) -> bool:
@@ -234,6 +238,6 @@ def _becomes_one_of(reader: Node, writer: Node) -> bool:
     return is_combined and "oneOf" in reader
 
 
-def _distance(findings: list[Finding]) -> tuple[bool, int]:
+def _distance(findings: list[SchemaFinding]) -> tuple[bool, int]:
     """Rank failed alternatives, so that the message is about the one that was probably meant."""
     return any(each.rule in _TYPE_RULES and not each.path for each in findings), len(findings)

@@ -44,7 +44,7 @@ _Converter: TypeAlias = Callable[[Any, int], Any]
 """Checks a value that is nested so many messages deep, and returns what the library takes. Raises `Mismatch`."""
 
 
-class _Field(NamedTuple):
+class _EncodedField(NamedTuple):
     name: str
     convert: _Converter
     rivals: tuple[str, ...]
@@ -52,7 +52,7 @@ class _Field(NamedTuple):
     holds_null: bool
 
 
-class Encoder:
+class ProtobufEncoder:
     """The converters of one schema's messages, for Python's values or for JSON's. Threads may share it.
 
     A value of its field's usual type is left to the library's checks. Those name no field, so after a failure an
@@ -61,7 +61,7 @@ class Encoder:
 
     def __init__(self, *, from_json: bool, checks_all: bool = False) -> None:
         self._from_json = from_json
-        self._thorough = None if checks_all else Encoder(from_json=from_json, checks_all=True)
+        self._thorough = None if checks_all else ProtobufEncoder(from_json=from_json, checks_all=True)
         self._builders: dict[Descriptor, _Converter] = {}
         self._converters: dict[Descriptor, _Converter] = {}
 
@@ -102,7 +102,7 @@ class Encoder:
         return self._converters[descriptor]
 
     def _plain(self, descriptor: Descriptor) -> _Converter:
-        fields: dict[str, _Field] = {}  # filled on first use, since a message may contain itself
+        fields: dict[str, _EncodedField] = {}  # filled on first use, since a message may contain itself
         usual_type = {field.name: self._usual_type(field) for field in descriptor.fields if _stands_alone(field)}.get
 
         def convert(values: Any, depth: int) -> dict[str, Any]:
@@ -141,7 +141,7 @@ class Encoder:
             return None
         return bytes if field.type == FieldDescriptor.TYPE_BYTES else _USUAL_TYPES.get(field.cpp_type)
 
-    def _fields(self, descriptor: Descriptor) -> dict[str, _Field]:
+    def _fields(self, descriptor: Descriptor) -> dict[str, _EncodedField]:
         """Accept a field's name, its JSON name, or an extension's full name in brackets."""
         found = {field.json_name: field for field in descriptor.fields} | dict(descriptor.fields_by_name)
         found |= _extensions(descriptor)
@@ -149,7 +149,7 @@ class Encoder:
         for given, field in found.items():
             groups.setdefault(field.containing_oneof or field, []).append(given)
         return {
-            given: _Field(
+            given: _EncodedField(
                 given if field.is_extension else field.name,
                 self._field(field),
                 tuple(other for other in groups[field.containing_oneof or field] if other != given),

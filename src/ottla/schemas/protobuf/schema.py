@@ -16,7 +16,7 @@ from ottla.schemas.model import Incompatibility, InvalidSchema, InvalidValue, Pa
 from ottla.schemas.protobuf.built_in import built_in_texts
 from ottla.schemas.protobuf.checker import incompatibilities
 from ottla.schemas.protobuf.compiler import compile_source
-from ottla.schemas.protobuf.encoder import Encoder
+from ottla.schemas.protobuf.encoder import ProtobufEncoder
 from ottla.schemas.protobuf.files import Files, qualified
 from ottla.schemas.protobuf.indexes import read_indexes, write_indexes
 from ottla.schemas.protobuf.printer import print_file
@@ -50,7 +50,7 @@ class ProtobufSchema(ParsedSchema):
 
     def __init__(self, files: Files) -> None:
         self._files = files
-        self._python, self._json = Encoder(from_json=False), Encoder(from_json=True)
+        self._python, self._json = ProtobufEncoder(from_json=False), ProtobufEncoder(from_json=True)
         self._targets: dict[tuple[type | None, str | None], tuple[str, type[Message]]] = {}
 
     def printed(self, *, normalize: bool = False) -> str:

@@ -46,7 +46,7 @@ class LoginModule:
 
 def parse_jaas_config(setting: str, text: str) -> LoginModule:
     """Parse `class flag option=value ...;`. Raises `ConfigError` unless there is exactly one entry."""
-    parser = _Parser(setting, text)
+    parser = _JaasParser(setting, text)
     module = parser.login_module()
     parser.expect(_END, "nothing after the login module")
     return module
@@ -54,7 +54,7 @@ def parse_jaas_config(setting: str, text: str) -> LoginModule:
 
 def parse_jaas_file(setting: str, text: str) -> dict[str, list[LoginModule]]:
     """Parse sections of the form `Name { entry ... };`. Raises `ConfigError`."""
-    parser = _Parser(setting, text)
+    parser = _JaasParser(setting, text)
     sections: dict[str, list[LoginModule]] = {}
     while not parser.accept(_END):
         modules = sections.setdefault(parser.expect(_TEXT, "a section name"), [])
@@ -93,7 +93,7 @@ def check_mechanism(setting: str, mechanism: str) -> None:
         raise ConfigError(f"{setting}: {name} is not supported; choose from {', '.join(LOGIN_MODULES)}")
 
 
-class _Parser:
+class _JaasParser:
     def __init__(self, setting: str, text: str) -> None:
         self._setting = setting
         self._tokens: deque[tuple[str, str, int]] = deque()  # kind, value, position

@@ -44,7 +44,7 @@ _SERVER_FINAL: Final = re.compile(rf"v=(?P<signature>{_BASE64}){_EXTENSIONS}")
 
 
 @dataclass(frozen=True, slots=True, repr=False)
-class ScramCredential:
+class ScramVerifier:
     """What a server stores to verify a password."""
 
     salt: bytes
@@ -56,7 +56,7 @@ class ScramCredential:
 class CredentialStore(Protocol):
     """The server's SCRAM users and delegation tokens."""
 
-    def user(self, mechanism: str, name: str) -> ScramCredential | None:
+    def user(self, mechanism: str, name: str) -> ScramVerifier | None:
         """Return a user's credential, if there is one."""
 
     def token(self, token_id: str) -> tuple[Identity, str] | None:
@@ -68,11 +68,11 @@ def salt_password(mechanism: str, password: str, salt: bytes, iterations: int) -
     return hashlib.pbkdf2_hmac(HASHES[mechanism], password.encode(), salt, iterations)
 
 
-def derive_credential(mechanism: str, salted_password: bytes, salt: bytes, iterations: int) -> ScramCredential:
+def derive_credential(mechanism: str, salted_password: bytes, salt: bytes, iterations: int) -> ScramVerifier:
     """Derive the keys that a server stores."""
     digest = HASHES[mechanism]
     stored_key = hashlib.new(digest, hmac.digest(salted_password, b"Client Key", digest)).digest()
-    return ScramCredential(salt, iterations, stored_key, hmac.digest(salted_password, b"Server Key", digest))
+    return ScramVerifier(salt, iterations, stored_key, hmac.digest(salted_password, b"Server Key", digest))
 
 
 class ScramServer:
@@ -81,7 +81,7 @@ class ScramServer:
     def __init__(self, mechanism: str, store: CredentialStore) -> None:
         self._mechanism = mechanism
         self._store = store
-        self._claimed: tuple[Identity, ScramCredential] | None = None
+        self._claimed: tuple[Identity, ScramVerifier] | None = None
         self._nonces: tuple[str, ...] = ()
         self._transcript = ""
 
@@ -103,7 +103,7 @@ class ScramServer:
         salted = salt_password(self._mechanism, password, salt, MIN_ITERATIONS)
         return self._challenge(first, owner, derive_credential(self._mechanism, salted, salt, MIN_ITERATIONS))
 
-    def _challenge(self, first: re.Match[str], identity: Identity, credential: ScramCredential) -> Reply:
+    def _challenge(self, first: re.Match[str], identity: Identity, credential: ScramVerifier) -> Reply:
         nonce = first["nonce"] + secrets.token_hex(RANDOM_BYTES)
         challenge = f"r={nonce},s={b64encode(credential.salt).decode()},i={credential.iterations}"
         self._claimed = identity, credential
@@ -111,7 +111,7 @@ class ScramServer:
         self._transcript = f"{first['bare']},{challenge}"
         return Reply(challenge.encode())
 
-    def _verify(self, final: re.Match[str], identity: Identity, credential: ScramCredential) -> Reply:
+    def _verify(self, final: re.Match[str], identity: Identity, credential: ScramVerifier) -> Reply:
         digest = HASHES[self._mechanism]
         transcript = f"{self._transcript},{final['bare']}".encode()
         signature = hmac.digest(credential.stored_key, transcript, digest)

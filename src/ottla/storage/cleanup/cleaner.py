@@ -49,7 +49,7 @@ class CompactedLogs(Protocol):
         """Return the logs with `compact` in their `cleanup.policy` that have something to compact."""
 
 
-class _Pass:
+class _CompactionPass:
     """The progress of one compaction pass."""
 
     __slots__ = ("began", "compaction", "group", "is_over", "is_stuck", "log", "partition", "size_before", "steps")
@@ -170,12 +170,12 @@ class Cleaner:
     def _begin(self, log: PartitionLog, plan: CompactionPlan) -> None:
         compaction = Compaction(log, self._context.filesystem, plan, self._memory_bytes, self._context.clock.wall_ms())
         self.is_running = log.is_compacting = True
-        self._continue(_Pass(log, compaction, self._context.clock.monotonic()))
+        self._continue(_CompactionPass(log, compaction, self._context.clock.monotonic()))
 
-    def _continue(self, current: _Pass) -> None:
+    def _continue(self, current: _CompactionPass) -> None:
         self._background.submit(partial(_work, current), partial(self._on_work_done, current))
 
-    def _on_work_done(self, current: _Pass, error: BaseException | None) -> None:
+    def _on_work_done(self, current: _CompactionPass, error: BaseException | None) -> None:
         if error is not None or current.is_stuck or not self._should_continue(current):
             self._end(current, error)
         elif current.group is not None:
@@ -185,14 +185,14 @@ class Cleaner:
         else:
             self._after_pause(current)
 
-    def _should_continue(self, current: _Pass) -> bool:
+    def _should_continue(self, current: _CompactionPass) -> bool:
         """False if the log was deleted, failed, is moving or is no longer compacted, or during shutdown."""
         log = self._logs.find_opened(current.partition)
         is_alive = log is current.log and log.failure is None and not self._background.is_stopping
         is_alive = is_alive and not current.log.is_moving
         return is_alive and current.log.config.is_compacted
 
-    def _after_pause(self, current: _Pass) -> None:
+    def _after_pause(self, current: _CompactionPass) -> None:
         """Continue when the I/O throttle allows."""
         done_bytes = current.compaction.bytes_read + current.compaction.bytes_written
         deadline = current.began + done_bytes / self._bytes_per_second
@@ -201,7 +201,7 @@ class Cleaner:
         else:
             self._timers.call_at(deadline, partial(self._resume, current))
 
-    def _resume(self, current: _Pass) -> None:
+    def _resume(self, current: _CompactionPass) -> None:
         if self._should_continue(current):
             self._continue(current)
         else:
@@ -209,11 +209,11 @@ class Cleaner:
 
     # ---- the swap
 
-    def _commit(self, current: _Pass, group: CleanedGroup) -> None:
+    def _commit(self, current: _CompactionPass, group: CleanedGroup) -> None:
         work = partial(commit_swap, self._context.filesystem, current.log.directory, group.segment.base_offset)
         self._rename(current, work, partial(self._swap, current, group))
 
-    def _rename(self, current: _Pass, work: Callable[[], None], then: Callable[[], None]) -> None:
+    def _rename(self, current: _CompactionPass, work: Callable[[], None], then: Callable[[], None]) -> None:
         """Repeat `work` on a thread until it succeeds. A swap cannot be abandoned: the next startup would apply it."""
 
         def done(error: BaseException | None) -> None:
@@ -224,7 +224,7 @@ class Cleaner:
 
         self._background.submit(partial(current.log.rename_lock.run, work), done)
 
-    def _retry(self, current: _Pass, error: BaseException, step: Callable[[], None]) -> None:
+    def _retry(self, current: _CompactionPass, error: BaseException, step: Callable[[], None]) -> None:
         def resume() -> None:
             if not self._background.is_stopping:
                 step()
@@ -236,10 +236,10 @@ class Cleaner:
             current.steps, current.compaction.offsets = iter(()), OffsetMap(0)  # the next pass needs the memory
             self._set_idle()
 
-    def _is_deleted(self, current: _Pass) -> bool:
+    def _is_deleted(self, current: _CompactionPass) -> bool:
         return self._logs.find_opened(current.partition) is not current.log
 
-    def _swap(self, current: _Pass, group: CleanedGroup) -> None:
+    def _swap(self, current: _CompactionPass, group: CleanedGroup) -> None:
         """Publish the new segment to readers. Its file stays leased during the renames."""
         if self._is_deleted(current):
             self._end(current, None)
@@ -256,7 +256,7 @@ class Cleaner:
         completion = SwapCompletion(self._context.filesystem, log.directory, group.replaced, new.base_offset)
         self._rename(current, completion.run, partial(self._on_swapped, current, group, completion))
 
-    def _on_swapped(self, current: _Pass, group: CleanedGroup, completion: SwapCompletion) -> None:
+    def _on_swapped(self, current: _CompactionPass, group: CleanedGroup, completion: SwapCompletion) -> None:
         current.group = None
         self._deletions.add(completion.deleted, self._delete_delay_ms(current.log))
         group.segment.file.release()
@@ -276,7 +276,7 @@ class Cleaner:
 
     # ---- completion
 
-    def _end(self, current: _Pass, error: BaseException | None) -> None:
+    def _end(self, current: _CompactionPass, error: BaseException | None) -> None:
         log, compaction = current.log, current.compaction
         compaction.release()
         log.is_compacting = False
@@ -308,7 +308,7 @@ class Cleaner:
         work = partial(abort_swap, self._context.filesystem, log.directory)
         self._background.submit(partial(log.rename_lock.run, work), done)
 
-    def _on_cleaned(self, current: _Pass) -> None:
+    def _on_cleaned(self, current: _CompactionPass) -> None:
         partition, compaction = current.partition, current.compaction
         self._resolve(partition)
         self._clean_offsets[partition] = compaction.cleaned_up_to
@@ -374,7 +374,7 @@ class Cleaner:
         self._uncleanable.pop(partition, None)
 
 
-def _work(current: _Pass) -> None:
+def _work(current: _CompactionPass) -> None:
     """On a thread, run steps until a chunk is read, a group is ready or the pass ends."""
     until = current.compaction.bytes_read + CHUNK_BYTES
     while current.compaction.bytes_read < until:

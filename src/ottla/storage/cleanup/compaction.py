@@ -28,7 +28,7 @@ _LENGTH_AT: Final = 8
 _ANY_SIZE: Final = 2**31 - 1
 
 
-class Source(NamedTuple):
+class InputSegment(NamedTuple):
     """An input segment. `path` has no suffix."""
 
     base_offset: int
@@ -84,7 +84,7 @@ class Compaction:
         self._producers = last_records(log.producers)
         self._aborted = [txn for segment in log.segments for txn in segment.txn_index]
         self._sources = [
-            Source(segment.base_offset, segment.next_offset, segment.size_bytes, segment.path)
+            InputSegment(segment.base_offset, segment.next_offset, segment.size_bytes, segment.path)
             for segment in log.segments
             if segment.next_offset <= plan.end_offset and segment is not log.active
         ]
@@ -153,9 +153,9 @@ class Compaction:
 
     # ---- rewriting
 
-    def _groups(self, sources: Sequence[Source]) -> Iterator[list[Source]]:
+    def _groups(self, sources: Sequence[InputSegment]) -> Iterator[list[InputSegment]]:
         """Group adjacent segments whose bytes, index entries and offsets fit into one."""
-        group: list[Source] = []
+        group: list[InputSegment] = []
         size_bytes = index_bytes = 0
         limit_bytes = self._config.max_segment_bytes
         for source in sources:
@@ -173,12 +173,12 @@ class Compaction:
         if group:
             yield group
 
-    def _index_bytes(self, source: Source) -> int:
+    def _index_bytes(self, source: InputSegment) -> int:
         path = source.path + OFFSET_INDEX_SUFFIX
         return self._filesystem.size(path) * 2 if self._filesystem.exists(path) else 0
 
     def _rewrite(
-        self, group: list[Source], retention: CompactionFilter, transactions: CleanedTransactions
+        self, group: list[InputSegment], retention: CompactionFilter, transactions: CleanedTransactions
     ) -> Iterator[CleanedGroup | None]:
         new = self._new_segment(group[0].base_offset)
         transactions.index = new.txn_index
@@ -225,7 +225,7 @@ class Compaction:
         self._open_files.close_idle()
         self._open_files = OpenFiles(self._filesystem, limit=2)  # the finished segment passes to the event loop
 
-    def _chunks(self, source: Source) -> Iterator[bytes]:
+    def _chunks(self, source: InputSegment) -> Iterator[bytes]:
         """Yield a segment in validated chunks, each of which may end in a partial batch.
 
         Raises `KafkaStorageError`.
@@ -245,14 +245,14 @@ class Compaction:
             self.bytes_read += end
             yield data
 
-    def _read(self, source: Source, size_bytes: int, position: int) -> bytes:
+    def _read(self, source: InputSegment, size_bytes: int, position: int) -> bytes:
         file = self._filesystem.open(source.path + LOG_SUFFIX)
         try:
             return file.pread(min(size_bytes, source.size_bytes - position), position)
         finally:
             file.close()
 
-    def _check(self, data: bytes, source: Source, position: int) -> None:
+    def _check(self, data: bytes, source: InputSegment, position: int) -> None:
         for batch in split_any(data):
             is_in_range = source.base_offset <= batch.last_offset < source.next_offset
             if not is_in_range or not batch.is_crc_valid():

@@ -33,7 +33,7 @@ class StoredBatch(NamedTuple):
     leader_epoch: int
 
 
-class OpenTransaction(NamedTuple):
+class UnfinishedTransaction(NamedTuple):
     producer_id: int
     producer_epoch: int
     timestamp_ms: int
@@ -50,9 +50,9 @@ class Gap:
     end_offset: int = 0
     marker: RecordBatch | None = None
     """The transaction marker that was here, if its checksum allowed restoring it."""
-    aborted: dict[int, OpenTransaction] = field(default_factory=dict)
+    aborted: dict[int, UnfinishedTransaction] = field(default_factory=dict)
     """By marker offset, the transactions that were aborted in the gap according to the transaction index."""
-    in_doubt: list[OpenTransaction] = field(default_factory=list)
+    in_doubt: list[UnfinishedTransaction] = field(default_factory=list)
     data_records: int = 0
     """How many of the offsets held data, according to the sequence numbers that producers skip after the gap."""
 
@@ -83,7 +83,7 @@ class _GapFinder:
         self._durable_offset = durable_offset
         self._was_clean = was_clean
         self._gaps: list[Gap] = []
-        self._open: dict[int, OpenTransaction] = {}
+        self._open: dict[int, UnfinishedTransaction] = {}
         self._sequences: dict[int, tuple[int, int, int]] = {}
         """For each producer's last batch: its epoch, its last sequence and the number of gaps before it."""
         self._leader_epoch = NO_LEADER_EPOCH
@@ -147,7 +147,7 @@ class _GapFinder:
         elif batch.has_producer_id:
             self._note_sequence(batch)
             if batch.is_transactional:
-                new = OpenTransaction(batch.producer_id, batch.producer_epoch, batch.max_timestamp, [])
+                new = UnfinishedTransaction(batch.producer_id, batch.producer_epoch, batch.max_timestamp, [])
                 stored = StoredBatch(
                     path, piece.position, piece.end, piece.base_offset, piece.next_offset, self._leader_epoch
                 )

@@ -20,7 +20,7 @@ from ottla.storage.kraft.segments import describe_offsets
 from ottla.storage.log.corruption import copy_range, save_removed
 from ottla.storage.log.segment import CURRENT_MAGIC
 from ottla.storage.tools.finding import Finding
-from ottla.storage.tools.gaps import Gap, OpenTransaction
+from ottla.storage.tools.gaps import Gap, UnfinishedTransaction
 
 
 class Edit(NamedTuple):
@@ -66,7 +66,7 @@ def _close(gap: Gap) -> Iterator[Edit]:
     yield Edit(gap.path, gap.invalid.position, gap.invalid.end, b"".join(_fill(gap, markers)), "; ".join(notes))
 
 
-def _abort_marker(txn: OpenTransaction) -> bytes:
+def _abort_marker(txn: UnfinishedTransaction) -> bytes:
     return end_transaction_batch(
         EndTransactionMarker(ControlType.ABORT, coordinator_epoch=0),
         producer_id=txn.producer_id,

@@ -17,7 +17,7 @@ from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.schema import Message, Struct, StructType
 
 
-class Target(NamedTuple):
+class FaultTarget(NamedTuple):
     """A partition, or a whole topic if `partition` is None. `topic` is None if its id is unknown."""
 
     topic: str | None
@@ -59,25 +59,27 @@ def partition_array(topic: object) -> tuple[str, list[object]]:
     return next(((name, items) for name, items in arrays(topic) if name in PARTITION_ARRAYS), ("", []))
 
 
-def request_targets(request: Message, broker: Broker) -> set[Target]:
+def request_targets(request: Message, broker: Broker) -> set[FaultTarget]:
     """Return what a request refers to, including the partitions of its fetch session."""
     targets = set(_listed(request, broker))
     if isinstance(request, MetadataRequest) and request.topics is None:
-        targets = {Target(name, None) for name in broker.image.topic_names()}
+        targets = {FaultTarget(name, None) for name in broker.image.topic_names()}
     elif isinstance(request, FetchRequest) and request.session_epoch > 0:
         if (session := broker.fetch_sessions.find(request.session_id)) is not None:
-            targets.update(Target(entry.topic, entry.partition) for entry in session.entries.values())
+            targets.update(FaultTarget(entry.topic, entry.partition) for entry in session.entries.values())
         for forgotten in request.forgotten_topics_data:
             targets.difference_update(_of_topic(forgotten, broker))
     return targets
 
 
-def _listed(struct: object, broker: Broker) -> Iterator[Target]:
+def _listed(struct: object, broker: Broker) -> Iterator[FaultTarget]:
     for name, items in arrays(struct):
         for item in items:
             yield from _of_topic(item, broker) if name in TOPIC_ARRAYS else _listed(item, broker)
 
 
-def _of_topic(item: object, broker: Broker) -> list[Target]:
+def _of_topic(item: object, broker: Broker) -> list[FaultTarget]:
     topic = topic_of(item, broker)
-    return [Target(topic, partition_of(partition)) for partition in partition_array(item)[1]] or [Target(topic, None)]
+    return [FaultTarget(topic, partition_of(partition)) for partition in partition_array(item)[1]] or [
+        FaultTarget(topic, None)
+    ]

@@ -9,7 +9,7 @@ from ottla.broker.broker import Broker
 from ottla.dialects.kafka.admission import Exchange
 from ottla.dialects.kafka.handlers.fetch_encoding import fetched_partitions
 from ottla.dialects.kafka.leader_hints import add_leader_hints
-from ottla.dialects.kafka.served_apis import SERVED_APIS, Wait
+from ottla.dialects.kafka.served_apis import SERVED_APIS, Awaited
 from ottla.errors import KafkaError, NotEnoughReplicas, NotLeaderOrFollower
 from ottla.protocol.messages.fetch import FetchRequest, FetchResponse
 from ottla.protocol.messages.produce import ProduceRequest
@@ -30,7 +30,7 @@ class LeaderRouting(PatchingInterceptor):
 
     def on_request(self, exchange: Exchange) -> None:
         api, request, broker = SERVED_APIS[exchange.header.api_key], exchange.request, exchange.context.broker
-        if api.waits_for is not Wait.PARTITIONS or request is None:
+        if api.waits_for is not Awaited.PARTITIONS or request is None:
             return
         node_id = self._topology.node_of(exchange.context)
         is_misdirected = partial(is_led_elsewhere, broker, node_id)

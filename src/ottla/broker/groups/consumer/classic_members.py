@@ -25,7 +25,7 @@ from ottla.broker.groups.classic.requests import (
 from ottla.broker.groups.consumer.classic_codec import decode_subscription, encode_assignment, owned_partitions
 from ottla.broker.groups.consumer.group import PROTOCOL_TYPE, ConsumerGroup
 from ottla.broker.groups.consumer.heartbeat import advance
-from ottla.broker.groups.consumer.member import ClassicMember, ConsumerMember
+from ottla.broker.groups.consumer.member import ClassicMetadata, ConsumerMember
 from ottla.broker.groups.consumer.service import ConsumerProtocol
 from ottla.broker.groups.group import GroupType
 from ottla.broker.groups.member_log import log_join, log_leave
@@ -96,7 +96,7 @@ class ClassicMembers:
             subscribed_topics=frozenset(subscription.topics),
             subscribed_pattern="",
             server_assignor=None,
-            classic=ClassicMember(request.session_timeout_ms, tuple(request.protocols)),
+            classic=ClassicMetadata(request.session_timeout_ms, tuple(request.protocols)),
         )
         member = advance(draft, before, updated, owned_partitions(subscription, context.topics), context)
         if self._consumer.maybe_downgrade(draft) is None:
@@ -190,7 +190,7 @@ def _leaving_member(group: ConsumerGroup, leaving: LeavingMember) -> ConsumerMem
     return member
 
 
-def _claimed(group: ConsumerGroup, member_id: str, instance_id: str | None) -> tuple[ConsumerMember, ClassicMember]:
+def _claimed(group: ConsumerGroup, member_id: str, instance_id: str | None) -> tuple[ConsumerMember, ClassicMetadata]:
     """Return the claimed classic member. Raises `UnknownMemberId`, also for a consumer protocol member."""
     member = group.get_claimed_member(member_id, instance_id)
     if member.classic is None:

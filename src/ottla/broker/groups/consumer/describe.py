@@ -9,7 +9,7 @@ from typing import NamedTuple
 from ottla.broker.groups.assignors import TopicIdPartition
 from ottla.broker.groups.consumer.group import ConsumerGroup
 from ottla.broker.groups.consumer.member import ConsumerMember, by_topic
-from ottla.broker.groups.group_settings import GroupSettings
+from ottla.broker.groups.group_settings import LiveGroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.model import TopicId
 
@@ -41,7 +41,7 @@ class DescribedConsumerGroup:
 
 
 def describe_consumer_group(
-    group: ConsumerGroup, topics: GroupTopics, settings: GroupSettings
+    group: ConsumerGroup, topics: GroupTopics, settings: LiveGroupSettings
 ) -> DescribedConsumerGroup:
     """Describe a group, resolving topic ids to names and omitting deleted topics."""
     return DescribedConsumerGroup(

@@ -25,7 +25,7 @@ from ottla.protocol.internal.group_records import (
 
 
 @dataclass(frozen=True, slots=True)
-class ClassicMember:
+class ClassicMetadata:
     """The extra metadata of a member that uses the classic protocol."""
 
     session_timeout_ms: int
@@ -43,7 +43,7 @@ class ConsumerMember(Owner[TopicIdPartition]):
     subscribed_topics: frozenset[str] = frozenset()
     subscribed_pattern: str = ""
     server_assignor: str | None = None
-    classic: ClassicMember | None = None
+    classic: ClassicMetadata | None = None
 
     @property
     def is_classic(self) -> bool:
@@ -100,7 +100,7 @@ class ConsumerMember(Owner[TopicIdPartition]):
             server_assignor=value.server_assignor,
             classic=None
             if classic is None
-            else ClassicMember(
+            else ClassicMetadata(
                 classic.session_timeout_ms,
                 tuple(AssignmentProtocol(one.name, one.metadata) for one in classic.supported_protocols),
             ),

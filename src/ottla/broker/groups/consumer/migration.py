@@ -9,11 +9,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla.broker.groups.classic.group import ClassicGroup, ClassicState
-from ottla.broker.groups.classic.group import ClassicMember as MemberOfClassicGroup
+from ottla.broker.groups.classic.group import ClassicGroup, ClassicMember, ClassicState
 from ottla.broker.groups.consumer.classic_codec import decode_assignment, decode_subscription, encode_assignment
 from ottla.broker.groups.consumer.group import PROTOCOL_TYPE, ConsumerGroup
-from ottla.broker.groups.consumer.member import ClassicMember, ConsumerMember
+from ottla.broker.groups.consumer.member import ClassicMetadata, ConsumerMember
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.errors import GroupIdNotFound
 from ottla.protocol.internal.framing import CoordinatorRecord
@@ -50,7 +49,7 @@ def upgrade_records(group: ClassicGroup, topics: GroupTopics) -> list[Coordinato
     return [*group.tombstones(), *upgraded.records()]
 
 
-def _upgrade_member(group: ClassicGroup, member: MemberOfClassicGroup, topics: GroupTopics) -> ConsumerMember:
+def _upgrade_member(group: ClassicGroup, member: ClassicMember, topics: GroupTopics) -> ConsumerMember:
     subscription = decode_subscription(member.metadata(group.protocol_name) or member.protocols[0].metadata)
     assigned = decode_assignment(member.assignment, topics) if member.assignment else frozenset()
     return ConsumerMember(
@@ -61,7 +60,7 @@ def _upgrade_member(group: ClassicGroup, member: MemberOfClassicGroup, topics: G
         client_host=member.client_host,
         rebalance_timeout_ms=member.rebalance_timeout_ms,
         subscribed_topics=frozenset(subscription.topics),
-        classic=ClassicMember(member.session_timeout_ms, tuple(member.protocols)),
+        classic=ClassicMetadata(member.session_timeout_ms, tuple(member.protocols)),
         member_epoch=group.generation_id,
         previous_member_epoch=group.generation_id,
         assigned=dict.fromkeys(assigned, group.generation_id),
@@ -90,7 +89,7 @@ def downgrade_records(group: ConsumerGroup, topics: GroupTopics, now_ms: int) ->
             group.target_of(member.member_id), protocols[0].metadata, topics
         )
         downgraded.add(
-            MemberOfClassicGroup(
+            ClassicMember(
                 member.member_id,
                 member.instance_id,
                 member.client_id,

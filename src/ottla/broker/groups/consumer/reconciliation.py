@@ -10,7 +10,7 @@ from typing import NamedTuple
 from ottla.broker.groups.assignors import Assignment, TopicIdPartition
 from ottla.broker.groups.consumer.member import ConsumerMember
 from ottla.broker.groups.modern.member import MemberState
-from ottla.broker.groups.modern.reconciliation import Step, can_step, may_own_any, move
+from ottla.broker.groups.modern.reconciliation import AssignmentStep, can_step, may_own_any, move
 from ottla.errors import FencedMemberEpoch
 from ottla.model import TopicId
 
@@ -50,7 +50,7 @@ def _step(member: ConsumerMember, target: Target, context: ReconcileContext) -> 
         return partition not in member.pending_revocation and context.is_held(partition)
 
     wanted = frozenset(partition for partition in target.partitions if partition.topic_id in context.wanted)
-    return Step(member, wanted, is_held).take(member, target.epoch, context.owned)
+    return AssignmentStep(member, wanted, is_held).take(member, target.epoch, context.owned)
 
 
 def _revoke_unsubscribed(member: ConsumerMember, context: ReconcileContext) -> ConsumerMember:

@@ -26,7 +26,7 @@ from ottla.broker.groups.consumer.heartbeat import (
 from ottla.broker.groups.consumer.member import ConsumerMember
 from ottla.broker.groups.consumer.migration import check_upgrade, downgrade_records, is_downgrade_due, upgrade_records
 from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatOutcome
-from ottla.broker.groups.group_settings import GroupSettings
+from ottla.broker.groups.group_settings import LiveGroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.member_log import log_join
 from ottla.broker.groups.modern.draft import Draft, decide_after_removal
@@ -52,7 +52,7 @@ class ConsumerProtocol(ModernProtocol[ConsumerGroup, ConsumerMember]):
         self,
         shard: GroupShard,
         services: GroupServices,
-        settings: GroupSettings,
+        settings: LiveGroupSettings,
         topics: GroupTopics,
         classic: ClassicProtocol,
     ) -> None:

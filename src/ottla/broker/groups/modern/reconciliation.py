@@ -15,7 +15,7 @@ from ottla.broker.groups.modern.member import MemberState
 from ottla.broker.groups.modern.ownership import Owner, OwnerT, UnitT
 
 
-class Step(Generic[UnitT]):
+class AssignmentStep(Generic[UnitT]):
     """The difference between an assignment and its target. A group type may adjust it before calling `take`."""
 
     __slots__ = ("blocked", "granted", "kept", "surplus")

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, Generic, cast
 
 from ottla.broker.groups.group import Group
-from ottla.broker.groups.group_settings import GroupSettings
+from ottla.broker.groups.group_settings import LiveGroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.member_log import TIMEOUTS, log_leave
 from ottla.broker.groups.modern.draft import Draft, GroupT, decide_after_removal
@@ -38,7 +38,7 @@ class MemberTimers:
 
 class ModernProtocol(Generic[GroupT, MemberT]):
     def __init__(
-        self, group_class: type[GroupT], shard: GroupShard, settings: GroupSettings, topics: GroupTopics
+        self, group_class: type[GroupT], shard: GroupShard, settings: LiveGroupSettings, topics: GroupTopics
     ) -> None:
         self.settings = settings
         self.topics = topics

@@ -27,7 +27,7 @@ T = TypeVar("T")
 CreateCalls = Callable[[Callable[[], bool]], PeerCalls]
 
 
-class Progress(NamedTuple):
+class ShareProgress(NamedTuple):
     start_offset: int = UNSET
     leader_epoch: int = 0
     lag: int = UNSET
@@ -109,7 +109,9 @@ class ShareOffsets:
                 self._record(group, group.partitions)
             yield
 
-    def describe(self, group_id: str, partitions: Sequence[TopicPartition]) -> Steps[dict[TopicPartition, Progress]]:
+    def describe(
+        self, group_id: str, partitions: Sequence[TopicPartition]
+    ) -> Steps[dict[TopicPartition, ShareProgress]]:
         """Return the progress of those partitions that exist."""
         calls: dict[TopicPartition, StateCall] = {}
         for partition in partitions:
@@ -148,10 +150,10 @@ class ShareOffsets:
                 raise CoordinatorNotAvailable if isinstance(result, UnknownTopicOrPartition) else result
 
 
-def _progress(state: ShareState | KafkaError, end_offset: int | KafkaError | None) -> Progress:
+def _progress(state: ShareState | KafkaError, end_offset: int | KafkaError | None) -> ShareProgress:
     if isinstance(state, KafkaError):
-        return Progress(error=state)
-    progress = Progress(state.start_offset, state.leader_epoch)
+        return ShareProgress(error=state)
+    progress = ShareProgress(state.start_offset, state.leader_epoch)
     if not isinstance(end_offset, int) or state.delivery_complete_count < 0:
         return progress
     return progress._replace(lag=max(0, end_offset - state.start_offset - state.delivery_complete_count))

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 from ottla.broker.groups.classic.rebalance import GroupServices
 from ottla.broker.groups.consumer.requests import HeartbeatOutcome
-from ottla.broker.groups.group_settings import GroupSettings
+from ottla.broker.groups.group_settings import LiveGroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.member_log import LEFT, log_join
 from ottla.broker.groups.modern.draft import Draft, check_size
@@ -17,7 +17,7 @@ from ottla.broker.groups.modern.service import ModernProtocol
 from ottla.broker.groups.shard import GroupShard
 from ottla.broker.groups.share.group import ShareGroup, ShareMember
 from ottla.broker.groups.share.heartbeat import ShareHeartbeat, decide_heartbeat, find_member
-from ottla.broker.groups.share.offsets import CreateCalls, Progress, ShareOffsets
+from ottla.broker.groups.share.offsets import CreateCalls, ShareOffsets, ShareProgress
 from ottla.broker.runtime.time_slices import Steps
 from ottla.errors import CoordinatorLoadInProgress
 from ottla.model import TopicPartition
@@ -30,7 +30,7 @@ class ShareProtocol(ModernProtocol[ShareGroup, ShareMember]):
         self,
         shard: GroupShard,
         services: GroupServices,
-        settings: GroupSettings,
+        settings: LiveGroupSettings,
         topics: GroupTopics,
         create_calls: CreateCalls,
     ) -> None:
@@ -75,7 +75,7 @@ class ShareProtocol(ModernProtocol[ShareGroup, ShareMember]):
 
     def describe_offsets(
         self, group_id: str, partitions: Sequence[TopicPartition] | None = None
-    ) -> Steps[dict[TopicPartition, Progress]]:
+    ) -> Steps[dict[TopicPartition, ShareProgress]]:
         """Return start offsets and lag, by default for all of the group's partitions. Unknown ones are omitted."""
         if partitions is None:
             group = self.find(group_id)

@@ -15,7 +15,7 @@ from ottla.broker.groups.streams.layout import Layout, plan_layout
 from ottla.broker.groups.streams.member import NO_TOPOLOGY_EPOCH, StreamsMember
 from ottla.broker.groups.streams.reconciliation import reconcile
 from ottla.broker.groups.streams.requests import StreamsHeartbeat
-from ottla.broker.groups.streams.status import Status, StatusCode, summarize
+from ottla.broker.groups.streams.status import StatusCode, StreamsStatus, summarize
 from ottla.broker.groups.streams.tasks import Task, TaskOffsets
 from ottla.broker.groups.streams.topology import Topology
 from ottla.errors import InvalidRequest
@@ -25,7 +25,7 @@ RACK_AWARE_TAGS: Final = "rack.aware.assignment.tags"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class HeartbeatContext:
+class StreamsHeartbeatContext:
     """The inputs of a decision besides the group."""
 
     topics: GroupTopics
@@ -43,7 +43,7 @@ class HeartbeatContext:
         return {name: value for name, value in configs.items() if value}
 
 
-class Decision(NamedTuple):
+class HeartbeatDecision(NamedTuple):
     before: StreamsMember
     member: StreamsMember
     layout: Layout
@@ -58,7 +58,9 @@ class Decision(NamedTuple):
         return endpoint != self.before.endpoint or (endpoint is not None and self.has_new_tasks)
 
 
-def decide_heartbeat(draft: Draft[StreamsGroup], beat: StreamsHeartbeat, context: HeartbeatContext) -> Decision:
+def decide_heartbeat(
+    draft: Draft[StreamsGroup], beat: StreamsHeartbeat, context: StreamsHeartbeatContext
+) -> HeartbeatDecision:
     """Apply a heartbeat that does not leave. Raises the error for the member."""
     if beat.is_joining and beat.instance_id not in draft.group.static_members:
         check_size(draft.group, beat.member_id, context.max_size)
@@ -79,7 +81,7 @@ def decide_heartbeat(draft: Draft[StreamsGroup], beat: StreamsHeartbeat, context
     following = reconcile(draft.group, member, beat.owned)
     if following != member:
         draft.records.append(following.assignment_record(beat.group_id))
-    return Decision(before, following, layout)
+    return HeartbeatDecision(before, following, layout)
 
 
 def _updated(member: StreamsMember, beat: StreamsHeartbeat) -> StreamsMember:
@@ -105,7 +107,7 @@ def _adopt_topology(draft: Draft[StreamsGroup], topology: Topology) -> None:
         )
 
 
-def _refresh_epoch(draft: Draft[StreamsGroup], context: HeartbeatContext, *, is_due: bool) -> Layout:
+def _refresh_epoch(draft: Draft[StreamsGroup], context: StreamsHeartbeatContext, *, is_due: bool) -> Layout:
     """Bump the group epoch if `is_due` or if topics or settings changed, and return the current layout."""
     group, topics = draft.group, context.topics
     layout, metadata_hash = group.layout, group.metadata_hash
@@ -129,7 +131,7 @@ def _check_tasks(tasks: Iterable[Task], layout: Layout) -> None:
 
 
 def maybe_assign(
-    draft: Draft[StreamsGroup], layout: Layout, context: HeartbeatContext, new_offsets: Mapping[str, TaskOffsets]
+    draft: Draft[StreamsGroup], layout: Layout, context: StreamsHeartbeatContext, new_offsets: Mapping[str, TaskOffsets]
 ) -> None:
     """Replace an outdated target assignment, unless that is delayed. A group that is not ready gets no tasks."""
     group = draft.group
@@ -141,19 +143,21 @@ def maybe_assign(
     set_targets(draft, targets, context.now_ms)
 
 
-def statuses(group: StreamsGroup, decision: Decision, context: HeartbeatContext) -> Iterator[Status]:
+def statuses(
+    group: StreamsGroup, decision: HeartbeatDecision, context: StreamsHeartbeatContext
+) -> Iterator[StreamsStatus]:
     """Yield the conditions to report after a heartbeat, in Kafka's order."""
     member = decision.member
     if member.topology_epoch < group.topology.epoch:
         detail = f"The member has topology epoch {member.topology_epoch}, but the group has {group.topology.epoch}."
-        yield Status(StatusCode.STALE_TOPOLOGY, detail)
+        yield StreamsStatus(StatusCode.STALE_TOPOLOGY, detail)
     if group.group_epoch > group.assignment_epoch:
         setting = "initial.rebalance.delay.ms" if context.is_in_initial_delay else "assignment.interval.ms"
-        yield Status(StatusCode.ASSIGNMENT_DELAYED, f"The next assignment waits for streams.{setting}.")
+        yield StreamsStatus(StatusCode.ASSIGNMENT_DELAYED, f"The next assignment waits for streams.{setting}.")
     if decision.layout.problem is not None:
         yield decision.layout.problem
     if group.shutdown_requester is not None:
         detail = f"Member {group.shutdown_requester:.300} asked the whole application to shut down."
-        yield Status(StatusCode.SHUTDOWN_APPLICATION, detail)
+        yield StreamsStatus(StatusCode.SHUTDOWN_APPLICATION, detail)
     if missing := [f"client.tag.{tag:.300}" for tag in context.required_tags if tag not in member.client_tags]:
-        yield Status(StatusCode.MISSING_CLIENT_TAGS, f"The group expects the settings {summarize(missing)}.")
+        yield StreamsStatus(StatusCode.MISSING_CLIENT_TAGS, f"The group expects the settings {summarize(missing)}.")

@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from ottla.broker.groups.streams.status import Status, StatusCode, summarize
+from ottla.broker.groups.streams.status import StatusCode, StreamsStatus, summarize
 from ottla.broker.groups.streams.topology import DERIVED, Topology
 from ottla.broker.metadata.create_topics import USE_DEFAULT, NewTopic
 from ottla.errors import StreamsInvalidTopology
@@ -22,7 +22,7 @@ MAX_TASKS: Final = 20_000
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    problem: Status | None = None
+    problem: StreamsStatus | None = None
     """Why no tasks can be assigned."""
     task_counts: Mapping[str, int] = field(default_factory=dict)
     """The number of tasks of each subtopology; empty if there is a problem."""
@@ -41,11 +41,13 @@ def plan_layout(topology: Topology, existing: Mapping[str, int]) -> Layout:
     Raises `StreamsInvalidTopology` if the counts cannot be derived.
     """
     if absent := {name for one in topology.subtopologies.values() for name in one.source_topics} - existing.keys():
-        return Layout(Status(StatusCode.MISSING_SOURCE_TOPICS, f"Source topics {summarize(absent)} are missing."))
+        return Layout(
+            StreamsStatus(StatusCode.MISSING_SOURCE_TOPICS, f"Source topics {summarize(absent)} are missing.")
+        )
     try:
         return _Planner(topology, existing).plan()
     except _PartitionCountError as error:
-        return Layout(Status(StatusCode.INCORRECTLY_PARTITIONED_TOPICS, str(error)))
+        return Layout(StreamsStatus(StatusCode.INCORRECTLY_PARTITIONED_TOPICS, str(error)))
 
 
 class _Planner:
@@ -75,7 +77,7 @@ class _Planner:
             self._planned.update({topic.name: task_counts[one.subtopology_id] for topic in one.state_changelog_topics})
         if missing := self._missing_topics():
             detail = f"Internal topics are missing: {summarize(topic.name for topic in missing)}"
-            return Layout(Status(StatusCode.MISSING_INTERNAL_TOPICS, detail), missing_topics=missing)
+            return Layout(StreamsStatus(StatusCode.MISSING_INTERNAL_TOPICS, detail), missing_topics=missing)
         if (total := sum(task_counts.values())) > MAX_TASKS:
             raise StreamsInvalidTopology(f"the topology has {total} tasks; the limit is {MAX_TASKS}")
         return Layout(task_counts=task_counts, partitions=self._existing)

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from ottla.broker.groups.modern.member import MemberState
-from ottla.broker.groups.modern.reconciliation import Step, can_step
+from ottla.broker.groups.modern.reconciliation import AssignmentStep, can_step
 from ottla.broker.groups.streams.group import StreamsGroup
 from ottla.broker.groups.streams.member import StreamsMember
 from ottla.broker.groups.streams.tasks import Role, Task
@@ -27,7 +27,7 @@ def reconcile(group: StreamsGroup, member: StreamsMember, owned: AbstractSet[Tas
         raise FencedMemberEpoch("the member is in a state that this broker does not know; it must join again")
     if not can_step(member, group.assignment_epoch, owned):
         return member
-    step = Step(member, group.target_of(member.member_id), partial(_is_held, group, member))
+    step = AssignmentStep(member, group.target_of(member.member_id), partial(_is_held, group, member))
     _change_roles_in_place(step, owned)
     following = step.take(member, group.assignment_epoch, owned)
     if member.state is following.state is MemberState.UNREVOKED_PARTITIONS:  # a second revocation has its own epoch
@@ -47,7 +47,7 @@ def _is_held(group: StreamsGroup, member: StreamsMember, task: Task) -> bool:
     return False
 
 
-def _change_roles_in_place(step: Step[Task], owned: AbstractSet[Task] | None) -> None:
+def _change_roles_in_place(step: AssignmentStep[Task], owned: AbstractSet[Task] | None) -> None:
     """Demote tasks together with their revocation, and keep a standby task until it can be promoted."""
     promoted = {}
     for task, since in list(step.surplus.items()):

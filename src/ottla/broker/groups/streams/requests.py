@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from ottla.broker.groups.modern.membership import OwnerHeartbeat, check_not_blank
 from ottla.broker.groups.streams.endpoints import HostedPartitions
 from ottla.broker.groups.streams.member import Endpoint
-from ottla.broker.groups.streams.status import Status
+from ottla.broker.groups.streams.status import StreamsStatus
 from ottla.broker.groups.streams.tasks import Task, TaskOffsets
 from ottla.broker.groups.streams.topology import Topology
 from ottla.broker.metadata.create_topics import NewTopic
@@ -46,7 +46,7 @@ class StreamsOutcome:
     heartbeat_interval_ms: int = 0
     task_offset_interval_ms: int = 0
     acceptable_recovery_lag: int = -1
-    statuses: Sequence[Status] = ()
+    statuses: Sequence[StreamsStatus] = ()
     assigned: Collection[Task] | None = None
     endpoint_epoch: int = 0
     endpoints: Sequence[HostedPartitions] | None = None

@@ -7,7 +7,7 @@ from functools import partial
 
 from ottla.broker.groups.classic.group import ClassicGroup
 from ottla.broker.groups.classic.rebalance import GroupServices
-from ottla.broker.groups.group_settings import GroupSettings
+from ottla.broker.groups.group_settings import LiveGroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.member_log import log_join
 from ottla.broker.groups.modern.draft import Draft
@@ -17,7 +17,13 @@ from ottla.broker.groups.modern.service import ModernProtocol
 from ottla.broker.groups.shard import GroupShard
 from ottla.broker.groups.streams.endpoints import hosted_partitions
 from ottla.broker.groups.streams.group import StreamsGroup
-from ottla.broker.groups.streams.heartbeat import Decision, HeartbeatContext, decide_heartbeat, maybe_assign, statuses
+from ottla.broker.groups.streams.heartbeat import (
+    HeartbeatDecision,
+    StreamsHeartbeatContext,
+    decide_heartbeat,
+    maybe_assign,
+    statuses,
+)
 from ottla.broker.groups.streams.member import StreamsMember
 from ottla.broker.groups.streams.requests import StreamsHeartbeat, StreamsOutcome
 from ottla.broker.runtime.deadlines import Deadline
@@ -31,7 +37,7 @@ class StreamsProtocol(ModernProtocol[StreamsGroup, StreamsMember]):
     """Serves the streams groups of one shard."""
 
     def __init__(
-        self, shard: GroupShard, services: GroupServices, settings: GroupSettings, topics: GroupTopics
+        self, shard: GroupShard, services: GroupServices, settings: LiveGroupSettings, topics: GroupTopics
     ) -> None:
         super().__init__(StreamsGroup, shard, settings, topics)
         self._services = services
@@ -90,8 +96,8 @@ class StreamsProtocol(ModernProtocol[StreamsGroup, StreamsMember]):
             return Draft(StreamsGroup(beat.group_id), found.tombstones())
         return Draft(self.get(beat.group_id))
 
-    def _context(self, group_id: str, *, starts_delay: bool = False) -> HeartbeatContext:
-        return HeartbeatContext(
+    def _context(self, group_id: str, *, starts_delay: bool = False) -> StreamsHeartbeatContext:
+        return StreamsHeartbeatContext(
             topics=self.topics,
             max_size=self._services.integer("group.streams.max.size"),
             standby_replicas=self.settings.integer(group_id, "streams.num.standby.replicas"),
@@ -134,7 +140,7 @@ class StreamsProtocol(ModernProtocol[StreamsGroup, StreamsMember]):
             delay.cancel()
 
 
-def _needs_assignment(beat: StreamsHeartbeat, decision: Decision) -> bool:
+def _needs_assignment(beat: StreamsHeartbeat, decision: HeartbeatDecision) -> bool:
     """Return whether to send the tasks. A member that reports other tasks may have missed a response."""
     is_outdated = beat.owned is not None and beat.owned != decision.member.assigned.keys()
     return beat.is_joining or decision.has_new_tasks or is_outdated

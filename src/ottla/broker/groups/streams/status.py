@@ -19,7 +19,7 @@ class StatusCode(IntEnum):
     MISSING_CLIENT_TAGS = 6
 
 
-class Status(NamedTuple):
+class StreamsStatus(NamedTuple):
     code: StatusCode
     detail: str
 

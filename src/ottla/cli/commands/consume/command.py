@@ -15,7 +15,7 @@ from ottla.clock import SystemClock
 from ottla.model import IsolationLevel
 
 if TYPE_CHECKING:
-    from ottla.cli.commands.consume.standalone import Range
+    from ottla.cli.commands.consume.standalone import ReadRange
     from ottla.cli.common.formats import Decoder, Writer
 
 COMMIT_INTERVAL_MS: Final = 1000
@@ -196,8 +196,8 @@ def _start_of(reset: str) -> str:
     return "end" if reset == "latest" else "start"
 
 
-def _range(start: str, until: str | None, count: int | None) -> Range:
-    from ottla.cli.commands.consume.standalone import Range
+def _range(start: str, until: str | None, count: int | None) -> ReadRange:
+    from ottla.cli.commands.consume.standalone import ReadRange
 
     now_ms = SystemClock().wall_ms()
     start_ms = parse_time(start[1:], now_ms) if start.startswith("@") else None
@@ -206,7 +206,7 @@ def _range(start: str, until: str | None, count: int | None) -> Range:
     if until is not None and until != "end" and not until.startswith("@"):
         raise click.BadParameter(f"expected end or @TIME, got {until!r}", param_hint="--until")
     until_ms = parse_time(until[1:], now_ms) if until is not None and until != "end" else None
-    return Range(start, start_ms, until == "end", until_ms, count)
+    return ReadRange(start, start_ms, until == "end", until_ms, count)
 
 
 def _writer(

@@ -12,7 +12,7 @@ from typing import Final
 
 from ottla.cli.commands.consume.outages import Outages, following_settings
 from ottla.cli.commands.consume.printing import PendingBatch, Printer
-from ottla.cli.commands.consume.standalone import Range
+from ottla.cli.commands.consume.standalone import ReadRange
 from ottla.cli.common.formats import Decoder, Writer
 from ottla.cli.common.output import DONE, count_text, describe_error, no_topic, say, warn
 from ottla.client.consumer.consumer import Consumer, open_backlog
@@ -65,7 +65,7 @@ class GroupReader(RebalanceListener):
         bootstrap: str,
         fetch: FetchSettings,
         group: GroupSettings,
-        wanted: Range,
+        wanted: ReadRange,
         write: Writer,
         *,
         is_quiet: bool,

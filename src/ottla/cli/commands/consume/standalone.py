@@ -32,7 +32,7 @@ LONG_READ_RECORDS: Final = 100_000
 
 
 @dataclass(frozen=True, slots=True)
-class Range:
+class ReadRange:
     """The range to read. `start` is a keyword, an offset or a negative count from the end."""
 
     start: str
@@ -53,7 +53,7 @@ class StandaloneReader:
         self,
         bootstrap: str,
         fetch: FetchSettings,
-        wanted: Range,
+        wanted: ReadRange,
         write: Writer,
         *,
         is_quiet: bool,

@@ -163,7 +163,7 @@ def produce(
         if schemas.key or schemas.value or form == "json":  # first, so that a missing schema creates no topic
             source = replace(reader, conversion=await _conversion(topic, key_fields, schemas, is_json=form == "json"))
         sender = TopicSender(bootstrap, topic, settings)
-        report = Report(sender.producer, topic, as_json=as_json, is_quiet=quiet, is_atomic=is_atomic)
+        report = ProduceReport(sender.producer, topic, as_json=as_json, is_quiet=quiet, is_atomic=is_atomic)
         try:
             async with sender:
                 records = source.read(files or ("-",), sender.max_record_bytes, settings.max_request_size)
@@ -204,7 +204,7 @@ def _unescaped(text: str) -> bytes:
     return text.replace("\\t", "\t").replace("\\0", "\0").encode("utf-8", "surrogateescape")
 
 
-class Report:
+class ProduceReport:
     """The final summary, as a line on stderr or as JSON on stdout."""
 
     def __init__(self, producer: Producer, topic: str, *, as_json: bool, is_quiet: bool, is_atomic: bool) -> None:

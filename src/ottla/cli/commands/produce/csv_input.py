@@ -38,7 +38,7 @@ class CsvOptions:
     dropped: Sequence[str] = ()
 
 
-class Row(NamedTuple):
+class CsvRow(NamedTuple):
     """The cells of one row by column name, the file's separator, and the columns to leave out of the value."""
 
     where: str
@@ -49,7 +49,7 @@ class Row(NamedTuple):
 
 async def read_rows(
     stream: BinaryIO, source: str, max_bytes: int, encoding: str | None, options: CsvOptions
-) -> AsyncIterator[Iterator[Row]]:
+) -> AsyncIterator[Iterator[CsvRow]]:
     """Yield lazy runs of rows. Each must be used up before the next, and raises `Refused` at an invalid row."""
     csv.field_size_limit(INT32_MAX)  # `max_bytes` applies instead
     table = _Table(source, max_bytes, options)
@@ -75,7 +75,7 @@ class _Table:
         self._number = 1
         """The line number of the first pending line."""
 
-    def feed(self, lines: list[str]) -> Iterator[Row]:
+    def feed(self, lines: list[str]) -> Iterator[CsvRow]:
         may_close = not self._pending or any('"' in line for line in lines)
         self._pending += [line + "\n" for line in lines]
         if may_close and (self._is_padded is not None or self._start()):
@@ -118,7 +118,7 @@ class _Table:
             raise Refused(f"{self._where()}: {best!r} or {other!r} could separate the columns; choose with --separator")
         return best
 
-    def _rows(self) -> Iterator[Row]:
+    def _rows(self) -> Iterator[CsvRow]:
         assert self._separator is not None
         lines, self._pending, first = self._pending, [], self._number
         reader = csv.reader(lines, delimiter=self._separator, skipinitialspace=bool(self._is_padded), strict=True)
@@ -126,7 +126,7 @@ class _Table:
             for cells in reader:
                 text = "".join(lines[self._number - first : reader.line_num])
                 if row := self._row(self._with_quoted_empty(cells, text), text):
-                    yield Row(self._where(), row, self._separator, self._dropped)
+                    yield CsvRow(self._where(), row, self._separator, self._dropped)
                 self._number = first + reader.line_num
         except csv.Error as error:
             if "end of data" not in str(error):

@@ -9,7 +9,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import BinaryIO, Final, TypeVar
 
-from ottla.cli.commands.produce.csv_input import CsvOptions, Row, read_rows
+from ottla.cli.commands.produce.csv_input import CsvOptions, CsvRow, read_rows
 from ottla.cli.commands.produce.json_input import DecodedRecord, JsonParser
 from ottla.cli.commands.produce.sending import InputRecord
 from ottla.cli.commands.produce.values import Conversion
@@ -92,7 +92,7 @@ class InputReader:
     def _converted(self, records: Iterable[InputRecord]) -> Iterable[InputRecord]:
         return records if self.conversion is None else map(self.conversion.apply, records)
 
-    def _parse_row(self, row: Row) -> InputRecord:
+    def _parse_row(self, row: CsvRow) -> InputRecord:
         record = InputRecord(row.where, self.key, None, self.headers, self.partition)
         null = None if self.null is None else self.null.decode(errors="replace")
         return (self.conversion or Conversion()).apply_row(row, record, null)

@@ -27,7 +27,7 @@ _CAPACITY: Final = 1000
 T = TypeVar("T")
 
 
-class _Target(NamedTuple):
+class _TargetSchema(NamedTuple):
     schema_id: int | str
     schema: Schema
     parsed: ParsedSchema
@@ -51,7 +51,7 @@ class Replayer:
         self._topic = topic
         self._choices = {"key": options.key, "value": options.value}
         self._prepared = prepared
-        self._targets: Cache[tuple[str, WriterSchema], _Target] = Cache(_CAPACITY)
+        self._targets: Cache[tuple[str, WriterSchema], _TargetSchema] = Cache(_CAPACITY)
 
     async def encode(self, name: str, text: str, writer: WriterSchema) -> tuple[bytes, tuple[str, bytes] | None]:
         """Return the "key" or "value", and the header that it needs, if any. Raises `InvalidValue` or `Refused`."""
@@ -62,7 +62,7 @@ class Replayer:
             return frame(schema_id, payload), None
         return frame_in_header(schema_id, payload, schema.type, is_key=name == "key")
 
-    async def _find(self, name: str, writer: WriterSchema) -> _Target:
+    async def _find(self, name: str, writer: WriterSchema) -> _TargetSchema:
         choice = self._choices[name] or SchemaChoice(None, None, None)
         context = context_prefix(writer.context) or ""
         subject = split_version(choice.subject)[0] if choice.subject else f"{context}{self._topic}-{name}"
@@ -76,7 +76,7 @@ class Replayer:
                 schema_id, schema = self._prepared[name].schema_id, self._prepared[name].schema
             else:
                 schema_id, schema = await _choose(registry, name, subject, writer)
-            return _Target(schema_id, schema, await registry.parse(schema, subject=subject))
+            return _TargetSchema(schema_id, schema, await registry.parse(schema, subject=subject))
 
 
 async def _choose(registry: RegistryClient, name: str, subject: str, writer: WriterSchema) -> tuple[int | str, Schema]:

@@ -15,7 +15,7 @@ from ottla.schemas.json_text import compact
 from ottla.schemas.wire import KEY_HEADER, VALUE_HEADER
 
 if TYPE_CHECKING:
-    from ottla.cli.commands.produce.csv_input import Row
+    from ottla.cli.commands.produce.csv_input import CsvRow
     from ottla.cli.commands.produce.encoding import SchemaEncoder
     from ottla.cli.commands.produce.replay import Replayer
 
@@ -80,7 +80,7 @@ class Conversion:
             record.headers = (*_without(record.headers, [name]), *([header] if header else []))
         return record
 
-    def apply_row(self, row: Row, record: InputRecord, null: str | None) -> InputRecord:
+    def apply_row(self, row: CsvRow, record: InputRecord, null: str | None) -> InputRecord:
         """Give a record the row as its value. Without a schema, that is a JSON object of strings."""
         cells = {name: None if text == null else text for name, text in row.cells.items()}
         try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from ottla.broker.metadata.reassign_partitions import Reassignment
+from ottla.broker.metadata.reassign_partitions import RequestedReassignment
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
 from ottla.dialects.kafka import audit
@@ -25,7 +25,7 @@ def handle(request: AlterPartitionReassignmentsRequest, context: RequestContext)
         response.error_message = ""
         return response
     requested = [
-        Reassignment(topic.name, partition.partition_index, partition.replicas)
+        RequestedReassignment(topic.name, partition.partition_index, partition.replicas)
         for topic in request.topics
         for partition in topic.partitions
     ]

@@ -13,7 +13,7 @@ from typing import Final
 
 from ottla.acls import Operation, Resource
 from ottla.broker.broker import Broker
-from ottla.broker.metadata.create_topics import CreatedTopic, NewTopic
+from ottla.broker.metadata.create_topics import NewTopic, TopicCreation
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
 from ottla.broker.security.quotas import MUTATIONS
@@ -83,7 +83,7 @@ def over_quota(topics: list[NewTopic], context: RequestContext, *, may_reject: b
     return {
         name: ThrottlingQuotaExceeded()
         for name, topic in validated.result.items()
-        if isinstance(topic, CreatedTopic) and not quota.admit_mutation(topic.num_partitions, may_reject=may_reject)
+        if isinstance(topic, TopicCreation) and not quota.admit_mutation(topic.num_partitions, may_reject=may_reject)
     }
 
 
@@ -102,12 +102,12 @@ def _new_topic(topic: CreatableTopic) -> NewTopic:
     )
 
 
-def _row(context: RequestContext, outcome: tuple[str, CreatedTopic | KafkaError]) -> CreatableTopicResult:
+def _row(context: RequestContext, outcome: tuple[str, TopicCreation | KafkaError]) -> CreatableTopicResult:
     name, created = outcome
     return _refused(name, created) if isinstance(created, KafkaError) else _created(created, context)
 
 
-def _created(topic: CreatedTopic, context: RequestContext) -> CreatableTopicResult:
+def _created(topic: TopicCreation, context: RequestContext) -> CreatableTopicResult:
     if not context.allows(Operation.DESCRIBE_CONFIGS, Resource.TOPIC, topic.name, log=False):
         code = TopicAuthorizationFailed.code
         return CreatableTopicResult(

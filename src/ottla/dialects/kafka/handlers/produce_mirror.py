@@ -120,18 +120,18 @@ def _change_metadata(mirror: MirrorRequest, context: RequestContext) -> Steps[No
 
 def _entries(
     request: ProduceRequest, mirror: MirrorRequest, response: ProduceResponse, context: RequestContext
-) -> Iterator[_Entry]:
+) -> Iterator[_MirrorEntry]:
     copies = iter(mirror.partitions)
     for topic in request.topic_data:
         rows = TopicProduceResponse(topic_id=topic.topic_id)
         response.responses.append(rows)
         for data in topic.partition_data:
-            entry = _Entry(context, topic.topic_id, data, next(copies))
+            entry = _MirrorEntry(context, topic.topic_id, data, next(copies))
             rows.partition_responses.append(entry.row)
             yield entry
 
 
-class _Entry:
+class _MirrorEntry:
     """One partition of a request."""
 
     __slots__ = ("_context", "_copied", "_data", "_ticket", "_topic_id", "row", "state")

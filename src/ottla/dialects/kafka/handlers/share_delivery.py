@@ -17,7 +17,7 @@ from ottla.broker.security import quotas
 from ottla.broker.share.acquisition import Demand
 from ottla.broker.share.fetch import Results, ShareFetch
 from ottla.broker.share.manager import CLOSE_EPOCH, OPEN_EPOCH, PartitionId, ShareSession
-from ottla.broker.share.share_partition import Delivery
+from ottla.broker.share.share_partition import AcquiredBatches
 from ottla.broker.share.state_writer import Outcome
 from ottla.broker.share.window import Acknowledgement
 from ottla.dialects.kafka.errors import error_code
@@ -155,7 +155,9 @@ def _fetch(
                 session.partitions.pop((TopicId(forgotten.topic_id), number), None)
         results = yield from work.run(request.min_bytes, request.max_wait_ms)
     if context.quota is not None:  # the records are locked, so they are sent even if they exceed the quota
-        context.quota.record(quotas.FETCH, sum(len(it.records) for it in results.values() if isinstance(it, Delivery)))
+        context.quota.record(
+            quotas.FETCH, sum(len(it.records) for it in results.values() if isinstance(it, AcquiredBatches))
+        )
     response = ShareFetchResponse(acquisition_lock_timeout_ms=session.rules.lock_ms)
     row = partial(_fetch_row, context, response, results, acknowledged)
     for topic_id, rows in (yield from _by_topic({**results, **acknowledged}, row, context)).items():

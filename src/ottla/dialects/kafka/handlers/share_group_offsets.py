@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ottla.acls import Operation, Resource
-from ottla.broker.groups.share.offsets import Progress
+from ottla.broker.groups.share.offsets import ShareProgress
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.authorization import denial
 from ottla.dialects.kafka.responses import RequestContext, Settled
@@ -46,7 +46,7 @@ def _described_topics(
         if name not in topics:
             topic_id = ZERO_TOPIC_ID if denied else _topic_id(name, context)
             topics[name] = describing.DescribeShareGroupOffsetsResponseTopic(topic_name=name, topic_id=topic_id)
-        start, epoch, lag, error = Progress(error=denied) if denied else found.get(partition, Progress())
+        start, epoch, lag, error = ShareProgress(error=denied) if denied else found.get(partition, ShareProgress())
         topics[name].partitions.append(
             describing.DescribeShareGroupOffsetsResponsePartition(
                 partition_index=partition.partition, start_offset=start, leader_epoch=epoch, lag=lag, **_fields(error)
