@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -127,7 +128,8 @@ def _signature(name: str, function: griffe.Function) -> str:
         if parameter.kind is griffe.ParameterKind.keyword_only and not any(part[0] == "*" for part in parts):
             parts.append("*")
         default = "" if parameter.default is None or parameter.kind in stars else f" = {parameter.default}"
-        parts.append(f"{stars.get(parameter.kind, '')}{parameter.name}: {parameter.annotation}{default}")
+        annotation = re.sub(r"^Annotated\[(.*), \w+\]$", r"\1", str(parameter.annotation))  # without its converter
+        parts.append(f"{stars.get(parameter.kind, '')}{parameter.name}: {annotation}{default}")
     start = f"{'async ' if 'async' in function.labels else ''}{name}("
     end = ")" if function.name == "__init__" else f") -> {function.returns}"
     text = start + ", ".join(parts) + end

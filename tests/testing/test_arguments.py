@@ -8,6 +8,7 @@ from enum import Enum, IntEnum
 import pytest
 
 from ottla import testing
+from ottla.client import sync
 from ottla.testing import EmbeddedBroker, ManualClock, Snapshot
 
 VALID = {"api": "Produce", "error": 2, "seconds": 1, "node_id": 1, "wall_ms": 1, "snapshot": Snapshot()}
@@ -76,6 +77,38 @@ def test_every_wrong_argument_is_refused_by_name(ottla_broker):
 def test_an_async_wait_suggests_the_nearest_keyword(ottla_broker):
     with pytest.raises(TypeError, match="did you mean 'timeout'"):
         asyncio.run(ottla_broker.wait_for_records_async("t", timout=1))
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"listeners": "PLAINTEXT://127.0.0.1:0"},
+        {"listeners": None},
+        {"listeners": "SASL_SSL://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0"},
+        {"listeners": "SASL_SSL://127.0.0.1:0,LITE://127.0.0.1:0"},
+        {"listeners": "OPEN://127.0.0.1:0", "listener.security.protocol.map": "OPEN:SSL"},
+        {"listener.security.protocol.map": "SASL_SSL:PLAINTEXT,SSL:SSL"},
+        {"listener.name.ssl.ssl.client.auth": "requested"},
+        {"authorizer.class.name": None},
+    ],
+    ids=str,
+)
+def test_a_setting_that_undoes_secure_is_refused(settings):
+    with pytest.raises(ValueError, match="do not ask for a secure broker"):
+        EmbeddedBroker(settings, secure=True).start()
+
+
+def test_a_secure_broker_accepts_its_own_secure_listener():
+    with EmbeddedBroker({"listeners": "SASL_SSL://127.0.0.1:0"}, secure=True) as broker:
+        with sync.Producer(**broker.client_config("ottla")) as producer:
+            producer.send("t", b"x")
+        assert len(broker.records("t")) == 1
+
+
+def test_a_wrong_duration_or_count_is_a_value_error(ottla_broker):
+    for mistake in (lambda: ottla_broker.advance("1"), lambda: ottla_broker.faults.disconnect(times="1")):
+        with pytest.raises(ValueError, match="is '1'; expected"):
+            mistake()
 
 
 def test_equivalent_values_work(ottla_broker):

@@ -8,7 +8,12 @@ from ottla import errors
 from ottla.dialects.kafka.router import Router
 from ottla.dialects.kafka.served_apis import SERVED_APIS
 from ottla.protocol.apis import API
+from ottla.protocol.messages.delete_groups import DeleteGroupsRequest
+from ottla.protocol.messages.describe_groups import DescribeGroupsRequest
+from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla.protocol.messages.heartbeat import HeartbeatRequest
 from ottla.protocol.messages.metadata import MetadataRequest
+from ottla.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics
 from ottla.protocol.schema import StructType
 from tests.support.batches import batch
 from tests.support.wire import batches_of, fetch_request, produce_request
@@ -210,6 +215,59 @@ def test_a_full_disk_rejects_writes_until_it_is_freed(broker, connect, restarts)
     assert [record.value for record in broker.records("a")] == [b"kept", b"x", b"x"]
 
 
+@pytest.mark.ottla(brokers=2)
+def test_a_fault_selects_a_node(broker, connect):
+    fault = broker.faults.disconnect(node_id=2)
+    assert [connect(node).ask(MetadataRequest(topics=[]), 12) is None for node in (1, 2)] == [False, True]
+    assert repr(fault) == "<Fault disconnect on * node_id=2: hits=1, active>"
+
+
+def test_a_fault_selects_a_group(broker, connect):
+    fault = broker.faults.disconnect(group="g")
+    for request, version, is_selected in [
+        (HeartbeatRequest(group_id="g"), 4, True),
+        (HeartbeatRequest(group_id="other"), 4, False),
+        (FindCoordinatorRequest(key="g"), 2, True),
+        (FindCoordinatorRequest(key="g", key_type=1), 2, False),
+        (MetadataRequest(topics=[]), 12, False),
+    ]:
+        assert (connect().ask(request, version) is None) == is_selected, request
+    assert fault.hits == 2
+
+
+def offset_fetch(**topics):
+    return OffsetFetchRequest(
+        groups=[
+            OffsetFetchRequestGroup(group_id=group, topics=[OffsetFetchRequestTopics(name=name, partition_indexes=[0])])
+            for group, name in topics.items()
+        ]
+    )
+
+
+def test_an_error_for_a_group_spares_the_other_groups_of_the_request(broker, connect):
+    wire = connect()
+    for request, version, array, key in [
+        (FindCoordinatorRequest(coordinator_keys=["g", "h", "i"]), 4, "coordinators", "key"),
+        (DescribeGroupsRequest(groups=["g", "h", "i"]), 5, "groups", "group_id"),
+        (DeleteGroupsRequest(groups_names=["g", "h", "i"]), 2, "results", "group_id"),
+        (offset_fetch(g="a", h="a", i="a"), 8, "groups", "group_id"),
+    ]:
+        api = API[type(request).SCHEMA.key].name
+        for group in "gi":
+            broker.faults.error(api, "GROUP_AUTHORIZATION_FAILED", group=group)
+        entries = getattr(wire.ask(request, version), array)
+        failed = [(getattr(one, key), one.error_code == errors.GroupAuthorizationFailed.code) for one in entries]
+        assert sorted(failed) == [("g", True), ("h", False), ("i", True)], api
+
+
+def test_a_group_and_a_topic_must_match_together(broker, connect):
+    fault = broker.faults.delay("OffsetFetch", 0, group="g", topic="a")
+    connect().ask(offset_fetch(g="b", h="a"), 8)
+    assert fault.hits == 0
+    connect().ask(offset_fetch(g="a", h="b"), 8)
+    assert fault.hits == 1
+
+
 def test_mistakes_fail_at_once(broker):
     faults = broker.faults
     for message, mistake in {
@@ -218,6 +276,8 @@ def test_mistakes_fail_at_once(broker):
         "did you mean 'NOT_ENOUGH_REPLICAS'": lambda: faults.error("Produce", "NotEnoughReplica"),
         "name no topic": lambda: faults.disconnect("Heartbeat", topic="a"),
         "name no partition": lambda: faults.disconnect("CreateTopics", partition=0),
+        "name no group": lambda: faults.disconnect("Fetch", group="g"),
+        r"unknown node 2; expected one of \[1\]": lambda: faults.disconnect(node_id=2),
         "after authentication": lambda: faults.disconnect("SaslHandshake"),
         "times is 0": lambda: faults.disconnect(times=0),
         "seconds is nan": lambda: faults.delay("*", float("nan")),

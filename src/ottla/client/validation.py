@@ -2,7 +2,7 @@
 
 An unambiguous equivalent is converted: a plain tuple to a named one, a number or name to an enum member, `1e6` to an
 integer. Anything else raises `TypeError` or `ValueError`. Annotations are evaluated on first use, so the types of
-checked parameters must be imported at run time.
+checked parameters must be imported at run time. `Annotated[T, converter]` replaces the check of `T`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from enum import Enum
 from functools import cache, partial, wraps
 from numbers import Number, Real
 from types import FunctionType, MethodDescriptorType, NoneType, SimpleNamespace, UnionType
-from typing import Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 
 from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
 from ottla.protocol.primitives import EncodeError
@@ -41,6 +41,25 @@ def wrong_type(name: str, value: object, expected: str) -> TypeError:
     error = TypeError(f"{name} has type {type(value).__name__}; expected {expected}")
     vars(error).update(argument=name, expected=expected)  # a union combines the errors of its options
     return error
+
+
+def nearest(name: str, known: Iterable[str], similarity: float = 0.5) -> str | None:
+    """Return the most similar known name, ignoring case and separators."""
+    from difflib import get_close_matches
+
+    by_letters = {_letters(candidate): candidate for candidate in known}
+    matches = get_close_matches(_letters(name), by_letters, n=1, cutoff=similarity)
+    return by_letters[matches[0]] if matches else None
+
+
+def _letters(name: str) -> str:
+    return "".join(filter(str.isalnum, name.lower()))
+
+
+def unknown(kind: str, name: object, known: Iterable[str]) -> str:
+    """Return the error message for an unknown name."""
+    match = nearest(str(name), known)
+    return f"unknown {kind} {name!r}" + (f"; did you mean {match!r}?" if match else "")
 
 
 def checked_arguments(cls: ClassT) -> ClassT:
@@ -105,10 +124,12 @@ def _checked(method: Callable[..., Any]) -> Callable[..., Any]:
 
     @wraps(method)
     def call(*arguments: object, **options: object) -> Any:
+        __tracebackhide__ = True
         try:
             bound = signature().bind(*arguments, **options)
         except TypeError as error:
-            raise TypeError(f"{method.__qualname__}(): {error}") from None
+            problem = _unknown_keyword(options, signature().parameters) or error
+            raise TypeError(f"{method.__qualname__}(): {problem}") from None
         for name, value in bound.arguments.items():
             if name != "self":
                 bound.arguments[name] = converter_of(name)(name, value)
@@ -116,9 +137,15 @@ def _checked(method: Callable[..., Any]) -> Callable[..., Any]:
 
     @wraps(method)
     async def call_async(*arguments: object, **options: object) -> Any:
+        __tracebackhide__ = True
         return await call(*arguments, **options)
 
     return call_async if inspect.iscoroutinefunction(method) else call
+
+
+def _unknown_keyword(options: Iterable[str], parameters: Mapping[str, inspect.Parameter]) -> str | None:
+    known = [name for name, one in parameters.items() if name != "self" and one.kind is not one.VAR_POSITIONAL]
+    return next((unknown("option", name, known) for name in options if name not in known), None)
 
 
 @cache
@@ -132,7 +159,7 @@ def _field_converter(cls: Any, name: str) -> Converter | None:
 def _declared(module: str, annotation: object, default: object) -> Converter:
     """Return the converter of a parameter or field. None may stand for an empty default."""
     holder = SimpleNamespace(__annotations__={"value": annotation})
-    convert = _converter(get_type_hints(holder, vars(sys.modules[module]))["value"])
+    convert = _converter(get_type_hints(holder, vars(sys.modules[module]), include_extras=True)["value"])
     if default in ("", ()):
         return lambda name, value: default if value is None else convert(name, value)
     return convert
@@ -143,6 +170,8 @@ def _converter(annotation: Any) -> Converter:
     origin, parts = get_origin(annotation), get_args(annotation)
     if origin is None:
         return _SIMPLE.get(annotation) or _class_converter(annotation)
+    if origin is Annotated:
+        return cast("Converter", parts[1])
     if origin in (Union, UnionType):
         return partial(_union, [_converter(part) for part in parts if part is not NoneType], NoneType in parts)
     if origin is Callable:

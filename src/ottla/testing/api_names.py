@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from ottla.client.validation import unknown
 from ottla.dialects.kafka.entries import PARTITION_ARRAYS, TOPIC_ARRAYS
 from ottla.dialects.kafka.served_apis import SERVED_APIS
 from ottla.protocol.apis import API, ApiKey
-from ottla.testing.arguments import unknown
+from ottla.testing.faults.groups import can_name_group
 from ottla.testing.faults.targets import Selector, has_array
 
 _KEYS: Final = {API[key].name: ApiKey(key) for key in SERVED_APIS}
@@ -20,7 +21,7 @@ def find_api(name: str) -> ApiKey:
     return _KEYS[name]
 
 
-def find_selectable_api(name: str, selector: Selector) -> ApiKey:
+def find_selectable_api(name: str, selector: Selector, group: str | None = None) -> ApiKey:
     """As `find_api`, and check that a request could ever match."""
     key = find_api(name)
     if key in (ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE):
@@ -31,4 +32,6 @@ def find_selectable_api(name: str, selector: Selector) -> ApiKey:
         raise ValueError(f"{name} requests name no topic; select them by client_id")
     if selector.partition is not None and key != ApiKey.METADATA and not has_array(API[key].request, PARTITION_ARRAYS):
         raise ValueError(f"{name} requests name no partition; omit that argument")
+    if group is not None and not can_name_group(API[key].request):
+        raise ValueError(f"{name} requests name no group; select them by client_id")
     return key

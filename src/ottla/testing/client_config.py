@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Annotated, Any, Final, TypeAlias
 
-from ottla.testing.arguments import unknown
+from ottla.client.validation import unknown
 from ottla.testing.options import Location
 
 _WITH_KEYWORDS: Final = ("aiokafka", "kafka-python")
 LIBRARIES: Final = ("confluent-kafka", "librdkafka", "java", "ottla", *_WITH_KEYWORDS)
 
 
-def client_config(library: str, location: Location) -> dict[str, Any]:
-    """Return the settings with which `library` connects. Raises `ValueError` if it is unknown."""
+def _known_library(name: str, library: str) -> str:
     if library not in LIBRARIES:
-        raise ValueError(f"{unknown('client library', library, LIBRARIES)} (known: {', '.join(LIBRARIES)})")
+        raise ValueError(f"{unknown(f'client {name}', library, LIBRARIES)} (known: {', '.join(LIBRARIES)})")
+    return library
+
+
+LibraryName: TypeAlias = Annotated[str, _known_library]
+
+
+def client_config(library: LibraryName, location: Location) -> dict[str, Any]:
+    """Return the settings with which `library` connects."""
     address, login = location.address, location.login
     if library in _WITH_KEYWORDS:
         return {"bootstrap_servers": address, **({} if login is None else _login_keywords(login.librdkafka))}

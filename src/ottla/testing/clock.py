@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import math
-from numbers import Real
 from typing import Final
 
+from ottla.client.validation import conform
 from ottla.clock import SystemClock
 
 __all__ = ["START_WALL_MS", "ManualClock"]
@@ -45,7 +45,7 @@ class ManualClock:
         Raises:
             ValueError: `seconds` is negative.
         """
-        if _finite("seconds", seconds) < 0:
+        if (seconds := _finite("seconds", seconds)) < 0:
             raise ValueError(f"time does not go back: advance({seconds})")
         self._monotonic += seconds
         self._wall_ms += seconds * 1000
@@ -59,9 +59,7 @@ class ManualClock:
         self._wall_ms = _finite("wall_ms", wall_ms)
 
 
-def _finite(name: str, value: object) -> float:
-    if not isinstance(value, Real):
-        raise TypeError(f"{name} has type {type(value).__name__}; expected a number")
-    if not math.isfinite(value):
+def _finite(name: str, value: float) -> float:
+    if not math.isfinite(conform(name, value, float)):
         raise ValueError(f"{name} is {value}; expected a finite number")
     return float(value)

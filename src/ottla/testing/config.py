@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from ottla.client.validation import nearest, unknown
 from ottla.config.broker_config import BrokerConfig, is_known_setting
 from ottla.config.broker_settings import BROKER_SETTINGS
 from ottla.config.values import ConfigError
-from ottla.testing.arguments import nearest, unknown
 
 TYPO_SIMILARITY: Final = 0.8
 
@@ -23,3 +23,16 @@ def parse_config(properties: Mapping[str, str], *, allows_foreign: bool = False)
         if not is_known_setting(name) and (not allows_foreign or nearest(name, BROKER_SETTINGS, TYPO_SIMILARITY)):
             raise ConfigError(unknown("broker setting", name, BROKER_SETTINGS))
     return config
+
+
+def check_secure(config: BrokerConfig) -> None:
+    """Raise `ConfigError` if the settings of a secure broker let a client in without TLS, a login or ACLs."""
+    remedy = "remove this setting, or do not ask for a secure broker"
+    for listener in config.listeners:
+        client_auth = config.for_listener(listener.name).text("ssl.client.auth")
+        if not listener.uses_tls:
+            raise ConfigError(f"listeners: {listener} is {listener.security_protocol}, which has no TLS; {remedy}")
+        if not listener.uses_sasl and client_auth != "required":
+            raise ConfigError(f"ssl.client.auth: {client_auth!r} lets anonymous clients use {listener}; {remedy}")
+    if not config.text("authorizer.class.name"):
+        raise ConfigError(f"authorizer.class.name: without an authorizer, no ACL is enforced; {remedy}")

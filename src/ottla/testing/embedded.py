@@ -2,29 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from os import urandom
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Self, cast
+from typing import TYPE_CHECKING, Annotated, Any, Final, Self, cast
 
-from ottla.client.arguments import as_headers
+from ottla.client.arguments import HeadersLike
 from ottla.client.consumer.records import ConsumerRecord
-from ottla.client.validation import conform
+from ottla.client.validation import checked_arguments
 from ottla.config.values import ConfigError
 from ottla.model import TopicPartition
 from ottla.testing.arguments import (
-    check_filters,
-    check_integer,
-    check_seconds,
-    check_text,
-    suggests_keywords,
+    NonNegativeInt,
+    Seconds,
+    Settings,
     to_bytes,
+    to_headers,
     to_properties,
-    to_settings,
+    to_seconds,
+    to_versions,
 )
-from ottla.testing.client_config import client_config, registry_config
+from ottla.testing.client_config import LibraryName, client_config, registry_config
 from ottla.testing.injector import FaultInjector
 from ottla.testing.options import MAX_BROKERS, Location, Options
 from ottla.testing.process.parent import ProcessEnded, RemoteBroker
@@ -42,7 +42,7 @@ _PASSWORD: Final = urandom(16).hex()
 """One per process, because a snapshot carries its SCRAM users to other brokers."""
 
 
-@suggests_keywords
+@checked_arguments
 class EmbeddedBroker:
     """A broker with a free port and a temporary directory, in a child process that all such brokers share.
 
@@ -63,22 +63,17 @@ class EmbeddedBroker:
 
     def __init__(
         self,
-        settings: Mapping[str, object] | None = None,
+        settings: Settings | None = None,
         *,
         secure: bool = False,
         brokers: int = 1,
         kafka_version: str | None = None,
-        max_versions: Mapping[str, int | None] | None = None,
+        max_versions: Annotated[Mapping[str, int | None] | None, to_versions] = None,
     ) -> None:
-        self._settings = to_settings("settings", settings)
+        self._settings = settings or {}
         for name in self._settings.keys() & {"secure", "brokers", "kafka_version", "max_versions"}:
             raise ConfigError(f"{name!r} is not a broker setting; pass {name}={self._settings[name]!r} as an argument")
-        self._options = Options(
-            _PASSWORD if conform("secure", secure, bool) else None,
-            conform("brokers", brokers, int),
-            conform("kafka_version", kafka_version, str | None),
-            conform("max_versions", max_versions or {}, Mapping[str, int | None]),
-        )
+        self._options = Options(_PASSWORD if secure else None, brokers, kafka_version, max_versions or {})
         if not 1 <= brokers <= MAX_BROKERS:
             raise ValueError(f"brokers is {brokers}; expected 1 to {MAX_BROKERS}")
         remote = RemoteBroker(self._options)
@@ -122,7 +117,7 @@ class EmbeddedBroker:
         """The first log directory."""
         return Path(self._started().directory)
 
-    def client_config(self, library: str = "confluent-kafka") -> dict[str, Any]:
+    def client_config(self, library: LibraryName = "confluent-kafka") -> dict[str, Any]:
         """Return a client's connection settings, with the super user's credentials if the broker is secure.
 
         Args:
@@ -168,7 +163,7 @@ class EmbeddedBroker:
             This broker, ready for clients.
 
         Raises:
-            ConfigError: A setting is unknown or invalid.
+            ConfigError: A setting is unknown or invalid, or would make a secure broker insecure.
             StartError: A port or directory cannot be used.
         """
         self._location = self._service.start(self._overrides(), Surroundings.capture())
@@ -183,7 +178,7 @@ class EmbeddedBroker:
         Args:
             crash: Drop all connections and skip the clean shutdown, like `kill -9`. The next start runs recovery.
         """
-        self._service.stop(conform("crash", crash, bool))
+        self._service.stop(crash)
 
     def restart(self, *, crash: bool = False) -> None:
         """Stop and start the broker, with the same address, data, clock and faults.
@@ -194,7 +189,7 @@ class EmbeddedBroker:
         Raises:
             StartError: The broker cannot start again.
         """
-        self._location = self._service.restart(conform("crash", crash, bool), self._overrides(), Surroundings.capture())
+        self._location = self._service.restart(crash, self._overrides(), Surroundings.capture())
 
     def close(self) -> None:
         """Stop the broker and delete its temporary files. A directory given in `log.dirs` is kept."""
@@ -226,8 +221,7 @@ class EmbeddedBroker:
             RuntimeError: The broker uses a directory given in its settings, which is never deleted.
             ValueError: The snapshot is of a broker with more nodes.
         """
-        conform("snapshot", snapshot, Snapshot)
-        check_seconds("advanced_seconds", snapshot.advanced_seconds, maximum=2**53)
+        to_seconds("advanced_seconds", snapshot.advanced_seconds, maximum=2**53)
         if snapshot.brokers > self._options.brokers:
             raise ValueError(f"the snapshot has {snapshot.brokers} nodes; restore it with brokers={snapshot.brokers}")
         files = {str(path): to_bytes(f"files[{path}]", content) for path, content in snapshot.files.items()}
@@ -248,7 +242,7 @@ class EmbeddedBroker:
         """The broker's time in epoch milliseconds: the real time plus all advances."""
         return self._service.now_ms()
 
-    def advance(self, seconds: float) -> None:
+    def advance(self, seconds: Seconds) -> None:
         """Jump forward in time, and return once retention, compaction and all timeouts have been applied.
 
         Time then continues to run. Records that clients stamp with the real time are moved forward by the same amount.
@@ -259,7 +253,6 @@ class EmbeddedBroker:
         Raises:
             ValueError: It is negative or longer than 100 years.
         """
-        check_seconds("seconds", seconds)
         self._service.advance(seconds)
 
     # -- data --
@@ -269,7 +262,7 @@ class EmbeddedBroker:
         name: str,
         partitions: int | None = None,
         *,
-        configs: Mapping[str, object] | None = None,
+        configs: Settings | None = None,
         replication_factor: int | None = None,
     ) -> None:
         """Create a topic.
@@ -284,13 +277,7 @@ class EmbeddedBroker:
             ConfigError: A setting is unknown.
             KafkaError: The topic exists, or an argument is invalid.
         """
-        check_text(name=name)
-        self._service.create_topic(
-            name,
-            _integer("partitions", partitions),
-            _integer("replication_factor", replication_factor),
-            to_properties(to_settings("configs", configs)),
-        )
+        self._service.create_topic(name, partitions, replication_factor, to_properties(configs or {}))
 
     def topics(self) -> list[str]:
         """List the topics.
@@ -303,11 +290,11 @@ class EmbeddedBroker:
     def produce(
         self,
         topic: str,
-        value: bytes | str | None,
+        value: Annotated[bytes | str | None, to_bytes],
         *,
-        key: bytes | str | None = None,
+        key: Annotated[bytes | str | None, to_bytes] = None,
         partition: int | None = None,
-        headers: Mapping[str, bytes | str | None] | Iterable[tuple[str, bytes | str | None]] = (),
+        headers: Annotated[HeadersLike | None, to_headers] = (),
         timestamp_ms: int | None = None,
     ) -> ConsumerRecord:
         """Append one record. Text is encoded as UTF-8.
@@ -327,15 +314,7 @@ class EmbeddedBroker:
             TypeError: The value, key or a header is neither text nor bytes.
             KafkaError: The partition does not exist or rejects the record.
         """
-        check_text(topic=topic)
-        return self._service.produce(
-            topic,
-            _integer("partition", partition),
-            _integer("timestamp_ms", timestamp_ms),
-            to_bytes("key", key),
-            to_bytes("value", value),
-            tuple((name, to_bytes(name, content)) for name, content in as_headers(headers or ())),
-        )
+        return self._service.produce(topic, partition, timestamp_ms, key, value, headers)
 
     def records(self, topic: str, *, partition: int | None = None, uncommitted: bool = False) -> list[ConsumerRecord]:
         """Read a topic from its beginning.
@@ -351,8 +330,7 @@ class EmbeddedBroker:
         Raises:
             UnknownTopicOrPartition: The topic or partition does not exist.
         """
-        check_text(topic=topic)
-        return self._service.records(topic, _integer("partition", partition), conform("uncommitted", uncommitted, bool))
+        return self._service.records(topic, partition, uncommitted)
 
     def lag(self, group: str, topic: str | None = None) -> dict[TopicPartition, int]:
         """Count the committed records after a group's committed offsets, or those a share group has not finished.
@@ -367,8 +345,6 @@ class EmbeddedBroker:
         Raises:
             KafkaError: The group or topic does not exist.
         """
-        check_text(group=group)
-        check_filters(topic=topic)
         return self._service.lag(group, topic)
 
     def report(self) -> str:
@@ -389,7 +365,7 @@ class EmbeddedBroker:
         api: str = "*",
         *,
         topic: str | None = None,
-        partition: int | None = None,
+        partition: NonNegativeInt | None = None,
         client_id: str | None = None,
         node_id: int | None = None,
     ) -> list[ReceivedRequest]:
@@ -408,10 +384,7 @@ class EmbeddedBroker:
         Raises:
             ValueError: The API or node is unknown, or the API has no topics or partitions to select.
         """
-        check_text(api=api)
-        check_filters(topic=topic, client_id=client_id)
-        check_integer("partition", partition, 0)
-        return self._service.requests(api, topic, partition, client_id, _integer("node_id", node_id))
+        return self._service.requests(api, topic, partition, client_id, node_id)
 
     def clear_requests(self) -> None:
         """Empty the request log, as `reset` and `restore` do."""
@@ -432,8 +405,7 @@ class EmbeddedBroker:
         Raises:
             UnknownTopicOrPartition: The topic or partition does not exist.
         """
-        check_text(topic=topic)
-        return self._service.leader(topic, conform("partition", partition, int))
+        return self._service.leader(topic, partition)
 
     def move_leader(self, topic: str, partition: int = 0, to: int | None = None) -> int:
         """Elect another leader, in a new leader epoch. The previous one responds with NOT_LEADER_OR_FOLLOWER.
@@ -452,8 +424,7 @@ class EmbeddedBroker:
             UnknownTopicOrPartition: The topic or partition does not exist.
             ValueError: The node is unknown or stopped.
         """
-        check_text(topic=topic)
-        return self._service.move_leader(topic, conform("partition", partition, int), _integer("to", to))
+        return self._service.move_leader(topic, partition, to)
 
     def coordinator(self, group: str | None = None, *, transactional_id: str | None = None) -> int:
         """Find the coordinator of a group or a transactional id, which need not exist yet.
@@ -484,7 +455,7 @@ class EmbeddedBroker:
             RuntimeError: The broker has only one node.
             ValueError: The node is unknown or stopped.
         """
-        return self._service.move_coordinator(*_coordinator_key(group, transactional_id), _integer("to", to))
+        return self._service.move_coordinator(*_coordinator_key(group, transactional_id), to)
 
     def stop_node(self, node_id: int) -> None:
         """Close a node's connections and refuse new ones. The other nodes take over its partitions and groups.
@@ -496,7 +467,7 @@ class EmbeddedBroker:
             RuntimeError: The broker has only one node.
             ValueError: The node is unknown, or the last one that runs.
         """
-        self._service.stop_node(conform("node_id", node_id, int))
+        self._service.stop_node(node_id)
 
     def start_node(self, node_id: int) -> None:
         """Start a stopped node on its previous port. It rejoins the in-sync replicas, but no leader moves back.
@@ -508,12 +479,12 @@ class EmbeddedBroker:
             RuntimeError: The broker has only one node.
             ValueError: The node is unknown.
         """
-        self._service.start_node(conform("node_id", node_id, int))
+        self._service.start_node(node_id)
 
     # -- waiting --
 
     def wait_for_records(
-        self, topic: str, count: int = 1, *, partition: int | None = None, timeout: float = TIMEOUT_SECONDS
+        self, topic: str, count: NonNegativeInt = 1, *, partition: int | None = None, timeout: Seconds = TIMEOUT_SECONDS
     ) -> list[ConsumerRecord]:
         """Wait until a topic has at least `count` committed records.
 
@@ -533,7 +504,7 @@ class EmbeddedBroker:
         return self._records_wait(topic, count, partition, timeout).block()
 
     async def wait_for_records_async(
-        self, topic: str, count: int = 1, *, partition: int | None = None, timeout: float = TIMEOUT_SECONDS
+        self, topic: str, count: NonNegativeInt = 1, *, partition: int | None = None, timeout: Seconds = TIMEOUT_SECONDS
     ) -> list[ConsumerRecord]:
         """As `wait_for_records`, but lets the test's other tasks run.
 
@@ -553,7 +524,7 @@ class EmbeddedBroker:
         return await self._records_wait(topic, count, partition, timeout).suspend(self._process)
 
     def wait_for_stable_group(
-        self, group: str, members: int | None = None, *, timeout: float = TIMEOUT_SECONDS
+        self, group: str, members: NonNegativeInt | None = None, *, timeout: Seconds = TIMEOUT_SECONDS
     ) -> list[str]:
         """Wait until a group has finished rebalancing.
 
@@ -572,7 +543,7 @@ class EmbeddedBroker:
         return self._group_wait(group, members, timeout).block()
 
     async def wait_for_stable_group_async(
-        self, group: str, members: int | None = None, *, timeout: float = TIMEOUT_SECONDS
+        self, group: str, members: NonNegativeInt | None = None, *, timeout: Seconds = TIMEOUT_SECONDS
     ) -> list[str]:
         """As `wait_for_stable_group`, but lets the test's other tasks run.
 
@@ -590,7 +561,7 @@ class EmbeddedBroker:
         __tracebackhide__ = True
         return await self._group_wait(group, members, timeout).suspend(self._process)
 
-    def wait_for_zero_lag(self, group: str, topic: str | None = None, *, timeout: float = TIMEOUT_SECONDS) -> None:
+    def wait_for_zero_lag(self, group: str, topic: str | None = None, *, timeout: Seconds = TIMEOUT_SECONDS) -> None:
         """Wait until a group has committed an offset after every record.
 
         Args:
@@ -605,7 +576,7 @@ class EmbeddedBroker:
         self._lag_wait(group, topic, timeout).block()
 
     async def wait_for_zero_lag_async(
-        self, group: str, topic: str | None = None, *, timeout: float = TIMEOUT_SECONDS
+        self, group: str, topic: str | None = None, *, timeout: Seconds = TIMEOUT_SECONDS
     ) -> None:
         """As `wait_for_zero_lag`, but lets the test's other tasks run.
 
@@ -623,32 +594,19 @@ class EmbeddedBroker:
     def _records_wait(
         self, topic: str, count: int, partition: int | None, timeout: float
     ) -> Wait[list[ConsumerRecord]]:
-        check_text(topic=topic)
-        check_integer("count", count, 0)
         where = repr(topic) if partition is None else f"{topic!r} partition {partition}"
-        check = partial(
-            self._service.check_records, topic, conform("count", count, int), _integer("partition", partition)
-        )
+        check = partial(self._service.check_records, topic, count, partition)
         return Wait(f"{count} record(s) in {where}", check, timeout)
 
     def _group_wait(self, group: str, members: int | None, timeout: float) -> Wait[list[str]]:
-        check_text(group=group)
-        check_integer("members", members, 0)
         expected = f"group {group!r} to be stable" + ("" if members is None else f" with {members} member(s)")
         return Wait(expected, partial(self._service.check_stable, group, members), timeout)
 
     def _lag_wait(self, group: str, topic: str | None, timeout: float) -> Wait[None]:
-        check_text(group=group)
-        check_filters(topic=topic)
         return Wait(f"group {group!r} to have no lag", partial(self._service.check_no_lag, group, topic), timeout)
 
 
-def _integer(name: str, value: object) -> int | None:
-    return None if value is None else int(conform(name, value, int))
-
-
 def _coordinator_key(group: str | None, transactional_id: str | None) -> tuple[str, bool]:
-    check_filters(group=group, transactional_id=transactional_id)
     if (group is None) == (transactional_id is None):
         raise TypeError("expected either group or transactional_id")
     return group or transactional_id or "", group is None

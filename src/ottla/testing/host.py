@@ -17,7 +17,7 @@ from ottla.config.listeners import Listener
 from ottla.dialects.kafka.admission import Interceptor
 from ottla.model import TopicPartition
 from ottla.testing.clock_skew import ClockSkew, ReadTime
-from ottla.testing.config import parse_config
+from ottla.testing.config import check_secure, parse_config
 from ottla.testing.error_log import ErrorLog
 from ottla.testing.faults.disk import ScratchDisk
 from ottla.testing.faults.fault import Fault
@@ -57,6 +57,7 @@ class BrokerHost:
         self.directory = ""
         self.clock_skew = ClockSkew(read_test_time or self.clock.wall_ms)
         self._serves_test = read_test_time is not None
+        self._is_secure = options.password is not None
         self._cap: VersionCap | None = None
         if options.kafka_version is not None or options.max_versions:
             self._cap = VersionCap(options.kafka_version, options.max_versions)
@@ -80,6 +81,8 @@ class BrokerHost:
         if self._listeners:
             properties = {**properties, "listeners": ",".join(map(str, self._listeners))}
         config = parse_config(properties)
+        if self._is_secure:
+            check_secure(config)
         if self.clock.offset_seconds:
             self.intercept(self._timestamp_shift)
         with self.lock, ExitStack() as on_failure:

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, cast
 
-from ottla.client.validation import conform
-from ottla.errors import ERRORS, KafkaError
-from ottla.testing.arguments import check_filters, check_integer, check_seconds, check_text, suggests_keywords, unknown
-from ottla.testing.faults.fault import Effect, Fault
+from ottla.client.validation import checked_arguments, conform
+from ottla.errors import ERRORS
+from ottla.testing.arguments import MAX_DELAY_SECONDS, DelaySeconds, ErrorLike, NonNegativeInt, PositiveInt
+from ottla.testing.faults.fault import Effect, Fault, RequestFilter
 
 if TYPE_CHECKING:
     from ottla.testing.service import BrokerService
-
-MAX_DELAY_SECONDS: Final = 86_400
 
 
 class _RemoteFault(Fault):
@@ -42,15 +40,15 @@ class _RemoteFault(Fault):
         return repr(self._service.fault(self._number))
 
 
-@suggests_keywords
+@checked_arguments
 class FaultInjector:
     """The `faults` of an `EmbeddedBroker`. Iterating yields the faults created since the last `clear`.
 
     Faults survive restarts. If several would fail the same request or partition, the oldest active one does.
     """
 
-    def __init__(self, host: BrokerService) -> None:
-        self._service = host
+    def __init__(self, host: Any) -> None:
+        self._service: BrokerService = host  # the check of an annotation would import the broker
         self._handles: dict[int, Fault] = {}
 
     def __iter__(self) -> Iterator[Fault]:
@@ -59,12 +57,14 @@ class FaultInjector:
     def error(
         self,
         api: str,
-        error: str | int | type[KafkaError],
+        error: ErrorLike,
         *,
         topic: str | None = None,
-        partition: int | None = None,
+        partition: NonNegativeInt | None = None,
         client_id: str | None = None,
-        times: int | None = None,
+        group: str | None = None,
+        node_id: int | None = None,
+        times: PositiveInt | None = None,
     ) -> Fault:
         """Respond with an error. The failed part of the request has no effect.
 
@@ -74,26 +74,31 @@ class FaultInjector:
             topic: Only requests for this topic.
             partition: Only requests for this partition number.
             client_id: Only requests of this client.
+            group: Only requests that name this group.
+            node_id: Only requests to this node.
             times: How many requests to affect; by default all, until the fault is removed.
 
         Returns:
             The fault, which counts its hits.
 
         Raises:
-            ValueError: A name is unknown, a number is out of range, or the API has no topics or partitions to select.
+            ValueError: A name or node is unknown, a number is out of range, or no request of the API can match.
         """
-        found = _find_error(error)
-        return self._add(found.name, Effect(error=found()), api, topic, partition, client_id, times)
+        found = ERRORS[cast("int", error)]
+        requests = RequestFilter(api, topic, partition, client_id, group, node_id)
+        return self._add(found.name, Effect(error=found()), requests, times)
 
     def delay(
         self,
         api: str,
-        seconds: float,
+        seconds: DelaySeconds,
         *,
         topic: str | None = None,
-        partition: int | None = None,
+        partition: NonNegativeInt | None = None,
         client_id: str | None = None,
-        times: int | None = None,
+        group: str | None = None,
+        node_id: int | None = None,
+        times: PositiveInt | None = None,
     ) -> Fault:
         """Handle requests at once, but send their responses late. Later requests on the connection wait too.
 
@@ -103,28 +108,30 @@ class FaultInjector:
             topic: Only requests for this topic.
             partition: Only requests for this partition number.
             client_id: Only requests of this client.
+            group: Only requests that name this group.
+            node_id: Only requests to this node.
             times: How many requests to affect; by default all, until the fault is removed.
 
         Returns:
             The fault, which counts its hits.
 
         Raises:
-            ValueError: A name is unknown, a number is out of range, or the API has no topics or partitions to select.
+            ValueError: A name or node is unknown, a number is out of range, or no request of the API can match.
         """
-        check_seconds("seconds", seconds, MAX_DELAY_SECONDS)
-        return self._add(
-            f"delay of {seconds:g} s", Effect(delay_seconds=seconds), api, topic, partition, client_id, times
-        )
+        requests = RequestFilter(api, topic, partition, client_id, group, node_id)
+        return self._add(f"delay of {seconds:g} s", Effect(delay_seconds=seconds), requests, times)
 
     def throttle(
         self,
         api: str,
-        seconds: float,
+        seconds: DelaySeconds,
         *,
         topic: str | None = None,
-        partition: int | None = None,
+        partition: NonNegativeInt | None = None,
         client_id: str | None = None,
-        times: int | None = None,
+        group: str | None = None,
+        node_id: int | None = None,
+        times: PositiveInt | None = None,
     ) -> Fault:
         """Act like an exceeded quota: report a throttle time, and ignore the connection for that long.
 
@@ -134,26 +141,30 @@ class FaultInjector:
             topic: Only requests for this topic.
             partition: Only requests for this partition number.
             client_id: Only requests of this client.
+            group: Only requests that name this group.
+            node_id: Only requests to this node.
             times: How many requests to affect; by default all, until the fault is removed.
 
         Returns:
             The fault, which counts its hits.
 
         Raises:
-            ValueError: A name is unknown, a number is out of range, or the API has no topics or partitions to select.
+            ValueError: A name or node is unknown, a number is out of range, or no request of the API can match.
         """
-        check_seconds("seconds", seconds, MAX_DELAY_SECONDS)
         effect = Effect(throttle_ms=round(seconds * 1000))
-        return self._add(f"throttling for {seconds:g} s", effect, api, topic, partition, client_id, times)
+        requests = RequestFilter(api, topic, partition, client_id, group, node_id)
+        return self._add(f"throttling for {seconds:g} s", effect, requests, times)
 
     def disconnect(
         self,
         api: str = "*",
         *,
         topic: str | None = None,
-        partition: int | None = None,
+        partition: NonNegativeInt | None = None,
         client_id: str | None = None,
-        times: int | None = None,
+        group: str | None = None,
+        node_id: int | None = None,
+        times: PositiveInt | None = None,
     ) -> Fault:
         """Close the connection instead of handling a request.
 
@@ -162,15 +173,18 @@ class FaultInjector:
             topic: Only requests for this topic.
             partition: Only requests for this partition number.
             client_id: Only requests of this client.
+            group: Only requests that name this group.
+            node_id: Only requests to this node.
             times: How many requests to affect; by default all, until the fault is removed.
 
         Returns:
             The fault, which counts its hits.
 
         Raises:
-            ValueError: A name is unknown, a number is out of range, or the API has no topics or partitions to select.
+            ValueError: A name or node is unknown, a number is out of range, or no request of the API can match.
         """
-        return self._add("disconnect", Effect(disconnects=True), api, topic, partition, client_id, times)
+        requests = RequestFilter(api, topic, partition, client_id, group, node_id)
+        return self._add("disconnect", Effect(disconnects=True), requests, times)
 
     def drop_response(
         self,
@@ -178,9 +192,11 @@ class FaultInjector:
         *,
         disconnect: bool = True,
         topic: str | None = None,
-        partition: int | None = None,
+        partition: NonNegativeInt | None = None,
         client_id: str | None = None,
-        times: int | None = None,
+        group: str | None = None,
+        node_id: int | None = None,
+        times: PositiveInt | None = None,
     ) -> Fault:
         """Let a request take effect, but lose its response.
 
@@ -190,17 +206,19 @@ class FaultInjector:
             topic: Only requests for this topic.
             partition: Only requests for this partition number.
             client_id: Only requests of this client.
+            group: Only requests that name this group.
+            node_id: Only requests to this node.
             times: How many requests to affect; by default all, until the fault is removed.
 
         Returns:
             The fault, which counts its hits.
 
         Raises:
-            ValueError: A name is unknown, a number is out of range, or the API has no topics or partitions to select.
+            ValueError: A name or node is unknown, a number is out of range, or no request of the API can match.
         """
-        disconnect = conform("disconnect", disconnect, bool)
         effect = Effect(drops_response=True, delay_seconds=0.0 if disconnect else MAX_DELAY_SECONDS)
-        return self._add("dropped response", effect, api, topic, partition, client_id, times)
+        requests = RequestFilter(api, topic, partition, client_id, group, node_id)
+        return self._add("dropped response", effect, requests, times)
 
     def disk_full(self) -> Fault:
         """Fail every write with ENOSPC, including those of `EmbeddedBroker.produce`. Reads and restarts still work.
@@ -226,8 +244,6 @@ class FaultInjector:
             UnknownMemberId: No member matches.
             ValueError: It is a share or streams group.
         """
-        check_text(group=group)
-        check_filters(member_id=member_id, client_id=client_id)
         return self._service.expel_member(group, member_id, client_id)
 
     def fence_producer(self, transactional_id: str) -> None:
@@ -239,38 +255,17 @@ class FaultInjector:
         Raises:
             TransactionalIdNotFound: No producer has initialized this id.
         """
-        check_text(transactional_id=transactional_id)
         self._service.fence_producer(transactional_id)
 
     def clear(self) -> None:
         """Remove all faults."""
         self._service.clear_faults()
 
-    def _add(
-        self,
-        what: str,
-        effect: Effect,
-        api: str,
-        topic: str | None,
-        partition: int | None,
-        client_id: str | None,
-        times: int | None,
-    ) -> Fault:
-        check_text(api=api)
-        check_filters(topic=topic, client_id=client_id)
-        check_integer("partition", partition, 0)
-        check_integer("times", times, 1)
-        filters = {"topic": topic, "partition": partition, "client_id": client_id, "times": times}
-        details = "".join(f" {name}={value!r}" for name, value in filters.items() if value is not None)
-        fault = Fault(f"{what} on {api}{details}", times)
-        return self._handle(self._service.add_fault(fault, effect, api, topic, partition, client_id))
+    def _add(self, what: str, effect: Effect, requests: RequestFilter, times: int | None) -> Fault:
+        _, *filters = {**requests._asdict(), "times": times}.items()
+        details = "".join(f" {name}={value!r}" for name, value in filters if value is not None)
+        fault = Fault(f"{what} on {requests.api}{details}", times)
+        return self._handle(self._service.add_fault(fault, effect, requests))
 
     def _handle(self, number: int) -> Fault:
         return self._handles.setdefault(number, _RemoteFault(self._service, number))
-
-
-def _find_error(error: object) -> type[KafkaError]:
-    for known in ERRORS.values():
-        if error in (known, known.name, known.code):
-            return known
-    raise ValueError(unknown("error", error, (known.name for known in ERRORS.values())))

@@ -94,7 +94,7 @@ def _new_broker(config: pytest.Config, markers: list[pytest.Mark]) -> EmbeddedBr
 
 
 def _read_ini(config: pytest.Config) -> tuple[dict[str, object], dict[str, Any]]:
-    from ottla.testing.arguments import unknown
+    from ottla.client.validation import unknown
 
     for name in config.stash.get(_UNKNOWN_INI_OPTIONS, []):
         pytest.fail(unknown("ini option", name, _INI_OPTIONS), pytrace=False)
@@ -111,7 +111,7 @@ def _read_ini(config: pytest.Config) -> tuple[dict[str, object], dict[str, Any]]
 
 
 def _check_marker(marker: pytest.Mark) -> None:
-    from ottla.testing.arguments import unknown
+    from ottla.client.validation import unknown
 
     expected = f'expected {_MARKER}, as in ottla({{"num.partitions": 3}})'
     for name in marker.kwargs:

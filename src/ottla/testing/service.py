@@ -17,7 +17,7 @@ from ottla.testing import conditions, coordinators, topics
 from ottla.testing.api_names import find_selectable_api
 from ottla.testing.arguments import to_properties
 from ottla.testing.clock_skew import ReadTime
-from ottla.testing.faults.fault import Effect, Fault
+from ottla.testing.faults.fault import Effect, Fault, RequestFilter
 from ottla.testing.faults.requests import RequestFaults, Rule
 from ottla.testing.faults.targets import Selector
 from ottla.testing.host import BrokerHost
@@ -49,7 +49,7 @@ class BrokerService:
         self._scratch: TemporaryDirectory[str] | None = None
         self._login: Login | None = None
         self._properties: dict[str, str] = {}
-        self._request_faults = RequestFaults()
+        self._request_faults = RequestFaults(self._host.topology.node_of)
         self._faults: list[Fault] = []
         self._registry: RegistryHost | None = None
 
@@ -223,12 +223,13 @@ class BrokerService:
 
     # -- faults, which are identified by number --
 
-    def add_fault(
-        self, fault: Fault, effect: Effect, api: str, topic: str | None, partition: int | None, client_id: str | None
-    ) -> int:
-        selector = Selector(topic, partition)
-        key = None if api == "*" and effect.error is None else find_selectable_api(api, selector)
-        rule = Rule(fault, key, client_id, selector, effect)
+    def add_fault(self, fault: Fault, effect: Effect, requests: RequestFilter) -> int:
+        key = None
+        if requests.api != "*" or effect.error is not None:
+            key = find_selectable_api(requests.api, Selector(requests.topic, requests.partition), requests.group)
+        if requests.node_id is not None and self._host.addresses:  # the ids are unknown before the first start
+            self._host.topology.check_known(requests.node_id)
+        rule = Rule(fault, key, requests, effect)
         with self._host.lock:
             self._request_faults.rules.append(rule)
             self._host.intercept(self._request_faults)

@@ -14,6 +14,7 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import wait_for
 from ottla.broker.topics import Topic
 from ottla.client.consumer.records import ConsumerRecord
+from ottla.client.validation import unknown
 from ottla.config.topic_settings import TOPIC_SETTINGS
 from ottla.config.values import ConfigError
 from ottla.errors import KafkaError, UnknownTopicOrPartition
@@ -22,7 +23,6 @@ from ottla.records.builder import BatchBuilder
 from ottla.records.hashing import partition_for_key
 from ottla.records.reading import decode
 from ottla.records.record import Record
-from ottla.testing.arguments import unknown
 from ottla.testing.clock_skew import ClockSkew
 
 READ_BYTES: Final = 1024 * 1024

@@ -9,7 +9,6 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from ottla.clock import real_monotonic
-from ottla.testing.arguments import check_seconds
 
 if TYPE_CHECKING:
     from ottla.testing.process.parent import ChildProcess
@@ -33,7 +32,6 @@ class Wait(Generic[T]):
     _result: T
 
     def __init__(self, expected: str, check: Callable[[], T], timeout: float) -> None:
-        check_seconds("timeout", timeout)
         self._expected = expected
         self._check = check
         self._timeout = timeout

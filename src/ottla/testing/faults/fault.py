@@ -1,9 +1,9 @@
-"""An injected fault and its effect."""
+"""An injected fault, its effect and the requests that it applies to."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Self
+from typing import NamedTuple, Self
 
 from ottla.errors import KafkaError
 
@@ -21,6 +21,17 @@ class Effect:
     @property
     def is_failure(self) -> bool:
         return self.error is not None or self.disconnects or self.drops_response
+
+
+class RequestFilter(NamedTuple):
+    """The requests that a fault applies to, as the test named them. None matches anything."""
+
+    api: str
+    topic: str | None
+    partition: int | None
+    client_id: str | None
+    group: str | None
+    node_id: int | None
 
 
 class Fault:

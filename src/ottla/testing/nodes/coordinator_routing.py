@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from copy import copy
 from functools import partial
 from typing import Any, Final
 
@@ -15,11 +14,10 @@ from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest, Fin
 from ottla.protocol.messages.list_groups import ListGroupsResponse
 from ottla.protocol.messages.list_transactions import ListTransactionsResponse
 from ottla.protocol.schema import Message
+from ottla.testing.faults.groups import GROUP_FIELDS, fail_entries
 from ottla.testing.faults.patches import PatchingInterceptor
-from ottla.testing.faults.targets import arrays
 from ottla.testing.nodes.topology import CoordinatorKey, Topology
 
-_GROUP_FIELDS: Final = ("group_id", "groups", "group_ids", "groups_names")
 _TRANSACTION_FIELDS: Final = ("transactional_id", "transactional_ids", "v3_and_below_transactional_id")
 _FOR_TRANSACTION_COORDINATOR: Final = (
     ApiKey.INIT_PRODUCER_ID,
@@ -47,15 +45,13 @@ class CoordinatorRouting(PatchingInterceptor):
             return None
         is_transaction = header.api_key in _FOR_TRANSACTION_COORDINATOR
         is_here = partial(self._is_here, exchange, is_transaction=is_transaction)
-        for field in _TRANSACTION_FIELDS if is_transaction else _GROUP_FIELDS:
+        for field in _TRANSACTION_FIELDS if is_transaction else GROUP_FIELDS:
             value = getattr(request, field, None)
             if isinstance(value, list) and not all(map(is_here, value)):
-                misdirected = copy(request)
-                setattr(misdirected, field, [item for item in value if not is_here(item)])
-                setattr(request, field, list(filter(is_here, value)))
-                self.patch(
-                    exchange, partial(_extend, error_response(misdirected, header.api_version, NotCoordinator()))
+                patch = fail_entries(
+                    request, header.api_version, [field], lambda one: not is_here(one), NotCoordinator()
                 )
+                self.patch(exchange, patch)
             elif isinstance(value, str) and value and not is_here(value):
                 return error_response(request, header.api_version, NotCoordinator())
         return None
@@ -86,8 +82,3 @@ class CoordinatorRouting(PatchingInterceptor):
                 key = CoordinatorKey(getattr(entry, "key", request.key), request.key_type == TRANSACTION)
                 endpoint = self._topology.endpoints[self._topology.coordinator(key), exchange.context.listener_name]
                 entry.node_id, entry.port = endpoint.node_id, endpoint.port
-
-
-def _extend(failed: Message, response: Message) -> None:
-    for name, entries in arrays(failed):
-        getattr(response, name).extend(entries)
