@@ -19,8 +19,10 @@ from ottla.storage.flush.flusher import Flusher
 from ottla.storage.fs.file_cache import OpenFiles, SegmentSpan
 from ottla.storage.fs.files import FileSystem, LocalFile, LocalFileSystem
 from ottla.storage.log.context import LogContext
+from ottla.storage.log.crash import LastRun, Shutdown
+from ottla.storage.log.loading import LoadPoint
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.recovery import LoadPoint, load_log
+from ottla.storage.log.recovery import load_log
 from ottla.storage.manager import LogManager
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.support.batches import writable_batch
@@ -28,8 +30,8 @@ from tests.support.batches import writable_batch
 GOLDEN = Path(__file__).parent.parent / "golden"
 TP = TopicPartition("t", 0)
 TOPIC_ID = TopicId(bytes(15) + b"\x07")
-CLEAN = LoadPoint(is_clean=True, recovery_point=0, log_start_offset=0)
-UNCLEAN = LoadPoint(is_clean=False, recovery_point=0, log_start_offset=0)
+CLEAN = LoadPoint(LastRun(Shutdown.CLEAN))
+UNCLEAN = LoadPoint(LastRun(Shutdown.UNKNOWN))
 A_DAY_MS = 86_400_000
 
 

@@ -28,9 +28,10 @@ from ottla.storage.fs.volumes import sync_crowded_volumes
 from ottla.storage.journal.journals import Journals
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import CorruptLog
+from ottla.storage.log.crash import LastRun, last_shutdown
+from ottla.storage.log.loading import LoadPoint
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.recovery import LoadPoint, bytes_to_validate, load_log
-from ottla.storage.log.tail import Damage
+from ottla.storage.log.recovery import bytes_to_validate, load_log
 from ottla.storage.logdir.checkpoint_files import (
     PARTITION_METADATA,
 )
@@ -210,30 +211,21 @@ class LogLoader:
 
     def _load(self, partition: TopicPartition, location: PartitionLocation, open_files: OpenFiles) -> PartitionLog:
         directory = location.directory.partition_path(partition)
-        point = LoadPoint(
-            location.is_clean,
-            location.recovery_point,
-            location.log_start_offset,
-            directory in self._synced,
-            location.acknowledged_offset,
-            _possible_damage(location.directory),
-            uses_resume_points=True,
-            is_cached=not location.directory.may_have_holes,
-        )
+        last_run = LastRun(location.shutdown, is_volume_synced=directory in self._synced)
+        point = LoadPoint(last_run, location.recovery_point, location.log_start_offset, location.acknowledged_offset)
         log = load_log(self._context, partition, directory, location.config, point, self._expiration_ms, open_files)
         self.journals.attach(log)
         return log
 
     def open_metadata_log(self, directory: LogDirectory, config: LogConfig, log_start_offset: int) -> PartitionLog:
-        """Open or create `__cluster_metadata-0`. Raises `KafkaStorageError`.
+        """Open or create `__cluster_metadata-0`, which `MetadataLog.check` has passed. Raises `KafkaStorageError`.
 
         No checkpoint lists it, so recovery validates all of it. If it ends before `log_start_offset`, it is reset.
         """
         partition = METADATA_PARTITION
         path = directory.partition_path(partition)
-        point = LoadPoint(
-            directory.was_clean, 0, log_start_offset, is_cached=not directory.may_have_holes, ends_at_gap=True
-        )
+        last_run = LastRun(last_shutdown(directory, is_clean=directory.was_clean), is_prechecked=True)
+        point = LoadPoint(last_run, log_start_offset=log_start_offset)
         is_new = not self._context.filesystem.exists(f"{path}/{PARTITION_METADATA}")
         try:
             if is_new:
@@ -312,9 +304,3 @@ class LogLoader:
 def _call_unless_failed(log: PartitionLog, callback: Callable[[], None]) -> None:
     if log.failure is None:
         callback()
-
-
-def _possible_damage(directory: LogDirectory) -> Damage:
-    if not directory.may_have_holes:
-        return Damage.NONE
-    return Damage.HOLES if directory.is_from_ottla else Damage.ANY

@@ -12,6 +12,7 @@ from ottla.storage.jafka.log import JafkaLogSettings
 from ottla.storage.jafka.mirror import JafkaMirror
 from ottla.storage.jafka.topic_log import JafkaTopicLog
 from ottla.storage.log.context import LogContext
+from ottla.storage.log.crash import Shutdown
 from tests.storage.harness import TP, make_host
 
 EVERY_MESSAGE = JafkaLogSettings(flush_messages=1)
@@ -40,7 +41,7 @@ def open_topic_log(
     is_clean: bool = True,
 ) -> JafkaTopicLog:
     host = make_host()[0] if host is None else host
-    return JafkaTopicLog(host, TP, str(path), config, settings, is_clean=is_clean)
+    return JafkaTopicLog(host, TP, str(path), config, settings, Shutdown.CLEAN if is_clean else Shutdown.POWER_CUT)
 
 
 def segments(path: Path) -> dict[int, int]:

@@ -437,6 +437,21 @@ def test_a_hole_in_what_was_never_acknowledged_is_cut_off(tmp_path: Path, caplog
     assert loaded(log) == [b"level", b"a", b"e"]
 
 
+def test_a_wrong_base_offset_below_the_snapshot_is_refused_before_anything_is_truncated(tmp_path: Path) -> None:
+    run = Run(tmp_path)
+    position = run.size_bytes()
+    run.append(b"a")
+    run.log.snapshot(METADATA_SHARD, records(b"level", b"a"))
+    run.append(b"b")
+    run.flush()
+    run.die()
+    run.make_hole(position, 8)
+    left = run.path.read_bytes()
+    with pytest.raises(KafkaStorageError, match=f"corrupt at byte {position}"):
+        start(tmp_path)
+    assert run.path.read_bytes() == left
+
+
 def test_a_hole_in_what_was_acknowledged_is_refused(tmp_path: Path) -> None:
     run = Run(tmp_path)
     hole = run.size_bytes()

@@ -115,6 +115,12 @@ def test_a_torn_end_has_nothing_behind_it(tmp_path: Path) -> None:
     assert segments_of(tmp_path).find_valid_prefix() == ValidPrefix(1, Corruption(0, len(batch_at(0)), is_inside=False))
 
 
+def test_a_batch_below_its_segments_base_offset_is_invalid(tmp_path: Path) -> None:
+    write(tmp_path, 0, batch_at(0), batch_at(1))
+    write(tmp_path, 2, batch_at(0))
+    assert segments_of(tmp_path).find_valid_prefix() == ValidPrefix(2, Corruption(2, 0, is_inside=False))
+
+
 def test_what_can_begin_no_batch_is_damage(tmp_path: Path) -> None:
     write(tmp_path, 0, batch_at(0), b"\0" * 100)
     with pytest.raises(KafkaStorageError, match="corrupt"):

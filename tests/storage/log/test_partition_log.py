@@ -20,11 +20,10 @@ from ottla.storage.fs.file_cache import SegmentSpan
 from ottla.storage.fs.files import LocalFile, LocalFileSystem
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import encode_snapshot
-from ottla.storage.log.recovery import LoadPoint
 from ottla.storage.log.segment import SPAN_FROM_BYTES
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem
-from tests.storage.harness import UNCLEAN, FailingFileSystem, make_batch, make_host, open_log, take_bytes
+from tests.storage.harness import CLEAN, UNCLEAN, FailingFileSystem, make_batch, make_host, open_log, take_bytes
 
 FILES = LocalFileSystem()
 EVERYTHING = ReadLimit(1_000_000, 1_000_000, at_least_one_batch=True)
@@ -349,7 +348,7 @@ def test_nothing_below_the_recovery_point_is_checked(tmp_path: Path) -> None:
     data[-1] ^= 1
     FILES.write(log.segments[0].file.path, data)
 
-    again = open_log(tmp_path, config, point=LoadPoint(is_clean=False, recovery_point=4, log_start_offset=0))
+    again = open_log(tmp_path, config, point=UNCLEAN._replace(recovery_point=4))
 
     assert again.log_end_offset == 6
 
@@ -359,7 +358,7 @@ def test_log_that_ends_before_its_start_begins_anew_there(tmp_path: Path) -> Non
     log.append(make_batch(), leader_epoch=0)
     log.close()
 
-    again = open_log(tmp_path, point=LoadPoint(is_clean=True, recovery_point=0, log_start_offset=50))
+    again = open_log(tmp_path, point=CLEAN._replace(log_start_offset=50))
 
     assert again.offsets() == LogOffsets(50, 50, 50, 50)
     assert again.append(make_batch(), leader_epoch=1).base_offset == 50

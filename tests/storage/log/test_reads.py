@@ -13,10 +13,9 @@ from ottla.errors import OffsetOutOfRange
 from ottla.model import MAX_TIMESTAMP
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.recovery import LoadPoint
 from ottla.storage.log.segment import Segment
 from ottla.storage.log.timestamp_search import offset_for_timestamp
-from tests.storage.harness import golden_lines, make_batch, open_log, take_bytes
+from tests.storage.harness import UNCLEAN, golden_lines, make_batch, open_log, take_bytes
 
 FILES = LocalFileSystem()
 CASES = list(golden_lines("reads"))
@@ -35,7 +34,7 @@ def load_case(path: Path, case: dict[str, Any]) -> PartitionLog:
     for segment in case["segments"]:
         FILES.write(str(path / f"{segment['baseOffset']:020d}.log"), bytes.fromhex(segment["hex"]))
     config = LogConfig(index_interval_bytes=case["indexIntervalBytes"])
-    point = LoadPoint(is_clean=False, recovery_point=0, log_start_offset=case["logStartOffset"])
+    point = UNCLEAN._replace(log_start_offset=case["logStartOffset"])
     log = open_log(path, config, point=point)
     log.high_watermark = case["highWatermark"]
     return log

@@ -12,8 +12,8 @@ from ottla.errors import KafkaStorageError
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log.leader_epochs import LeaderEpochs
+from ottla.storage.log.loading import LoadPoint
 from ottla.storage.log.producer_state import ProducerStates
-from ottla.storage.log.recovery import LoadPoint
 from ottla.storage.log.replay import recover_segment
 from ottla.storage.log.segment import Segment
 from tests.storage.harness import A_DAY_MS, CLEAN, UNCLEAN, golden_lines, make_batch, make_host, open_log
@@ -129,7 +129,7 @@ def test_a_log_that_lost_what_was_on_the_disk_says_so(
 ) -> None:
     config = LogConfig(internal_segment_bytes=200)
     write_log(tmp_path, config, 6)
-    point = LoadPoint(is_clean, recovery_point=6, log_start_offset=0)
+    point = (CLEAN if is_clean else UNCLEAN)._replace(recovery_point=6)
     assert open_log(tmp_path, config, point=point).log_end_offset == 6
     assert not caplog.records
     max(tmp_path.glob("*.log")).unlink()

@@ -16,12 +16,11 @@ from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaError
 from ottla.model import AppendOrigin
 from ottla.records.validation import ProduceRules, validate_produced
-from ottla.storage.log.recovery import LoadPoint
-from tests.storage.harness import golden_lines, open_log
+from tests.storage.harness import CLEAN, golden_lines, open_log
 
 BROKER = BrokerConfig.from_properties({})
 LOG_END_OFFSET = 1000
-AT_1000 = LoadPoint(is_clean=True, recovery_point=0, log_start_offset=LOG_END_OFFSET)
+AT_1000 = CLEAN._replace(log_start_offset=LOG_END_OFFSET)
 
 CASES: dict[str, list[dict[str, Any]]] = {}
 for _case in golden_lines("verdicts"):

@@ -113,8 +113,7 @@ class JafkaLogs:
                 path,
                 location.config,
                 self._settings,
-                is_clean=location.is_clean,
-                may_have_holes=location.directory.may_have_holes,
+                location.shutdown,
             )
         except OSError as error:
             raise KafkaStorageError(f"{partition} cannot be opened: {error}") from error

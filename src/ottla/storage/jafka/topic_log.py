@@ -36,14 +36,15 @@ from ottla.records.batch import RecordBatch
 from ottla.records.builder import BatchBuilder
 from ottla.records.jafka import build_set, values_of
 from ottla.records.jafka_reading import Walked, count_records, fill_batch
-from ottla.storage.flush.failure_marker import MARK, rewrite_unflushed, write_again
+from ottla.storage.flush.failure_marker import rewrite_unflushed, write_again
 from ottla.storage.fs.files import is_out_of_space
 from ottla.storage.jafka.index import Flushed
 from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
 from ottla.storage.jafka.scan import invalid_ranges, walk_valid
 from ottla.storage.jafka.segment import JafkaSegment, find_starts, segment_path, walk_file
 from ottla.storage.log.context import LogContext
-from ottla.storage.log.corruption import CORRUPT_MARKER, REMEDY, clear_marker, mark_corrupt, save_removed
+from ottla.storage.log.corruption import REMEDY, clear_marker, mark_corrupt, save_removed
+from ottla.storage.log.crash import CrashDamage, LastRun, Remains, Shutdown, TailFacts, TailVerdict, judge_tail
 
 _log = logging.getLogger(__name__)
 
@@ -63,28 +64,25 @@ class JafkaTopicLog(JafkaLog):
         directory: str,
         config: LogConfig,
         settings: JafkaLogSettings,
-        *,
-        is_clean: bool,
-        may_have_holes: bool = True,
+        shutdown: Shutdown,
     ) -> None:
-        """Open the log; without `is_clean` its last segment is checked. See `LoadPoint`. Raises as `JafkaLog`."""
-        is_marked = context.filesystem.exists(f"{directory}/{CORRUPT_MARKER}")
+        """Open the log, and after an unclean shutdown validate its last segment. Raises as `JafkaLog`."""
+        self._last_run = LastRun(shutdown).with_flag_files(
+            lambda name: context.filesystem.exists(f"{directory}/{name}")
+        )
         self.truncated_bytes = 0
         """Bytes that recovery truncated."""
-        self._is_clean = is_clean and not is_marked
-        self._may_have_holes = may_have_holes and not is_clean and not is_marked
         self._is_foreign = False
         """True if the log has no position index yet."""
         self._last_read: Flushed | None = None
         """Where the last read ended; the next usually continues there."""
         self._ends: deque[Flushed] = deque()
         """Segment ends that are not indexed yet."""
-        if context.filesystem.exists(f"{directory}/{MARK}"):
+        if self._last_run.had_failed_fsync:
             paths = [(start, segment_path(directory, start)) for start in find_starts(context.filesystem, directory)]
             rewrite_unflushed(context.filesystem, directory, paths)
-            self._may_have_holes = not is_marked
         super().__init__(context, partition, directory, config, settings)
-        if is_marked:
+        if self._last_run.was_corrupt:
             clear_marker(context.filesystem, directory)
 
     # ---- offsets and recovery
@@ -112,10 +110,10 @@ class JafkaTopicLog(JafkaLog):
             raise KafkaStorageError(f"{last.path} ends at {last.end}, before the log start position")
         if self._positions[0].position < first.start:
             self._begin_at_segment(self._find_start(first))
-        if last.end < self._positions.last.position and (self._context.syncs_appends or not self._may_have_holes):
+        if last.end < self._positions.last.position:  # the index shows that the missing messages were complete
             problem = f"{last.path} ends at position {last.end} (expected at least {self._positions.last.position})"
-            raise mark_corrupt(self._context.filesystem, self.directory, problem)
-        self._positions.cut(last.end if self._is_clean else self._check_indexed(last))
+            self._require_torn(last.end, Remains.COMPLETE, problem, is_followed=False)
+        self._positions.cut(self._check_indexed(last) if self._last_run.needs_validation else last.end)
         if self._needs_sync:
             self._sync_directory()
         known = self._positions.last
@@ -145,7 +143,11 @@ class JafkaTopicLog(JafkaLog):
     @property
     def _needs_sync(self) -> bool:
         """True after a crash: data must be synced before it is indexed."""
-        return not self._is_clean and self._context.syncs_appends
+        return self._last_run.needs_validation and self._context.syncs_appends
+
+    @property
+    def _may_have_holes(self) -> bool:
+        return self._last_run.damage is not CrashDamage.NONE
 
     def _find_start(self, first: JafkaSegment) -> Flushed:
         """Return the start of a log whose oldest segments were deleted externally, for example by a Jafka server."""
@@ -176,7 +178,7 @@ class JafkaTopicLog(JafkaLog):
 
     def _handle_corruption(self, segment: JafkaSegment, position: int) -> None:
         """Truncate or skip corrupt data, as the module docstring describes."""
-        is_ours = not self._is_clean and not self._is_foreign
+        is_ours = self._last_run.needs_validation and not self._is_foreign
         if is_ours or segment is self._segments[-1]:
             self._before_truncation(self._segments[self._segments.index(segment) :], position)
             self.truncated_bytes = self.end - position
@@ -199,16 +201,20 @@ class JafkaTopicLog(JafkaLog):
         first, *later = segments
         invalid = next(invalid_ranges(first.file.get(), position - first.start), None)
         is_followed = (invalid is not None and invalid.end < first.size) or any(one.size for one in later)
-        if self._is_foreign:  # nothing is known about the other server's flushes
-            is_corrupt = is_followed
-        else:
-            is_complete = is_followed or (invalid is not None and invalid.is_one_message)
-            was_durable = self._context.syncs_appends and position < self._positions.last.position
-            is_corrupt = was_durable or (is_complete and not self._may_have_holes)
-        if is_corrupt:
-            problem = f"{first.path} is corrupt at byte {position - first.start}"
-            raise mark_corrupt(self._context.filesystem, self.directory, problem)
+        remains = Remains.COMPLETE if invalid is not None and invalid.is_one_message else Remains.NOISE
+        problem = f"{first.path} is corrupt at byte {position - first.start}"
+        self._require_torn(position, remains, problem, is_followed=is_followed)
         return is_followed
+
+    def _require_torn(self, position: int, remains: Remains, problem: str, *, is_followed: bool) -> None:
+        """Raise `CorruptLog` unless the log may end at `position`. This format can neither show holes nor skip data."""
+        if self._is_foreign:  # nothing is known about the other server's writes and flushes
+            facts = TailFacts(CrashDamage.NONE, Remains.NOISE, is_durable=False, is_followed=is_followed)
+        else:
+            is_durable = self._context.syncs_appends and position < self._positions.last.position
+            facts = TailFacts(self._last_run.damage, remains, is_durable, is_followed)
+        if judge_tail(facts) is TailVerdict.CORRUPT:
+            raise mark_corrupt(self._context.filesystem, self.directory, problem)
 
     def _count(self, segment: JafkaSegment, position: int, limit: int) -> Iterator[Walked]:
         """Count the records between two positions; see `segment.walk_file`."""

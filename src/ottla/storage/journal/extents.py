@@ -21,8 +21,9 @@ from ottla.storage.journal.layout import (
     encode_header,
     encode_key,
 )
+from ottla.storage.log.scan import intact_prefix
 from ottla.storage.log.segment import CURRENT_MAGIC, LOG_SUFFIX, format_offset, walk_batches
-from ottla.storage.partitions.future_log import segment_bases, valid_prefix
+from ottla.storage.partitions.future_log import segment_bases
 
 
 @dataclass
@@ -75,7 +76,7 @@ def is_replaced(filesystem: FileSystem, directory: str, base_offset: int, extent
         return True
     if not int.from_bytes(found, "little") & ~int.from_bytes(extent.data, "little"):
         return False  # only zeroed or cut short, so there is no need to read the whole segment
-    valid_bytes = valid_prefix(filesystem, directory, base_offset).size_bytes
+    valid_bytes = intact_prefix(filesystem, directory, base_offset).size_bytes
     return not extent.data.startswith(found[: max(valid_bytes - extent.position, 0)])
 
 

@@ -26,7 +26,7 @@ from ottla.storage.journal.extents import (
 )
 from ottla.storage.journal.file import NO_EPOCH, UNAPPLIED_SUFFIX, partition_paths, read_quorum_epoch, sync_deleted
 from ottla.storage.journal.layout import FILE_NAME, Frame, Header, UnreadableJournal, half_of, read_frames, read_header
-from ottla.storage.log.recovery import LEADER_EPOCHS
+from ottla.storage.log.loading import LEADER_EPOCHS
 from ottla.storage.log.segment import DELETED_SUFFIX
 from ottla.storage.logdir.checkpoint_files import read_topic_id
 from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, DirectoryError, LogDirectory

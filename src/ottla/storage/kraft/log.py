@@ -41,6 +41,7 @@ from ottla.storage.kraft.snapshots import (
     MetadataSnapshots,
     SnapshotId,
 )
+from ottla.storage.log.crash import CrashDamage, LastRun, Remains, TailFacts, TailVerdict, judge_tail, last_shutdown
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import Segment
 from ottla.storage.logdir.directory import DirectoryError, LogDirectory
@@ -285,29 +286,32 @@ class MetadataLog:
         """Raise `KafkaStorageError` for corruption that recovery would mistake for a torn tail."""
         snapshot_offset = self._snapshot_offset
         good = self._segments.find_valid_prefix(snapshot_offset)
-        end = max(good.end_offset, snapshot_offset)
-        found: str | None = None
-        if good.corruption is not None:
-            found = self._segments.describe(good.corruption, end)
-            if good.corruption.is_inside and not (self._may_have_holes and self._has_recovery_point):
-                raise KafkaStorageError(f"{found}, before its end")
-        self._check_end(end, found)
-        if found is not None:
-            _log.warning("%s: truncating unacknowledged records from offset %d", found, end)
+        self._check_end(max(good.end_offset, snapshot_offset), good.corruption)
         self._corruption = good.corruption
 
-    def _check_end(self, end: int, cause: str | None) -> None:
-        """Raise `KafkaStorageError` if records from `end` on were durable."""
+    def _check_end(self, end: int, corruption: Corruption | None) -> None:
+        """Raise `KafkaStorageError` unless the log is complete at `end`, or the crash explains what it lacks."""
         durable_offset = read_durable_offset(self._filesystem, self._path, was_clean=self.directory.was_clean)
-        if end < durable_offset:
+        is_inside = corruption is not None and corruption.is_inside
+        damage = self._possible_damage() if is_inside else CrashDamage.NONE
+        # The recovery point is exact, so the look of the invalid bytes does not matter.
+        facts = TailFacts(damage, Remains.NOISE, is_durable=end < durable_offset, is_followed=is_inside)
+        found = f"{self._path} is truncated" if corruption is None else self._segments.describe(corruption, end)
+        if judge_tail(facts) is TailVerdict.CORRUPT:
+            if is_inside and damage is CrashDamage.NONE:
+                raise KafkaStorageError(f"{found}, before its end")
             raise KafkaStorageError(
-                f"{cause or self._path + ' is truncated'}: it has records up to offset {end}, and those up to "
-                f"{durable_offset} were on disk"
+                f"{found}: it has records up to offset {end}, and those up to {durable_offset} were on disk"
             )
+        if corruption is not None:
+            _log.warning("%s: truncating unacknowledged records from offset %d", found, end)
 
-    @property
-    def _may_have_holes(self) -> bool:
-        return self.directory.may_have_holes or self._filesystem.exists(f"{self._path}/{MARK}")
+    def _possible_damage(self) -> CrashDamage:
+        """Without a recovery point, any record may have been acknowledged, so no hole is excused."""
+        if not self._has_recovery_point:
+            return CrashDamage.NONE
+        shutdown = last_shutdown(self.directory, is_clean=self.directory.was_clean)
+        return LastRun(shutdown, had_failed_fsync=self._filesystem.exists(f"{self._path}/{MARK}")).damage
 
     @property
     def _has_recovery_point(self) -> bool:

@@ -7,6 +7,7 @@ and loaded from here first.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from itertools import pairwise
 from typing import Final, NamedTuple
 
@@ -16,6 +17,7 @@ from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.kraft.snapshots import check_batches
 from ottla.storage.log.index import CorruptIndex, OffsetIndex
+from ottla.storage.log.scan import NO_FOLLOWING, SegmentScanner
 from ottla.storage.log.segment import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, format_offset, walk_batches
 from ottla.storage.logdir import metadata_progress
 
@@ -64,12 +66,14 @@ class MetadataSegments:
         end_offset = 0
         base_offsets = self.base_offsets()
         for base_offset, following in zip(base_offsets, [*base_offsets[1:], 0], strict=False):
-            data = self._filesystem.read(self.path(base_offset))
-            valid = _valid_batches(data, max(base_offset, snapshot_offset))
-            end_offset = max(end_offset, valid.end_offset)
-            if valid.size_bytes != len(data) or following > max(base_offset, end_offset, snapshot_offset):
-                is_inside = base_offset != base_offsets[-1] or _has_batch_after(data, valid.size_bytes)
-                return ValidPrefix(end_offset, Corruption(base_offset, valid.size_bytes, is_inside))
+            with closing(self._filesystem.open(self.path(base_offset))) as file:
+                scanner = SegmentScanner(file, base_offset, NO_FOLLOWING)
+                position, reached = _consecutive_prefix(scanner, max(base_offset, snapshot_offset))
+                end_offset = max(end_offset, reached)
+                if position != scanner.size_bytes or following > max(base_offset, end_offset, snapshot_offset):
+                    is_last = base_offset == base_offsets[-1]
+                    is_inside = not is_last or scanner.search(position + 1, base_offset) < scanner.size_bytes
+                    return ValidPrefix(end_offset, Corruption(base_offset, position, is_inside))
         return ValidPrefix(end_offset, None)
 
     def read(self, offset: int, corruption: Corruption | None) -> Iterator[list[RecordBatch]]:
@@ -176,37 +180,11 @@ def _read_whole_batches(file: File, position: int, size_bytes: int, where: str) 
     return data[:end]
 
 
-class _ValidBatches(NamedTuple):
-    """The valid batches at the start of a segment. `end_offset` is 0 if there are none."""
-
-    size_bytes: int
-    end_offset: int
-
-
-def _valid_batches(data: bytes, first_needed: int) -> _ValidBatches:
-    view = memoryview(data)
+def _consecutive_prefix(scanner: SegmentScanner, first_needed: int) -> tuple[int, int]:
+    """Return the position and offset at which a segment's valid batches end or skip offsets; 0 if it has none."""
     position = end_offset = 0
-    try:
-        while (size := int(next_batch_size(view, position))) > 0:
-            batch = RecordBatch(view[position : position + size])
-            if not batch.is_crc_valid() or not continues(batch.base_offset, end_offset, first_needed):
-                break
-            position += size
-            end_offset = int(batch.next_offset)
-    except KafkaError:
-        pass  # an invalid header ends the valid prefix
-    return _ValidBatches(position, end_offset)
-
-
-def _has_batch_after(data: bytes, corruption: int) -> bool:
-    """True if a valid batch follows the corruption, which is then not a torn tail."""
-    view = memoryview(data)
-    return any(_is_batch(view, position) for position in range(corruption + 1, len(data) - HEADER_BYTES + 1))
-
-
-def _is_batch(view: memoryview, position: int) -> bool:
-    try:
-        size = int(next_batch_size(view, position))
-        return size >= HEADER_BYTES and RecordBatch(view[position : position + size]).is_crc_valid()
-    except KafkaError:
-        return False
+    for found in scanner.leading_batches():
+        if not isinstance(found.batch, RecordBatch) or not continues(found.base_offset, end_offset, first_needed):
+            break
+        position, end_offset = found.end, found.next_offset
+    return position, end_offset

@@ -5,22 +5,15 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 
-from ottla.errors import CorruptMessage, InvalidRecord, KafkaError
-from ottla.records.batch import HEADER_BYTES, RecordBatch
+from ottla.errors import KafkaError
+from ottla.records.batch import RecordBatch
 from ottla.records.control import marker_of
-from ottla.records.legacy import LegacyBatch
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.producer_append import apply_batch
 from ottla.storage.log.producer_state import BatchMetadata, ProducerStates
 from ottla.storage.log.resume_points import ResumePoint
-from ottla.storage.log.scan import SegmentScanner
-from ottla.storage.log.segment import (
-    CURRENT_MAGIC,
-    LOG_SUFFIX,
-    BatchSpan,
-    Segment,
-    walk_batches,
-)
+from ottla.storage.log.scan import NO_FOLLOWING, SegmentScanner
+from ottla.storage.log.segment import LOG_SUFFIX, Segment, walk_batches
 
 _log = logging.getLogger(__name__)
 
@@ -60,12 +53,11 @@ def replay_segment(
     segment.txn_index.clear()
     if resume is not None:
         resume.restore(segment, producers)
+    scanner = SegmentScanner(file, segment.base_offset, NO_FOLLOWING if following is None else following)
     try:
         for span in walk_batches(file, segment.size_bytes, size_bytes):
-            if following is not None:
-                _check_frame(segment, span, following)
-            batch = _check_batch(segment, span, file.pread(span.size_bytes, span.position))
-            if batch is not None:
+            batch = scanner.check_content(span) if following is None else scanner.check(span, segment.next_offset)
+            if isinstance(batch, RecordBatch):
                 if batch.partition_leader_epoch > epochs.latest_epoch:
                     epochs.replay(batch.partition_leader_epoch, batch.base_offset)
                 replay_batch(producers, segment, batch)
@@ -75,37 +67,6 @@ def replay_segment(
     with suppress(ValueError):  # decreasing offsets, on which Kafka's startup fails here
         segment.end_time_index()
     segment.forget_tail()
-
-
-def _check_frame(segment: Segment, span: BatchSpan, following: int) -> None:
-    """Raise `InvalidRecord` for a corrupt base offset or magic, which the checksum misses."""
-    if span.magic > CURRENT_MAGIC:
-        raise InvalidRecord(f"the batch at position {span.position} has unknown magic {span.magic}")
-    if span.last_offset >= following:
-        raise InvalidRecord(f"the batch at position {span.position} overlaps segment {following}")
-    if span.base_offset == segment.next_offset:
-        return
-    scanner = SegmentScanner(segment.file.get(), segment.base_offset, following)
-    if scanner.intact_at(span.position, segment.next_offset) is None:
-        raise InvalidRecord(
-            f"the batch at position {span.position} has base offset {span.base_offset} (expected {segment.next_offset})"
-        )
-
-
-def _check_batch(segment: Segment, span: BatchSpan, data: bytes) -> RecordBatch | None:
-    """Return the view of a v2 batch, None for an older one. Raises `CorruptMessage`, `InvalidRecord`."""
-    if not segment.can_hold(span.last_offset):
-        raise InvalidRecord(f"offset {span.last_offset} is outside the range of segment {segment.base_offset}")
-    if span.magic < CURRENT_MAGIC:
-        if not LegacyBatch(data).is_crc_valid():
-            raise CorruptMessage(f"the message at position {span.position} fails its checksum")
-        return None
-    if span.size_bytes < HEADER_BYTES:
-        raise CorruptMessage(f"the batch at position {span.position} is too short: {span.size_bytes} bytes")
-    batch = RecordBatch(data)
-    if not batch.is_crc_valid():
-        raise CorruptMessage(f"the batch at position {span.position} fails its checksum")
-    return batch
 
 
 def replay_batch(producers: ProducerStates, segment: Segment | None, batch: RecordBatch) -> None:

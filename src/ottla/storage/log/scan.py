@@ -1,19 +1,20 @@
-"""Reads a segment that may be corrupt anywhere, and finds the intact batches after invalid bytes."""
+"""Defines a valid batch, and finds the valid ones in a segment that may be corrupt anywhere."""
 
 from __future__ import annotations
 
 import re
 import struct
 from collections.abc import Iterator
+from contextlib import closing, suppress
 from enum import Enum
 from typing import Final, NamedTuple
 
-from ottla.errors import KafkaError
+from ottla.errors import CorruptMessage, InvalidRecord, KafkaError
 from ottla.records.batch import HEADER_BYTES, KNOWN_ATTRIBUTE_BITS, LOG_OVERHEAD_BYTES, MIN_LENGTH, RecordBatch
 from ottla.records.legacy import LegacyBatch
-from ottla.storage.fs.files import File
-from ottla.storage.log.index import MAX_RELATIVE_OFFSET
-from ottla.storage.log.segment import CURRENT_MAGIC
+from ottla.storage.fs.files import File, FileSystem
+from ottla.storage.log.index import MAX_RELATIVE_OFFSET, is_relative_offset
+from ottla.storage.log.segment import CURRENT_MAGIC, LOG_SUFFIX, BatchSpan, format_offset, walk_batches
 
 NO_FOLLOWING: Final = 2**63 - 1
 """The base offset after the last segment."""
@@ -73,14 +74,93 @@ class Invalid(NamedTuple):
         return self.shape in (Shape.CHECKSUM, Shape.FRAME)
 
 
+class IntactPrefix(NamedTuple):
+    """The part of a segment before its first invalid batch."""
+
+    size_bytes: int
+    end_offset: int
+    is_whole: bool
+
+
+def intact_prefix(filesystem: FileSystem, directory: str, base_offset: int, ending: str = "") -> IntactPrefix:
+    """Scan a closed segment. `ending` follows its file name, for example `.swap`. Raises `OSError`."""
+    with closing(filesystem.open(f"{directory}/{format_offset(base_offset)}{LOG_SUFFIX}{ending}")) as file:
+        scanner = SegmentScanner(file, base_offset, NO_FOLLOWING)
+        size_bytes, end_offset = 0, base_offset
+        for found in scanner.leading_batches():
+            size_bytes, end_offset = found.end, found.next_offset
+        return IntactPrefix(size_bytes, end_offset, is_whole=size_bytes == scanner.size_bytes)
+
+
 class SegmentScanner:
-    """Scans one open segment. All methods raise `OSError`."""
+    """Scans one open segment, whose offsets lie below `following`. All methods raise `OSError`."""
 
     def __init__(self, file: File, base_offset: int, following: int) -> None:
         self._file = file
         self._base_offset = base_offset
+        self._following = following
         self._offset_limit = min(following, base_offset + MAX_RELATIVE_OFFSET + 1)
         self.size_bytes = file.size()
+
+    # ---- what a valid batch is
+
+    def check(self, span: BatchSpan, next_offset: int) -> RecordBatch | LegacyBatch:
+        """Return a batch that is valid and may follow the records below `next_offset`, or raise `KafkaError`."""
+        self._check_frame(span, next_offset)
+        if span.base_offset > next_offset and self._is_displaced(span, next_offset):
+            raise _wrong_base_offset(span, next_offset)
+        return self.check_content(span)
+
+    def check_content(self, span: BatchSpan) -> RecordBatch | LegacyBatch:
+        """The part of `check` that Kafka makes too: the checksum, and that an index can hold the offsets."""
+        if not is_relative_offset(span.last_offset, self._base_offset):
+            raise InvalidRecord(f"offset {span.last_offset} is outside the range of segment {self._base_offset}")
+        if span.magic >= CURRENT_MAGIC and span.size_bytes < HEADER_BYTES:
+            raise CorruptMessage(f"the batch at position {span.position} is too short: {span.size_bytes} bytes")
+        data = self._file.pread(span.size_bytes, span.position)
+        batch = RecordBatch(data) if span.magic >= CURRENT_MAGIC else LegacyBatch(data)
+        if not batch.is_crc_valid():
+            raise CorruptMessage(f"the batch at position {span.position} fails its checksum")
+        return batch
+
+    def _check_frame(self, span: BatchSpan, next_offset: int) -> None:
+        """Check the magic and the base offset, which the checksum does not cover."""
+        if not 0 <= span.magic <= CURRENT_MAGIC:
+            raise InvalidRecord(f"the batch at position {span.position} has unknown magic {span.magic}")
+        if span.last_offset >= self._following:
+            raise InvalidRecord(f"the batch at position {span.position} overlaps segment {self._following}")
+        if not next_offset <= span.base_offset < self._offset_limit:
+            raise _wrong_base_offset(span, next_offset)
+
+    def _is_displaced(self, span: BatchSpan, next_offset: int) -> bool:
+        """Tell a corrupt base offset from a gap that compaction left: the next batch continues the true one."""
+        true_end_offset = next_offset + (span.last_offset + 1 - span.base_offset)
+        with suppress(KafkaError):
+            after = self._span_at(span.position + span.size_bytes)
+            if after is not None and after.base_offset == true_end_offset:
+                self._check_frame(after, next_offset)
+                self.check_content(after)
+                return True
+        return False
+
+    def _span_at(self, position: int) -> BatchSpan | None:
+        return next(walk_batches(self._file, position, self.size_bytes), None)
+
+    # ---- finding valid batches
+
+    def intact_at(self, position: int, next_offset: int) -> Intact | None:
+        """Return the batch at a position if it passes `check`."""
+        with suppress(KafkaError):
+            if (span := self._span_at(position)) is not None:
+                return Intact(position, position + span.size_bytes, span.base_offset, self.check(span, next_offset))
+        return None
+
+    def leading_batches(self) -> Iterator[Intact]:
+        """Yield the batches before the first invalid one."""
+        position, next_offset = 0, self._base_offset
+        while (found := self.intact_at(position, next_offset)) is not None:
+            yield found
+            position, next_offset = found.end, found.next_offset
 
     def pieces(self, position: int = 0) -> Iterator[Intact | Invalid]:
         """Divide the file into intact batches with increasing offsets, and the ranges between them."""
@@ -92,67 +172,7 @@ class SegmentScanner:
             position = piece.end
             yield piece
 
-    def invalid_at(self, position: int, next_offset: int) -> Invalid:
-        """Measure and classify the invalid bytes that begin at a batch boundary."""
-        if self.size_bytes - position < _FRAME.size:
-            return Invalid(position, self.size_bytes, next_offset, Shape.INCOMPLETE)
-        end = self._search(position + 1, next_offset)
-        if self._has_valid_checksum(position, end):
-            return Invalid(position, end, next_offset, Shape.FRAME)
-        base_offset, frame_end, _ = self._frame_at(position)
-        if not next_offset <= base_offset < self._offset_limit or frame_end < position + MIN_LENGTH:
-            return Invalid(position, end, next_offset, Shape.NOISE)
-        if frame_end > self.size_bytes:
-            return Invalid(position, end, next_offset, Shape.INCOMPLETE if end == self.size_bytes else Shape.NOISE)
-        if end < frame_end and (frame_end == self.size_bytes or self.intact_at(frame_end, next_offset)):
-            end = frame_end  # the search found a record's value that is itself a batch
-        return Invalid(position, end, next_offset, Shape.CHECKSUM)
-
-    def has_hole(self, invalid: Invalid) -> bool:
-        """True if part of the range may never have reached the disk. Such sectors read as zeros."""
-        first = self._file.pread(_SECTOR_BYTES - invalid.position % _SECTOR_BYTES, invalid.position)
-        last = self._file.pread(_SECTOR_BYTES, (invalid.end - 1) // _SECTOR_BYTES * _SECTOR_BYTES)
-        windows = (
-            self._file.pread(min(_SEARCH_BYTES, invalid.end - start) + len(_HOLE), start)
-            for start in range(invalid.position, invalid.end, _SEARCH_BYTES)
-        )
-        is_first_lost = not any(first) and not invalid.first_offset.to_bytes(8, "big").startswith(first)
-        return is_first_lost or not any(last) or any(_HOLE in window for window in windows)
-
-    def _frame_at(self, position: int) -> tuple[int, int, int]:
-        """Return the base offset, end position and magic that a header claims."""
-        base_offset, length, magic = _FRAME.unpack(self._file.pread(_FRAME.size, position).ljust(_FRAME.size, b"\0"))
-        return base_offset, position + LOG_OVERHEAD_BYTES + length, magic
-
-    def intact_at(self, position: int, next_offset: int) -> Intact | None:
-        """Return the batch at a position if it is valid and may follow the records below `next_offset`."""
-        found = self._checked_at(position, next_offset)
-        if found is not None and found.base_offset > next_offset:
-            # Either compaction left a gap, or the base offset is corrupt. Then the next batch continues the true one.
-            after = self._checked_at(found.end, next_offset)
-            if after is not None and after.base_offset == found.next_offset - (found.base_offset - next_offset):
-                return None
-        return found
-
-    def _checked_at(self, position: int, next_offset: int) -> Intact | None:
-        base_offset, end, magic = self._frame_at(position)
-        is_framed = position + LOG_OVERHEAD_BYTES + MIN_LENGTH <= end <= self.size_bytes and 0 <= magic <= CURRENT_MAGIC
-        if not is_framed or not next_offset <= base_offset < self._offset_limit:
-            return None
-        data = self._file.pread(end - position, position)
-        try:
-            batch = RecordBatch(data) if magic == CURRENT_MAGIC else LegacyBatch(data)
-            is_valid = batch.is_crc_valid() and batch.last_offset < self._offset_limit
-        except KafkaError:
-            return None
-        return Intact(position, end, base_offset, batch) if is_valid else None
-
-    def _has_valid_checksum(self, position: int, end: int) -> bool:
-        if not HEADER_BYTES <= end - position <= _MAX_UNFRAMED_BYTES:
-            return False
-        return RecordBatch(self._file.pread(end - position, position)).is_crc_valid()
-
-    def _search(self, position: int, next_offset: int) -> int:
+    def search(self, position: int, next_offset: int) -> int:
         """Return the position of the first intact batch from `position` on, or else the size of the file."""
         for start in range(position, self.size_bytes, _SEARCH_BYTES):
             window = self._file.pread(_SEARCH_BYTES + _FRAME.size, start)
@@ -177,3 +197,50 @@ class SegmentScanner:
             length = int.from_bytes(self._file.pread(_LENGTH_BYTES, position), "big", signed=True)
             position += _LENGTH_BYTES + max(length, 0)
         return position == end
+
+    # ---- describing invalid bytes
+
+    def invalid_at(self, position: int, next_offset: int) -> Invalid:
+        """Measure and classify the invalid bytes that begin at a batch boundary."""
+        if self.size_bytes - position < _FRAME.size:
+            return Invalid(position, self.size_bytes, next_offset, Shape.INCOMPLETE)
+        end = self.search(position + 1, next_offset)
+        if self._has_valid_checksum(position, end):
+            return Invalid(position, end, next_offset, Shape.FRAME)
+        base_offset, frame_end, _ = self._frame_at(position)
+        if not next_offset <= base_offset < self._offset_limit or frame_end < position + MIN_LENGTH:
+            return Invalid(position, end, next_offset, Shape.NOISE)
+        if frame_end > self.size_bytes:
+            return Invalid(position, end, next_offset, Shape.INCOMPLETE if end == self.size_bytes else Shape.NOISE)
+        if end < frame_end and (frame_end == self.size_bytes or self.intact_at(frame_end, next_offset)):
+            end = frame_end  # the search found a record's value that is itself a batch
+        return Invalid(position, end, next_offset, Shape.CHECKSUM)
+
+    def has_hole(self, invalid: Invalid) -> bool:
+        """True if part of the range may never have reached the disk. Such sectors are missing or read as zeros."""
+        if invalid.shape is Shape.INCOMPLETE:
+            return True
+        first = self._file.pread(_SECTOR_BYTES - invalid.position % _SECTOR_BYTES, invalid.position)
+        last = self._file.pread(_SECTOR_BYTES, (invalid.end - 1) // _SECTOR_BYTES * _SECTOR_BYTES)
+        windows = (
+            self._file.pread(min(_SEARCH_BYTES, invalid.end - start) + len(_HOLE), start)
+            for start in range(invalid.position, invalid.end, _SEARCH_BYTES)
+        )
+        is_first_lost = not any(first) and not invalid.first_offset.to_bytes(8, "big").startswith(first)
+        return is_first_lost or not any(last) or any(_HOLE in window for window in windows)
+
+    def _frame_at(self, position: int) -> tuple[int, int, int]:
+        """Return the base offset, end position and magic that a header claims."""
+        base_offset, length, magic = _FRAME.unpack(self._file.pread(_FRAME.size, position).ljust(_FRAME.size, b"\0"))
+        return base_offset, position + LOG_OVERHEAD_BYTES + length, magic
+
+    def _has_valid_checksum(self, position: int, end: int) -> bool:
+        if not HEADER_BYTES <= end - position <= _MAX_UNFRAMED_BYTES:
+            return False
+        return RecordBatch(self._file.pread(end - position, position)).is_crc_valid()
+
+
+def _wrong_base_offset(span: BatchSpan, next_offset: int) -> InvalidRecord:
+    return InvalidRecord(
+        f"the batch at position {span.position} has base offset {span.base_offset} (expected {next_offset})"
+    )

@@ -18,11 +18,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from ottla.errors import KafkaError, KafkaStorageError
-from ottla.records.batch import CURRENT_MAGIC, RecordBatch
-from ottla.records.legacy import LegacyBatch
+from ottla.errors import KafkaStorageError
 from ottla.storage.fs.file_names import file_offsets, is_log_file
 from ottla.storage.fs.files import FileSystem
+from ottla.storage.log.scan import intact_prefix
 from ottla.storage.log.segment import (
     CLEANED_SUFFIX,
     DELETED_SUFFIX,
@@ -33,7 +32,6 @@ from ottla.storage.log.segment import (
     TIME_INDEX_SUFFIX,
     TXN_INDEX_SUFFIX,
     format_offset,
-    walk_batches,
 )
 
 _log = logging.getLogger(__name__)
@@ -130,24 +128,10 @@ def _end_of_swap(filesystem: FileSystem, directory: str, base_offset: int) -> in
 
     Raises `KafkaStorageError` if it is corrupt. It was synced before the rename, so that means a disk fault.
     """
-    path = f"{directory}/{format_offset(base_offset)}{LOG_SUFFIX}{SWAP_SUFFIX}"
-    size_bytes = filesystem.size(path)
-    file = filesystem.open(path)
-    end, whole_bytes = base_offset, 0
-    try:
-        for span in walk_batches(file, 0, size_bytes):
-            data = file.pread(span.size_bytes, span.position)
-            batch = RecordBatch(data) if span.magic >= CURRENT_MAGIC else LegacyBatch(data)
-            if not batch.is_crc_valid():
-                break
-            end, whole_bytes = span.last_offset + 1, span.position + span.size_bytes
-    except KafkaError:  # invalid batch header
-        pass
-    finally:
-        file.close()
-    if whole_bytes != size_bytes:
+    prefix = intact_prefix(filesystem, directory, base_offset, SWAP_SUFFIX)
+    if not prefix.is_whole:
         raise KafkaStorageError(
-            f"{path} is corrupt at byte {whole_bytes}; remove it if the original segments from offset {base_offset} "
-            "still exist"
+            f"{directory}/{format_offset(base_offset)}{LOG_SUFFIX}{SWAP_SUFFIX} is corrupt at byte "
+            f"{prefix.size_bytes}; remove it if the original segments from offset {base_offset} still exist"
         )
-    return end
+    return prefix.end_offset

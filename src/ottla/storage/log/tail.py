@@ -1,125 +1,152 @@
-"""Decides whether recovery may cut off the end of a log, or has found corruption. See docs/design/storage.md."""
+"""Where a log in Kafka's format is invalid or too short: gathers the facts for `judge_tail`, and acts on its verdict.
+
+Functions raise `CorruptLog` before they change a segment, and `OSError`.
+"""
 
 from __future__ import annotations
 
 import logging
-from enum import Enum, auto
 
 from ottla.health import Problem, ProblemKind
-from ottla.model import METADATA_TOPIC, NO_TIMESTAMP_MS, TopicPartition
+from ottla.model import METADATA_TOPIC, NO_TIMESTAMP_MS
 from ottla.records.builder import empty_batch
-from ottla.storage.log.context import LogContext
-from ottla.storage.log.corruption import CorruptLog, mark_corrupt, save_removed
-from ottla.storage.log.producer_state import ProducerStates
+from ottla.storage.log.boundaries import find_lost_marker
+from ottla.storage.log.corruption import save_removed
+from ottla.storage.log.crash import CrashDamage, Remains, TailFacts, TailVerdict, judge_tail
+from ottla.storage.log.derived import remove_stray_snapshots, truncate_epochs
+from ottla.storage.log.loading import LoadingLog
 from ottla.storage.log.scan import NO_FOLLOWING, Intact, Invalid, SegmentScanner, Shape
 from ottla.storage.log.segment import Segment
 
 _log = logging.getLogger(__name__)
 
 
-class Damage(Enum):
-    """What the crash can have done above the durable offset, besides leaving an incomplete last batch."""
+def truncate(log: LoadingLog, segment: Segment, later: list[Segment]) -> None:
+    """Remove the invalid rest of a segment and all `later` segments, if they are a torn tail."""
+    _prepare_truncation(log, segment, later)
+    end_offset = _end_of_intact(log, segment, later)
+    later_bytes = sum(one.size_bytes for one in later)
+    if later:  # first, or another crash would leave them after an undetectable gap
+        log.remove_segments(later)
+        del log.segments[-len(later) :]
+        log.filesystem.sync_directory(log.directory)
+    trim(log, segment, later_bytes)
+    if segment.next_offset < end_offset:
+        _give_up_offsets(log, segment, end_offset)
 
-    NONE = auto()
-    HOLES = auto()
-    """Unsynced sectors may be zeros, and unsynced files too short."""
-    ANY = auto()
-    """After a failed fsync, and in Kafka's directories, which are recovered as Kafka would."""
+
+def trim(log: LoadingLog, segment: Segment, later_bytes: int = 0) -> None:
+    """Remove the invalid rest of a segment, unconditionally, and count it together with `later_bytes`."""
+    removed = segment.file.get().size() - segment.size_bytes + later_bytes
+    segment.trim()
+    log.truncated_bytes += removed
+    _log.warning("%s: truncated %d bytes at offset %d", log.partition, removed, segment.next_offset)
 
 
-class TailPolicy:
-    """Judges one log. `producers` is its state at the place in question. All methods raise `OSError`."""
+def check_gap(log: LoadingLog, segment: Segment, later: list[Segment]) -> None:
+    """Keep `later` segments from building on lost metadata, or deciding a transaction whose marker was lost."""
+    following = later[0].base_offset
+    if log.last_run.is_prechecked and following > log.log_start_offset:
+        truncate(log, segment, later)
+    elif problem := find_lost_marker(log.filesystem, log.directory, log.producers, following):
+        if judge_tail(_facts(log, segment, Remains.SHORT, is_followed=True)) is TailVerdict.CORRUPT:
+            raise log.corrupt(problem)
+        truncate(log, segment, later)
 
-    def __init__(
-        self,
-        context: LogContext,
-        partition: TopicPartition,
-        directory: str,
-        producers: ProducerStates,
-        durable_offset: int,
-        damage: Damage,
-    ) -> None:
-        self._context = context
-        self._partition = partition
-        self._directory = directory
-        self._producers = producers
-        self._durable_offset = durable_offset
-        self._damage = damage
 
-    def prepare_truncation(self, segment: Segment, later: list[Segment]) -> Invalid:
-        """Raise `CorruptLog` unless everything after the valid part of `segment` may be removed.
+def accept_torn_end(log: LoadingLog, active: Segment) -> None:
+    """Handle an incomplete last batch after a clean shutdown. The next append truncates it."""
+    invalid = _prepare_truncation(log, active, [])
+    _log.error(
+        "%s, byte %d: incomplete batch despite a clean shutdown; truncating %d bytes",
+        active.file.path,
+        invalid.position,
+        invalid.end - invalid.position,
+    )
 
-        Saves those bytes unless they are just an interrupted write.
-        """
-        scanner = SegmentScanner(segment.file.get(), segment.base_offset, NO_FOLLOWING)
-        invalid = scanner.invalid_at(segment.size_bytes, segment.next_offset)
-        has_batches = invalid.is_complete_batch or invalid.end < scanner.size_bytes or bool(later)
-        was_durable = segment.next_offset < self._durable_offset
-        if was_durable:
-            is_allowed = invalid.shape is Shape.INCOMPLETE and not later and self._can_skip_offsets
-        elif self._damage is Damage.HOLES and has_batches:
-            is_allowed = invalid.shape is Shape.INCOMPLETE or scanner.has_hole(invalid)
-        else:
-            is_allowed = self._damage is Damage.ANY or not has_batches
-        if not is_allowed:
-            raise self.corrupt(f"{segment.file.path}, {invalid.description}")
-        if has_batches or was_durable or (invalid.shape is Shape.NOISE and not scanner.has_hole(invalid)):
-            self._save(segment, invalid.position)
-            for one in later:
-                self._save(one, 0)
-        return invalid
 
-    def explains_loss_from(self, offset: int) -> bool:
-        """True if the crash can have removed whole batches from this offset on."""
-        return self._damage is not Damage.NONE and offset >= self._durable_offset
+def skip_lost_end(log: LoadingLog, active: Segment) -> None:
+    """Extend a log that ends below its durable offset, so that no offset is reused."""
+    problem = f"{log.partition} ends at offset {active.next_offset}, below its recovery point {log.durable_offset}"
+    verdict = judge_tail(_facts(log, active, Remains.SHORT, is_followed=False))
+    if verdict is TailVerdict.CORRUPT or not active.can_hold(log.durable_offset - 1):
+        raise log.corrupt(problem)
+    _extend(active, log.durable_offset, log.epochs.latest_epoch)
+    message = f"{problem}: the records in between are lost, and their offsets are skipped"
+    log.context.health.report(Problem(ProblemKind.DATA_LOSS, log.partition, message), _log)
 
-    def end_of_intact(self, segment: Segment, later: list[Segment]) -> int:
-        """Return the offset after the batches beyond a hole. They were acknowledged if the hole is corruption."""
-        end_offset = segment.next_offset
-        for one in (segment, *later) if self._partition.topic != METADATA_TOPIC else ():
-            scanner = SegmentScanner(one.file.get(), one.base_offset, NO_FOLLOWING)
-            for piece in scanner.pieces(segment.size_bytes if one is segment else 0):
-                if isinstance(piece, Intact) and segment.can_hold(piece.next_offset - 1):
-                    end_offset = max(end_offset, piece.next_offset)
+
+def _facts(
+    log: LoadingLog, segment: Segment, remains: Remains, *, is_followed: bool, has_hole: bool = True
+) -> TailFacts:
+    """Describe the end of a segment's valid batches, up to which the producer state must have been replayed."""
+    # The lost records could be a transaction marker, or state that a coordinator needs.
+    may_be_needed = bool(log.producers.open_transactions) or log.partition.topic.startswith("__")
+    return TailFacts(
+        log.last_run.damage,
+        remains,
+        is_durable=segment.next_offset < log.durable_offset,
+        is_followed=is_followed,
+        has_hole=has_hole,
+        can_skip_offsets=not may_be_needed,
+    )
+
+
+def _prepare_truncation(log: LoadingLog, segment: Segment, later: list[Segment]) -> Invalid:
+    """Judge what follows the valid part of `segment`, and save it unless it is just an interrupted write."""
+    scanner = SegmentScanner(segment.file.get(), segment.base_offset, NO_FOLLOWING)
+    invalid = scanner.invalid_at(segment.size_bytes, segment.next_offset)
+    is_followed = invalid.end < scanner.size_bytes or bool(later)
+    facts = _facts(log, segment, _remains_of(invalid), is_followed=is_followed, has_hole=scanner.has_hole(invalid))
+    if judge_tail(facts) is TailVerdict.CORRUPT:
+        raise log.corrupt(f"{segment.file.path}, {invalid.description}")
+    if facts.is_durable or facts.is_followed or facts.remains is Remains.COMPLETE or not facts.has_hole:
+        _save(log, segment, invalid.position)
+        for one in later:
+            _save(log, one, 0)
+    return invalid
+
+
+def _remains_of(invalid: Invalid) -> Remains:
+    if invalid.is_complete_batch:
+        return Remains.COMPLETE
+    return Remains.SHORT if invalid.shape is Shape.INCOMPLETE else Remains.NOISE
+
+
+def _save(log: LoadingLog, segment: Segment, position: int) -> None:
+    file = segment.file.get()
+    if position < file.size():
+        path = save_removed(log.filesystem, segment.file.path, file, position, file.size())
+        _log.warning("%s: saved the truncated bytes as %s", log.partition, path)
+
+
+def _end_of_intact(log: LoadingLog, segment: Segment, later: list[Segment]) -> int:
+    """Return the offset after the batches beyond a hole. They were acknowledged if the hole is corruption."""
+    end_offset = segment.next_offset
+    if log.partition.topic == METADATA_TOPIC:  # its recovery point is exact, and it allows no gap
         return end_offset
+    for one in (segment, *later):
+        scanner = SegmentScanner(one.file.get(), one.base_offset, NO_FOLLOWING)
+        for piece in scanner.pieces(segment.size_bytes if one is segment else 0):
+            if isinstance(piece, Intact) and segment.can_hold(piece.next_offset - 1):
+                end_offset = max(end_offset, piece.next_offset)
+    return end_offset
 
-    def finish_truncation(self, active: Segment, end_offset: int, leader_epoch: int, *, is_mirror: bool) -> None:
-        """Report the removal of intact batches. After a hole, keep their offsets from being reused.
 
-        A mirror does reuse them, for the same records.
-        """
-        message = (
-            f"{self._partition}: offsets {active.next_offset} to {end_offset - 1} were truncated at invalid bytes that "
-            "are not known to have been synced before the crash; they are saved in *.removed files"
-        )
-        if self._damage is Damage.HOLES and not is_mirror:
-            _extend(active, end_offset, leader_epoch)
-        self._context.health.report(Problem(ProblemKind.TRUNCATION, self._partition, message), _log)
+def _give_up_offsets(log: LoadingLog, active: Segment, end_offset: int) -> None:
+    """Report the removal of intact batches. After a hole, keep their offsets from being reused.
 
-    def _save(self, segment: Segment, position: int) -> None:
-        file = segment.file.get()
-        if position < file.size():
-            path = save_removed(self._context.filesystem, segment.file.path, file, position, file.size())
-            _log.warning("%s: saved the truncated bytes as %s", self._partition, path)
-
-    @property
-    def _can_skip_offsets(self) -> bool:
-        """False if missing records could be a transaction marker, or state that a coordinator needs."""
-        return not self._producers.open_transactions and not self._partition.topic.startswith("__")
-
-    def skip_lost_end(self, active: Segment, leader_epoch: int) -> None:
-        """Extend a log whose end is missing, as in an incomplete copy, so that no offset is reused."""
-        end_offset = self._durable_offset
-        problem = f"{self._partition} ends at offset {active.next_offset}, below its recovery point {end_offset}"
-        if not self._can_skip_offsets or not active.can_hold(end_offset - 1):
-            raise self.corrupt(problem)
-        _extend(active, end_offset, leader_epoch)
-        message = f"{problem}: the records in between are lost, and their offsets are skipped"
-        self._context.health.report(Problem(ProblemKind.DATA_LOSS, self._partition, message), _log)
-
-    def corrupt(self, problem: str) -> CorruptLog:
-        """Mark the log as corrupt, and return the error to raise."""
-        return mark_corrupt(self._context.filesystem, self._directory, problem, self._durable_offset)
+    A mirror topic does reuse them, for the same records.
+    """
+    message = (
+        f"{log.partition}: offsets {active.next_offset} to {end_offset - 1} were truncated at invalid bytes that "
+        "are not known to have been synced before the crash; they are saved in *.removed files"
+    )
+    remove_stray_snapshots(log, active.next_offset)
+    truncate_epochs(log, active.next_offset)
+    if log.last_run.damage is CrashDamage.HOLES and not log.config.ottla_mirror:
+        _extend(active, end_offset, log.epochs.latest_epoch)
+    log.context.health.report(Problem(ProblemKind.TRUNCATION, log.partition, message), _log)
 
 
 def _extend(active: Segment, end_offset: int, leader_epoch: int) -> None:

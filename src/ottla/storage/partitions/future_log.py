@@ -17,17 +17,15 @@ import logging
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
-from ottla.errors import KafkaError, KafkaStorageError
+from ottla.errors import KafkaStorageError
 from ottla.model import TopicPartition
-from ottla.records.batch import HEADER_BYTES, RecordBatch
-from ottla.records.legacy import LegacyBatch
 from ottla.storage.fs.file_cache import SegmentFile
 from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import File, FileSystem
+from ottla.storage.log.loading import LEADER_EPOCHS
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.recovery import LEADER_EPOCHS
+from ottla.storage.log.scan import intact_prefix
 from ottla.storage.log.segment import (
-    CURRENT_MAGIC,
     LOG_SUFFIX,
     OFFSET_INDEX_SUFFIX,
     SNAPSHOT_SUFFIX,
@@ -35,7 +33,6 @@ from ottla.storage.log.segment import (
     TXN_INDEX_SUFFIX,
     Segment,
     format_offset,
-    walk_batches,
 )
 from ottla.storage.logdir.checkpoint_files import (
     read_topic_id,
@@ -274,7 +271,10 @@ def is_newer(filesystem: FileSystem, copy: str, original: str) -> bool:
         if base_offset != kept[-1]:
             if filesystem.size(f"{copy}/{name}") != filesystem.size(f"{original}/{name}"):
                 return False
-        elif valid_prefix(filesystem, copy, base_offset) < valid_prefix(filesystem, original, base_offset):
+        elif (
+            intact_prefix(filesystem, copy, base_offset).size_bytes
+            < intact_prefix(filesystem, original, base_offset).size_bytes
+        ):
             return False
     return find_log_end(filesystem, copy) > find_log_end(filesystem, original)
 
@@ -282,31 +282,4 @@ def is_newer(filesystem: FileSystem, copy: str, original: str) -> bool:
 def find_log_end(filesystem: FileSystem, directory: str) -> int:
     """Return one past the last good batch of the newest segment of a log; -1 where it has none. Raises `OSError`."""
     bases = segment_bases(filesystem, directory)
-    return valid_prefix(filesystem, directory, bases[-1]).end_offset if bases else -1
-
-
-class _ValidPrefix(NamedTuple):
-    size_bytes: int
-    end_offset: int
-
-
-def valid_prefix(filesystem: FileSystem, directory: str, base_offset: int) -> _ValidPrefix:
-    """Return the valid prefix of a closed segment. Raises `OSError`."""
-    file = filesystem.open(f"{directory}/{format_offset(base_offset)}{LOG_SUFFIX}")
-    good = _ValidPrefix(0, base_offset)
-    try:
-        for span in walk_batches(file, 0, file.size()):
-            if not _is_valid(file.pread(span.size_bytes, span.position), span.magic):
-                break
-            good = _ValidPrefix(span.position + span.size_bytes, span.last_offset + 1)
-    except KafkaError:  # invalid batch header
-        pass
-    finally:
-        file.close()
-    return good
-
-
-def _is_valid(data: bytes, magic: int) -> bool:
-    if magic < CURRENT_MAGIC:
-        return LegacyBatch(data).is_crc_valid()
-    return len(data) >= HEADER_BYTES and RecordBatch(data).is_crc_valid()
+    return intact_prefix(filesystem, directory, bases[-1]).end_offset if bases else -1

@@ -13,6 +13,7 @@ from ottla.config.topic_settings import JAFKA_FORMAT
 from ottla.errors import KafkaStorageError
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.storage.fs.files import FileSystem
+from ottla.storage.log.crash import Shutdown, last_shutdown
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.logdir.checkpoint_files import (
     HIGH_WATERMARKS,
@@ -84,6 +85,11 @@ class PartitionLocation:
         if self.is_obsolete:
             path = self.directory.partition_path(partition)
             raise KafkaStorageError(f"{path} holds the log of a deleted topic, which could not be removed yet")
+
+    @property
+    def shutdown(self) -> Shutdown:
+        """How the log's last run ended."""
+        return last_shutdown(self.directory, is_clean=self.is_clean)
 
     @property
     def has_kafka_format(self) -> bool:

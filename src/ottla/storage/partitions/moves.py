@@ -31,8 +31,8 @@ from ottla.storage.fs.delayed_delete import DeletionQueue
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.fs.rename_lock import RenameLock
 from ottla.storage.log.context import LogContext
+from ottla.storage.log.loading import LEADER_EPOCHS
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.recovery import LEADER_EPOCHS
 from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA, format_partition_metadata
 from ottla.storage.logdir.directory import DELETE_SUFFIX, FUTURE_SUFFIX, LogDirectory
 from ottla.storage.partitions.future_log import CHUNK_BYTES, COMPLETE_MARKER, Chunk, FoundFuture, FutureLog

@@ -13,10 +13,10 @@ from __future__ import annotations
 from ottla.model import ZERO_TOPIC_ID, TopicPartition
 from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import FileSystem
-from ottla.storage.log.segment import LOG_SUFFIX, format_offset
+from ottla.storage.log.scan import intact_prefix
+from ottla.storage.log.segment import LOG_SUFFIX
 from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA
 from ottla.storage.logdir.directory import DELETE_SUFFIX, STRAY_SUFFIX, LogDirectory
-from ottla.storage.partitions.future_log import valid_prefix
 
 
 class RemovedLogs:
@@ -53,9 +53,8 @@ def end_of_log(filesystem: FileSystem, path: str) -> int | None:
 
 def end_of_segment(filesystem: FileSystem, path: str, base_offset: int) -> int | None:
     """Return a closed segment's end offset, or None if it is corrupt. Raises `OSError`."""
-    prefix = valid_prefix(filesystem, path, base_offset)
-    is_intact = prefix.size_bytes == filesystem.size(f"{path}/{format_offset(base_offset)}{LOG_SUFFIX}")
-    return prefix.end_offset if is_intact else None
+    prefix = intact_prefix(filesystem, path, base_offset)
+    return prefix.end_offset if prefix.is_whole else None
 
 
 def _without_id(path: str) -> str:

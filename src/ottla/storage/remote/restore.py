@@ -13,9 +13,9 @@ from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import FileSystem, LocalFile, LocalFileSystem
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.leader_epochs import LeaderEpochs
+from ottla.storage.log.loading import LEADER_EPOCHS
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import ProducerStates
-from ottla.storage.log.recovery import LEADER_EPOCHS
 from ottla.storage.log.replay import recover_segment
 from ottla.storage.log.segment import Segment
 from ottla.storage.remote.checkpoint import CorruptLog, encode_checkpoint, load_checkpoint

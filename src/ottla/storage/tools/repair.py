@@ -21,8 +21,10 @@ from ottla.storage.jafka.topic_log import JafkaTopicLog
 from ottla.storage.kraft.recovery_point import FILE_NAME as METADATA_RECOVERY_POINT
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import clear_marker, read_marked_offset, write_marker
+from ottla.storage.log.crash import LastRun, Shutdown
+from ottla.storage.log.loading import LoadPoint
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.recovery import LoadPoint, load_log
+from ottla.storage.log.recovery import load_log
 from ottla.storage.log.resume_points import FILE_NAME as RESUME_POINTS
 from ottla.storage.log.segment import LOG_SUFFIX, SNAPSHOT_SUFFIX, format_offset
 from ottla.storage.log.swap import finish_swaps
@@ -130,13 +132,12 @@ def _rebuild(filesystem: FileSystem, partition: TopicPartition, path: str, found
         schedule_flush=lambda log: None,
         syncs_appends=False,
     )
-    point = LoadPoint(is_clean=False, recovery_point=0, log_start_offset=0)
     names = filesystem.list(path)
     log: JafkaTopicLog | PartitionLog
     if file_offsets(names, JAFKA_SUFFIX) and not file_offsets(names, LOG_SUFFIX):
-        log = JafkaTopicLog(context, partition, path, LogConfig(), JafkaLogSettings(), is_clean=False)
+        log = JafkaTopicLog(context, partition, path, LogConfig(), JafkaLogSettings(), Shutdown.UNKNOWN)
     else:
-        log = load_log(context, partition, path, LogConfig(), point, _NEVER_MS)
+        log = load_log(context, partition, path, LogConfig(), LoadPoint(LastRun(Shutdown.UNKNOWN)), _NEVER_MS)
     work = log.begin_flush()
     work.run()
     log.end_flush(work, None)

@@ -19,8 +19,8 @@ from ottla.storage.jafka.index import indexed_end
 from ottla.storage.jafka.scan import invalid_ranges
 from ottla.storage.jafka.segment import find_starts, segment_path
 from ottla.storage.log.index import CorruptIndex, OffsetIndex, TimeIndex
+from ottla.storage.log.loading import LEADER_EPOCHS
 from ottla.storage.log.producer_state import CorruptSnapshot, decode_snapshot
-from ottla.storage.log.recovery import LEADER_EPOCHS
 from ottla.storage.log.scan import NO_FOLLOWING, Invalid, SegmentScanner
 from ottla.storage.log.segment import (
     LOG_SUFFIX,

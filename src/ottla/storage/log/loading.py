@@ -1,0 +1,181 @@
+"""A log that is being loaded, and recovery's first pass, which finds its files."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from ottla.config.log_config import LogConfig
+from ottla.health import Problem, ProblemKind
+from ottla.model import TopicPartition
+from ottla.storage.flush.failure_marker import rewrite_unflushed
+from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.files import is_out_of_space
+from ottla.storage.log.context import LogContext
+from ottla.storage.log.corruption import CorruptLog, mark_corrupt, read_marked_offset
+from ottla.storage.log.crash import LastRun
+from ottla.storage.log.index import CorruptIndex
+from ottla.storage.log.leader_epochs import LeaderEpochs
+from ottla.storage.log.producer_state import ProducerStates
+from ottla.storage.log.segment import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, TXN_INDEX_SUFFIX, Segment, format_offset
+from ottla.storage.log.swap import finish_swaps
+
+LEADER_EPOCHS: Final = "leader-epoch-checkpoint"
+
+_log = logging.getLogger(__name__)
+
+
+class LoadPoint(NamedTuple):
+    """What is known about a log before its directory is read."""
+
+    last_run: LastRun
+    recovery_point: int = 0
+    log_start_offset: int = 0
+    acknowledged_offset: int = 0
+    """Like the recovery point, a lower bound on the durable records, but their indexes may be out of date."""
+
+
+class LoadingLog:
+    """The state that the passes of `recovery` share. All methods that touch files raise `OSError`."""
+
+    def __init__(
+        self,
+        context: LogContext,
+        open_files: OpenFiles,
+        partition: TopicPartition,
+        directory: str,
+        config: LogConfig,
+        point: LoadPoint,
+        producers: ProducerStates,
+    ) -> None:
+        self.context = context
+        self.filesystem = context.filesystem
+        self._open_files = open_files
+        self.partition = partition
+        self.directory = directory
+        self.config = config
+
+        self.last_run = point.last_run
+        self.recovery_point = point.recovery_point
+        self.durable_offset = max(point.recovery_point, point.acknowledged_offset)
+        self.log_start_offset = point.log_start_offset
+
+        self.names: set[str] = set()
+        """The directory's files, as found."""
+        self.segments: list[Segment] = []
+        self.producers = producers
+        self.epochs = LeaderEpochs(context.filesystem, f"{directory}/{LEADER_EPOCHS}")
+
+        self.corrupt_txn_indexes: list[Segment] = []
+        self.has_lost_segment = False
+        """True if a segment between two others is known to be missing."""
+        self.has_unwritten_epochs = False
+        self.truncated_bytes = 0
+
+    def slot_of(self, offset: int) -> int:
+        """Return the index of the segment that contains an offset."""
+        slot = 0
+        while slot + 1 < len(self.segments) and self.segments[slot + 1].base_offset <= offset:
+            slot += 1
+        return slot
+
+    def has_file(self, base_offset: int, suffix: str) -> bool:
+        return f"{format_offset(base_offset)}{suffix}" in self.names
+
+    def path(self, base_offset: int, suffix: str) -> str:
+        return f"{self.directory}/{format_offset(base_offset)}{suffix}"
+
+    def remove_file(self, base_offset: int, suffix: str) -> None:
+        self.filesystem.remove(self.path(base_offset, suffix))
+        self.names.discard(f"{format_offset(base_offset)}{suffix}")
+
+    def new_segment(self, base_offset: int) -> Segment:
+        segment = Segment(self.filesystem, self._open_files, self.directory, base_offset, self.config)
+        segment.created_ms = self.context.clock.wall_ms()
+        return segment
+
+    def remove_segments(self, segments: list[Segment]) -> None:
+        """Delete the files of these segments."""
+        for segment in segments:
+            segment.retire()
+            for path in segment.paths():
+                self.filesystem.remove(path)
+
+    def write_epochs(self, write: Callable[[], None]) -> None:
+        """Run a change to the leader epochs. On a full disk, a later flush writes their file."""
+        if not write_if_space(write):
+            self.has_unwritten_epochs = True
+
+    def corrupt(self, problem: str) -> CorruptLog:
+        """Mark the log as corrupt, and return the error to raise."""
+        return mark_corrupt(self.filesystem, self.directory, problem, self.durable_offset)
+
+
+def write_if_space(write: Callable[[], None]) -> bool:
+    """Write a derived file that can also stay in memory. A log must open on a full disk, or retention cannot run."""
+    try:
+        write()
+    except OSError as error:
+        if not is_out_of_space(error):
+            raise
+        return False
+    return True
+
+
+def find_files(log: LoadingLog) -> None:
+    """Finish interrupted swaps, obey the flag files, and attach the segments with their transaction indexes."""
+    log.names = finish_swaps(log.filesystem, log.directory)
+    log.last_run = log.last_run.with_flag_files(log.names.__contains__)
+    bases = file_offsets(log.names, LOG_SUFFIX)
+    _remove_orphaned_indexes(log, bases)
+    if log.last_run.had_failed_fsync:
+        rewrite_unflushed(log.filesystem, log.directory, [(base, log.path(base, LOG_SUFFIX)) for base in bases])
+    _attach_segments(log, bases)
+    if log.last_run.was_corrupt:
+        log.durable_offset = max(log.durable_offset, read_marked_offset(log.filesystem, log.directory))
+        log.recovery_point = 0
+
+
+def _remove_orphaned_indexes(log: LoadingLog, bases: list[int]) -> None:
+    """Report and delete indexes without a segment, which an incomplete copy or interrupted deletion leaves."""
+    for base_offset in sorted(set(file_offsets(log.names, OFFSET_INDEX_SUFFIX)).difference(bases)):
+        segment = log.new_segment(base_offset)
+        message = f"{segment.file.path} is missing; its records are lost unless it was being deleted"
+        is_inside = bool(bases) and bases[0] < base_offset < bases[-1]
+        log.has_lost_segment |= is_inside
+        if is_inside and base_offset < log.durable_offset and not log.config.is_compacted:
+            log.context.health.report(Problem(ProblemKind.DATA_LOSS, log.partition, message), _log)
+        else:
+            _log.warning("%s", message)
+        log.remove_segments([segment])
+
+
+def _attach_segments(log: LoadingLog, bases: list[int]) -> None:
+    for base_offset in bases:
+        segment = log.new_segment(base_offset)
+        segment.attach(log.filesystem.size(segment.file.path))
+        if log.has_file(base_offset, TXN_INDEX_SUFFIX):
+            _load_txn_index(log, segment)
+        log.segments.append(segment)
+    for segment, following in pairwise(log.segments):
+        segment.next_offset = following.base_offset
+        if any(aborted.last_offset >= segment.next_offset for aborted in segment.txn_index):
+            _distrust_txn_index(log, segment, f"{segment.txn_index.path} belongs to another segment")
+
+
+def _load_txn_index(log: LoadingLog, segment: Segment) -> None:
+    try:
+        segment.txn_index.load()
+    except CorruptIndex as error:
+        _distrust_txn_index(log, segment, str(error))
+    else:
+        if segment.txn_index.is_short:
+            _distrust_txn_index(log, segment, f"{segment.txn_index.path} is truncated")
+
+
+def _distrust_txn_index(log: LoadingLog, segment: Segment, problem: str) -> None:
+    _log.warning("%s; rebuilding it", problem)
+    log.corrupt_txn_indexes.append(segment)
