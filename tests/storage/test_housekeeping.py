@@ -302,3 +302,23 @@ def test_reconfiguring_all_partitions_reads_each_config_a_fixed_number_of_times(
         log.manager.configure(partition, CountingConfig())
     log.advance(0)
     assert len(reads) <= 3 * len(partitions)
+
+
+def test_an_undeletable_file_stays_reported_while_others_are_deleted():
+    log = SimulatedPartition(internal_segment_bytes=100, file_delete_delay_ms=0, properties=CHECK)
+    for _ in range(4):
+        log.append(b"value")
+    stuck = f"{log.directory}/{0:020}.log.deleted"
+    log.faults.fails = lambda call, path: call == "remove" and path == stuck
+    log.logs.delete_records(TP, 1)
+    log.advance(31)
+    log.advance(0.5)
+    assert log.problems() == {"deletion"}
+    log.logs.delete_records(TP, 2)
+    for _ in range(8):
+        log.advance(0.25)
+        assert log.problems() == {"deletion"}
+    assert list(log.files(".deleted")) == [stuck]
+    log.faults.fails = None
+    log.advance(1)
+    assert (log.problems(), log.files(".deleted")) == (set(), {})
