@@ -7,7 +7,7 @@ import pytest
 from ottla.config.alter import (
     AlteredResource,
     ConfigChange,
-    Operation,
+    ConfigOperation,
     alter_incrementally,
     check_resource,
     check_values,
@@ -26,7 +26,7 @@ ALL_BROKERS = AlteredResource(ResourceType.BROKER, "")
 def setting(
     resource: AlteredResource, name: str, value: str, current: dict[str, str] | None = None
 ) -> dict[str, str | None]:
-    changes = alter_incrementally(resource, current or {}, [ConfigChange(name, Operation.SET, value)])
+    changes = alter_incrementally(resource, current or {}, [ConfigChange(name, ConfigOperation.SET, value)])
     check_values(resource, current or {}, changes, BROKER)
     return changes
 
@@ -51,8 +51,8 @@ def test_a_topics_format_stays_what_it_was_made_with() -> None:
     assert setting(TOPIC, "ottla.format", "jafka", current) == {}
     assert replace_all(TOPIC, current, []) == {}
     for change in (
-        ConfigChange("ottla.format", Operation.SET, "kafka"),
-        ConfigChange("ottla.format", Operation.DELETE, None),
+        ConfigChange("ottla.format", ConfigOperation.SET, "kafka"),
+        ConfigChange("ottla.format", ConfigOperation.DELETE, None),
     ):
         changes = alter_incrementally(TOPIC, current, [change])
         with pytest.raises(InvalidConfig, match="cannot be changed"):
@@ -175,9 +175,9 @@ def test_taken(resource: AlteredResource, name: str, value: str) -> None:
 def test_lists_grow_from_and_shrink_to_what_is_set() -> None:
     current = {"leader.replication.throttled.replicas": "0:1,1:1"}
     name = "leader.replication.throttled.replicas"
-    grown = alter_incrementally(TOPIC, current, [ConfigChange(name, Operation.APPEND, "1:1, 2:1")])
+    grown = alter_incrementally(TOPIC, current, [ConfigChange(name, ConfigOperation.APPEND, "1:1, 2:1")])
     assert grown == {name: "0:1,1:1,2:1"}
-    shrunk = alter_incrementally(TOPIC, current, [ConfigChange(name, Operation.SUBTRACT, "0:1,9:9")])
+    shrunk = alter_incrementally(TOPIC, current, [ConfigChange(name, ConfigOperation.SUBTRACT, "0:1,9:9")])
     assert shrunk == {name: "1:1"}
 
 
@@ -191,9 +191,9 @@ def test_lists_grow_from_and_shrink_to_what_is_set() -> None:
         (AlteredResource(ResourceType.CLIENT_METRICS, "m"), "match"),
     ],
 )
-@pytest.mark.parametrize("operation", [Operation.APPEND, Operation.SUBTRACT])
+@pytest.mark.parametrize("operation", [ConfigOperation.APPEND, ConfigOperation.SUBTRACT])
 def test_what_is_no_list_of_a_topic_or_broker_does_not_grow(
-    resource: AlteredResource, name: str, operation: Operation
+    resource: AlteredResource, name: str, operation: ConfigOperation
 ) -> None:
     with pytest.raises(InvalidConfig):
         alter_incrementally(resource, {}, [ConfigChange(name, operation, "5")])

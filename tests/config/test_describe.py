@@ -5,9 +5,9 @@ from __future__ import annotations
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.broker_layers import BrokerLayers
 from ottla.config.describe import (
-    ConfigEntry,
     ConfigSource,
     ConfigSynonym,
+    DescribedSetting,
     describe_broker,
     describe_broker_default,
     describe_client_metrics,
@@ -26,7 +26,7 @@ def layers(
     return BrokerLayers(BrokerConfig.from_properties(static or {}), own or {}, cluster or {})
 
 
-def only(entries: list[ConfigEntry]) -> ConfigEntry:
+def only(entries: list[DescribedSetting]) -> DescribedSetting:
     (entry,) = entries
     return entry
 

@@ -16,7 +16,7 @@ import pytest
 from ottla.config.alter import (
     AlteredResource,
     ConfigChange,
-    Operation,
+    ConfigOperation,
     alter_incrementally,
     check_resource,
     check_values,
@@ -25,7 +25,7 @@ from ottla.config.alter import (
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.broker_layers import BrokerLayers
 from ottla.config.describe import (
-    ConfigEntry,
+    DescribedSetting,
     describe_broker,
     describe_broker_default,
     describe_client_metrics,
@@ -86,10 +86,10 @@ class Replay:
     ) -> dict[str, str | None]:
         if api == "AlterConfigs":
             return replace_all(resource, current, [(row["name"], row["value"]) for row in rows])
-        changes = [ConfigChange(row["name"], Operation(row["configOperation"]), row["value"]) for row in rows]
+        changes = [ConfigChange(row["name"], ConfigOperation(row["configOperation"]), row["value"]) for row in rows]
         return alter_incrementally(resource, current, changes)
 
-    def describe(self, row: Mapping[str, Any]) -> list[ConfigEntry]:
+    def describe(self, row: Mapping[str, Any]) -> list[DescribedSetting]:
         resource = check_resource(row["resourceType"], row["resourceName"], node_id=1)
         keys = row["configurationKeys"]
         if resource.type is ResourceType.BROKER:
@@ -102,7 +102,7 @@ class Replay:
         return describe(LAYERS, self.configs.get(resource, {}), keys)
 
 
-def as_row(entry: ConfigEntry, expected: Mapping[str, Any], with_synonyms: bool) -> dict[str, Any]:
+def as_row(entry: DescribedSetting, expected: Mapping[str, Any], with_synonyms: bool) -> dict[str, Any]:
     row = {
         "name": entry.name,
         "value": entry.value,

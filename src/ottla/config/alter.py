@@ -28,7 +28,7 @@ from ottla.errors import InvalidConfig, InvalidRequest
 _NODE_ID: Final = r"[+-]?[0-9]{1,10}"
 
 
-class Operation(IntEnum):
+class ConfigOperation(IntEnum):
     """An operation on one setting (KIP-339)."""
 
     SET = 0
@@ -41,7 +41,7 @@ class ConfigChange(NamedTuple):
     """One requested change. `value` is ignored for DELETE."""
 
     name: str
-    operation: Operation
+    operation: ConfigOperation
     value: str | None
 
 
@@ -73,7 +73,7 @@ def alter_incrementally(
     """
     _check_names(resource, [change.name for change in changes])
     for change in changes:
-        if change.value is None and change.operation is not Operation.DELETE:
+        if change.value is None and change.operation is not ConfigOperation.DELETE:
             raise InvalidRequest(f"{change.name} needs a value")
     result = {change.name: _apply(resource.type, change, current.get(change.name)) for change in changes}
     if resource.type is ResourceType.BROKER:
@@ -144,21 +144,21 @@ def _list_setting(resource_type: ResourceType, name: str) -> Setting | None:
 
 
 def _apply(resource_type: ResourceType, change: ConfigChange, old: str | None) -> str | None:
-    if change.operation is Operation.SET:
+    if change.operation is ConfigOperation.SET:
         return change.value
-    if change.operation is Operation.DELETE:
+    if change.operation is ConfigOperation.DELETE:
         return None
     setting = _list_setting(resource_type, change.name)
     if setting is None:
-        verb = "append to" if change.operation is Operation.APPEND else "subtract from"
+        verb = "append to" if change.operation is ConfigOperation.APPEND else "subtract from"
         raise InvalidConfig(f"cannot {verb} {change.name}: it is not a list")
     # For an unset list Kafka starts from its default, ignoring the broker's synonyms.
     text = old if old is not None else setting.format(setting.effective_default)
     parts = _parts(text or "")
     for part in _parts(change.value or ""):
-        if change.operation is Operation.APPEND and part not in parts:
+        if change.operation is ConfigOperation.APPEND and part not in parts:
             parts.append(part)
-        elif change.operation is Operation.SUBTRACT and part in parts:
+        elif change.operation is ConfigOperation.SUBTRACT and part in parts:
             parts.remove(part)
     return ",".join(parts)
 

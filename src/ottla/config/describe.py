@@ -47,7 +47,7 @@ class ConfigSynonym(NamedTuple):
     source: ConfigSource
 
 
-class ConfigEntry(NamedTuple):
+class DescribedSetting(NamedTuple):
     """One described setting. `value` is None where none is set or it is secret."""
 
     name: str
@@ -62,14 +62,14 @@ class ConfigEntry(NamedTuple):
 
 def describe_topic(
     layers: BrokerLayers, overrides: Mapping[str, str], keys: Collection[str] | None = None
-) -> list[ConfigEntry]:
+) -> list[DescribedSetting]:
     """Describe a topic with these overrides."""
     return _describe_scope(TOPIC_SETTINGS, ConfigSource.TOPIC, layers, overrides, keys)
 
 
-def describe_new_topic(layers: BrokerLayers, overrides: Mapping[str, str]) -> list[ConfigEntry]:
+def describe_new_topic(layers: BrokerLayers, overrides: Mapping[str, str]) -> list[DescribedSetting]:
     """Describe a topic for CreateTopics, which reports the source of even a lower-precedence synonym."""
-    entries: list[ConfigEntry] = []
+    entries: list[DescribedSetting] = []
     for entry in describe_topic(layers, overrides):
         inherited = next(_broker_synonyms(TOPIC_SETTINGS[entry.name].synonyms, layers), None)
         source = entry.source if inherited is None or entry.source is not ConfigSource.DEFAULT else inherited.source
@@ -79,21 +79,21 @@ def describe_new_topic(layers: BrokerLayers, overrides: Mapping[str, str]) -> li
 
 def describe_group(
     layers: BrokerLayers, overrides: Mapping[str, str], keys: Collection[str] | None = None
-) -> list[ConfigEntry]:
+) -> list[DescribedSetting]:
     """Describe a group, which need not exist."""
     return _describe_scope(GROUP_SETTINGS, ConfigSource.GROUP, layers, overrides, keys)
 
 
 def describe_client_metrics(
     layers: BrokerLayers, overrides: Mapping[str, str], keys: Collection[str] | None = None
-) -> list[ConfigEntry]:
+) -> list[DescribedSetting]:
     """Describe a client metrics subscription, which need not exist."""
     return _describe_scope(CLIENT_METRICS_SETTINGS, ConfigSource.CLIENT_METRICS, layers, overrides, keys)
 
 
-def describe_broker(layers: BrokerLayers, keys: Collection[str] | None = None) -> list[ConfigEntry]:
+def describe_broker(layers: BrokerLayers, keys: Collection[str] | None = None) -> list[DescribedSetting]:
     """Describe every broker setting, and any unknown keys that are set, without their values."""
-    entries: list[ConfigEntry] = []
+    entries: list[DescribedSetting] = []
     for name, setting in BROKER_SETTINGS.items():
         if keys and name not in keys:
             continue
@@ -110,9 +110,9 @@ def describe_broker(layers: BrokerLayers, keys: Collection[str] | None = None) -
     return entries
 
 
-def describe_broker_default(layers: BrokerLayers, keys: Collection[str] | None = None) -> list[ConfigEntry]:
+def describe_broker_default(layers: BrokerLayers, keys: Collection[str] | None = None) -> list[DescribedSetting]:
     """Describe the dynamic cluster-wide settings."""
-    entries: list[ConfigEntry] = []
+    entries: list[DescribedSetting] = []
     for name, text in layers.for_all_brokers.items():
         if keys and name not in keys:
             continue
@@ -123,7 +123,7 @@ def describe_broker_default(layers: BrokerLayers, keys: Collection[str] | None =
     return entries
 
 
-def documented(entries: Iterable[ConfigEntry], scope: Scope) -> list[ConfigEntry]:
+def documented(entries: Iterable[DescribedSetting], scope: Scope) -> list[DescribedSetting]:
     """Add each setting's documentation."""
     from ottla.config.documentation import sentence  # not needed at startup
 
@@ -136,8 +136,8 @@ def _describe_scope(
     layers: BrokerLayers,
     overrides: Mapping[str, str],
     keys: Collection[str] | None,
-) -> list[ConfigEntry]:
-    entries: list[ConfigEntry] = []
+) -> list[DescribedSetting]:
+    entries: list[DescribedSetting] = []
     for name, setting in table.items():
         if (keys and name not in keys) or (setting.internal and name not in overrides):
             continue
@@ -150,7 +150,7 @@ def _describe_scope(
             synonyms += _own_default(setting)
         value = synonyms[0].value if name in overrides else _in_unit(setting, inherited)
         entries.append(
-            ConfigEntry(
+            DescribedSetting(
                 name,
                 value,
                 synonyms[0].source if synonyms else ConfigSource.DEFAULT,
@@ -227,7 +227,7 @@ def _in_unit(setting: Setting, inherited: Sequence[ConfigSynonym]) -> str | None
     return nearest.value
 
 
-def _broker_entry(setting: Setting, layers: BrokerLayers) -> ConfigEntry:
+def _broker_entry(setting: Setting, layers: BrokerLayers) -> DescribedSetting:
     name = setting.name
     synonyms = _from_name(name, list(_broker_synonyms(setting.synonyms or (Synonym(name),), layers)))
     if synonyms:
@@ -235,7 +235,7 @@ def _broker_entry(setting: Setting, layers: BrokerLayers) -> ConfigEntry:
     return _entry(name, setting, None, ConfigSource.DEFAULT, synonyms)
 
 
-def _listener_entry(name: str, general: Setting, layers: BrokerLayers) -> ConfigEntry:
+def _listener_entry(name: str, general: Setting, layers: BrokerLayers) -> DescribedSetting:
     """Describe a per-listener setting, with the general one as synonym. It is shown read-only, as in Kafka."""
     synonyms = list(_broker_synonyms((Synonym(name), *(general.synonyms or (Synonym(general.name),))), layers))
     first = synonyms[0]
@@ -246,7 +246,7 @@ def _set_names(layers: BrokerLayers) -> dict[str, None]:
     return dict.fromkeys((*layers.for_this_broker, *layers.for_all_brokers, *layers.broker.raw))
 
 
-def _dynamic_only_entry(name: str, layers: BrokerLayers) -> ConfigEntry:
+def _dynamic_only_entry(name: str, layers: BrokerLayers) -> DescribedSetting:
     """Describe a dynamic-only key, or an unknown one, whose value is hidden in case it is a secret."""
     setting = DYNAMIC_ONLY_SETTINGS.get(name)
     sources = (
@@ -268,8 +268,8 @@ def _entry(
     value: str | None,
     source: ConfigSource,
     synonyms: Sequence[ConfigSynonym],
-) -> ConfigEntry:
-    return ConfigEntry(
+) -> DescribedSetting:
+    return DescribedSetting(
         name,
         value,
         source,

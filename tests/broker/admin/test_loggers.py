@@ -10,10 +10,10 @@ import pytest
 
 from ottla.broker.admin.loggers import ALIASES, MODULES, alter_logger_resources, alter_loggers, describe_loggers
 from ottla.broker.metadata.alter_configs import ConfigAlteration
-from ottla.config.alter import Operation
+from ottla.config.alter import ConfigOperation
 from ottla.errors import InvalidConfig, InvalidRequest, KafkaError
 
-SET, DELETE, APPEND, SUBTRACT = Operation
+SET, DELETE, APPEND, SUBTRACT = ConfigOperation
 LOGGER = 8
 NAME = "ottla.broker.broker"
 LATE = "ottla.storage.cleanup.cleaner"

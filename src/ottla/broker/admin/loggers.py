@@ -11,8 +11,8 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
 from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration
-from ottla.config.alter import Operation, check_resource
-from ottla.config.describe import UNKNOWN_TYPE, ConfigEntry, ConfigSource
+from ottla.config.alter import ConfigOperation, check_resource
+from ottla.config.describe import UNKNOWN_TYPE, ConfigSource, DescribedSetting
 from ottla.errors import InvalidConfig, InvalidRequest, KafkaError
 
 ROOT: Final = "root"
@@ -143,10 +143,10 @@ LEVELS: Final = {"TRACE": 5, "DEBUG": 10, "INFO": 20, "WARN": 30, "ERROR": 40, "
 """Kafka's names of levels, lowest first, and Python's numbers for them."""
 
 
-def describe_loggers(keys: Collection[str] | None = None) -> list[ConfigEntry]:
+def describe_loggers(keys: Collection[str] | None = None) -> list[DescribedSetting]:
     """Describe the effective level of every logger, or of those in `keys`."""
     return [
-        ConfigEntry(
+        DescribedSetting(
             name,
             _level_name(_logger(name).getEffectiveLevel()),
             ConfigSource.DYNAMIC_BROKER_LOGGER,
@@ -189,7 +189,7 @@ def alter_loggers(changes: Sequence[tuple[str, int, str | None]], *, validate_on
     if len(set(names)) != len(names):
         raise InvalidRequest("a logger appears twice in the request")
     for name, operation, value in changes:
-        if value is None and operation != Operation.DELETE:
+        if value is None and operation != ConfigOperation.DELETE:
             raise InvalidRequest(f"{name} needs a level")
     existing = {*_names(), *ALIASES}
     levels = [(name, _new_level(name, operation, value, existing)) for name, operation, value in changes]
@@ -199,11 +199,11 @@ def alter_loggers(changes: Sequence[tuple[str, int, str | None]], *, validate_on
 
 
 def _new_level(name: str, operation: int, value: str | None, existing: Collection[str]) -> int:
-    if operation not in (Operation.SET, Operation.DELETE):
+    if operation not in (ConfigOperation.SET, ConfigOperation.DELETE):
         raise InvalidRequest(f"the level of {name} supports only SET and DELETE")
     if name not in existing:
         raise InvalidConfig(f"there is no logger {name!r}")
-    if operation == Operation.DELETE:
+    if operation == ConfigOperation.DELETE:
         if name == ROOT:
             raise InvalidRequest("the root logger's level cannot be deleted")
         return logging.NOTSET

@@ -19,7 +19,7 @@ from ottla.broker.metadata.topic_names import check_topic_name
 from ottla.config.alter import (
     AlteredResource,
     ConfigChange,
-    Operation,
+    ConfigOperation,
     alter_incrementally,
     check_resource,
     check_values,
@@ -30,7 +30,7 @@ from ottla.config.broker_config import BrokerConfig, ConfigError
 from ottla.config.resource_type import ResourceType
 from ottla.errors import InvalidConfig, InvalidRequest, KafkaError, UnknownTopicOrPartition
 
-_OPERATIONS: Final = frozenset(Operation)
+_OPERATIONS: Final = frozenset(ConfigOperation)
 
 
 class ConfigAlteration(NamedTuple):
@@ -113,7 +113,7 @@ def _changed_values(
     for key, operation, value in alteration.changes:
         if operation not in _OPERATIONS:
             raise InvalidRequest(f"{key}: unknown operation {operation}.")
-        changes.append(ConfigChange(key, Operation(operation), value))
+        changes.append(ConfigChange(key, ConfigOperation(operation), value))
     return alter_incrementally(resource, current, changes)
 
 

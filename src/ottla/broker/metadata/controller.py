@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from ottla.broker.metadata.create_partitions import CreatePartitionsResults, GrownTopic
     from ottla.broker.metadata.delete_topics import DeletedTopic, TopicReference
     from ottla.broker.metadata.reassign_partitions import ReassignmentResults, RequestedReassignment
-    from ottla.config.describe import ConfigEntry
+    from ottla.config.describe import DescribedSetting
 
 
 MANY_PARTITIONS: Final = 128
@@ -255,7 +255,7 @@ class MetadataController(ABC):
         except KafkaError as error:
             return Committed({name: error}, None)
 
-    def describe_topic_configs(self, overrides: Mapping[str, str]) -> list[ConfigEntry]:
+    def describe_topic_configs(self, overrides: Mapping[str, str]) -> list[DescribedSetting]:
         """Return the configs, with their sources, of a new topic with these overrides."""
         from ottla.config.describe import describe_new_topic
 

@@ -118,14 +118,14 @@ def altered_quotas(alterations: Sequence[QuotaAlteration], results: QuotaResults
 
 
 def altered_configs(alterations: Sequence[ConfigAlteration], errors: AlterConfigsResults) -> Entries:
-    from ottla.config.alter import Operation
+    from ottla.config.alter import ConfigOperation
 
     for one in (one for one, error in zip(alterations, errors, strict=True) if error is None):
         resource = {"resource": f"{ResourceType(one.resource_type).name}:{one.name}"}
         if one.replaces:
             yield AuditEntry("all settings replaced", resource)
         for key, code, value in one.changes:
-            operation = Operation.SET if one.replaces else Operation(code)
+            operation = ConfigOperation.SET if one.replaces else ConfigOperation(code)
             fields = {"setting": key, "operation": operation.name, "value": _shown(one.resource_type, key, value)}
             yield AuditEntry("setting changed", resource | fields)
 

@@ -7,7 +7,7 @@ from functools import partial
 
 from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.broker.runtime.time_slices import Steps
-from ottla.config.alter import Operation
+from ottla.config.alter import ConfigOperation
 from ottla.dialects.kafka.handlers.config_changes import alter, error_message
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import KafkaError
@@ -23,7 +23,7 @@ def handle(request: AlterConfigsRequest, context: RequestContext) -> Steps[Settl
         ConfigAlteration(
             resource.resource_type,
             resource.resource_name,
-            [(config.name, Operation.SET, config.value) for config in resource.configs],
+            [(config.name, ConfigOperation.SET, config.value) for config in resource.configs],
             replaces=True,
         )
         for resource in request.resources

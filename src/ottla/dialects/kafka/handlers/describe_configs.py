@@ -17,8 +17,8 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.config.alter import check_resource
 from ottla.config.describe import (
     UNKNOWN_TYPE,
-    ConfigEntry,
     ConfigSource,
+    DescribedSetting,
     describe_broker,
     describe_broker_default,
     describe_client_metrics,
@@ -91,7 +91,7 @@ def _result(
     )
 
 
-def _row(entry: ConfigEntry, request: DescribeConfigsRequest) -> DescribeConfigsResourceResult:
+def _row(entry: DescribedSetting, request: DescribeConfigsRequest) -> DescribeConfigsResourceResult:
     synonyms = entry.synonyms if request.include_synonyms else ()
     return DescribeConfigsResourceResult(
         name=entry.name,
@@ -105,7 +105,7 @@ def _row(entry: ConfigEntry, request: DescribeConfigsRequest) -> DescribeConfigs
     )
 
 
-def _topic(resource: DescribeConfigsResource, broker: Broker) -> list[ConfigEntry]:
+def _topic(resource: DescribeConfigsResource, broker: Broker) -> list[DescribedSetting]:
     check_topic_name(resource.resource_name)
     topic = broker.image.topic(resource.resource_name)
     if topic is None:
@@ -113,7 +113,7 @@ def _topic(resource: DescribeConfigsResource, broker: Broker) -> list[ConfigEntr
     return describe_topic(broker.metadata.settings.layers, topic.configs, resource.configuration_keys)
 
 
-def _broker(resource: DescribeConfigsResource, broker: Broker) -> list[ConfigEntry]:
+def _broker(resource: DescribeConfigsResource, broker: Broker) -> list[DescribedSetting]:
     layers = broker.metadata.settings.layers
     if not resource.resource_name:
         return describe_broker_default(layers, resource.configuration_keys)
@@ -122,7 +122,7 @@ def _broker(resource: DescribeConfigsResource, broker: Broker) -> list[ConfigEnt
     if OUTAGES_ENTRY in (resource.configuration_keys or ()):
         outages = ". ".join(broker.health.outages())
         entries.append(
-            ConfigEntry(
+            DescribedSetting(
                 OUTAGES_ENTRY,
                 outages,
                 ConfigSource.DEFAULT,
@@ -135,17 +135,17 @@ def _broker(resource: DescribeConfigsResource, broker: Broker) -> list[ConfigEnt
     return entries
 
 
-def _loggers(resource: DescribeConfigsResource, broker: Broker) -> list[ConfigEntry]:
+def _loggers(resource: DescribeConfigsResource, broker: Broker) -> list[DescribedSetting]:
     check_resource(resource.resource_type, resource.resource_name, broker.node_id)
     return describe_loggers(resource.configuration_keys)
 
 
-def _client_metrics(resource: DescribeConfigsResource, broker: Broker) -> list[ConfigEntry]:
+def _client_metrics(resource: DescribeConfigsResource, broker: Broker) -> list[DescribedSetting]:
     overrides = _named_overrides(ResourceType.CLIENT_METRICS, resource, broker)
     return describe_client_metrics(broker.metadata.settings.layers, overrides, resource.configuration_keys)
 
 
-def _group(resource: DescribeConfigsResource, broker: Broker) -> list[ConfigEntry]:
+def _group(resource: DescribeConfigsResource, broker: Broker) -> list[DescribedSetting]:
     overrides = _named_overrides(ResourceType.GROUP, resource, broker)
     return describe_group(broker.metadata.settings.layers, overrides, resource.configuration_keys)
 
@@ -158,7 +158,7 @@ def _named_overrides(
     return broker.image.configs(resource_type, resource.resource_name)
 
 
-_DESCRIBERS: Final[Mapping[ResourceType, Callable[[DescribeConfigsResource, Broker], list[ConfigEntry]]]] = {
+_DESCRIBERS: Final[Mapping[ResourceType, Callable[[DescribeConfigsResource, Broker], list[DescribedSetting]]]] = {
     ResourceType.TOPIC: _topic,
     ResourceType.BROKER: _broker,
     ResourceType.BROKER_LOGGER: _loggers,
