@@ -458,6 +458,18 @@ class Cluster:
         await self.load_topics(unique)
         return [await self.topic(name, patience_ms) for name in unique]
 
+    async def require_partitions(self, partitions: Sequence[TopicPartition]) -> None:
+        """Raise `UnknownTopicOrPartition` unless all of them exist."""
+        names = [partition.topic for partition in partitions]
+        await self.require_topics(names)
+        if any(partition.partition >= len(self.topics[partition.topic].partitions) for partition in partitions):
+            await self.refresh()  # the topic may have grown
+            await self.require_topics(names)
+        for partition in partitions:
+            count = len(self.topics[partition.topic].partitions)
+            if not 0 <= partition.partition < count:
+                raise UnknownTopicOrPartition(f"{partition} does not exist; the topic has {count} partitions")
+
     async def load_topics(self, names: Iterable[str]) -> None:
         """Fetch the topics that are not cached. Concurrent calls share a request.
 

@@ -59,6 +59,19 @@ async def list_offsets(
     return await call_leaders(cluster, timestamps_ms, request, deadline)
 
 
+async def require_offsets(
+    cluster: Cluster, timestamps_ms: Mapping[TopicPartition, int], isolation_level: IsolationLevel
+) -> dict[TopicPartition, OffsetAndTimestamp]:
+    """Look up offsets, and raise the first error of a topic or partition."""
+    await cluster.require_topics(partition.topic for partition in timestamps_ms)
+    found: dict[TopicPartition, OffsetAndTimestamp] = {}
+    for partition, result in (await list_offsets(cluster, timestamps_ms, isolation_level)).items():
+        if isinstance(result, KafkaError):
+            raise result
+        found[partition] = result
+    return found
+
+
 async def available_offsets(
     cluster: Cluster,
     partitions: Iterable[TopicPartition],

@@ -70,7 +70,7 @@ def test_loans_stay_small_for_slow_work_that_keeps_their_timer_from_running(monk
         async with Consumer(BOOTSTRAP, auto_offset_reset="earliest") as consumer:
             await consumer.assign([T0])
             for _ in range(3):
-                *_, lent = await async_consumer.borrow_records(consumer, None, None, prepares=True)
+                *_, lent = await async_consumer.poller_of(consumer).borrow(None, None, prepares=True)
                 assert lent.size == 8
                 lent.rows.clear()
 
@@ -131,7 +131,7 @@ def test_a_forked_child_gets_no_lent_record(consumer):
 
 
 def test_an_asyncio_loop_over_buffered_records_lets_other_tasks_run(monkeypatch):
-    monkeypatch.setattr(async_consumer, "YIELD_SECONDS", 0)
+    monkeypatch.setattr("ottla.client.consumer.poller.YIELD_SECONDS", 0)
     cluster = ScriptedCluster()
     cluster.fill(0, b"a", b"b")
 

@@ -20,8 +20,8 @@ PLANTED_IN_CLIENT = {
     # Positions and commits
     "exit_commits_unfinished_work": Planted(
         CONSUMER,
-        "self._unread_unfinished(error)",
-        "self._unread_unfinished(None if type(error) is SystemExit else error)",
+        "self._poller.unread_unfinished(error)",
+        "self._poller.unread_unfinished(None if type(error) is SystemExit else error)",
     ),
     "signal_handler_commits_unfinished_work": Planted(
         "client/consumer/unfinished.py", "if task is asyncio.current_task():", "if True:"

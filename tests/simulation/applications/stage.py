@@ -73,7 +73,7 @@ class Stage:
         with ExitStack() as stack:
             for name in SHARE_MODULES:
                 stack.enter_context(patch(f"ottla.client.share.{name}.real_monotonic", loop.time))
-            stack.enter_context(patch("ottla.client.consumer.consumer.YIELD_SECONDS", math.inf))  # it uses real time
+            stack.enter_context(patch("ottla.client.consumer.poller.YIELD_SECONDS", math.inf))  # it uses real time
             stack.enter_context(patch.object(loop, "create_connection", self.network.create_connection))
             stack.enter_context(patch.object(logging.getLogger("ottla.client"), "handlers", [_ClientLog()]))
             stack.callback(random.setstate, random.getstate())

@@ -13,11 +13,11 @@ from __future__ import annotations
 import asyncio
 import sys
 from asyncio import current_task
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Self
 
 from ottla.client.arguments import (
     Partitions,
@@ -25,44 +25,31 @@ from ottla.client.arguments import (
     batch_limit,
     flatten_partitions,
     flatten_topics,
-    poll_timeout_ms,
     subscribed_topics,
 )
 from ottla.client.cluster import Cluster, ClusterSettings
-from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetcher import Fetcher, FetchSettings
-from ottla.client.consumer.loan import Loan
+from ottla.client.consumer.poller import Poller, check_position
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
 from ottla.client.consumer.subscription import PartitionState, Subscription
-from ottla.client.consumer.unfinished import has_task_finished
-from ottla.client.deserializing import Deserializers, Preparations, plain_deserializers
-from ottla.client.errors import ClientClosed, NotAssigned
+from ottla.client.deserializing import Preparations, plain_deserializers
+from ottla.client.errors import ClientClosed
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, with_metadata
-from ottla.client.list_offsets import OffsetAndTimestamp, OffsetResults, list_offsets
-from ottla.client.logs import client_logger
+from ottla.client.list_offsets import OffsetAndTimestamp, require_offsets
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.validation import checked_arguments, conform, hot_path
-from ottla.clock import Clock, SystemClock, real_monotonic
+from ottla.clock import Clock, SystemClock
 from ottla.config.offset_reset import NO_RESET, OffsetReset
-from ottla.errors import GroupIdNotFound, KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
+from ottla.errors import KafkaError, OffsetOutOfRange
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ZERO_TOPIC_ID, IsolationLevel, TopicPartition
 from ottla.records.reading import NO_LIMIT
 from ottla.times import check_timestamp
 
 if TYPE_CHECKING:
     from ottla.client.consumer.group_consumer import GroupConsumer
-
-_log = client_logger(__name__)
-
-T = TypeVar("T")
-Borrowed = tuple[ConsumerRecord, Deserializers | None, Loan | None]
-"""A raw record, its deserializers if they were prepared for it, and a loan of the records after it."""
-
-YIELD_SECONDS: Final = 0.02
-"""Polls yield this often. Else a loop that awaits nothing else would stop heartbeats until the buffer is empty."""
 
 
 @checked_arguments
@@ -109,20 +96,22 @@ class Consumer:
         self._buffer = FetchBuffer()
         self._fetcher = Fetcher(self._cluster, self._subscription, fetching, self._reset, self._buffer, on_retry)
         plain = plain_deserializers(key_deserializer, value_deserializer)
-        self._preparations = None if plain else Preparations(key_deserializer, value_deserializer, self._buffer.wake)
+        preparations = None if plain else Preparations(key_deserializer, value_deserializer, self._buffer.wake)
         key, value = plain or (None, None)
         self._collector = FetchCollector(
             self._buffer, kick=self._fetcher.on_drained, key_deserializer=key, value_deserializer=value
         )
         self._group_settings = GroupSettings(group_id=group) if isinstance(group, str) else group
-        self._group: GroupConsumer | None = None
-        self._is_closed = False
+        self._poller = Poller(
+            self._cluster,
+            self._subscription,
+            self._fetcher,
+            self._buffer,
+            self._collector,
+            preparations,
+            needs_positions=fetching.auto_offset_reset == NO_RESET,
+        )
         self._deferred_close: asyncio.Task[None] | None = None
-        self._backlog: Backlog | None = None
-        self._subscriber: asyncio.Task[Any] | None = None
-        self._reader: asyncio.Task[Any] | None = None
-        """The task that polled last."""
-        self._loop: asyncio.AbstractEventLoop | None = None
 
     # ---- lifecycle
 
@@ -144,14 +133,11 @@ class Consumer:
         listener is raised after the consumer has closed. Later offset lookups and commits reconnect.
         """
         self._cluster.check_loop()
-        self._unread_unfinished(sys.exception())
+        self._poller.unread_unfinished(sys.exception())
         await self._close()
 
     async def _close(self) -> None:
-        self._is_closed = True
-        if self._preparations is not None:
-            self._preparations.cancel()
-        self._buffer.wake()
+        self._poller.close()
         if self._group is not None and self._group.is_in_listener:
             self._deferred_close = self._deferred_close or asyncio.create_task(self._shut_down())
             return
@@ -171,7 +157,7 @@ class Consumer:
         self._cluster.reopen()
 
     def _check_open(self) -> None:
-        if self._is_closed:
+        if self._poller.is_closed:
             raise ClientClosed
         self._cluster.check_loop()
 
@@ -187,15 +173,8 @@ class Consumer:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self._cluster.check_loop()
-        self._unread_unfinished(error)
+        self._poller.unread_unfinished(error)
         await self._close()
-
-    def _unread_unfinished(self, error: BaseException | None, kept: Collection[TopicPartition] = ()) -> None:
-        """Before partitions are given up, keep the last result out of commits unless it has been processed."""
-        self._collector.recall()
-        if self._collector.last_returned is not None:
-            is_finished = error is None and has_task_finished(self._reader, self._subscriber)
-            settle_last(self, is_finished=is_finished, kept=kept)
 
     # ---- assignment
 
@@ -216,16 +195,9 @@ class Consumer:
         if self._group is not None and self._group.is_subscribed:
             raise ValueError("this consumer has subscribed; its group assigns its partitions")
         wanted = list(dict.fromkeys(partitions))
-        await self._know_topics(wanted)
-        if any(partition.partition >= len(self._cluster.topics[partition.topic].partitions) for partition in wanted):
-            await self._cluster.refresh()  # the topic may have grown
-            await self._know_topics(wanted)
-        for partition in wanted:
-            count = len(self._cluster.topics[partition.topic].partitions)
-            if not 0 <= partition.partition < count:
-                raise UnknownTopicOrPartition(f"{partition} does not exist; the topic has {count} partitions")
-        self._unread_unfinished(sys.exception(), kept=wanted)
-        self._subscriber = current_task()
+        await self._cluster.require_partitions(wanted)
+        self._poller.unread_unfinished(sys.exception(), kept=wanted)
+        self._poller.subscriber = current_task()
         if self._group_settings is not None:
             await self._require_group().assign_manually(wanted)
         else:
@@ -295,14 +267,14 @@ class Consumer:
         """
         self._check_open()
         group, names = self._require_group(), subscribed_topics(topics)
-        self._unread_unfinished(sys.exception())
-        self._subscriber = current_task()
+        self._poller.unread_unfinished(sys.exception())
+        self._poller.subscriber = current_task()
         await group.subscribe(names, pattern, listener or RebalanceListener())
 
     async def unsubscribe(self) -> None:
         """Auto-commit as `close` does, leave the group and drop all partitions. Pending polls raise `NotAssigned`."""
         self._cluster.check_loop()
-        self._unread_unfinished(sys.exception())
+        self._poller.unread_unfinished(sys.exception())
         if self._group is not None:
             await self._group.unsubscribe()
         if self._group is None or not self._group.is_subscribed:
@@ -371,15 +343,19 @@ class Consumer:
         wanted = flatten_partitions(partitions)
         return await self._require_group().committed(wanted) if wanted or not partitions else {}
 
+    @property
+    def _group(self) -> GroupConsumer | None:
+        return self._poller.group
+
     def _require_group(self) -> GroupConsumer:
-        if self._group is None:
+        if self._poller.group is None:
             if self._group_settings is None:
                 raise ValueError("this consumer has no group; give it one: Consumer(..., group=...)")
             from ottla.client.consumer.group_consumer import (
                 GroupConsumer,  # imported lazily: many consumers have no group
             )
 
-            self._group = GroupConsumer(
+            self._poller.group = GroupConsumer(
                 self._cluster,
                 self._group_settings,
                 self._subscription,
@@ -388,7 +364,7 @@ class Consumer:
                 wake=self._buffer.wake,
                 reset=self._reset,
             )
-        return self._group
+        return self._poller.group
 
     # ---- positions
 
@@ -478,7 +454,7 @@ class Consumer:
         """
         self._collector.recall()
         while not (state := self._subscription.state(partition)).has_position:
-            _check_position(state)
+            check_position(state)
             self._check_open()
             self._fetcher.kick_soon()
             self._buffer.raise_error_of(partition)
@@ -547,18 +523,13 @@ class Consumer:
         """
         for partition, timestamp_ms in timestamps_ms.items():
             check_timestamp(f"the timestamp of {partition}", timestamp_ms)
-        await self._know_topics(timestamps_ms)
-        results = _or_raise(await list_offsets(self._cluster, timestamps_ms, self._settings.isolation_level))
+        results = await require_offsets(self._cluster, timestamps_ms, self._settings.isolation_level)
         return {partition: result if result.offset >= 0 else None for partition, result in results.items()}
 
     async def _offsets_at(self, partitions: Iterable[TopicPartition], timestamp_ms: int) -> dict[TopicPartition, int]:
         requested = dict.fromkeys(partitions, timestamp_ms)
-        await self._know_topics(requested)
-        results = _or_raise(await list_offsets(self._cluster, requested, self._settings.isolation_level))
+        results = await require_offsets(self._cluster, requested, self._settings.isolation_level)
         return {partition: result.offset for partition, result in results.items()}
-
-    async def _know_topics(self, partitions: Iterable[TopicPartition]) -> None:
-        await self._cluster.require_topics(partition.topic for partition in partitions)
 
     # ---- pausing and lag
 
@@ -649,7 +620,8 @@ class Consumer:
             KafkaError: A partition failed permanently or for `api_timeout_ms`. The consumer stays usable; after
                 `CorruptMessage`, seek past the batch.
         """
-        return await self._poll(partial(self._collector.take_batch, NO_LIMIT, batch_limit(max_records)), timeout_ms)
+        take = partial(self._collector.take_batch, NO_LIMIT, batch_limit(max_records))
+        return await self._poller.poll(take, timeout_ms)
 
     @hot_path
     async def next_record(self, timeout_ms: int | None = None, *, deserialize: bool = True) -> ConsumerRecord | None:
@@ -670,16 +642,17 @@ class Consumer:
         """
         if deserialize is not True:
             deserialize = conform("deserialize", deserialize, bool)
-        if deserialize and self._preparations is not None:
-            return await self._poll(self._take_deserialized, timeout_ms)
-        if current_task(self._loop) is not self._reader:
-            self._set_reader()
+        poller = self._poller
+        if deserialize and poller.preparations is not None:
+            return await poller.poll(poller.take_record, timeout_ms)
+        if current_task(poller.loop) is not poller.reader:
+            poller.set_reader()
         self._collector.last_returned = None
-        if not self._is_closed and (self._group is None or self._group.try_poll()):
+        if not poller.is_closed and (poller.group is None or poller.group.try_poll()):
             record = self._collector.take_without_yielding(deserialize)
             if record is not None:  # a buffered record needs no second coroutine
                 return record
-        return await self._poll(partial(self._collector.take_record, deserialize), timeout_ms)
+        return await poller.poll(partial(self._collector.take_record, deserialize), timeout_ms)
 
     def batches(self, *, max_records: int | None = None, until_end: bool = False) -> AsyncIterator[ConsumerBatch]:
         """Iterate over batches until the consumer is closed. Raises the errors of `next_batch`.
@@ -691,8 +664,8 @@ class Consumer:
         Returns:
             The iterator.
         """
-        limit = batch_limit(max_records)
-        return self._iterate(partial(self._collector.take_batch, max_records=limit), until_end=until_end)
+        take = partial(self._collector.take_batch, max_records=batch_limit(max_records))
+        return self._poller.iterate(take, self if until_end else None)
 
     def records(self, *, until_end: bool = False) -> AsyncIterator[ConsumerRecord]:
         """Iterate over records until the consumer is closed. Raises the errors of `next_record`.
@@ -704,128 +677,25 @@ class Consumer:
         Returns:
             The iterator.
         """
-        take = self._collector.take_record if self._preparations is None else self._take_deserialized
-        return self._iterate(lambda _: take(), until_end=True) if until_end else self
-
-    async def _iterate(self, take: Callable[[int], T | None], *, until_end: bool) -> AsyncIterator[T]:
-        backlog = open_backlog(self) if until_end else None
-        try:
-            while (result := await self._next(take, None, backlog)) is not None:
-                yield result
-        except ClientClosed:
-            if not self._is_closed:
-                raise
-        finally:
-            if backlog is not None:
-                backlog.close()
-
-    async def _next(self, take: Callable[[int], T | None], timeout_ms: int | None, backlog: Backlog | None) -> T | None:
-        """Poll, telling `take` the offset to stop at. At the end of a backlog, auto-commit and return None."""
-        if backlog is None:
-            return await self._poll(partial(take, NO_LIMIT), timeout_ms)
-        result = await backlog.next(take)
-        if result is None and self._group is not None and self._group.auto_commits:
-            await self.commit()
-        return result
-
-    async def _is_settled(self, partitions: Sequence[TopicPartition]) -> bool:
-        """Return whether the assignment is final for now, and each of `partitions` that still exists has an owner."""
-        from ottla.client.admin.groups import Groups  # imported lazily, like the group
-
-        if self._group is None or not self._group.is_subscribed:
-            return True
-        group_id, member_id = self._group.group_id, self._group.identity.member_id
-        if not member_id:
-            return False
-        group = (await Groups(self._cluster).describe([group_id]))[group_id]
-        if isinstance(group, GroupIdNotFound):
-            return False
-        if isinstance(group, KafkaError):
-            raise group
-        assignments = {member.member_id: set(member.assignment or ()) for member in group.members}
-        unowned = set(partitions).difference(*assignments.values())  # as between two cooperative rounds
-        return (
-            group.state == "Stable"
-            and assignments.get(member_id) == set(self._subscription.states)
-            and not any(self._cluster.leader_of(partition) is not None for partition in unowned)
-        )
+        return self._poller.iterate(lambda _: self._poller.take_record(), self) if until_end else self
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> ConsumerRecord:
         """Iterate over records until the consumer is closed. Raises the errors of `next_record`."""
-        if current_task(self._loop) is not self._reader:
-            self._set_reader()
+        poller = self._poller
+        if current_task(poller.loop) is not poller.reader:
+            poller.set_reader()
         self._collector.last_returned = None
-        if self._preparations is None and not self._is_closed and (self._group is None or self._group.try_poll()):
+        if poller.preparations is None and not poller.is_closed and (poller.group is None or poller.group.try_poll()):
             record = self._collector.take_without_yielding()
             if record is not None:  # as in `next_record`; a shared helper would cost a call per record
                 return record
-        take = self._collector.take_record if self._preparations is None else self._take_deserialized
-        record = await self._poll(take, None, ends_on_close=True)
+        record = await poller.poll(poller.take_record, None, ends_on_close=True)
         if record is None:
             raise StopAsyncIteration
         return record
-
-    def _set_reader(self) -> None:
-        self._cluster.check_loop()
-        self._loop = asyncio.get_running_loop()
-        self._reader = current_task(self._loop)
-
-    def _take_prepared(self) -> tuple[ConsumerRecord, Deserializers] | None:
-        assert self._preparations is not None
-        if self._preparations.is_waiting() or (row := self._collector.peek_record()) is None:
-            return None
-        functions = self._preparations.for_record(row.key, row.value, row.headers)
-        record = None if functions is None else self._collector.take_record(False)
-        return None if functions is None or record is None else (record, functions)
-
-    def _take_deserialized(self) -> ConsumerRecord | None:
-        taken = self._take_prepared()
-        return None if taken is None else self._collector.deserialize(taken[0], *taken[1])
-
-    def _take_with_loan(self, end: int, *, prepares: bool) -> Borrowed | None:
-        """Take a raw record, and lend those after it."""
-        self._collector.widen()
-        if self._preparations is not None and prepares:
-            record, functions = self._take_prepared() or (None, None)
-        else:
-            record, functions = self._collector.take_record(False), None
-        return None if record is None else (record, functions, self._collector.lend(end, self._preparations))
-
-    async def _poll(
-        self, take: Callable[[], T | None], timeout_ms: int | None, *, ends_on_close: bool = False
-    ) -> T | None:
-        """Wait until `take` has a result. Nothing is awaited after that, so cancellation cannot drop it."""
-        self._cluster.check_loop()
-        timeout_ms = poll_timeout_ms(timeout_ms)
-        self._collector.acknowledge()
-        deadline = None if timeout_ms is None else asyncio.get_running_loop().time() + timeout_ms / 1000
-        if (now := real_monotonic()) >= self._collector.yield_at:
-            self._collector.yield_at = now + YIELD_SECONDS
-            await asyncio.sleep(0)
-        has_time = True
-        while True:
-            group = self._group
-            if group is not None and not self._is_closed:
-                await group.at_poll()
-            if self._is_closed:
-                if ends_on_close:
-                    return None
-                raise ClientClosed
-            if (result := take()) is not None:
-                self._set_reader()
-                return result
-            if not has_time:
-                return None
-            for state in self._subscription.states.values() if self._settings.auto_offset_reset == NO_RESET else ():
-                if not state.is_paused:
-                    _check_position(state)
-            if not self._subscription.states and (group is None or not group.is_subscribed):
-                raise NotAssigned("nothing is assigned to this consumer; call subscribe, assign or assign_topics first")
-            change = self._buffer.wait_until(deadline)
-            has_time = await (change if group is None else group.wait(change))
 
 
 async def partitions_of_topics(consumer: Consumer, topics: Iterable[Topics]) -> list[TopicPartition]:
@@ -835,70 +705,14 @@ async def partitions_of_topics(consumer: Consumer, topics: Iterable[Topics]) -> 
     return [partition for topic in names for partition in await consumer.partitions_of(topic)]
 
 
-def open_backlog(consumer: Consumer, until_ms: int | None = None) -> Backlog:
-    """Begin to read up to the current ends, or up to a time. This closes an earlier backlog."""
-    if consumer._backlog is not None:
-        consumer._backlog.close()
-    consumer._backlog = Backlog(
-        consumer,
-        consumer._subscription,
-        consumer._collector,
-        poll=consumer._poll,
-        is_settled=consumer._is_settled,
-        until_ms=until_ms,
-    )
-    return consumer._backlog
-
-
-async def borrow_records(
-    consumer: Consumer, backlog: Backlog | None, timeout_ms: int | None, *, prepares: bool
-) -> Borrowed | None:
-    """Read a raw record for another thread, with a loan of those that follow it."""
-    return await consumer._next(partial(consumer._take_with_loan, prepares=prepares), timeout_ms, backlog)
-
-
-async def next_batch_of(
-    consumer: Consumer, backlog: Backlog | None, limit: int, timeout_ms: int | None
-) -> ConsumerBatch | None:
-    """Read a batch of at most `limit` records, from a backlog if one is given."""
-    return await consumer._next(partial(consumer._collector.take_batch, max_records=limit), timeout_ms, backlog)
-
-
-def settle_last(consumer: Consumer, *, is_finished: bool, kept: Collection[TopicPartition] = ()) -> None:
-    """Confirm or unread the last result, unless its partition is `kept`. For callers on other threads."""
-    collector = consumer._collector
-    collector.recall()
-    if collector.last_returned is not None and collector.last_returned[0].partition not in kept:
-        if not is_finished or _has_left_batch(consumer):
-            collector.unread_last()
-            consumer._fetcher.kick_soon()
-        collector.acknowledge()
-
-
-def _has_left_batch(consumer: Consumer) -> bool:
-    """Return whether the application has stopped in the middle of the last batch. Logs what that does to commits."""
-    last, records = consumer._collector.last_returned, consumer._collector.last_batch
-    if last is None or records is None or not records.unreached:
-        return False
-    state, seek_count, offset = last
-    if state.seek_count == seek_count and consumer._group is not None and consumer._group.auto_commits:
-        _log.warning(
-            "%s will be read again from offset %d, because a loop over its last batch ended %d records early",
-            state.partition,
-            offset,
-            records.unreached,
-        )
-    return True
+def poller_of(consumer: Consumer) -> Poller:
+    """Return the lower-level polls on which the blocking consumer and the command line build."""
+    return consumer._poller
 
 
 def hold_position(consumer: Consumer) -> None:
     """Keep the last record out of commits until the next poll. For callers that run deserializers themselves."""
     consumer._collector.hold_position()
-
-
-def _check_position(state: PartitionState) -> None:
-    if state.reset_timestamp_ms is None and not state.has_position:
-        raise OffsetOutOfRange(f"{state.partition} has no offset to start at and auto_offset_reset is none; seek first")
 
 
 def _with_overrides(
@@ -909,10 +723,3 @@ def _with_overrides(
     if isolation_level is not None:
         settings = replace(settings, isolation_level=isolation_level)
     return settings
-
-
-def _or_raise(results: OffsetResults) -> dict[TopicPartition, OffsetAndTimestamp]:
-    for result in results.values():
-        if isinstance(result, KafkaError):
-            raise result
-    return {partition: result for partition, result in results.items() if not isinstance(result, KafkaError)}

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import NamedTuple
 
@@ -40,6 +40,7 @@ from ottla.client.logs import client_logger
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import (
     FencedMemberEpoch,
+    GroupIdNotFound,
     IllegalGeneration,
     KafkaError,
     RebalanceInProgress,
@@ -286,6 +287,28 @@ class GroupConsumer:
             raise ValueError("committing offsets in a transaction requires GroupSettings(enable_auto_commit=False)")
         self._keeps_own_offsets = True
         return GroupMetadata(self._settings.group_id, self._committer)
+
+    async def is_settled(self, partitions: Collection[TopicPartition]) -> bool:
+        """Return whether the assignment is final for now, and each of `partitions` that still exists has an owner."""
+        from ottla.client.admin.groups import Groups  # imported lazily: few consumers stop at the end
+
+        if not self.is_subscribed:
+            return True
+        group_id, member_id = self.group_id, self.identity.member_id
+        if not member_id:
+            return False
+        group = (await Groups(self._cluster).describe([group_id]))[group_id]
+        if isinstance(group, GroupIdNotFound):
+            return False
+        if isinstance(group, KafkaError):
+            raise group
+        assignments = {member.member_id: set(member.assignment or ()) for member in group.members}
+        unowned = set(partitions).difference(*assignments.values())  # as between two cooperative rounds
+        return (
+            group.state == "Stable"
+            and assignments.get(member_id) == set(self._subscription.states)
+            and not any(self._cluster.leader_of(partition) is not None for partition in unowned)
+        )
 
     # ---- the listener
 

@@ -106,6 +106,7 @@ class Consumer(Client[async_consumer.Consumer]):
                 on_retry=on_retry,
             )
         )
+        self._poller = async_consumer.poller_of(self._target)
 
     start = blocking(async_consumer.Consumer.start)
     partitions_of = blocking(async_consumer.Consumer.partitions_of)
@@ -168,7 +169,7 @@ class Consumer(Client[async_consumer.Consumer]):
         return self._next_batch(batch_limit(max_records), timeout_ms, None)
 
     def _next_batch(self, limit: int, timeout_ms: int | None, backlog: Backlog | None) -> ConsumerBatch | None:
-        poll = partial(async_consumer.next_batch_of, self._target, backlog, limit)
+        poll = partial(self._poller.next_batch, backlog, limit)
         return self._poll(poll, timeout_ms, lambda batch: batch)
 
     @hot_path
@@ -225,7 +226,7 @@ class Consumer(Client[async_consumer.Consumer]):
 
         async def poll(timeout_ms: int | None) -> ConsumerRecord | None:
             nonlocal prepared, loan
-            borrowed = await async_consumer.borrow_records(self._target, backlog, timeout_ms, prepares=deserialize)
+            borrowed = await self._poller.borrow(backlog, timeout_ms, prepares=deserialize)
             record, prepared, loan = borrowed or (None, None, None)
             return record
 
@@ -258,7 +259,7 @@ class Consumer(Client[async_consumer.Consumer]):
     @contextmanager
     def _iteration(self, *, until_end: bool) -> Iterator[Backlog | None]:
         """End quietly when the consumer is closed."""
-        backlog = self._on_loop(async_consumer.open_backlog, self._target) if until_end else None
+        backlog = self._on_loop(self._poller.open_backlog, self._target) if until_end else None
         try:
             yield backlog
         except ClientClosed:
@@ -303,7 +304,7 @@ class Consumer(Client[async_consumer.Consumer]):
         is_finished = error is None and has_thread_finished(self._reader_id)
 
         async def run() -> None:
-            async_consumer.settle_last(self._target, is_finished=is_finished, kept=kept)
+            self._poller.settle_last(is_finished=is_finished, kept=kept)
             await call()
 
         return run()

@@ -15,7 +15,7 @@ from ottla.cli.commands.consume.printing import PendingBatch, Printer
 from ottla.cli.commands.consume.standalone import ReadRange
 from ottla.cli.common.formats import Decoder, Writer
 from ottla.cli.common.output import DONE, count_text, describe_error, no_topic, say, warn
-from ottla.client.consumer.consumer import Consumer, open_backlog
+from ottla.client.consumer.consumer import Consumer, poller_of
 from ottla.client.consumer.fetcher import FetchSettings
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.group.membership import GroupSettings, RebalanceListener
@@ -85,7 +85,8 @@ class GroupReader(RebalanceListener):
         self._write = write
         self._decode = decode
         self._limit = wanted.count
-        self._backlog = open_backlog(self._consumer, wanted.until_ms) if wanted.is_bounded else None
+        poller = poller_of(self._consumer)
+        self._backlog = poller.open_backlog(self._consumer, wanted.until_ms) if wanted.is_bounded else None
         self._is_quiet = is_quiet
         self._printer = Printer()
         self._received: deque[ConsumerBatch] = deque()

@@ -1,0 +1,231 @@
+"""A consumer's polls: waits for records, lets the group act in between, and tracks who has the last result."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Collection
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from ottla.client.arguments import poll_timeout_ms
+from ottla.client.cluster import Cluster
+from ottla.client.consumer.backlog import Backlog, BacklogReader
+from ottla.client.consumer.fetch_buffer import FetchBuffer
+from ottla.client.consumer.fetch_collector import FetchCollector
+from ottla.client.consumer.fetcher import Fetcher
+from ottla.client.consumer.loan import Loan
+from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
+from ottla.client.consumer.subscription import PartitionState, Subscription
+from ottla.client.consumer.unfinished import has_task_finished
+from ottla.client.deserializing import Deserializers, Preparations
+from ottla.client.errors import ClientClosed, NotAssigned
+from ottla.client.logs import client_logger
+from ottla.clock import real_monotonic
+from ottla.errors import OffsetOutOfRange
+from ottla.model import TopicPartition
+from ottla.records.reading import NO_LIMIT
+
+if TYPE_CHECKING:
+    from ottla.client.consumer.group_consumer import GroupConsumer
+
+_log = client_logger(__name__)
+
+T = TypeVar("T")
+Borrowed = tuple[ConsumerRecord, Deserializers | None, Loan | None]
+"""A raw record, its deserializers if they were prepared for it, and a loan of the records after it."""
+
+YIELD_SECONDS: Final = 0.02
+"""Polls yield this often. Else a loop that awaits nothing else would stop heartbeats until the buffer is empty."""
+
+
+class Poller:
+    """Serves the polls of the asyncio consumer and of the blocking one."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        subscription: Subscription,
+        fetcher: Fetcher,
+        buffer: FetchBuffer,
+        collector: FetchCollector,
+        preparations: Preparations | None,
+        *,
+        needs_positions: bool,
+    ) -> None:
+        """With `needs_positions`, a poll raises for a partition that has no offset to start at."""
+        self._cluster = cluster
+        self._subscription = subscription
+        self._fetcher = fetcher
+        self._buffer = buffer
+        self._collector = collector
+        self._needs_positions = needs_positions
+        self._backlog: Backlog | None = None
+        self.preparations = preparations
+        self.group: GroupConsumer | None = None
+        """Set when the group is first used."""
+        self.is_closed = False
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self.reader: asyncio.Task[Any] | None = None
+        """The task that polled last."""
+        self.subscriber: asyncio.Task[Any] | None = None
+        """The task that chose the partitions."""
+
+    def close(self) -> None:
+        """End all polls."""
+        self.is_closed = True
+        if self.preparations is not None:
+            self.preparations.cancel()
+        self._buffer.wake()
+
+    # ---- waiting
+
+    async def poll(
+        self, take: Callable[[], T | None], timeout_ms: int | None, *, ends_on_close: bool = False
+    ) -> T | None:
+        """Wait until `take` has a result. Nothing is awaited after that, so cancellation cannot drop it."""
+        self._cluster.check_loop()
+        timeout_ms = poll_timeout_ms(timeout_ms)
+        self._collector.acknowledge()
+        deadline = None if timeout_ms is None else asyncio.get_running_loop().time() + timeout_ms / 1000
+        if (now := real_monotonic()) >= self._collector.yield_at:
+            self._collector.yield_at = now + YIELD_SECONDS
+            await asyncio.sleep(0)
+        has_time = True
+        while True:
+            group = self.group
+            if group is not None and not self.is_closed:
+                await group.at_poll()
+            if self.is_closed:
+                if ends_on_close:
+                    return None
+                raise ClientClosed
+            if (result := take()) is not None:
+                self.set_reader()
+                return result
+            if not has_time:
+                return None
+            for state in self._subscription.states.values() if self._needs_positions else ():
+                if not state.is_paused:
+                    check_position(state)
+            if not self._subscription.states and (group is None or not group.is_subscribed):
+                raise NotAssigned("nothing is assigned to this consumer; call subscribe, assign or assign_topics first")
+            change = self._buffer.wait_until(deadline)
+            has_time = await (change if group is None else group.wait(change))
+
+    async def next_batch(self, backlog: Backlog | None, limit: int, timeout_ms: int | None) -> ConsumerBatch | None:
+        """Read a batch of at most `limit` records, from a backlog if one is given."""
+        return await self._next(partial(self._collector.take_batch, max_records=limit), timeout_ms, backlog)
+
+    async def borrow(self, backlog: Backlog | None, timeout_ms: int | None, *, prepares: bool) -> Borrowed | None:
+        """Read a raw record for another thread, with a loan of those that follow it."""
+        return await self._next(partial(self._take_with_loan, prepares=prepares), timeout_ms, backlog)
+
+    async def iterate(self, take: Callable[[int], T | None], until_end_of: BacklogReader | None) -> AsyncIterator[T]:
+        """Yield results until the consumer is closed or, if one is given, until the end of its backlog."""
+        backlog = None if until_end_of is None else self.open_backlog(until_end_of)
+        try:
+            while (result := await self._next(take, None, backlog)) is not None:
+                yield result
+        except ClientClosed:
+            if not self.is_closed:
+                raise
+        finally:
+            if backlog is not None:
+                backlog.close()
+
+    async def _next(self, take: Callable[[int], T | None], timeout_ms: int | None, backlog: Backlog | None) -> T | None:
+        """Poll, telling `take` the offset to stop at. At the end of a backlog, auto-commit and return None."""
+        if backlog is None:
+            return await self.poll(partial(take, NO_LIMIT), timeout_ms)
+        result = await backlog.next(take)
+        if result is None and self.group is not None and self.group.auto_commits:
+            self._collector.acknowledge()
+            await self.group.commit()
+        return result
+
+    def open_backlog(self, consumer: BacklogReader, until_ms: int | None = None) -> Backlog:
+        """Begin to read up to the current ends, or up to a time. This closes an earlier backlog."""
+        if self._backlog is not None:
+            self._backlog.close()
+        self._backlog = Backlog(
+            consumer,
+            self._subscription,
+            self._collector,
+            poll=self.poll,
+            is_settled=self._is_settled,
+            until_ms=until_ms,
+        )
+        return self._backlog
+
+    async def _is_settled(self, partitions: Collection[TopicPartition]) -> bool:
+        return self.group is None or await self.group.is_settled(partitions)
+
+    # ---- taking a buffered record
+
+    def take_record(self) -> ConsumerRecord | None:
+        """Return the next record, deserialized, unless there is none or its deserializers are not ready."""
+        if self.preparations is None:
+            return self._collector.take_record()
+        taken = self._take_prepared(self.preparations)
+        return None if taken is None else self._collector.deserialize(taken[0], *taken[1])
+
+    def _take_prepared(self, preparations: Preparations) -> tuple[ConsumerRecord, Deserializers] | None:
+        if preparations.is_waiting() or (row := self._collector.peek_record()) is None:
+            return None
+        functions = preparations.for_record(row.key, row.value, row.headers)
+        record = None if functions is None else self._collector.take_record(False)
+        return None if functions is None or record is None else (record, functions)
+
+    def _take_with_loan(self, end: int, *, prepares: bool) -> Borrowed | None:
+        self._collector.widen()
+        if self.preparations is not None and prepares:
+            record, functions = self._take_prepared(self.preparations) or (None, None)
+        else:
+            record, functions = self._collector.take_record(False), None
+        return None if record is None else (record, functions, self._collector.lend(end, self.preparations))
+
+    # ---- the last result
+
+    def set_reader(self) -> None:
+        """Note that the current task polls."""
+        self._cluster.check_loop()
+        self.loop = asyncio.get_running_loop()
+        self.reader = asyncio.current_task(self.loop)
+
+    def unread_unfinished(self, error: BaseException | None, kept: Collection[TopicPartition] = ()) -> None:
+        """Before partitions are given up, keep the last result out of commits unless it has been processed."""
+        self._collector.recall()
+        if self._collector.last_returned is not None:
+            is_finished = error is None and has_task_finished(self.reader, self.subscriber)
+            self.settle_last(is_finished=is_finished, kept=kept)
+
+    def settle_last(self, *, is_finished: bool, kept: Collection[TopicPartition] = ()) -> None:
+        """Confirm or unread the last result, unless its partition is `kept`."""
+        collector = self._collector
+        collector.recall()
+        if collector.last_returned is not None and collector.last_returned[0].partition not in kept:
+            if not is_finished or self._has_left_batch():
+                collector.unread_last()
+                self._fetcher.kick_soon()
+            collector.acknowledge()
+
+    def _has_left_batch(self) -> bool:
+        """Return whether the application has stopped within the last batch. Logs what that does to commits."""
+        last, records = self._collector.last_returned, self._collector.last_batch
+        if last is None or records is None or not records.unreached:
+            return False
+        state, seek_count, offset = last
+        if state.seek_count == seek_count and self.group is not None and self.group.auto_commits:
+            _log.warning(
+                "%s will be read again from offset %d, because a loop over its last batch ended %d records early",
+                state.partition,
+                offset,
+                records.unreached,
+            )
+        return True
+
+
+def check_position(state: PartitionState) -> None:
+    """Raise `OffsetOutOfRange` if the partition has no position and will get none."""
+    if state.reset_timestamp_ms is None and not state.has_position:
+        raise OffsetOutOfRange(f"{state.partition} has no offset to start at and auto_offset_reset is none; seek first")
