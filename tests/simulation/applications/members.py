@@ -69,6 +69,7 @@ class Tenure:
     is_rewound: bool = False
     is_restarted: bool = False
     """Whether `seek_to_committed` began it, which returns to the first position if nothing is committed."""
+    paused_until: float | None = None
     warnings: int = 0
     """How many warnings preceded the last record."""
 
@@ -204,6 +205,8 @@ class Member(Application, RebalanceListener):
             return
         if records and self.misbehaves(0.02):
             self.rewind(partition)
+        if records and self.misbehaves(0.03):
+            self.pause(partition)
         if self.commits != "automatically" and (not records or self.world.chance(0.4)):
             await self.commit()
         if self.misbehaves(0.01) and not self.is_stopping:
@@ -224,6 +227,19 @@ class Member(Application, RebalanceListener):
         self.trace("rewinds", partition, "to", tenure.reached)
         self.consumer.seek(partition, tenure.reached)
 
+    def pause(self, partition):
+        self.trace("pauses", partition)
+        self.tenures[partition].paused_until = self.loop.now + self.random.choice((0, 5, 40))
+        self.consumer.pause(partition)
+
+    def _resume_due(self):
+        for partition, tenure in self.tenures.items():
+            is_due = tenure.paused_until is not None and tenure.paused_until < self.loop.now
+            if is_due and partition in self.consumer.assignment:
+                self.trace("resumes", partition)
+                tenure.paused_until = None
+                self.consumer.resume(partition)
+
     async def commit(self):
         offsets = None
         if self.commits == "offsets":
@@ -239,6 +255,7 @@ class Member(Application, RebalanceListener):
 
     async def poll(self):
         """Return a partition and its next records, which may be none."""
+        self._resume_due()
         self._note_busy(self.loop.now - self._polled_at)
         self._listener_seconds, self._is_polling, self._warnings_at_poll = 0, True, len(self.warnings)
         try:
@@ -257,7 +274,11 @@ class Member(Application, RebalanceListener):
         if self.world.chance(0.3):
             batch = await self.consumer.next_batch(timeout_ms, max_records=self.random.choice((None, 2)))
             return (None, []) if batch is None else (batch.partition, batch.records)
-        record = await self.consumer.next_record(timeout_ms)
+        if timeout_ms and self.world.chance(0.3):
+            async with asyncio.timeout(timeout_ms / 1000):
+                record = await anext(self.consumer, None)
+        else:
+            record = await self.consumer.next_record(timeout_ms)
         return (None, []) if record is None else (TopicPartition(record.topic, record.partition), [record])
 
     def _note_busy(self, seconds):
@@ -276,6 +297,7 @@ class Member(Application, RebalanceListener):
         self.trace("got", partition, [record.offset for record in records])
         require(partition in self.tenures, "record without an assignment", self, partition)
         require(not self.has_left, "record after leaving", self, partition)
+        require(self.tenures[partition].paused_until is None, "record of a paused partition", self, partition)
         for other in self.group.members:
             if other is not self and other.is_alive and partition in other.tenures and other.tenures[partition].in_hand:
                 is_same_log = other.tenures[partition].log == self._log_of(partition, records[0])

@@ -4,7 +4,6 @@ import asyncio
 
 from tests.simulation.applications.producers import Writer, check_confirmed_writes
 from tests.simulation.audit import Auditor
-from tests.simulation.loop import HOUR
 
 STEADY, LATE, FICKLE = "steady", "late", "fickle"
 """A topic that always exists, one that appears, and one that is deleted and created again."""
@@ -44,18 +43,12 @@ class Operator(Auditor):
 
     async def add(self, name):
         began = self.world.loop.now
-        topic = await self.retry(self._create_durably, name, self.random.randint(1, 3))
+        topic = await self.retry(self.create, name, self.random.randint(1, 3), {"retention.ms": -1})
         self.stage.topics.append(topic)
         self.stage.writable.append(topic)
         self._note_logs(began)
         for _ in range(self.random.choice((0, 1, 3))):  # before any consumer can know of the topic
             await self.retry(self.append, self.random.choice(topic.partitions), self.random.randint(1, 8))
-
-    async def _create_durably(self, name, count):
-        """The second change confirms the topic, whatever became of the attempts to create it."""
-        topic = await self.create(name, count, {"retention.ms": -1})
-        await self.configure(topic, "segment.ms", HOUR * 1000 + next(self.model.serials))
-        return topic
 
     async def remove(self, topic):
         """Writers finish first. Otherwise nobody could tell which topic of this name a record was meant for."""
