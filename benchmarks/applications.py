@@ -137,12 +137,11 @@ def _java(java: JavaProgram, kind: str, partitions: int, target: Target) -> Iter
 
 
 def application_loads(java: JavaProgram) -> Iterator[Load]:
-    for codec in ("none", "lz4", "zstd", "snappy"):
+    for codec in ("none", "zstd"):
         name = "uncompressed" if codec == "none" else codec
         yield Load(f"librdkafka bulk produce, {name}", "record", partial(_bulk, codec))
     yield Load("Java bulk produce, lz4", "record", partial(_java, java, "bulk", BULK_PARTITIONS))
     yield Load("librdkafka tail and commit, 12 partitions", "record", partial(_tail, 12, commits=True))
-    for partitions in (50, 500):
-        yield Load(f"librdkafka tail, {partitions} partitions", "record", partial(_tail, partitions))
+    yield Load("librdkafka tail, 500 partitions", "record", partial(_tail, 500))
     yield Load("Java tail, 500 partitions", "record", partial(_java, java, "tail", 500))
     yield Load("librdkafka Metadata, 500 partitions", "request", partial(_metadata, 500))

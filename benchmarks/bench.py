@@ -1,6 +1,6 @@
 """Measure Ottla versus Apache Kafka and the C baseline, and print or publish the tables.
 
-    python -m benchmarks.bench [SECTION ...] [--rounds 5] [--seconds 0.3] [--only REGEX] [--write docs/performance.md]
+    python -m benchmarks.bench [SECTION ...] [--rounds 3] [--seconds 0.3] [--only REGEX] [--write docs/performance.md]
 
 All sections take about 15 minutes. `--write` replaces each section's tables as it finishes, and redraws the chart.
 docs/performance.md describes the method. Exits with 1 if a load failed.
@@ -12,8 +12,9 @@ import argparse
 import re
 import sys
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -27,7 +28,7 @@ from benchmarks.java import JavaProgram
 from benchmarks.loads import DURABLE_LOADS, PROTOCOL_LOADS, warm_up_jvm
 from benchmarks.memory import measure_memory
 from benchmarks.producer_ids import measure_producer_ids
-from benchmarks.report import KAFKA, Sheet, describe_machine, progress, write_into
+from benchmarks.report import DURABLE_FLOOR, FLUSHING_KAFKA, KAFKA, Sheet, describe_machine, progress, write_into
 from benchmarks.restart import measure_recovery, measure_restart, measure_startup
 from benchmarks.rounds import Comparison, Load
 from benchmarks.stalls import measure_stalls
@@ -36,6 +37,7 @@ from benchmarks.target import LoadFailed, Target, started
 from ottla.system import raise_descriptor_limit
 
 BROKERS: Final = ("kafka", "ottla-os", "ottla")
+PEER_SYSTEM: Final = "noida"
 SLOW_ROUNDS: Final = 3
 """The most rounds for startup and restart times, which take seconds each."""
 
@@ -50,7 +52,8 @@ class Bench(ExitStack):
         self._targets: dict[str, Target] = {}
 
     def startup(self) -> list[Sheet]:
-        return [measure_startup(self._systems, min(self._options.rounds, SLOW_ROUNDS))]
+        systems = [system for system in self._systems if system.name in (*BROKERS, PEER_SYSTEM)]
+        return [measure_startup(systems, min(self._options.rounds, SLOW_ROUNDS))]
 
     def restart(self) -> list[Sheet]:
         return [measure_restart(min(self._options.rounds, SLOW_ROUNDS))]
@@ -72,17 +75,17 @@ class Bench(ExitStack):
             return [measure_clients(target, self._options.rounds), measure_loops(target, self._options.rounds)]
 
     def protocol(self) -> list[Sheet]:
-        sheets = self._compare(PROTOCOL_LOADS, SYSTEMS)
+        sheets = self._compare(PROTOCOL_LOADS, ("floor", *BROKERS, PEER_SYSTEM))
         for name, target in self._targets.items():
             sheets[-1].put(name, "memory after these loads, MB", target.server.resident_mb())
         return sheets
 
     def durable(self) -> list[Sheet]:
-        return self._compare(DURABLE_LOADS, ("kafka", "ottla"))
+        return self._compare(DURABLE_LOADS, (FLUSHING_KAFKA, "ottla"))
 
     def defaults(self) -> list[Sheet]:
         with JavaProgram("DefaultProducer.java") as java:
-            return self._compare(default_loads(java), ("kafka", "ottla"))
+            return self._compare(default_loads(java), (DURABLE_FLOOR, KAFKA, FLUSHING_KAFKA, "ottla-os", "ottla"))
 
     def applications(self) -> list[Sheet]:
         with java_clients() as java:
@@ -91,14 +94,19 @@ class Bench(ExitStack):
     def growth(self) -> list[Sheet]:
         return self._compare(growth_loads(), BROKERS)
 
-    def _compare(self, loads: Iterable[Load], names: Iterable[str]) -> list[Sheet]:
-        systems = [system for system in self._systems if system.name in names]
-        for system in systems:
-            if system.name not in self._targets:
-                self._targets[system.name] = self.enter_context(started(system))
-                if system.name == KAFKA:
-                    warm_up_jvm(self._targets[KAFKA])
-        targets = {system.name: self._targets[system.name] for system in systems}
+    def _target(self, name: str) -> Target | None:
+        """Start a system on its first use. The flushing Kafka is the same process as the other."""
+        if name == FLUSHING_KAFKA:
+            kafka = self._target(KAFKA)
+            return None if kafka is None else replace(kafka, flushes=True)
+        if name not in self._targets and SYSTEMS[name] in self._systems:
+            self._targets[name] = self.enter_context(started(SYSTEMS[name]))
+            if name == KAFKA:
+                warm_up_jvm(self._targets[KAFKA])
+        return self._targets.get(name)
+
+    def _compare(self, loads: Iterable[Load], names: Sequence[str]) -> list[Sheet]:
+        targets = {name: target for name in names if (target := self._target(name)) is not None}
         comparison = Comparison(targets, self._options.rounds, self._options.seconds)
         return comparison.measure(load for load in loads if re.search(self._options.only, load.name))
 
@@ -123,9 +131,11 @@ def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="Measure Ottla versus Apache Kafka and the C baseline.")
     parser.add_argument("sections", nargs="*", metavar="SECTION", help=f"{', '.join(SECTIONS)} (default: all)")
     parser.add_argument(
-        "--systems", default=",".join(("floor", *BROKERS)), help="noida adds the noida-db broker (default: %(default)s)"
+        "--systems",
+        default=",".join(("floor", DURABLE_FLOOR, *BROKERS)),
+        help="noida adds the noida-db broker (default: %(default)s)",
     )
-    parser.add_argument("--rounds", type=int, default=5, help="samples per load and system (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=3, help="samples per load and system (default: %(default)s)")
     parser.add_argument("--seconds", type=float, default=0.3, help="length of a sample (default: %(default)s)")
     output = parser.add_mutually_exclusive_group()
     output.add_argument(

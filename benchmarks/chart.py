@@ -8,7 +8,7 @@ from __future__ import annotations
 from html import escape
 from typing import Final
 
-from benchmarks.report import COMPARED, MISSING
+from benchmarks.report import KAFKA, MISSING, RATIOS
 
 CPU_TITLE: Final = "Broker CPU"
 SERIES: Final = (("Ottla, os", "#0072b2"), ("Ottla, fsync (default)", "#e69f00"))
@@ -25,7 +25,7 @@ def cpu_ratios(page: str) -> dict[str, list[float]]:
     for line in page.splitlines():
         cells = [cell.strip(" *") for cell in line.strip("|").split("|")]
         if not line.startswith("|") or cells[0] == CPU_TITLE:
-            is_cpu_table = cells[-2:] == list(COMPARED.values())
+            is_cpu_table = cells[-2:] == [RATIOS["ottla-os", KAFKA], RATIOS["ottla", KAFKA]]
         elif is_cpu_table and cells[0] != "---" and MISSING not in cells[-2:]:
             ratios[cells[0].rpartition(",")[0]] = [float(cell) for cell in cells[-2:]]
     return ratios

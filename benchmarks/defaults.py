@@ -48,6 +48,4 @@ def default_loads(java: JavaProgram) -> Iterator[Load]:
     for partitions in (1, 12, 200):
         name = f"unlimited to {plural(partitions, 'partition')}"
         yield Load(name, "MB", partial(_produce, java, partitions, 0), touch_memory)
-    for rate, partitions in ((1, 12), (5, 200)):
-        name = f"{rate} MB/s to {partitions} partitions"
-        yield Load(name, "MB", partial(_produce, java, partitions, rate), has_fixed_rate=True)
+    yield Load("5 MB/s to 12 partitions", "MB", partial(_produce, java, 12, 5), has_fixed_rate=True)

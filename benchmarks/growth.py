@@ -20,7 +20,7 @@ from benchmarks.wire import Connection, Frame, check_produced, fetch_request, pr
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla.records.batch import RecordBatch
 
-SIZES: Final = (100, 1_000, 10_000)
+SIZE: Final = 10_000
 TOPIC_PARTITIONS: Final = 100
 ACTIVE: Final = 16
 """The number of connections with a request in flight, and of partitions that receive records."""
@@ -143,9 +143,7 @@ def _metadata(size: int, target: Target) -> Iterator[Run]:
 
 
 def growth_loads() -> Iterator[Load]:
-    for size in SIZES:
-        yield Load(f"produce 100 B, {size:,} connections", "request", partial(_connections, size))
-    for size in SIZES:
-        yield Load(f"tail with a session, {size:,} partitions", "record", partial(_session_tail, size))
-        yield Load(f"idle fetch without a session, {size:,} partitions", "partition", partial(_idle_fetch, size))
-        yield Load(f"Metadata, {size:,} partitions", "request", partial(_metadata, size))
+    yield Load(f"produce 100 B, {SIZE:,} connections", "request", partial(_connections, SIZE))
+    yield Load(f"tail with a session, {SIZE:,} partitions", "record", partial(_session_tail, SIZE))
+    yield Load(f"idle fetch without a session, {SIZE:,} partitions", "partition", partial(_idle_fetch, SIZE))
+    yield Load(f"Metadata, {SIZE:,} partitions", "request", partial(_metadata, SIZE))

@@ -55,12 +55,12 @@ def produce_batches(kilobytes: int, conns: int) -> Load:
     return Load(f"produce {kilobytes} KB, {plural(conns, 'connection')}", "MB", open_load, touch_memory)
 
 
-def produce_records(conns: int, partitions: int, configs: Mapping[str, str] | None = None) -> Load:
+def produce_records(conns: int, partitions: int) -> Load:
     """Single records of 100 bytes; each connection waits for its response."""
 
     @contextmanager
     def open_load(target: Target) -> Iterator[Run]:
-        topic = target.create_topic(f"load{next(_topic_numbers)}", partitions, configs)
+        topic = target.create_topic(f"load{next(_topic_numbers)}", partitions)
 
         def run(seconds: float) -> Sample:
             result = target.call(
@@ -110,15 +110,12 @@ PROTOCOL_LOADS: Final = (
     PRODUCE_16K,
     PRODUCE_64K,
     PRODUCE_ONE,
-    produce_records(16, 1),
     produce_records(1, 1),
     fetch("1 MB", 1 << 20, 1, 16),
-    fetch("1 MB", 1 << 20, 4, 64),
     fetch("16 KB", 16 << 10, 1, 16),
     Load("end to end at 400 records/s", "record", _end_to_end, has_fixed_rate=True),
 )
-DURABLE_LOADS: Final = tuple(produce_records(16, partitions, {"flush.messages": "1"}) for partitions in (1, 16))
-"""With flush.messages=1, Kafka also flushes before it acknowledges."""
+DURABLE_LOADS: Final = (produce_records(16, 1), PRODUCE_ONE)
 
 
 def warm_up_jvm(target: Target) -> None:

@@ -14,10 +14,25 @@ Cells = dict[str, list[float]]
 """One system's measurements by row, with one value per round."""
 
 KAFKA: Final = "kafka"
-COMPARED: Final = {"ottla-os": "os ÷ Kafka", "ottla": "fsync ÷ Kafka"}
-"""The systems that are compared with Kafka, and the headings of their ratio columns."""
-HEADINGS: Final = {"floor": "C baseline", KAFKA: "Kafka", "ottla-os": "Ottla `os`", "ottla": "Ottla `fsync`"}
+FLUSHING_KAFKA: Final = "kafka-flush"
+DURABLE_FLOOR: Final = "durable-floor"
+RATIOS: Final = {
+    ("ottla", DURABLE_FLOOR): "fsync ÷ C",
+    ("ottla", FLUSHING_KAFKA): "fsync ÷ flushing",
+    ("ottla-os", KAFKA): "os ÷ Kafka",
+    ("ottla", KAFKA): "fsync ÷ Kafka",
+}
+"""The pairs of systems that are compared, and the headings of their ratio columns."""
+HEADINGS: Final = {
+    "floor": "C baseline",
+    DURABLE_FLOOR: "Durable C",
+    KAFKA: "Kafka",
+    FLUSHING_KAFKA: "Kafka, flushing",
+    "ottla-os": "Ottla `os`",
+    "ottla": "Ottla `fsync`",
+}
 MISSING: Final = "–"
+BOLD: Final = "**"
 
 
 class Sheet:
@@ -42,13 +57,13 @@ class Sheet:
 
 
 def format_table(cells: Mapping[str, Cells], title: str = "") -> str:
-    """Return a table of medians with a column per system, followed by the ratios to Kafka if it was measured."""
-    compared = [system for system in COMPARED if system in cells and KAFKA in cells]
-    headings = [*(HEADINGS.get(system, system) for system in cells), *(COMPARED[system] for system in compared)]
+    """Return a table of medians with a column per system, followed by the ratios of those that were measured."""
+    pairs = [pair for pair in RATIOS if all(system in cells for system in pair)]
+    headings = [*(HEADINGS.get(system, system) for system in cells), *(RATIOS[pair] for pair in pairs)]
     lines = [_line([title, *headings]), "|---" + "|--:" * len(headings) + "|"]
     for row in dict.fromkeys(row for measured in cells.values() for row in measured):
         medians = [_median(measured.get(row, [])) for measured in cells.values()]
-        ratios = [_ratio(row, cells[system].get(row, []), cells[KAFKA].get(row, [])) for system in compared]
+        ratios = [_ratio(row, cells[ours].get(row, []), cells[theirs].get(row, [])) for ours, theirs in pairs]
         lines.append(_line([row, *medians, *ratios]))
     return "\n".join(lines)
 
@@ -64,13 +79,13 @@ def _median(values: Sequence[float]) -> str:
     return f"{median:,.0f}" if median >= 100 else f"{round(median, 3):.3g}"
 
 
-def _ratio(row: str, ours: Sequence[float], kafka: Sequence[float]) -> str:
-    """Return the median of the rounds' ratios, in bold if Kafka is better. Higher is better only for rates."""
-    if not ours or len(ours) != len(kafka) or not all(kafka):
+def _ratio(row: str, ours: Sequence[float], theirs: Sequence[float]) -> str:
+    """Return the median of the rounds' ratios, in bold if the other is better. Higher is better only for rates."""
+    if not ours or len(ours) != len(theirs) or not all(theirs):
         return MISSING
-    ratio = round(statistics.median(a / b for a, b in zip(ours, kafka, strict=True)), 2)
-    kafka_wins = ratio < 1 if row.endswith("/s") else ratio > 1
-    return f"**{ratio:.2f}**" if kafka_wins else f"{ratio:.2f}"
+    ratio = round(statistics.median(a / b for a, b in zip(ours, theirs, strict=True)), 2)
+    is_behind = ratio < 1 if row.endswith("/s") else ratio > 1
+    return f"{BOLD}{ratio:.2f}{BOLD}" if is_behind else f"{ratio:.2f}"
 
 
 def describe_machine() -> str:
@@ -80,13 +95,34 @@ def describe_machine() -> str:
 
 
 def write_into(page: Path, text: str, mark: str) -> None:
-    """Replace the text between a page's two comments named `mark`. Raises `ValueError` if they are missing."""
+    """Replace the text between a page's two comments named `mark`. Raises `ValueError` if they are missing.
+
+    The page chooses its rows: of a table that it already has, a row is added only if Ottla is behind in it.
+    """
     begin, end = f"<!-- {mark} begins -->", f"<!-- {mark} ends -->"
     before, _, rest = page.read_text().partition(begin)
-    _, found, after = rest.partition(end)
+    old, found, after = rest.partition(end)
     if not found:
         raise ValueError(f"{page} has no {begin} followed by {end}")
-    page.write_text(f"{before}{begin}\n{text}\n{end}{after}")
+    page.write_text(f"{before}{begin}\n{_select_rows(text, old)}\n{end}{after}")
+
+
+def _select_rows(text: str, old: str) -> str:
+    published = {_name(line) for line in old.splitlines() if line.startswith("|")}
+    lines: list[str] = []
+    is_known_table = False
+    for line in text.splitlines():
+        if not line.startswith("|"):
+            is_known_table = False
+        elif not lines or not lines[-1].startswith("|"):
+            is_known_table = _name(line) in published
+        if not is_known_table or _name(line) in published or BOLD in line:
+            lines.append(line)
+    return "\n".join(lines)
+
+
+def _name(row: str) -> str:
+    return row.split("|")[1].strip(" *")
 
 
 def progress(text: str) -> None:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from benchmarks.chart import CPU_TITLE
-from benchmarks.report import KAFKA, Sheet, progress
+from benchmarks.report import FLUSHING_KAFKA, KAFKA, Sheet, progress
 from benchmarks.target import LoadFailed, Target
 
 JVM_WARM_SAMPLES: Final = 8
@@ -100,7 +100,7 @@ class Comparison:
                         self._sample(system, load, runs[system])
                     else:
                         runs[system] = stack.enter_context(load.open(target))
-                        runs[system](self._seconds * (JVM_WARM_SAMPLES if system == KAFKA else 0.5))
+                        runs[system](self._seconds * (JVM_WARM_SAMPLES if system in (KAFKA, FLUSHING_KAFKA) else 0.5))
                 except (LoadFailed, OSError) as failure:
                     failed.add(system)
                     self.cpu.note(f"{system}, {load.name}: {failure}")

@@ -19,7 +19,7 @@ from typing import Any, Final
 from urllib.error import HTTPError
 from urllib.request import ProxyHandler, build_opener
 
-from benchmarks.report import Sheet, progress
+from benchmarks.report import BOLD, Sheet, progress
 from benchmarks.systems import SYSTEMS
 from benchmarks.target import LoadFailed, Target, own_broker
 from benchmarks.wire import TIMEOUT_S, Connection, Frame, fetch_request, produce_request
@@ -45,6 +45,7 @@ SHARE_GROUPS: Final = 1_000
 SCRAPE_ATTEMPTS: Final = 10
 COMPACTION: Final = "Compaction of such a batch"
 PIPELINED: Final = 250
+TARGET_MS: Final = 100
 SYSTEM: Final = "ottla-os"
 SETTINGS: Final = (
     "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
@@ -280,7 +281,8 @@ def _longest_wait_ms(target: Target, work: Work, *, of_all_threads: bool) -> flo
 
 
 def _put(sheet: Sheet, target: Target, name: str, work: Work) -> None:
-    sheet.put(SYSTEM, name, wait_ms := _longest_wait_ms(target, work, of_all_threads=name == COMPACTION))
+    wait_ms = _longest_wait_ms(target, work, of_all_threads=name == COMPACTION)
+    sheet.put(SYSTEM, f"{BOLD}{name}{BOLD}" if wait_ms > TARGET_MS else name, wait_ms)
     progress(f"{name}: {wait_ms:.0f} ms")
 
 

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
-from benchmarks.report import progress
+from benchmarks.report import DURABLE_FLOOR, progress
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 CACHE: Final = ROOT / ".cache"
@@ -38,6 +40,8 @@ class System:
     prepare: Callable[[], None]
     command: Callable[[Path, int], list[str]]
     ports: int = 1
+    ready_port: int = 0
+    """Which of its ports understands the load generator."""
 
 
 def _run(command: list[str], what: str, cwd: Path | None = None) -> None:
@@ -74,15 +78,22 @@ def prepare_mirrormaker() -> Path:
     return libraries
 
 
-def _prepare_floor() -> None:
-    made, source = CACHE / "floor", TOOLS / "floor.c"
+def _compile(name: str) -> None:
+    made, source = CACHE / name, TOOLS / f"{name}.c"
     if not _is_newer(made, source):
         CACHE.mkdir(exist_ok=True)
-        _run([os.environ.get("CC", "cc"), "-O3", "-msse4.2", str(source), "-o", str(made)], "floor")
+        _run([os.environ.get("CC", "cc"), "-O3", "-msse4.2", "-pthread", str(source), "-o", str(made)], name)
 
 
 def _floor_command(data: Path, port: int) -> list[str]:
     return [str(CACHE / "floor"), str(data), str(port)]
+
+
+def _durable_floor_command(data: Path, port: int) -> list[str]:
+    """The baseline serves only Produce, and passes other requests to a broker on the next port."""
+    broker = [*_ottla_os_command(data, port + 1), "-o", f"advertised.listeners=PLAINTEXT://127.0.0.1:{port}"]
+    baseline = [str(CACHE / "durable_floor"), str(port), str(port + 1), str(data), "journal"]
+    return ["sh", "-c", f"{shlex.join(broker)} & exec {shlex.join(baseline)}"]
 
 
 def kafka_home() -> Path:
@@ -130,14 +141,15 @@ def _ottla_os_command(data: Path, port: int) -> list[str]:
 SYSTEMS: Final = {
     system.name: system
     for system in (
-        System("floor", _prepare_floor, _floor_command),
+        System("floor", partial(_compile, "floor"), _floor_command),
+        System(DURABLE_FLOOR, partial(_compile, "durable_floor"), _durable_floor_command, ports=2, ready_port=1),
         System("kafka", _prepare_kafka, _kafka_command, ports=2),
         System("ottla-os", _prepare_ottla, _ottla_os_command),
         System("ottla", _prepare_ottla, _ottla_command),
         System("noida", _prepare_peer, _peer_command),
     )
 }
-"""`floor` is the C baseline. `kafka` and `ottla-os` leave flushing to the operating system; `ottla` is the default."""
+"""The floors are the C baselines. `kafka` and `ottla-os` leave flushing to the operating system."""
 
 
 def available(names: Sequence[str]) -> list[System]:

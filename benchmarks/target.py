@@ -8,7 +8,7 @@ import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -33,6 +33,8 @@ class Target:
     server: Running
     is_baseline: bool = False
     """True for the C baseline, which understands only the load generator's requests."""
+    flushes: bool = False
+    """True if it uses topics of its own with `flush.messages=1`, so that Kafka syncs before it acknowledges."""
 
     def call(self, command: str, **flags: object) -> dict[str, float]:
         """Run one command of the load generator and return its result. Raises `LoadFailed`."""
@@ -59,6 +61,8 @@ class Target:
         if self.is_baseline:
             self.call("create", topic=name, partitions=partitions)
             return name
+        if self.flushes:
+            name, configs = f"{name}-flushed", {**(configs or {}), "flush.messages": "1"}
         settings = [CreatableTopicConfig(name=key, value=value) for key, value in (configs or {}).items()]
         topic = CreatableTopic(name=name, num_partitions=partitions, replication_factor=1, configs=settings)
         with Connection(self.address) as connection:
@@ -87,7 +91,8 @@ def started(system: System, folder: Path | None = None) -> Iterator[Target]:
         with running(system.command(folder or Path(scratch), port), Path(scratch) / "log") as server:
             target = Target(prepare_loadgen(), f"127.0.0.1:{port}", server, system.name == "floor")
             try:
-                target.call("ready", topic="ready", timeout=READY_TIMEOUT_S)
+                probed = replace(target, address=f"127.0.0.1:{port + system.ready_port}")
+                probed.call("ready", topic="ready", timeout=READY_TIMEOUT_S)
             except LoadFailed:
                 raise LoadFailed(f"{system.name} did not start: {server.log_tail()}") from None
             yield target

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from benchmarks.chart import CPU_TITLE, cpu_ratios, draw
-from benchmarks.report import format_table
+from benchmarks.report import format_table, write_into
 
 PAGE = Path(__file__).parents[1] / "docs/performance.md"
 
@@ -16,6 +16,17 @@ def table(row, title=CPU_TITLE):
 def test_ratios_are_taken_per_round_and_kafka_wins_are_bold():
     assert table("a, µs/record").endswith("| 20 | 40 | 40 | 0.50 | **2.00** |")
     assert table("a, records/s").endswith("| **0.50** | 2.00 |")
+
+
+def test_a_page_keeps_its_rows_and_gains_only_those_where_ottla_is_behind(tmp_path):
+    def block(*rows):
+        return "\n".join(["| Load | Ratio |", "|---|--:|", *rows])
+
+    page = tmp_path / "page.md"
+    page.write_text(f"<!-- a begins -->\n{block('| kept | 1 |')}\n<!-- a ends -->")
+    write_into(page, block("| ahead | 2 |", "| kept | 3 |", "| behind | **0.5** |") + "\n\nMedians.", "a")
+    expected = block("| kept | 3 |", "| behind | **0.5** |")
+    assert page.read_text() == f"<!-- a begins -->\n{expected}\n\nMedians.\n<!-- a ends -->"
 
 
 def test_the_chart_shows_only_cpu_tables():

@@ -21,7 +21,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from benchmarks.cluster.delay import delayed
 from benchmarks.java import JavaProgram
 from benchmarks.loads import plural, touch_memory
-from benchmarks.report import COMPARED, HEADINGS, format_table, progress, write_into
+from benchmarks.report import HEADINGS, KAFKA, RATIOS, format_table, progress, write_into
 from benchmarks.systems import SYSTEMS, System
 from benchmarks.target import LoadFailed, Target, started
 from benchmarks.wire import TIMEOUT_S
@@ -99,7 +99,7 @@ def measure(stack: ExitStack, rounds: int, store: str) -> str:
     targets["ottla"] = stack.enter_context(started(systems["ottla"]))  # with an empty cache
     for name, target in targets.items():
         cells[name]["replay of 400 MB, MB/s"].append(replay(target))
-    return format_table(cells).replace(HEADINGS["ottla"], "Cluster").replace(COMPARED["ottla"], "Cluster ÷ Kafka")
+    return format_table(cells).replace(HEADINGS["ottla"], "Cluster").replace(RATIOS["ottla", KAFKA], "Cluster ÷ Kafka")
 
 
 def main() -> None:
