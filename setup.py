@@ -183,6 +183,9 @@ def extensions() -> list[Extension]:
     if os.environ.get("OTTLA_PURE") == "1":
         announce("OTTLA_PURE=1: using the pure Python build")
         return []
+    if sys.platform == "win32":
+        announce("Windows uses the pure Python build")
+        return []
     if not has_c_compiler():
         announce("found no working C compiler with Python's headers: using the slower pure Python build")
         return []

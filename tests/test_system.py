@@ -1,4 +1,4 @@
-"""The fallbacks for macOS and Windows, simulated by removing what those systems lack."""
+"""The fallbacks for macOS, simulated by removing what it lacks. tests/windows covers Windows."""
 
 import errno
 import fcntl
@@ -16,44 +16,6 @@ import pytest
 from ottla import system
 from ottla.client.sync import Consumer, Producer
 from ottla.testing.cluster import broker_in_thread
-
-ON_WINDOWS = """
-import asyncio, os, select, signal, socket, sys, time
-import click, rich.console  # they would look for Windows APIs
-sys.modules.update(dict.fromkeys(["fcntl", "resource", "termios", "pwd", "grp", "uvloop", "caio"]))
-del signal.SIGHUP, signal.SIGALRM, signal.SIGPIPE, signal.alarm, asyncio.SelectorEventLoop.add_signal_handler
-del select.poll, select.PIPE_BUF, select.select  # Windows cannot select on pipes or consoles
-del os.fork, os.register_at_fork, os.pread, os.preadv, os.writev, os.O_CLOEXEC, os.O_DIRECTORY, os.getuid
-del time.clock_gettime, time.CLOCK_MONOTONIC
-platform, sys.platform = sys.platform, "win32"
-import ottla.system
-sys.platform = platform
-import ottla.client.sync
-from ottla.cli.main import main
-main()
-"""
-
-
-def on_windows(directory, *arguments, text=""):
-    command = [sys.executable, "-c", ON_WINDOWS, *arguments]
-    return subprocess.run(command, cwd=directory, input=text, capture_output=True, text=True, check=False, timeout=60)
-
-
-@pytest.mark.parametrize("arguments", [["serve", "--listen", "127.0.0.1:0"], ["storage", "verify", "."]])
-def test_windows_is_pointed_to_wsl_in_one_line(tmp_path, arguments):
-    result = on_windows(tmp_path, *arguments)
-    (line,) = result.stderr.splitlines()
-    assert result.returncode == 1
-    assert "WSL" in line
-    assert not list(tmp_path.iterdir())
-
-
-def test_the_client_works_on_windows(tmp_path):
-    with broker_in_thread() as broker:
-        produced = on_windows(tmp_path, "produce", "t", "-b", broker.address, text="one\n")
-        assert produced.returncode == 0, produced.stderr
-        consumed = on_windows(tmp_path, "consume", "t", "--until", "end", "-b", broker.address)
-        assert consumed.stdout == "one\n", consumed.stderr
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the simulation runs on Linux")

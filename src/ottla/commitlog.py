@@ -400,5 +400,4 @@ class CommitLog:
 
 
 def _directory_of(path: str) -> str:
-    folder, slash, _ = path.rpartition("/")
-    return folder or slash or "."
+    return os.path.dirname(path) or os.curdir

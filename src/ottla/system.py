@@ -1,7 +1,7 @@
-"""The system calls that differ between Linux and macOS, each with its fallback.
+"""The system calls that differ between Linux, macOS and Windows, each with its fallback.
 
-This module can be imported on Windows, where only the client works. It is never compiled, so that features are detected
-on the machine that runs it.
+This module is never compiled, so that features are detected on the machine that runs it. On Windows, storage uses
+`storage/fs/windows.py` instead of the functions that sync, lock and write files.
 """
 
 from __future__ import annotations
@@ -14,9 +14,15 @@ import socket
 import struct
 import sys
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Any, Final
 
-if sys.platform != "win32":
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+    from selectors import BaseSelector
+
+if sys.platform == "win32":
+    from ottla import win32
+else:
     import fcntl
     import resource
     import termios
@@ -29,8 +35,6 @@ HAS_KERNEL_AIO: Final = _IS_LINUX
 
 SEND_MORE: Final[int] = getattr(socket, "MSG_MORE", 0) if _IS_LINUX else 0
 """The flag that holds bytes back for the packet of the next write, or 0 if there is none."""
-
-WINDOWS_MESSAGE: Final = "the broker and the file tools do not run on Windows; use WSL (wsl --install) or a container"
 
 _UNSUPPORTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL, errno.ENOTTY})
 _NON_BLOCKING_STREAM: Final[int] = socket.SOCK_STREAM | getattr(socket, "SOCK_NONBLOCK", 0)
@@ -45,6 +49,8 @@ _FS_IOC_RESVSP: Final = 1 << 30 | _SPACE_RESV.size << 16 | ord("X") << 8 | 40
 """A few old architectures encode requests differently and reject this one as unknown."""
 
 _RETAINED_BYTES: Final = 4 * 1024 * 1024
+_WINDOWS_DESCRIPTORS: Final = 8192
+"""The fixed limit of the C runtime. Sockets do not count."""
 _DESCRIPTOR_CEILINGS: Final = (1 << 20, 10_240)
 """Linux's default `fs.nr_open`, and macOS's `OPEN_MAX`. Either applies even if the hard limit is unlimited."""
 
@@ -107,6 +113,8 @@ def boot_id() -> str:
         if _IS_LINUX:
             with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
                 return file.read().strip()
+        if sys.platform == "win32":
+            return str(win32.boot_time())
         import ctypes
 
         value = ctypes.create_string_buffer(64)
@@ -181,6 +189,45 @@ class BorrowedSocket(socket.SocketType):
         self.detach()  # instead of closing
 
 
+def allow_rebinding(listener: socket.socket) -> None:
+    """Let a socket bind a port on which connections of an earlier process linger."""
+    if not IS_WINDOWS:  # which allows that anyway. There, the option would bind a port that is in use
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+
+
+def new_selector() -> BaseSelector:
+    """Return the best selector for sockets."""
+    if sys.platform == "win32":
+        return win32.WindowsSelector()
+    import selectors
+
+    return selectors.DefaultSelector()
+
+
+def new_event_loop() -> AbstractEventLoop:
+    """Return uvloop or, without it, a selector loop. The event loop policy is left to the application.
+
+    Windows's default loop is avoided, because it closes a listening socket when one accept fails.
+    """
+    try:
+        import uvloop
+    except ImportError:
+        import asyncio
+
+        return asyncio.SelectorEventLoop(new_selector())
+    return uvloop.new_event_loop()
+
+
+def connect_options(loop: AbstractEventLoop) -> dict[str, Any]:
+    """Return further arguments for `create_connection`.
+
+    Windows takes two seconds to report a refused connection, so `localhost` must not wait for ::1 before 127.0.0.1.
+    """
+    from asyncio import BaseEventLoop  # other loops lack the argument
+
+    return {"happy_eyeballs_delay": 0.05} if IS_WINDOWS and isinstance(loop, BaseEventLoop) else {}
+
+
 def send_file(socket_descriptor: int, descriptor: int, position: int, size_bytes: int) -> int:
     """Send a file range to a non-blocking socket without copying it.
 
@@ -216,10 +263,18 @@ def share_gil() -> None:
 
 def release_freed_memory() -> None:
     """Make glibc return the free pages in the middle of its heap to the kernel. Does nothing elsewhere."""
-    with suppress(ImportError, AttributeError, OSError):
-        import ctypes
+    if _IS_LINUX:
+        with suppress(ImportError, AttributeError, OSError):
+            import ctypes
 
-        ctypes.CDLL(None).malloc_trim(0)
+            ctypes.CDLL(None).malloc_trim(0)
+
+
+def long_path(path: str) -> str:
+    """Return a form of `path` below which every partition directory can be reached, whatever its topic's name."""
+    if sys.platform == "win32":
+        return win32.extended_path(path)
+    return path
 
 
 def anonymous_file() -> int:
@@ -234,7 +289,7 @@ def anonymous_file() -> int:
 
 def descriptor_limit() -> int:
     """Return how many files this process may have open."""
-    return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    return _WINDOWS_DESCRIPTORS if IS_WINDOWS else resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
 
 def has_free_descriptor() -> bool:
@@ -248,6 +303,8 @@ def has_free_descriptor() -> bool:
 
 def raise_descriptor_limit() -> int:
     """Raise the soft limit on open files as far as the system allows, and return it."""
+    if IS_WINDOWS:
+        return _WINDOWS_DESCRIPTORS
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for ceiling in _DESCRIPTOR_CEILINGS:
         wanted = ceiling if hard == resource.RLIM_INFINITY else min(hard, ceiling)
@@ -259,6 +316,12 @@ def raise_descriptor_limit() -> int:
             continue
         return wanted
     return soft
+
+
+def cancel_io(descriptor: int) -> None:
+    """On Windows, abort a read or write that blocks another thread."""
+    if sys.platform == "win32":
+        win32.cancel_io(descriptor)
 
 
 def writable_bytes(descriptor: int) -> int:

@@ -1,6 +1,5 @@
 """Loopback ports for servers that cannot be started on port 0."""
 
-import os
 import random
 import socket
 from collections import deque
@@ -43,5 +42,5 @@ def _reserve(port: int) -> bool:
             return False
         _reservations.append(reservation.detach())
     if len(_reservations) > MAX_RESERVATIONS:
-        os.close(_reservations.popleft())
+        socket.close(_reservations.popleft())
     return True

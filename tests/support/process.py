@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -14,7 +15,28 @@ from tests.support.polling import wait_until
 OTTLA = (sys.executable, "-m", "ottla.cli.main")
 READY = "ottla ready on "
 SECONDS = 20.0
-KILL, TERM = signal.SIGKILL, signal.SIGTERM
+
+if sys.platform == "win32":
+    from ottla.win32 import interpreter
+    from tests.support.windows import press
+
+    KILL, TERM = signal.SIGTERM, signal.SIGBREAK
+
+    def _start(arguments, env=None, **options):
+        if arguments[0] == sys.executable:  # signals must reach the interpreter, not its launcher
+            arguments[0], env = interpreter(os.environ if env is None else env)
+        return subprocess.Popen(arguments, env=env, **options)
+
+    def _signal(process, number):
+        process.kill() if number == KILL else press(process, number)
+
+else:
+    KILL, TERM = signal.SIGKILL, signal.SIGTERM
+    _start = partial(subprocess.Popen, process_group=0)
+
+    def _signal(process, number):
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, number)
 
 
 class ServerProcess:
@@ -29,7 +51,7 @@ class ServerProcess:
         with log.open("ab") as output:
             self._log_start = output.tell()
             streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
-            self.process = subprocess.Popen([str(word) for word in arguments], process_group=0, **streams | options)
+            self.process = _start([str(word) for word in arguments], **streams | options)
 
     def __enter__(self):
         return self
@@ -69,8 +91,7 @@ class ServerProcess:
     def stop(self, number=TERM, seconds=60) -> int:
         """Signal the process group and return the exit status. Fails if the process has to be killed."""
         if self.is_running:
-            with suppress(ProcessLookupError):
-                os.killpg(self.process.pid, number)
+            _signal(self.process, number)
         try:
             return self.process.wait(seconds)
         except subprocess.TimeoutExpired:
@@ -90,7 +111,11 @@ def command(directory, *settings, listen="127.0.0.1:0", program=OTTLA) -> list[s
 @contextmanager
 def launched(arguments, **options):
     """Yield a `ServerProcess` with a temporary log, which pytest shows if the block fails."""
-    with TemporaryDirectory() as folder, ServerProcess(arguments, Path(folder, "log"), **options) as server:
+    # On Windows, the log cannot be deleted until the last grandchild has exited.
+    with (
+        TemporaryDirectory(ignore_cleanup_errors=True) as folder,
+        ServerProcess(arguments, Path(folder, "log"), **options) as server,
+    ):
         try:
             yield server
         except Exception:

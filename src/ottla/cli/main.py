@@ -13,6 +13,7 @@ from ottla.cli.common.process import (
     flush_streams,
     open_missing_streams,
     raise_on_interrupt,
+    standardize_output,
 )
 
 
@@ -21,6 +22,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     words = list(sys.argv[1:] if arguments is None else arguments)
     exit_on_interrupt()
     open_missing_streams()
+    standardize_output()
     out = sys.stdout
     if isinstance(out, TextIOWrapper):
         out.reconfigure(errors="backslashreplace")  # do not fail on characters that the terminal cannot encode

@@ -13,10 +13,10 @@ import asyncio
 import gc
 import logging
 import sys
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Final, NoReturn
 
 from ottla.cli.common.escaping import escape
 from ottla.cli.common.log_format import JsonLogLines, LogLines
@@ -26,7 +26,7 @@ from ottla.cli.serve_config import read_config
 from ottla.cli.supervisor import notify_systemd, open_health_socket, status_line
 from ottla.config.broker_config import BrokerConfig, ConfigError
 from ottla.config.redaction import hide_private_keys
-from ottla.system import IS_WINDOWS, WINDOWS_MESSAGE, raise_descriptor_limit, retain_freed_memory
+from ottla.system import new_event_loop, raise_descriptor_limit, retain_freed_memory
 
 if TYPE_CHECKING:
     from ottla.cli.serve_port import ChildPort
@@ -68,8 +68,6 @@ def main(arguments: Sequence[str]) -> int:
         options = serve_parser().parse_args(arguments)
         if options.log_format == "json":
             handler.setFormatter(JsonLogLines())
-        if IS_WINDOWS:
-            return _fail(WINDOWS_MESSAGE, EXIT_FAILED)
         config = read_config(options)
     except OSError as error:
         return _fail(f"cannot read {error.filename or options.properties}: {error.strerror}", EXIT_USAGE)
@@ -77,7 +75,8 @@ def main(arguments: Sequence[str]) -> int:
         return _fail(str(error), EXIT_USAGE)
     for warning in config.warnings:
         _log.warning(warning)
-    return _run_loop(lambda: _serve(config, options))
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
+        return runner.run(_serve(config, options))
 
 
 class _Parser(argparse.ArgumentParser):
@@ -142,14 +141,6 @@ def serve_parser() -> argparse.ArgumentParser:
         "--registry-client-config", metavar="FILE", help="the registry's own client properties, for a secured cluster"
     )
     return parser
-
-
-def _run_loop(serve: Callable[[], Coroutine[Any, Any, int]]) -> int:
-    try:
-        import uvloop
-    except ImportError:  # fall back to asyncio's loop
-        return asyncio.run(serve())
-    return uvloop.run(serve())
 
 
 async def _serve(config: BrokerConfig, options: argparse.Namespace) -> int:

@@ -10,19 +10,21 @@ import asyncio
 import logging
 import os
 import socket
+import sys
 from collections.abc import Callable, Sequence
 from typing import Final
 
 READY: Final = "ready"
 NOTIFY_TIMEOUT_SECONDS: Final = 5.0
 
+_NO_UNIX_SOCKETS: Final = "Python has no Unix sockets on Windows; use --http and /readyz"
 _log = logging.getLogger("ottla")
 
 
 def notify_systemd(*assignments: str) -> None:
     """Send assignments such as `READY=1` to `NOTIFY_SOCKET`, if it is set (sd_notify(3)). Failures are logged."""
     address = os.environ.get("NOTIFY_SOCKET")
-    if not address:
+    if sys.platform == "win32" or not address:
         return
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
@@ -45,6 +47,8 @@ async def open_health_socket(path: str, problems: Callable[[], Sequence[str]]) -
         writer.close()
 
     try:
+        if sys.platform == "win32":
+            raise OSError(_NO_UNIX_SOCKETS)
         return await asyncio.start_unix_server(respond, path)
     except OSError as error:
         _log.error("cannot open the health socket; health checks will fail", extra={"path": path, "error": str(error)})
@@ -53,6 +57,8 @@ async def open_health_socket(path: str, problems: Callable[[], Sequence[str]]) -
 
 async def read_health_socket(path: str) -> str:
     """Return a broker's status line. Raises `OSError` if no broker responds at `path`."""
+    if sys.platform == "win32":
+        raise OSError(_NO_UNIX_SOCKETS)
     reader, writer = await asyncio.open_unix_connection(path)
     try:
         line = await reader.readline()

@@ -29,6 +29,7 @@ from ottla.protocol.codec import DecodeError, Message
 from ottla.protocol.connection import ClientConnection, InvalidFrame, ReceivedResponse
 from ottla.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
+from ottla.system import connect_options
 
 SOFTWARE_NAME: Final = "ottla-python"
 API_VERSIONS_AT_MOST: Final = 4
@@ -432,6 +433,7 @@ async def open_connection(
                 *target,
                 ssl=settings.ssl,
                 server_hostname=host if settings.ssl is not None else None,
+                **connect_options(loop),
             )
     except TimeoutError:
         raise ConnectionLost(address, f"no connection within {settings.connect_timeout_ms / 1000:g} s") from None

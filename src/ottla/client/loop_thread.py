@@ -18,6 +18,7 @@ from typing import Any, Final, TypeVar, cast
 
 from ottla.client.logs import relay_logs
 from ottla.clock import real_monotonic
+from ottla.system import new_selector
 
 T = TypeVar("T")
 
@@ -45,7 +46,7 @@ class _GreenSelector:
     """
 
     def __init__(self) -> None:
-        self._selector = selectors.DefaultSelector()
+        self._selector = new_selector()
         self._other_loop = asyncio._get_running_loop()
 
     def __getattr__(self, name: str) -> Any:
@@ -92,7 +93,7 @@ class LoopThread:
 
     def __init__(self) -> None:
         is_green = not inspect.isbuiltin(_thread.start_new_thread)  # patched by gevent or eventlet
-        self._loop = _Loop(cast("selectors.BaseSelector", _GreenSelector()) if is_green else None)
+        self._loop = _Loop(cast("selectors.BaseSelector", _GreenSelector()) if is_green else new_selector())
         self._is_green = is_green
         self._pid = _getpid()
         self.is_inherited = False

@@ -21,6 +21,7 @@ from ottla.dialects.request_memory import RequestMemory
 from ottla.dialects.session import Dialect, Peer
 from ottla.dialects.stream import Stream
 from ottla.engine import Offload
+from ottla.system import allow_rebinding
 
 DEFAULT_BACKLOG: Final = 1024
 ANY_ADDRESS: Final = ("", "::")
@@ -286,7 +287,7 @@ def _bind_address(host: str, port: int) -> socket.socket | None:
     family = socket.AF_INET if len(packed) == IPV4_BYTES else socket.AF_INET6
     bound = socket.socket(family, socket.SOCK_STREAM)
     try:
-        bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        allow_rebinding(bound)
         if family == socket.AF_INET6:
             bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, not is_any)
         bound.bind((host or "::", port))

@@ -17,7 +17,7 @@ uvloop call a `BufferedProtocol` that way.
 from __future__ import annotations
 
 from collections import deque
-from mmap import MAP_ANONYMOUS, MAP_PRIVATE, mmap
+from mmap import ACCESS_COPY, mmap
 from struct import Struct
 from typing import Final, NamedTuple, cast
 
@@ -97,7 +97,7 @@ def _new_buffer(size_bytes: int, mapped_above_bytes: int) -> memoryview:
     """Allocate a writable buffer. Large ones are mapped, so the kernel zeroes them lazily."""
     if size_bytes <= mapped_above_bytes:
         return memoryview(bytearray(size_bytes))
-    return memoryview(mmap(-1, size_bytes, MAP_PRIVATE | MAP_ANONYMOUS))
+    return memoryview(mmap(-1, size_bytes, access=ACCESS_COPY))
 
 
 class FrameReader:

@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
+import faulthandler
 import gc
 import itertools
 import logging
 import os
-import signal
-import socket
+import sys
 import threading
 import time
 import traceback
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, closing, suppress
 from typing import Final
 
 from ottla.testing.options import Options
-from ottla.testing.process.channel import CONTROL_DESCRIPTOR, Channel
+from ottla.testing.process.channel import Channel
 from ottla.testing.process.parent_clock import ParentClock
 from ottla.testing.service import BrokerService
 
-PARENT_CHECK_SECONDS: Final = 0.25
+if sys.platform == "win32":
+    from ottla.win32 import receive_sockets
+else:
+    from ottla.testing.process.posix import receive_sockets
+
 CLEANUP_SECONDS: Final = 5
 
 
@@ -55,42 +59,20 @@ class Brokers:
                 stack.callback(service.close)
 
 
-def main(parent_pid: int) -> None:
-    _close_inherited_descriptors()
+def main(argument: str) -> None:
     gc.freeze()
     gc.enable()
     logging.lastResort = logging.NullHandler()
-    signal.pthread_sigmask(signal.SIG_SETMASK, ())
-    signal.signal(signal.SIGALRM, signal.SIG_DFL)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    control = socket.socket(fileno=CONTROL_DESCRIPTOR)
-    sockets = _receive_sockets(control, parent_pid)
+    sockets = receive_sockets(argument)
     if (first := next(sockets, None)) is None:
         return
     with closing(Brokers(ParentClock(first))) as brokers:
         with suppress(KeyboardInterrupt):
             for end in sockets:
                 threading.Thread(target=_serve, args=(Channel(end), brokers), daemon=True).start()
-        signal.alarm(CLEANUP_SECONDS)  # ends the process even if a broker hangs
+        # This watchdog needs no GIL, so it ends the process even if a broker hangs.
+        faulthandler.dump_traceback_later(CLEANUP_SECONDS, exit=True, file=os.open(os.devnull, os.O_WRONLY))
     os._exit(0)  # the parent may be waiting, and finalizing the interpreter is slow
-
-
-def _close_inherited_descriptors() -> None:
-    for descriptor in map(int, os.listdir("/dev/fd")):
-        with suppress(OSError):
-            if descriptor > CONTROL_DESCRIPTOR and os.get_inheritable(descriptor):
-                os.close(descriptor)
-
-
-def _receive_sockets(control: socket.socket, parent_pid: int) -> Iterator[socket.socket]:
-    control.settimeout(PARENT_CHECK_SECONDS)
-    while os.getppid() == parent_pid:  # a fork of the parent may keep the socket open
-        with suppress(TimeoutError):
-            data, descriptors, _, _ = socket.recv_fds(control, 1, 1)
-            if not data:
-                return
-            for descriptor in descriptors:
-                yield socket.socket(fileno=descriptor)
 
 
 def _serve(channel: Channel, brokers: Brokers) -> None:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import logging
 import os
+import shutil
 import signal
 import subprocess
+import sys
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final, Self
@@ -22,12 +24,13 @@ from ottla.config.declared_topics import with_declared_topics
 from ottla.config.properties import format_properties
 from ottla.errors import KafkaError
 from ottla.schemas.extra import MissingExtra
+from ottla.system import IS_WINDOWS
 from ottla.testing.client_config import client_config, registry_config
 from ottla.testing.options import MAX_BROKERS, Location, Options
 
 ADDRESS_VARIABLES: Final = ("OTTLA_BOOTSTRAP", "KAFKA_BOOTSTRAP_SERVERS")
 REGISTRY_VARIABLES: Final = ("OTTLA_REGISTRY", "SCHEMA_REGISTRY_URL")
-FORWARDED_SIGNALS: Final = ("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")
+FORWARDED_SIGNALS: Final = ("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGBREAK")
 NOT_EXECUTABLE: Final = 126
 NOT_FOUND: Final = 127
 
@@ -103,7 +106,7 @@ def _environment(location: Location, variables: Sequence[str], directory: Path) 
     java, librdkafka = directory / "java.properties", directory / "librdkafka.properties"
     java.write_text(format_properties(client_config("java", location)), encoding="utf-8")
     lines = (f"{name}={value}\n" for name, value in client_config("librdkafka", location).items())
-    librdkafka.write_text("".join(lines), encoding="utf-8")
+    librdkafka.write_text("".join(lines), encoding="utf-8", newline="\n")
     environment = {**os.environ, "OTTLA_JAVA_CONFIG": str(java), "OTTLA_LIBRDKAFKA_CONFIG": str(librdkafka)}
     environment.pop("OTTLA_PROFILE", None)  # it describes another cluster
     return environment | dict.fromkeys((*ADDRESS_VARIABLES, *variables), location.address)
@@ -140,26 +143,44 @@ class _Child:
             return SIGNAL_EXIT_BASE + number
         try:
             # Descriptors from the shell are passed on; the broker's own are not inheritable.
-            self._process = subprocess.Popen(command, env=environment, close_fds=False)
+            self._process = subprocess.Popen([_program(command[0]), *command[1:]], env=environment, close_fds=False)
         except OSError as error:
             say_error(f"cannot run {command[0]!r}: {error.strerror}")
             return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
         if self._early_signal:  # it arrived while the process was starting
-            self._process.send_signal(self._early_signal)
-        code = self._process.wait()
-        return code if code >= 0 else SIGNAL_EXIT_BASE - code
+            self._process.send_signal(signal.SIGTERM if IS_WINDOWS else self._early_signal)
+        return _wait(self._process)
 
     def _forward(self, number: int, frame: object) -> None:
         if self._process is None:
             self._early_signal = number
-        elif number not in (signal.SIGINT, signal.SIGQUIT) or not _is_in_foreground():
+        elif not _reaches_command(number):
             self._process.send_signal(number)
 
 
-def _is_in_foreground() -> bool:
-    """Whether a terminal sends Ctrl-C to the command itself. A second one would make many programs skip cleanup."""
-    try:
-        with open(os.ctermid(), "rb", buffering=0) as terminal:
-            return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
-    except OSError:
+def _program(name: str) -> str:
+    """By itself, Windows would not find a batch file such as `npm.cmd`."""
+    return (shutil.which(name) or name) if IS_WINDOWS else name
+
+
+def _wait(process: subprocess.Popen[bytes]) -> int:
+    if sys.platform == "win32":
+        from ottla.win32 import job
+
+        with ExitStack() as stack:
+            with suppress(OSError):  # it has exited already
+                stack.enter_context(job(process.pid))  # Windows has no SIGTERM to pass on; it just kills this process
+            return int.from_bytes(process.wait().to_bytes(4), signed=True)  # `sys.exit` takes a signed number
+    else:
+        code = process.wait()
+        return code if code >= 0 else SIGNAL_EXIT_BASE - code
+
+
+def _reaches_command(number: int) -> bool:
+    """Whether a terminal sends the signal to the command itself. A second one would make many programs skip cleanup."""
+    if sys.platform == "win32":
+        return True
+    else:
+        with suppress(OSError), open(os.ctermid(), "rb", buffering=0) as terminal:
+            return number in (signal.SIGINT, signal.SIGQUIT) and os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
         return False

@@ -16,6 +16,7 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.listeners import Listener
 from ottla.dialects.kafka.admission import Interceptor
 from ottla.model import TopicPartition
+from ottla.system import allow_rebinding
 from ottla.testing.clock_skew import ClockSkew, ReadTime
 from ottla.testing.config import check_secure, parse_config
 from ottla.testing.error_log import ErrorLog
@@ -134,7 +135,7 @@ class BrokerHost:
             for listener in run.server.listeners:
                 family = socket.AF_INET6 if ":" in listener.host else socket.AF_INET
                 placeholder = self._reserved_ports.enter_context(socket.socket(family))
-                placeholder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                allow_rebinding(placeholder)
                 with suppress(OSError):  # `start` reports it if the port is still taken then
                     placeholder.bind((listener.host, listener.port))
 

@@ -7,6 +7,8 @@ import threading
 from collections.abc import Coroutine
 from typing import Any, Final, TypeVar
 
+from ottla.system import new_event_loop
+
 T = TypeVar("T")
 
 THREAD_NAME: Final = "ottla-broker"
@@ -16,7 +18,7 @@ class BrokerThread:
     """Runs coroutines for other threads until `close`, which discards the loop's remaining timers."""
 
     def __init__(self) -> None:
-        self._loop = _new_loop()
+        self._loop = new_event_loop()
         self._closing = asyncio.Event()
         self._thread = threading.Thread(target=self._serve, name=THREAD_NAME, daemon=True)
         self._thread.start()
@@ -36,12 +38,3 @@ class BrokerThread:
     def _serve(self) -> None:
         with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
             runner.run(self._closing.wait())
-
-
-def _new_loop() -> asyncio.AbstractEventLoop:
-    """Bypass the event loop policy, which belongs to the tests."""
-    try:
-        import uvloop
-    except ImportError:
-        return asyncio.SelectorEventLoop()
-    return uvloop.new_event_loop()

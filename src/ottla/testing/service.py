@@ -13,6 +13,7 @@ from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.records.record import Record
 from ottla.schemas.extra import require_extra
+from ottla.storage.fs.files import LocalFileSystem
 from ottla.testing import conditions, coordinators, topics
 from ottla.testing.api_names import find_selectable_api
 from ottla.testing.arguments import to_properties
@@ -111,6 +112,7 @@ class BrokerService:
             finally:
                 self._host.release_ports()
                 if self._scratch is not None:
+                    LocalFileSystem().remove_tree(self._scratch.name)  # on Windows, `cleanup` misses long paths
                     self._scratch.cleanup()
                     self._scratch = None
 

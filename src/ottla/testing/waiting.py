@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import _socket
 import select
 import sys
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing
 from importlib import import_module
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
@@ -40,7 +42,7 @@ class Wait(Generic[T]):
         __tracebackhide__ = True
         hint = ". This call blocked the running event loop; await its _async variant" if _is_in_asyncio() else ""
         for seconds in self._pauses(hint):
-            select.select([], [], [], seconds)  # tests mock `time.sleep`; under gevent, other greenlets run
+            _pause(seconds)
         return self._result
 
     async def suspend(self, process: ChildProcess) -> T:
@@ -67,11 +69,24 @@ class Wait(Generic[T]):
             yield max(POLL_SECONDS, real_monotonic() - started)  # an expensive check leaves the broker half its time
 
 
+def _pause(seconds: float) -> None:
+    """Tests mock `time.sleep`. Under gevent, this lets other greenlets run."""
+    if sys.platform == "win32":  # which refuses to select on nothing
+        with closing(_socket.socket(type=_socket.SOCK_DGRAM)) as silent:
+            select.select([silent], [], [], seconds)
+    else:
+        select.select([], [], [], seconds)
+
+
 async def _wait_readable(descriptor: int) -> None:
     import asyncio
 
     loop, is_readable = asyncio.get_running_loop(), asyncio.Event()
-    loop.add_reader(descriptor, is_readable.set)
+    try:
+        loop.add_reader(descriptor, is_readable.set)
+    except NotImplementedError:  # Windows's default loop
+        await asyncio.to_thread(select.select, [descriptor], [], [])
+        return
     try:
         await is_readable.wait()
     finally:

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import socket
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Final, NoReturn
 
 from ottla.web.link import Calls, serve_calls
+
+if sys.platform == "win32":
+    from ottla import win32
 
 RESTART_SECONDS: Final = 1.0
 
@@ -31,22 +35,40 @@ async def supervise(module: str, listener: socket.socket, calls: Calls, log: log
 
 
 async def _run_worker(module: str, listener: socket.socket, calls: Calls) -> int:
-    ours, theirs = socket.socketpair()
-    descriptors = (listener.fileno(), theirs.fileno())
-    with ours:
-        with theirs:
-            process = subprocess.Popen(
-                [sys.executable, "-P", "-m", module, *map(str, descriptors)],
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.DEVNULL,
-                pass_fds=descriptors,
-                process_group=0,  # Ctrl-C is for the broker
-            )
+    process, link = _start(["-P", "-m", module], listener)
+    with link:
         try:
-            reader, writer = await asyncio.open_unix_connection(sock=ours.dup())
+            reader, writer = await asyncio.open_connection(sock=link.dup())
             with closing(writer):
                 await serve_calls(calls, reader, writer)
         finally:
             process.kill()  # it has nothing to save
             code = await asyncio.to_thread(process.wait)
     return code
+
+
+if sys.platform == "win32":
+
+    def _start(arguments: list[str], listener: socket.socket) -> tuple[win32.WindowsProcess, socket.socket]:
+        ours, theirs = win32.socket_pair()
+        with closing(ours), closing(theirs):
+            process = win32.WindowsProcess(arguments, os.environ)
+            with suppress(OSError):  # it has exited, which the link reports
+                process.send_socket(listener)
+                process.send_socket(theirs)
+            return process, socket.socket(fileno=ours.detach())
+
+else:
+
+    def _start(arguments: list[str], listener: socket.socket) -> tuple[subprocess.Popen[bytes], socket.socket]:
+        ours, theirs = socket.socketpair()
+        descriptors = (listener.fileno(), theirs.fileno())
+        with ours, theirs:
+            process = subprocess.Popen(
+                [sys.executable, *arguments, *map(str, descriptors)],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                pass_fds=descriptors,
+                process_group=0,  # Ctrl-C is for the broker
+            )
+            return process, ours.dup()

@@ -9,8 +9,10 @@ import signal
 import socket
 import sys
 from collections.abc import Callable, Coroutine
+from itertools import islice
 from typing import Any
 
+from ottla.system import new_selector
 from ottla.web.link import BrokerLink
 
 Serve = Callable[[socket.socket, BrokerLink], Coroutine[Any, Any, None]]
@@ -18,13 +20,20 @@ Serve = Callable[[socket.socket, BrokerLink], Coroutine[Any, Any, None]]
 
 def run_worker(serve: Serve) -> None:
     """Call `serve` with the listening socket and the link that `supervisor` passed to this process."""
-    for number in (signal.SIGTERM, signal.SIGHUP):  # systemd signals every process of a service
-        signal.signal(number, signal.SIG_IGN)
-    asyncio.run(_run(serve, *(socket.socket(fileno=int(descriptor)) for descriptor in sys.argv[1:])))
+    if sys.platform == "win32":
+        from ottla.win32 import receive_sockets
+
+        sockets = list(islice(receive_sockets(sys.argv[1]), 2))
+    else:
+        for number in (signal.SIGTERM, signal.SIGHUP):  # systemd signals every process of a service
+            signal.signal(number, signal.SIG_IGN)
+        sockets = [socket.socket(fileno=int(descriptor)) for descriptor in sys.argv[1:]]
+    with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(new_selector())) as runner:
+        runner.run(_run(serve, *sockets))
 
 
 async def _run(serve: Serve, listener: socket.socket, to_broker: socket.socket) -> None:
-    link = BrokerLink(*await asyncio.open_unix_connection(sock=to_broker))
+    link = BrokerLink(*await asyncio.open_connection(sock=to_broker))
     logging.basicConfig(format="%(message)s", handlers=[_LogForwarder(link)])
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(serve(listener, link))

@@ -61,7 +61,7 @@ from ottla.broker.metadata.records import (
 )
 from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.metadata.scram_users import ScramUsers
-from ottla.broker.metadata.topic_names import collision_key
+from ottla.broker.metadata.topic_names import collision_key, may_collide
 from ottla.config.resource_type import ResourceType
 from ottla.model import TopicId, format_uuid
 
@@ -295,7 +295,7 @@ class MetadataState:
             raise MetadataRefused(f"the metadata creates the topic {record.name} twice")
         topic = _Topic(record.name, topic_id)
         self._topics[topic_id] = self._by_name[record.name] = topic
-        if "." in record.name or "_" in record.name:
+        if may_collide(record.name):
             self._collisions.setdefault(collision_key(record.name), set()).add(record.name)
         self.changes.created[record.name] = None
 

@@ -1,6 +1,7 @@
 """Legal, internal and colliding topic names.
 
 Kafka's metric names do not distinguish `.` from `_`, so two topics that differ only in these cannot both exist.
+Neither can, on Windows, two that differ only in case: they would share their directories.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from typing import Final
 
 from ottla.errors import InvalidTopicException
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
+from ottla.system import IS_WINDOWS
 
 INTERNAL_TOPICS: Final = frozenset({OFFSETS_TOPIC, TRANSACTION_TOPIC, SHARE_GROUP_STATE_TOPIC})
 
@@ -51,6 +53,11 @@ def check_not_internal(name: str) -> None:
         raise InvalidTopicException(f"{name} is an internal topic; clients cannot change its records")
 
 
+def may_collide(name: str) -> bool:
+    """Return whether another name has the same `collision_key`."""
+    return IS_WINDOWS or "." in name or "_" in name
+
+
 def collision_key(name: str) -> str:
     """Return a key that is equal for colliding names."""
-    return name.replace(".", "_")
+    return (name.lower() if IS_WINDOWS else name).replace(".", "_")

@@ -17,6 +17,7 @@ from ottla.config.broker_settings import broker_setting, is_security_setting
 from ottla.config.effects import ignored_settings
 from ottla.config.listeners import SECURITY_PROTOCOLS
 from ottla.model import METADATA_TOPIC
+from ottla.system import IS_WINDOWS
 
 _ALLOW_EVERYONE: Final = "allow.everyone.if.no.acl.found"
 _STATIC_ONLY: Final = ("listeners", "listener.security.protocol.map", "principal.builder.class")
@@ -71,6 +72,8 @@ def _user_findings(view: MetadataView, config: BrokerConfig) -> Iterator[str]:
         return
     if not any(listener.uses_sasl for listener in config.listeners):
         yield "the stored SCRAM users are not used, because none of the listeners has SASL"
+    if IS_WINDOWS:  # which has no such modes
+        return
     from pathlib import Path  # slow to import at startup
 
     for directory in filter(None, (config.text("metadata.log.dir"), *config.log_dirs)):

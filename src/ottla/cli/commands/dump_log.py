@@ -39,7 +39,9 @@ def dump_log(paths: tuple[Path, ...], with_records: bool, as_json: bool) -> None
     """
     is_corrupt = False
     for path in (found for given in paths for found in _files(given)):
-        rows = dump_file(read_only_filesystem(), str(path.absolute()), record_reader(path) if with_records else None)
+        rows = dump_file(
+            read_only_filesystem(), path.absolute().as_posix(), record_reader(path) if with_records else None
+        )
         try:
             first = next(rows, None)
         except NothingToShow as error:

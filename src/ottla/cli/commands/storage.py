@@ -148,7 +148,7 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
 
 def _was_running(filesystem: FileSystem, directory: Path) -> bool:
     exists = filesystem.exists
-    return exists(str(directory / META_PROPERTIES)) and not exists(str(directory / CLEAN_SHUTDOWN))
+    return exists(f"{directory}/{META_PROPERTIES}") and not exists(f"{directory}/{CLEAN_SHUTDOWN}")
 
 
 class _Journals(NamedTuple):
@@ -164,7 +164,7 @@ def _replay_journals(filesystem: FileSystem, directory: Path) -> _Journals:
     from ottla.engines.expected_logs import read_expected_logs  # imports much of the broker
 
     log_directory, found = LogDirectory(filesystem, str(directory)), _Journals([], [], {})
-    if not filesystem.exists(str(directory / JOURNAL)) and not unapplied_names(filesystem, str(directory)):
+    if not filesystem.exists(f"{directory}/{JOURNAL}") and not unapplied_names(filesystem, str(directory)):
         return found
     expected = read_expected_logs(filesystem, str(directory))
     has_topic = None if expected is None else expected.topic_ids.__contains__
@@ -173,7 +173,7 @@ def _replay_journals(filesystem: FileSystem, directory: Path) -> _Journals:
     except DirectoryError as error:
         raise click.ClickException(str(error)) from None
     for name in unapplied_names(filesystem, str(directory)):
-        path = str(directory / name)
+        path = f"{directory}/{name}"
         try:
             replayed = replay_journal(filesystem, log_directory, [log_directory], has_topic, name)
         except DirectoryError as error:
@@ -214,7 +214,7 @@ def _find_missing(filesystem: FileSystem, directory: Path) -> list[Finding]:
     from ottla.engines.lost_topics import find_outdated
 
     expected = read_expected_logs(filesystem, str(directory))
-    if expected is None and filesystem.exists(str(directory / f"{METADATA_TOPIC}-0")):
+    if expected is None and filesystem.exists(f"{directory}/{METADATA_TOPIC}-0"):
         say(f"{directory} has no readable cluster metadata, so missing partitions may go unnoticed")
     elif expected is None:
         say(f"{directory} has no readable cluster metadata; a broker needs it here or in another log directory")
@@ -237,7 +237,7 @@ def _partitions(directory: Path) -> list[str]:
         found = partition_directories(filesystem, str(directory))
     except DirectoryError as error:
         raise click.ClickException(str(error)) from None
-    if not found and not filesystem.exists(str(directory / META_PROPERTIES)):
+    if not found and not filesystem.exists(f"{directory}/{META_PROPERTIES}"):
         raise click.ClickException(
             f"{directory} has neither {META_PROPERTIES} nor partitions; specify a directory from log.dirs"
         )
@@ -258,7 +258,7 @@ def _print_findings(findings: list[Finding], as_json: bool) -> None:
 @contextmanager
 def _locked(filesystem: FileSystem, directory: Path) -> Iterator[None]:
     """Hold the directory's lock to keep brokers out."""
-    lock = filesystem.lock(str(directory / ".lock"))
+    lock = filesystem.lock(f"{directory}/.lock")
     if lock is None:
         say_error(f"{directory} is in use; {_IN_USE_HINT}")
         sys.exit(1)

@@ -10,7 +10,7 @@ from typing import BinaryIO, Final
 
 from ottla.cli.common.options import BINARY
 from ottla.cli.common.output import Refused, warn
-from ottla.cli.common.pipes import blocking_descriptor, wait_ready
+from ottla.cli.common.pipes import blocking_descriptor, call_on_thread, wait_ready
 from ottla.errors import MessageTooLarge
 from ottla.system import IS_WINDOWS
 
@@ -179,9 +179,11 @@ async def _decoded_chunks(stream: BinaryIO, encoding: str | None) -> AsyncIterat
 async def _read_chunk(stream: BinaryIO) -> bytes:
     """Return the available bytes, or none at the end. Nothing is read ahead, so cancellation loses no input."""
     read = getattr(stream, "raw", stream).read
-    if IS_WINDOWS:
-        return await asyncio.to_thread(read, CHUNK_BYTES)
     descriptor = blocking_descriptor(stream)
+    if IS_WINDOWS and descriptor is not None:
+        chunks: list[bytes] = []
+        await call_on_thread(descriptor, lambda: read(CHUNK_BYTES), chunks.append)
+        return chunks[0]
     while True:
         await asyncio.sleep(0)
         if descriptor is None or await wait_ready(descriptor, for_writing=False):

@@ -9,7 +9,6 @@ import json
 import os
 import sys
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-from contextlib import suppress
 from itertools import chain, islice
 from typing import Any, Final, NoReturn
 
@@ -19,6 +18,7 @@ from ottla.cli.common.signals import INTERRUPTED, StopSignals
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
 from ottla.config.redaction import hide_private_keys
 from ottla.errors import KafkaError
+from ottla.system import new_event_loop
 
 DONE: Final = 0
 FAILED: Final = 1
@@ -96,12 +96,7 @@ def _run_until_stopped(work: Coroutine[Any, Any, int]) -> int:
         if task.cancel():
             signals.exit_after(SHUTDOWN_SECONDS)
 
-    loop_factory = None
-    with suppress(ImportError):
-        import uvloop
-
-        loop_factory = uvloop.new_event_loop
-    with asyncio.Runner(loop_factory=loop_factory) as runner:
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
         loop = runner.get_loop()
         task = loop.create_task(work)
         with StopSignals(on_stop) as signals:

@@ -1,7 +1,7 @@
 """Wait for pipes and terminals without blocking the event loop.
 
 Standard streams are shared with other processes, so they must not be made non-blocking, as registering them with the
-event loop would do.
+event loop would do. Windows cannot wait for them at all, so there a thread makes the blocking call.
 """
 
 from __future__ import annotations
@@ -11,9 +11,12 @@ import io
 import os
 import select
 import stat
-from typing import BinaryIO, Final
+from collections.abc import Callable
+from typing import BinaryIO, Final, TypeVar
 
-from ottla.system import IS_WINDOWS
+from ottla.system import cancel_io
+
+T = TypeVar("T")
 
 _INLINE_SECONDS: Final = 0.002
 """A busy peer is ready within this time, which saves the switch to a thread."""
@@ -23,8 +26,6 @@ _THREAD_SECONDS: Final = 0.1
 
 def blocking_descriptor(stream: BinaryIO) -> int | None:
     """Return the descriptor of a pipe, socket or device; None for a regular file or an in-memory stream."""
-    if IS_WINDOWS:  # its `select` supports only sockets
-        return None
     try:
         descriptor = stream.fileno()
     except io.UnsupportedOperation:
@@ -38,6 +39,21 @@ async def wait_ready(descriptor: int, *, for_writing: bool) -> bool:
     return any(select.select(readers, writers, [], _INLINE_SECONDS)) or any(
         await asyncio.to_thread(select.select, readers, writers, [], _THREAD_SECONDS)
     )
+
+
+async def call_on_thread(descriptor: int, call: Callable[[], T], on_result: Callable[[T], object]) -> None:
+    """Read or write on Windows. Cancellation aborts the call, but `on_result` runs if it has succeeded all the same."""
+    future = asyncio.get_running_loop().run_in_executor(None, call)
+    try:
+        await asyncio.wait([future])
+    except asyncio.CancelledError:
+        while not future.done():
+            cancel_io(descriptor)
+            await asyncio.wait([future], timeout=_THREAD_SECONDS)
+        if future.exception() is None:
+            on_result(future.result())
+        raise
+    on_result(future.result())
 
 
 def read_fully(stream: BinaryIO, size: int) -> bytes:

@@ -1,13 +1,14 @@
-"""Process setup: closed standard streams, broken pipes, and Ctrl-C during imports."""
+"""Process setup: standard streams, broken pipes, and Ctrl-C during imports."""
 
 from __future__ import annotations
 
 import errno
+import io
 import os
 import signal
 import sys
 import threading
-from typing import TextIO
+from typing import Any, TextIO
 
 
 def open_missing_streams() -> None:
@@ -19,6 +20,26 @@ def open_missing_streams() -> None:
         if getattr(sys, name) is None:
             _redirect_to_null(descriptor)
             setattr(sys, name, os.fdopen(descriptor, "w" if descriptor else "r", encoding="utf-8", closefd=False))
+
+
+class _WindowsOutput(io.FileIO):
+    def write(self, data: Any) -> int:
+        try:
+            return super().write(data)
+        except OSError as error:
+            if error.errno == errno.EINVAL:  # how the C runtime reports a pipe without a reader
+                raise BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE)) from None
+            raise
+
+
+def standardize_output() -> None:
+    """On Windows, write UTF-8 and plain newlines to files and pipes, as elsewhere. `PYTHONIOENCODING` is respected."""
+    for name in ("stdout", "stderr") if sys.platform == "win32" else ():
+        stream = getattr(sys, name)
+        if stream is getattr(sys, f"__{name}__") and not stream.isatty():
+            encoding = stream.encoding if os.environ.get("PYTHONIOENCODING") else "utf-8"
+            buffer = io.BufferedWriter(_WindowsOutput(stream.fileno(), "w", closefd=False))
+            setattr(sys, name, io.TextIOWrapper(buffer, encoding, "backslashreplace", "\n", name == "stderr"))
 
 
 def drop_output(stream: TextIO) -> None:

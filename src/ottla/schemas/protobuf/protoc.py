@@ -35,6 +35,18 @@ _MAX_LINE_BYTES: Final = 1000
 _LOGGED_ERROR: Final = re.compile(r"E\d{4} [^\]]*\] (?P<text>.*)")
 _MESSAGE: Final = re.compile(r"(?P<file>[^:]+):(?:(?P<line>\d+):(?P<column>\d+):)? ?(?P<text>.*)")
 
+if sys.platform == "win32":
+    from ottla import win32
+
+    _PYTHON: Final = win32.interpreter({})[0]
+    _TIMED_OUT: Final = 1
+    _CRASHED: Final = (3, 0xC0000005, 0xC00000FD, 0xC0000409, 0xE06D7363)
+    """`abort`, an access violation, a stack overflow, a failed check and a C++ exception."""
+else:
+    _PYTHON: Final = sys.executable
+    _TIMED_OUT: Final = -signal.SIGPROF
+    _CRASHED: Final = (-signal.SIGABRT, -signal.SIGSEGV, -signal.SIGBUS, -signal.SIGILL, -signal.SIGTRAP)
+
 
 class Protoc:
     """A child process that compiles one schema at a time, for any thread."""
@@ -43,6 +55,7 @@ class Protoc:
         self._max_cpu_seconds = max_cpu_seconds
         self._lock = threading.Lock()
         self._child: subprocess.Popen[bytes] | None = None
+        self._job = contextlib.ExitStack()
 
     def compile(self, schema: str | FileDescriptorProto, imports: Mapping[str, str]) -> list[FileDescriptorProto]:
         """Return the descriptors of a schema's imports, each after its own imports, and last that of the schema.
@@ -79,7 +92,7 @@ class Protoc:
         """End the child process. The next compilation starts another."""
         child, self._child = self._child, None
         if child is not None:
-            with contextlib.suppress(BrokenPipeError), child:
+            with self._job, contextlib.suppress(OSError), child:  # its input may be a broken pipe
                 child.kill()
 
     def survive_forks(self) -> None:
@@ -91,7 +104,8 @@ class Protoc:
             self.close()
             self._lock.release()
 
-        os.register_at_fork(before=self._lock.acquire, after_in_parent=self._lock.release, after_in_child=disown)
+        if sys.platform != "win32":
+            os.register_at_fork(before=self._lock.acquire, after_in_parent=self._lock.release, after_in_child=disown)
 
     def _run(self, directory: Path, arguments: list[str]) -> list[str] | None:
         """Return protoc's errors, or None if it succeeded."""
@@ -123,21 +137,24 @@ class Protoc:
             library_path = Path(grpc_tools.__file__).parent.parent
             limits = [str(self._max_cpu_seconds), str(MAX_MEMORY_BYTES)]
             self._child = subprocess.Popen(
-                [sys.executable, "-I", "-S", program, library_path, *limits],
+                [_PYTHON, "-I", "-S", program, library_path, *limits],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
                 start_new_session=True,  # Ctrl-C is for the parent; the child ends with its input
+                creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),
             )
+            if sys.platform == "win32":  # elsewhere, the child limits itself
+                self._job.enter_context(win32.job(self._child.pid, max_memory_bytes=MAX_MEMORY_BYTES))
             assert self._child.stdout is not None
-            if b"ready\n" not in iter(self._child.stdout):
+            if b"ready" not in map(bytes.rstrip, self._child.stdout):
                 raise OSError("protoc did not start; check that `python -m grpc_tools.protoc --version` works")
         return self._child
 
     def _failure(self, status: int) -> Exception:
-        if status == -signal.SIGPROF:
+        if status == _TIMED_OUT:
             return InvalidSchema(f"the schema is too complex: compiling it takes over {self._max_cpu_seconds:g} s")
-        if status in (-signal.SIGABRT, -signal.SIGSEGV, -signal.SIGBUS, -signal.SIGILL, -signal.SIGTRAP):
+        if status in _CRASHED:
             return InvalidSchema("the schema is too complex or malformed: protoc crashed or ran out of memory")
         return OSError(f"protoc ended unexpectedly with status {status}; try again")
 

@@ -11,6 +11,7 @@ import re
 import secrets
 import shlex
 import ssl
+import sys
 import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -178,8 +179,14 @@ def _key_store(setting: str, key: PrivateKeyTypes | None, certificates: list[x50
 @contextmanager
 def _temporary_file(content: bytes) -> Iterator[str]:
     """Yield the path of a file with `content`. On Linux this needs no writable directory."""
-    in_memory = os.path.isdir("/proc/self/fd")
-    with open(anonymous_file(), "wb") if in_memory else tempfile.NamedTemporaryFile() as file:
-        file.write(content)
-        file.flush()
-        yield f"/proc/self/fd/{file.fileno()}" if in_memory else file.name
+    if sys.platform == "linux" and os.path.isdir("/proc/self/fd"):
+        with open(anonymous_file(), "wb") as file:
+            file.write(content)
+            file.flush()
+            yield f"/proc/self/fd/{file.fileno()}"
+    else:
+        with tempfile.TemporaryDirectory() as directory:  # Windows cannot reopen a `NamedTemporaryFile`
+            path = os.path.join(directory, "key.pem")
+            with open(path, "wb") as file:
+                file.write(content)
+            yield path

@@ -10,6 +10,7 @@ import contextlib
 import errno
 import os
 import stat
+import sys
 from collections.abc import Sequence
 from typing import Final, Protocol
 
@@ -18,8 +19,7 @@ from mypy_extensions import mypyc_attr
 from ottla.model import METADATA_TOPIC
 from ottla.storage.fs.links import break_hard_link, is_file_at, remove_linked_directory, stat_target
 from ottla.system import (
-    IS_WINDOWS,
-    WINDOWS_MESSAGE,
+    anonymous_file,
     boot_id,
     descriptor_limit,
     is_cached,
@@ -284,16 +284,19 @@ class LocalFileSystem:
 
     __slots__ = ()
 
-    def __init__(self) -> None:
-        if IS_WINDOWS:
-            raise OSError(errno.ENOSYS, WINDOWS_MESSAGE)
-
     def open(self, path: str, *, create: bool = False) -> LocalFile:
         flags = os.O_RDWR | os.O_APPEND | os.O_CLOEXEC | (os.O_CREAT if create else 0)
         descriptor = os.open(path, flags, _NEW_FILE_MODE)
         if os.fstat(descriptor).st_nlink > 1:
             return _HardLinkedFile(descriptor, path)
         return LocalFile(descriptor)
+
+    def open_read_only(self, path: str) -> LocalFile:
+        return LocalFile(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
+
+    def open_anonymous(self) -> LocalFile:
+        """Return an empty file without a name."""
+        return LocalFile(anonymous_file())
 
     def read(self, path: str) -> bytes:
         with open(path, "rb") as file:
@@ -394,6 +397,14 @@ class LocalFileSystem:
         os.close(descriptor)
         return None
 
+    def lock_shared(self, path: str) -> LocalLock | None:
+        """Like `lock`, for a reader. The file must exist."""
+        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        if try_lock(descriptor, is_shared=True):
+            return LocalLock(descriptor)
+        os.close(descriptor)
+        return None
+
     def boot_id(self) -> str:
         return boot_id()
 
@@ -406,6 +417,10 @@ class LocalFileSystem:
         except OSError:
             return -1, -1
         return found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize
+
+
+if sys.platform == "win32":
+    from ottla.storage.fs.windows import WindowsFileSystem as LocalFileSystem  # noqa: F401
 
 
 def may_exist(filesystem: FileSystem, path: str) -> bool:

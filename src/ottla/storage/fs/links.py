@@ -75,7 +75,7 @@ def remove_linked_directory(link: str) -> None:
     if users == 1:
         for name in filter(is_log_file, os.listdir(link)):
             with suppress(FileNotFoundError):
-                os.unlink(f"{link}/{name}")
+                os.unlink(os.path.join(link, name))
     os.unlink(link)
 
 

@@ -16,8 +16,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from ottla.clock import Clock, SystemClock
-from ottla.storage.fs.files import File, LocalFile, LocalFileSystem, LocalLock, Lock
-from ottla.system import anonymous_file, try_lock
+from ottla.storage.fs.files import File, LocalFile, LocalFileSystem, Lock
 
 
 class ReadableFiles(Protocol):
@@ -65,7 +64,7 @@ class ReadOnlyFiles:
         self._files = LocalFileSystem()
 
     def open(self, path: str) -> LocalFile:
-        return LocalFile(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
+        return self._files.open_read_only(path)
 
     def read(self, path: str) -> bytes:
         return self._files.read(path)
@@ -87,13 +86,9 @@ class ReadOnlyFiles:
 
     def lock(self, path: str) -> Lock | None:
         try:
-            descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+            return self._files.lock_shared(path)
         except FileNotFoundError:
             return _NoLock()
-        if try_lock(descriptor, is_shared=True):
-            return LocalLock(descriptor)
-        os.close(descriptor)
-        return None
 
     def boot_id(self) -> str:
         return self._files.boot_id()
@@ -107,7 +102,7 @@ class ReadOnlyFiles:
 
 def open_anonymous(data: bytes | bytearray) -> LocalFile:
     """Return a file without a name that holds `data` until it is closed."""
-    file = LocalFile(anonymous_file())
+    file = LocalFileSystem().open_anonymous()
     file.append(data)
     return file
 

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from ottla.storage.fs.file_names import is_log_file
 from ottla.storage.log.corruption import REMOVED_SUFFIX
 from ottla.storage.logdir.directory import LOCK_FILE
+from ottla.system import IS_WINDOWS
 
 
 @contextmanager
@@ -18,7 +19,7 @@ def keeping_owner(directories: Sequence[str]) -> Iterator[None]:
     try:
         yield
     finally:
-        for directory in directories if os.geteuid() == 0 else ():
+        for directory in directories if not IS_WINDOWS and os.geteuid() == 0 else ():
             descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
             try:
                 _restore_owner(descriptor)

@@ -11,18 +11,7 @@ from pickle import Pickler, loads
 from struct import Struct
 from typing import Any, Final
 
-CONTROL_DESCRIPTOR: Final = 3
-"""Where the child receives its ends of new channels."""
-DESCRIPTOR: Final = Struct("i")
 _LENGTH: Final = Struct("Q")
-
-
-def socket_pair() -> tuple[_socket.socket, _socket.socket]:
-    """Return connected sockets that ignore `socket.setdefaulttimeout`."""
-    ends = _socket.socketpair()
-    for end in ends:
-        end.setblocking(True)
-    return ends
 
 
 class Channel:

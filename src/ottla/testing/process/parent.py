@@ -6,9 +6,7 @@ call in progress has a channel of its own: calls need no lock, and an interrupte
 
 from __future__ import annotations
 
-import _socket
 import atexit
-import posix
 import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
@@ -17,19 +15,24 @@ from functools import partial
 from typing import Any, Final
 
 from ottla.testing.options import Options
-from ottla.testing.process.channel import CONTROL_DESCRIPTOR, DESCRIPTOR, Channel, socket_pair
+from ottla.testing.process.channel import Channel
 from ottla.testing.process.parent_clock import serve_clock
+from ottla.testing.process.surroundings import current_environment
+
+if sys.platform == "win32":
+    from ottla.win32 import WindowsProcess as Process
+    from ottla.win32 import socket_pair
+else:
+    from ottla.testing.process.posix import PosixProcess as Process
+    from ottla.testing.process.posix import socket_pair
 
 _MAIN: Final = (
-    "import gc, sys; gc.disable(); sys.path += sys.argv[1:-1]; "
-    "from ottla.testing.child import main; main(int(sys.argv[-1]))"
+    "import gc, sys; gc.disable(); sys.path += sys.argv[1:-1]; from ottla.testing.child import main; main(sys.argv[-1])"
 )
-_IMPORT_ROOT: Final = __file__.rsplit("/", __name__.count(".") + 1)[0]
-_COMMAND: Final = [sys.executable, "-S", "-P", "-c", _MAIN, *map(str, sys.path), _IMPORT_ROOT]
+_IMPORT_ROOT: Final = __file__[: -len(f"/{__name__}.py")]
+_ARGUMENTS: Final = ["-S", "-P", "-c", _MAIN, *map(str, sys.path), _IMPORT_ROOT]
 """`-S` keeps out the tools that patch every interpreter from a `.pth` file or `sitecustomize`."""
-_ENVIRONMENT: Final = dict(posix.environ)
-_STDIN: Final = 0
-_STDOUT: Final = 1
+_ENVIRONMENT: Final = current_environment()
 
 
 class ProcessEnded(RuntimeError):
@@ -40,18 +43,12 @@ class ChildProcess:
     """A process that serves the methods of `child.Brokers`, and exits when this one does."""
 
     def __init__(self) -> None:
-        self._control, theirs = socket_pair()
         self._idle: deque[Channel] = deque()
         self.is_inherited = False
         self.unused: deque[int] = deque()
         """Brokers whose handles were garbage collected. A finalizer must not block, so they are released later."""
-        command = [*_COMMAND, str(posix.getpid())]
-        actions = [
-            (posix.POSIX_SPAWN_DUP2, theirs.fileno(), CONTROL_DESCRIPTOR),
-            *((posix.POSIX_SPAWN_OPEN, stream, "/dev/null", posix.O_RDWR, 0) for stream in (_STDIN, _STDOUT)),
-        ]
-        with closing(theirs):  # its own process group spares it from Ctrl-C, so that teardown still has a broker
-            self.pid = posix.posix_spawn(command[0], command, _ENVIRONMENT, file_actions=actions, setpgroup=0)
+        self._process = Process(_ARGUMENTS, _ENVIRONMENT)  # Ctrl-C spares it, so teardown still has a broker
+        self.pid = self._process.pid
         self._clock_channel = self._new_channel()  # the child expects it first
         serve_clock(self._clock_channel)
 
@@ -75,10 +72,7 @@ class ChildProcess:
     def close(self) -> None:
         """Have the process exit, and wait for it."""
         self._close_channels()
-        with suppress(OSError), closing(self._control):
-            self._control.shutdown(_socket.SHUT_RDWR)  # a fork may hold a copy
-        with suppress(ChildProcessError):
-            posix.waitpid(self.pid, 0)
+        self._process.wait()
 
     def after_fork(self) -> None:
         """Leave the existing channels to the process that created them."""
@@ -109,8 +103,7 @@ class ChildProcess:
     def _new_channel(self) -> Channel:
         ours, theirs = socket_pair()
         with closing(theirs), suppress(OSError):  # the channel reports it on first use
-            rights = (_socket.SOL_SOCKET, _socket.SCM_RIGHTS, DESCRIPTOR.pack(theirs.fileno()))
-            self._control.sendmsg([b"\0"], [rights])
+            self._process.send_socket(theirs)
         return Channel(ours)
 
 
@@ -174,5 +167,8 @@ def _at_exit() -> None:
         _discard(process)
 
 
-posix.register_at_fork(after_in_child=_after_fork)
+if sys.platform != "win32":
+    import posix
+
+    posix.register_at_fork(after_in_child=_after_fork)
 atexit.register(_at_exit)

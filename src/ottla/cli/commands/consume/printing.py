@@ -10,15 +10,16 @@ import time
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import accumulate
 from typing import Final
 
 from ottla.cli.common.formats import Writer
 from ottla.cli.common.output import say_stopped
-from ottla.cli.common.pipes import blocking_descriptor, wait_ready
+from ottla.cli.common.pipes import blocking_descriptor, call_on_thread, wait_ready
 from ottla.model import TopicPartition
 from ottla.records.record import Record
-from ottla.system import writable_bytes
+from ottla.system import IS_WINDOWS, writable_bytes
 
 WRITE_SECONDS: Final = 0.2
 YIELD_SECONDS: Final = 0.01
@@ -26,6 +27,9 @@ FINISH_SECONDS: Final = 2.0
 """After a stop signal, the time allowed for completing a partly written record."""
 
 SHOWN_POSITIONS: Final = 20
+
+WINDOWS_PIECE_BYTES: Final = 4096
+"""The default capacity of a pipe. A larger write could be aborted halfway."""
 
 
 class PendingBatch:
@@ -57,6 +61,9 @@ class PendingBatch:
         """The offset to resume from."""
         return self._next_offset if self.is_done else self._records[self.written_records].offset
 
+    def advance(self, size_bytes: int) -> None:
+        self.written_bytes += size_bytes
+
     def next_piece(self, max_bytes: int) -> memoryview:
         """Return at most `max_bytes`, ending at a record boundary if there is one."""
         limit = self.written_bytes + max_bytes
@@ -85,9 +92,10 @@ class Printer:
             while not batch.is_done and (time.monotonic() < deadline or batch.is_inside_record):
                 await self._write_piece(batch)
         except asyncio.CancelledError:
-            deadline = time.monotonic() + FINISH_SECONDS
-            while batch.is_inside_record and time.monotonic() < deadline:
-                await self._write_piece(batch)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(FINISH_SECONDS):
+                    while batch.is_inside_record:
+                        await self._write_piece(batch)
             raise
         finally:
             self.count += batch.written_records - before
@@ -100,13 +108,16 @@ class Printer:
             written = self._stream.write(batch.data[batch.written_bytes :])
             self._stream.flush()
             batch.written_bytes += written
+        elif IS_WINDOWS:
+            write = getattr(self._stream, "raw", self._stream).write  # for a console, it converts UTF-8
+            await call_on_thread(self._descriptor, partial(write, batch.next_piece(WINDOWS_PIECE_BYTES)), batch.advance)
         elif await wait_ready(self._descriptor, for_writing=True):
             with suppress(BlockingIOError):
                 batch.written_bytes += os.write(self._descriptor, batch.next_piece(writable_bytes(self._descriptor)))
 
     def check_reader(self) -> None:
         """Raise `BrokenPipeError` if the reader has exited, so that `consume | head` ends on an idle topic too."""
-        if self._descriptor is not None:
+        if sys.platform != "win32" and self._descriptor is not None:
             poller = select.poll()
             poller.register(self._descriptor, select.POLLOUT)
             if any(events & (select.POLLERR | select.POLLHUP) for _, events in poller.poll(0)):
