@@ -38,7 +38,7 @@ from ottla.storage.logdir.checkpoint_files import (
 from ottla.storage.logdir.directory import (
     LogDirectory,
 )
-from ottla.storage.partitions.location import PartitionLocation
+from ottla.storage.partitions.location import Creation, PartitionLocation
 from ottla.storage.partitions.registry import PartitionRegistry
 
 _log = logging.getLogger(__name__)
@@ -244,12 +244,12 @@ class LogLoader:
             self.registry.ensure_created(partition)
         except OSError as error:
             raise KafkaStorageError(f"{partition} cannot be created: {error}") from error
-        if not self.registry.location(partition).is_obsolete:
+        if self.registry.location(partition).removal is None:
             self._context.health.resolve(ProblemKind.CREATION, partition)
 
     def prepare_open(self, partition: TopicPartition) -> None:
         """Create a new partition's directory. Raises `KafkaStorageError`, also if its topic may not be on disk."""
-        if self.registry.location(partition).is_new:
+        if self.registry.location(partition).creation is not Creation.DONE:
             self._unsynced_metadata()
             self.ensure_created(partition)
 
@@ -259,9 +259,9 @@ class LogLoader:
         That flush also waits for the metadata log, because a topic must be durable before its records.
         """
         location = self.registry.location(log.partition)
-        if not location.is_new:
+        if location.creation is Creation.DONE:
             return None
-        location.is_new = False
+        location.creation = Creation.DONE
         log.prerequisite = self._unsynced_metadata()
         path = location.directory.partition_path(log.partition)
         return [f"{path}/{PARTITION_METADATA}"], [path, location.directory.path]

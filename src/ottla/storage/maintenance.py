@@ -40,7 +40,7 @@ from ottla.storage.log.segment import LOG_SUFFIX
 from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
 from ottla.storage.logdir.checkpointer import Checkpointer
 from ottla.storage.logdir.directory import LogDirectory
-from ottla.storage.partitions.location import PartitionLocation
+from ottla.storage.partitions.location import Ownership, PartitionLocation
 from ottla.storage.scheduler import Scheduler
 
 if TYPE_CHECKING:
@@ -327,8 +327,8 @@ class LogMaintenance:
             for partition, location in self._registry.by_partition.items()
             if location.is_created
             and location.has_kafka_format
-            and not location.is_obsolete
-            and not location.is_stray
+            and location.removal is None
+            and location.ownership is Ownership.TOPIC
             and location.corruption is None
         ]
 
@@ -344,9 +344,9 @@ class LogMaintenance:
             if location.is_created
             and location.config.is_compacted
             and location.has_kafka_format
-            and not location.is_stray
+            and location.ownership is Ownership.TOPIC
         ]
-        unknown = [one for one in locations if one[0] not in opened and not one[1].is_scanned]
+        unknown = [one for one in locations if one[0] not in opened and one[1].has_old_segments is None]
         if unknown:
             self._background.submit(partial(self._scan_unopened, unknown), _log_scan_error)
         for partition, location in locations:
@@ -362,7 +362,7 @@ class LogMaintenance:
     def _scan_unopened(self, unknown: list[tuple[TopicPartition, PartitionLocation]]) -> None:
         """On a thread, find the unopened logs that have inactive segments."""
         for partition, location in unknown:
-            location.is_scanned = True
+            location.has_old_segments = False  # so that it is not scanned again meanwhile
             try:
                 names = self._context.filesystem.list(location.directory.partition_path(partition))
             except OSError:

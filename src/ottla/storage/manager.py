@@ -70,7 +70,7 @@ from ottla.storage.logdir.metadata_progress import MetadataProgress
 from ottla.storage.maintenance import LogMaintenance
 from ottla.storage.partitions.creation import DirectoryCreator
 from ottla.storage.partitions.future_log import FoundFuture
-from ottla.storage.partitions.location import collect_checkpoints
+from ottla.storage.partitions.location import Ownership, Removal, collect_checkpoints
 from ottla.storage.partitions.moves import LogMoves
 from ottla.storage.partitions.registry import PartitionRegistry
 from ottla.storage.shutdown import prepare_close, shut_down
@@ -211,7 +211,7 @@ class LogManager:
         `config_for` returns a topic's settings, used to rebuild indexes; without it the broker's defaults apply.
         """
         for partition, location in self._registry.by_partition.items():
-            if config_for is not None and not location.is_clean and not location.is_foreign:
+            if config_for is not None and not location.is_clean and location.ownership is not Ownership.FOREIGN:
                 location.config = config_for(partition.topic)
         self.loader.recover()
         for log_format in self.formats.in_use():
@@ -299,7 +299,7 @@ class LogManager:
 
     def _create(self, partition: TopicPartition, topic_id: TopicId, config: LogConfig) -> None:
         location = self._registry.by_partition.get(partition)
-        if location is not None and location.is_deleted:
+        if location is not None and location.removal is Removal.DELETED:
             self._delete(partition)
         elif location is not None and location.topic_id not in (topic_id, ZERO_TOPIC_ID):
             self._remove_and_rename(partition, STRAY_SUFFIX)  # the log belongs to another topic of the same name
@@ -318,7 +318,7 @@ class LogManager:
 
     def delete(self, partition: TopicPartition) -> None:
         """After a `KafkaStorageError`, the log is no longer served and its removal is repeated."""
-        self._registry.location(partition).is_deleted = True
+        self._registry.location(partition).removal = Removal.DELETED
         self.health.forget(partition)
         try:
             self._delete(partition)
@@ -362,11 +362,12 @@ class LogManager:
 
     def foreign_logs(self) -> Sequence[TopicPartition]:
         """Return the logs that another server wrote and that have no topic yet."""
-        return [partition for partition, location in self._registry.by_partition.items() if location.is_foreign]
+        locations = self._registry.by_partition.items()
+        return [partition for partition, location in locations if location.ownership is Ownership.FOREIGN]
 
     def count_logs_of_topics(self) -> int:
         """Return the number of logs that must have a topic in the metadata."""
-        return sum(not location.is_foreign for location in self._registry.by_partition.values())
+        return len(self._registry.by_partition) - len(self.foreign_logs())
 
     def directory_of(self, partition: TopicPartition) -> LogDirectory:
         """Return a partition's log directory."""

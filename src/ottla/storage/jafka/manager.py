@@ -47,7 +47,7 @@ from ottla.storage.jafka.topic_log import JafkaTopicLog
 from ottla.storage.loader import LogLoader
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.segment import LOG_SUFFIX
-from ottla.storage.partitions.location import PartitionLocation
+from ottla.storage.partitions.location import Ownership, PartitionLocation
 from ottla.storage.partitions.moves import LogMoves
 
 _log = logging.getLogger(__name__)
@@ -182,12 +182,12 @@ class JafkaLogs:
     def _find(self, partition: TopicPartition) -> JafkaLog | None:
         """Open a partition's log or its existing mirror, if it has either. Raises `OSError`, `KafkaError`."""
         location, filesystem = self._registry.by_partition.get(partition), self._context.filesystem
-        if location is None or location.is_stray or partition in self._mirrors:
+        if location is None or location.ownership is not Ownership.TOPIC or partition in self._mirrors:
             return self._mirrors.get(partition)
         if location.config.is_jafka:
             return self.of_topic(partition)
         path = location.directory.partition_path(partition)
-        if location.is_obsolete or not filesystem.exists(f"{path}/{POSITIONS_NAME}"):
+        if location.removal is not None or not filesystem.exists(f"{path}/{POSITIONS_NAME}"):
             return None
         if not file_offsets(filesystem.list(path), LOG_SUFFIX):
             return None  # a Jafka log without a topic, whose settings are the broker's defaults

@@ -6,6 +6,7 @@ import logging
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from ottla.config.log_config import LogConfig
@@ -30,6 +31,34 @@ _NAME: Final = rf".*-(?P<partition>[0-9]+)\.(?P<id>[0-9a-f]{{32}}){DELETE_SUFFIX
 _log = logging.getLogger(__name__)
 
 
+class Creation(Enum):
+    """How far the creation of a partition's directory has come."""
+
+    QUEUED = auto()
+    """It does not exist yet; see `creation`."""
+    UNSYNCED = auto()
+    """It exists, but no flush has been told to sync it."""
+    DONE = auto()
+
+
+class Ownership(Enum):
+    """Whose log it is. The settings of one without a topic are unknown, so no background job may modify it."""
+
+    TOPIC = auto()
+    FOREIGN = auto()
+    """A Jafka server wrote it, and it has no topic yet."""
+    STRAY = auto()
+    """The metadata has no such partition."""
+
+
+class Removal(Enum):
+    """Why a directory must go. Its location stays registered, but is not served, until it has been renamed."""
+
+    DELETED = auto()
+    REPLACED = auto()
+    """Another topic needs its name."""
+
+
 class PartitionLocation:
     """A partition's log directory and state. The offsets come from the checkpoints until the log is opened."""
 
@@ -37,18 +66,14 @@ class PartitionLocation:
         "acknowledged_offset",
         "config",
         "corruption",
+        "creation",
         "directory",
         "has_old_segments",
         "is_clean",
-        "is_created",
-        "is_deleted",
-        "is_foreign",
-        "is_new",
-        "is_obsolete",
-        "is_scanned",
-        "is_stray",
         "log_start_offset",
+        "ownership",
         "recovery_point",
+        "removal",
         "topic_id",
     )
 
@@ -56,23 +81,15 @@ class PartitionLocation:
         self.directory = directory
         self.topic_id = topic_id
         self.config = config
+        self.creation = Creation.DONE
+        self.ownership = Ownership.TOPIC
+        self.removal: Removal | None = None
         self.is_clean = True
-        self.is_new = False
-        self.is_deleted = False
-        """True once the partition's deletion was requested."""
-        self.is_obsolete = False
-        """True if the directory belongs to a deleted or unknown topic and could not be removed."""
-        self.is_created = True
-        """False while the directory is waiting to be created; see `creation`."""
-        self.is_foreign = False
-        """True for a log written by another server (Jafka) that has no topic yet."""
-        self.is_stray = False
-        """True for a log without a topic. Its settings are unknown, so no background job may modify it."""
+        """False while the log needs recovery."""
         self.corruption: KafkaStorageError | None = None
         """Why the log stays offline until it is repaired."""
-        self.is_scanned = False
-        self.has_old_segments = False
-        """True if the log had more than one segment at startup. Valid once `is_scanned`."""
+        self.has_old_segments: bool | None = None
+        """True if the log had more than one segment at startup; None until the cleaner has looked."""
         self.recovery_point = 0
         self.acknowledged_offset = 0
         """See `LoadPoint.acknowledged_offset`."""
@@ -82,9 +99,13 @@ class PartitionLocation:
         """Raise `KafkaStorageError` for a corrupt log, and for that of a deleted topic of the same name."""
         if self.corruption is not None:
             raise self.corruption.with_traceback(None)
-        if self.is_obsolete:
+        if self.removal is not None:
             path = self.directory.partition_path(partition)
             raise KafkaStorageError(f"{path} holds the log of a deleted topic, which could not be removed yet")
+
+    @property
+    def is_created(self) -> bool:
+        return self.creation is not Creation.QUEUED
 
     @property
     def shutdown(self) -> Shutdown:
@@ -182,7 +203,7 @@ class PartitionScanner:
         location.log_start_offset = self._log_start_offsets.get(partition, 0)
         if location.topic_id == ZERO_TOPIC_ID and directory.is_from_jafka(str(partition)):
             location.config = self._config._replace(ottla_format=JAFKA_FORMAT)
-            location.is_clean, location.is_foreign = False, True
+            location.is_clean, location.ownership = False, Ownership.FOREIGN
         return location
 
 

@@ -31,9 +31,12 @@ from ottla.storage.logdir.directory import (
 )
 from ottla.storage.partitions.future_log import FoundFuture, recover_futures
 from ottla.storage.partitions.location import (
+    Creation,
     DiscardedPartition,
+    Ownership,
     PartitionLocation,
     PartitionScanner,
+    Removal,
     read_discarded,
     read_recovery_points,
 )
@@ -99,7 +102,8 @@ class PartitionRegistry:
             except OSError as error:
                 raise DirectoryError(f"cannot recover future logs: {error}") from error
             self._find_partitions()
-        for directory in {location.directory for location in self._by_partition.values() if location.is_foreign}:
+        foreign = [one for one in self._by_partition.values() if one.ownership is Ownership.FOREIGN]
+        for directory in {location.directory for location in foreign}:
             directory.forget_jafka_shutdown()
         return futures
 
@@ -181,8 +185,10 @@ class PartitionRegistry:
         """
         for partition in sorted(self._by_partition.keys() - set(expected)):
             location = self._by_partition[partition]
-            location.is_stray = True
-            if location.topic_id == ZERO_TOPIC_ID and not location.is_foreign and not location.directory.was_clean:
+            if location.ownership is Ownership.FOREIGN:
+                continue
+            location.ownership = Ownership.STRAY
+            if location.topic_id == ZERO_TOPIC_ID and not location.directory.was_clean:
                 location.topic_id = TopicId(random_uuid())
                 with suppress(OSError):  # the id in memory protects this run
                     self._write_topic_id(location.directory.partition_path(partition), location.topic_id, durable=True)
@@ -213,8 +219,7 @@ class PartitionRegistry:
         candidates = [candidate for candidate in self.directories if not candidate.is_cordoned] or self.directories
         fewest = min(candidates, key=lambda candidate: candidate.partition_count)
         location = PartitionLocation(self._preferred.pop(partition, fewest), topic_id, config)
-        location.is_new = True
-        location.is_created = False
+        location.creation = Creation.QUEUED
         self._add(partition, location)
 
     def ensure_created(self, partition: TopicPartition) -> None:
@@ -234,7 +239,7 @@ class PartitionRegistry:
             for directory in self.directories:  # the deleted topic may have been in another one
                 self._try_drop_offsets(directory, partition)
             self.make_directory(path, location.topic_id)
-            location.is_created = True
+            location.creation = Creation.UNSYNCED
 
     def _try_drop_offsets(self, directory: LogDirectory, partition: TopicPartition) -> None:
         """Keep `report_missing` from taking a deleted topic's rows for those of a later one."""
@@ -272,7 +277,7 @@ class PartitionRegistry:
     def complete(self, partition: TopicPartition, topic_id: TopicId) -> None:
         """Assign an existing partition to a topic, writing a missing topic id. Raises `OSError`."""
         location = self.location(partition)
-        location.is_foreign = location.is_stray = False
+        location.ownership = Ownership.TOPIC
         if location.topic_id == ZERO_TOPIC_ID:
             self._write_topic_id(location.directory.partition_path(partition), topic_id, durable=True)
             location.topic_id = topic_id
@@ -292,7 +297,7 @@ class PartitionRegistry:
         location = self.location(partition)
         path = location.directory.partition_path(partition)
         target = location.directory.discarded_path(partition, location.topic_id, suffix)
-        location.is_obsolete = True
+        location.removal = location.removal or Removal.REPLACED
         try:
             if (location.is_created or self._is_half_created(path)) and not self._rename(path, target):
                 if suffix != DELETE_SUFFIX or sync_metadata is None:
