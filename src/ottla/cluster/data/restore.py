@@ -19,7 +19,7 @@ from ottla.config.log_config import LogConfig
 from ottla.model import TopicPartition
 from ottla.records.crc32c import crc32c
 from ottla.storage.remote import (
-    CorruptLog,
+    CorruptStoredLog,
     LogContext,
     PartitionLog,
     RolledSegment,
@@ -165,5 +165,5 @@ def open_log(
     stored = StoredLog(manifest.log_start, manifest.end_offset, sealed, manifest.checkpoint, tail)
     try:
         return restore_log(context, partition, directory, config, stored, producer_expiration_ms=producer_expiration_ms)
-    except CorruptLog as error:
+    except CorruptStoredLog as error:
         raise CorruptData(str(error)) from error

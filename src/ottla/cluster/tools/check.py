@@ -16,7 +16,7 @@ from ottla.cluster.services import Services
 from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, Catalog, StartProgress, named_partitions, read_catalog
 from ottla.model import format_uuid
 from ottla.records.crc32c import crc32c
-from ottla.storage.remote import CorruptLog, SealedSegment, check_checkpoint
+from ottla.storage.remote import CorruptStoredLog, SealedSegment, check_checkpoint
 
 
 class ClusterFinding(NamedTuple):
@@ -100,7 +100,7 @@ def check_rows(catalog: Catalog) -> Iterator[tuple[PartitionKey, str]]:
         try:
             _check_sealed(manifest)
             manifest.check()
-        except (CorruptData, CorruptLog) as error:
+        except (CorruptData, CorruptStoredLog) as error:
             yield key, str(error)
 
 

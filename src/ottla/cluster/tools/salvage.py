@@ -17,7 +17,7 @@ from ottla.cluster.services import Services
 from ottla.cluster.store import PART_BYTES
 from ottla.cluster.tools.catalog import SCAN_SECONDS, named_partitions
 from ottla.cluster.tools.check import Inspection
-from ottla.storage.remote import CorruptLog, Salvaging, SealedSegment, TailSalvager, salvage_sealed
+from ottla.storage.remote import CorruptStoredLog, Salvaging, SealedSegment, TailSalvager, salvage_sealed
 
 LOST: Final = "are lost"
 
@@ -44,7 +44,7 @@ async def salvage_cluster(services: Services, session: DatabaseSession, inspecti
         salvage = _Salvage(services, session, inspection, manifest, lambda: services.object_key(lease, next(numbers)))
         try:
             await salvage.upload()
-        except CorruptLog as error:
+        except CorruptStoredLog as error:
             raise CorruptData(f"{name} cannot be salvaged: {error}") from None
         async with session.transaction(SCAN_SECONDS) as connection:
             if not await connection.fetchval("select not fenced from lease where id = $1 for update", lease):
@@ -115,7 +115,7 @@ class _Salvage:
         manifest, now_ms = self._manifest, SystemClock().wall_ms()
         try:
             tail = TailSalvager(manifest.checkpoint, now_ms)
-        except CorruptLog:
+        except CorruptStoredLog:
             tail = TailSalvager(None, now_ms)
             self.losses.append((range(max(manifest.sealed_end, 1)), "have lost their producer state"))
         end = max(manifest.end_offset, manifest.log_start)

@@ -18,7 +18,7 @@ from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import Segment
 from ottla.storage.log.timestamp_search import offset_for_timestamp
 from ottla.storage.manager import LogManager, describe_producer, marker_batch
-from ottla.storage.remote.checkpoint import CorruptLog, check_checkpoint, take_checkpoint
+from ottla.storage.remote.checkpoint import CorruptStoredLog, check_checkpoint, take_checkpoint
 from ottla.storage.remote.compaction import SegmentCompaction, adopt_cleaned
 from ottla.storage.remote.exporting import ExportedMetadata, finish_exported_directory, finish_exported_log
 from ottla.storage.remote.importing import SourceLog, SourceSegment, open_source_log
@@ -30,7 +30,7 @@ from ottla.storage.state_store import LocalStateStore
 
 __all__ = [
     "ControlBodies",
-    "CorruptLog",
+    "CorruptStoredLog",
     "Eligible",
     "ExportedMetadata",
     "LocalStateStore",

@@ -24,7 +24,7 @@ _SIZES: Final = struct.Struct(">II")
 _EPOCH: Final = struct.Struct(">iq")
 
 
-class CorruptLog(Exception):
+class CorruptStoredLog(Exception):
     """A stored checkpoint or batch is invalid."""
 
 
@@ -34,7 +34,7 @@ def take_checkpoint(log: PartitionLog) -> bytes:
 
 
 def check_checkpoint(data: bytes) -> None:
-    """Raise `CorruptLog` unless a log could be restored from this checkpoint."""
+    """Raise `CorruptStoredLog` unless a log could be restored from this checkpoint."""
     load_checkpoint(data, LeaderEpochs(read_only_filesystem(), ""), ProducerStates(0))
 
 
@@ -45,7 +45,7 @@ def encode_checkpoint(epochs: LeaderEpochs, producers: ProducerStates) -> bytes:
 
 
 def load_checkpoint(data: bytes, epochs: LeaderEpochs, producers: ProducerStates) -> None:
-    """Fill empty `epochs` and `producers`. Raises `CorruptLog`."""
+    """Fill empty `epochs` and `producers`. Raises `CorruptStoredLog`."""
     try:
         epoch_bytes, snapshot_bytes = _SIZES.unpack_from(data)
         snapshot_at = _SIZES.size + epoch_bytes
@@ -54,5 +54,5 @@ def load_checkpoint(data: bytes, epochs: LeaderEpochs, producers: ProducerStates
             epochs.replay(epoch, start_offset)
         states = decode_retained(data[snapshot_at:sizes_at], data[sizes_at:])
     except (struct.error, CorruptSnapshot) as error:
-        raise CorruptLog(f"invalid checkpoint: {error}") from error
+        raise CorruptStoredLog(f"invalid checkpoint: {error}") from error
     producers.load(states, now_ms=0)  # expiry is left to the periodic check, as on the previous leader

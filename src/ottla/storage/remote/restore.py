@@ -18,7 +18,7 @@ from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import ProducerStates
 from ottla.storage.log.replay import recover_segment
 from ottla.storage.log.segment import Segment
-from ottla.storage.remote.checkpoint import CorruptLog, encode_checkpoint, load_checkpoint
+from ottla.storage.remote.checkpoint import CorruptStoredLog, encode_checkpoint, load_checkpoint
 from ottla.storage.remote.sealed import SealedSegment, open_downloaded
 
 READ_AHEAD_BYTES: Final = 256 << 10
@@ -78,7 +78,7 @@ def restore_log(
         The log and its complete but unsealed segments.
 
     Raises:
-        CorruptLog: The checkpoint or a batch is invalid.
+        CorruptStoredLog: The checkpoint or a batch is invalid.
         OSError: A file cannot be read or written.
     """
     filesystem = context.filesystem
@@ -98,7 +98,7 @@ def restore_log(
         finally:
             segment.file.move_to(context.open_files)
         if segment.next_offset != end_offset:
-            raise CorruptLog(f"the tail has an invalid batch at offset {segment.next_offset}")
+            raise CorruptStoredLog(f"the tail has an invalid batch at offset {segment.next_offset}")
         segments.append(segment)
         if is_rolled:
             rolled.append(RolledSegment(segment, encode_checkpoint(epochs, producers), modified_ms))

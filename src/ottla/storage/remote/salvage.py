@@ -18,7 +18,7 @@ from ottla.storage.log.producer_state import ProducerStates
 from ottla.storage.log.replay import recover_segment
 from ottla.storage.log.segment import Segment
 from ottla.storage.log.txn_index import decode_aborted
-from ottla.storage.remote.checkpoint import CorruptLog, encode_checkpoint, load_checkpoint
+from ottla.storage.remote.checkpoint import CorruptStoredLog, encode_checkpoint, load_checkpoint
 from ottla.storage.remote.gaps import GapFiller, IndexedAborts, PresumedAborts
 
 
@@ -39,7 +39,7 @@ def salvage_sealed(data: bytes, offsets: range, aborted: bytes, timestamp_ms: in
 
 
 class TailSalvager:
-    """Rebuilds the segments after a checkpoint, in offset order. Raises `CorruptLog` if that is invalid."""
+    """Rebuilds the segments after a checkpoint, in offset order. Raises `CorruptStoredLog` if that is invalid."""
 
     def __init__(self, checkpoint: bytes | None, timestamp_ms: int) -> None:
         self._state = _, producers = _empty_state()
@@ -73,7 +73,7 @@ def _rebuild(
         segment.attach(os.path.getsize(segment.file.path))
         try:
             if recover_segment(segment, producers, epochs):
-                raise CorruptLog(f"the batch at offset {segment.next_offset} is intact but cannot be replayed")
+                raise CorruptStoredLog(f"the batch at offset {segment.next_offset} is intact but cannot be replayed")
             segment.next_offset = offsets.stop  # compaction may have removed the last records
             yield SalvagedSegment(segment, filler.gaps)
         finally:
