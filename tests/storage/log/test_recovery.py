@@ -137,6 +137,17 @@ def test_a_log_that_lost_what_was_on_the_disk_says_so(
     assert "t-0 ends at offset 4, below its recovery point 6" in caplog.text
 
 
+@pytest.mark.parametrize("count", [0, 1])
+def test_a_missing_segment_is_reported_only_if_it_had_records(
+    tmp_path: Path, count: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    write_log(tmp_path, LogConfig(), count)
+    assert (tmp_path / f"{0:020d}.index").exists()
+    (tmp_path / f"{0:020d}.log").unlink()
+    assert open_log(tmp_path).log_end_offset == 0
+    assert ("0.log is missing" in caplog.text) == bool(count)
+
+
 def test_a_batch_that_reaches_into_the_next_segment_is_cut_off(tmp_path: Path) -> None:
     """Offsets of two segments would overlap, and what the second one holds could be read at two places."""
     config = LogConfig(internal_segment_bytes=200)

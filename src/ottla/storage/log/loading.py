@@ -20,7 +20,14 @@ from ottla.storage.log.crash import LastRun
 from ottla.storage.log.index import CorruptIndex
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.producer_state import ProducerStates
-from ottla.storage.log.segment import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, TXN_INDEX_SUFFIX, Segment, format_offset
+from ottla.storage.log.segment import (
+    LOG_SUFFIX,
+    OFFSET_INDEX_SUFFIX,
+    TIME_INDEX_SUFFIX,
+    TXN_INDEX_SUFFIX,
+    Segment,
+    format_offset,
+)
 from ottla.storage.log.swap import finish_swaps
 
 LEADER_EPOCHS: Final = "leader-epoch-checkpoint"
@@ -144,13 +151,21 @@ def _remove_orphaned_indexes(log: LoadingLog, bases: list[int]) -> None:
     for base_offset in sorted(set(file_offsets(log.names, OFFSET_INDEX_SUFFIX)).difference(bases)):
         segment = log.new_segment(base_offset)
         message = f"{segment.file.path} is missing; its records are lost unless it was being deleted"
-        is_inside = bool(bases) and bases[0] < base_offset < bases[-1]
+        is_followed = bool(bases) and base_offset < bases[-1]
+        is_inside = is_followed and bases[0] < base_offset
+        was_durable = base_offset < log.durable_offset
         log.has_lost_segment |= is_inside
-        if is_inside and base_offset < log.durable_offset and not log.config.is_compacted:
+        if is_inside and was_durable and not log.config.is_compacted:
             log.context.health.report(Problem(ProblemKind.DATA_LOSS, log.partition, message), _log)
-        else:
+        elif is_followed or was_durable or _has_index_entries(log, base_offset):
             _log.warning("%s", message)
         log.remove_segments([segment])
+
+
+def _has_index_entries(log: LoadingLog, base_offset: int) -> bool:
+    """False for an empty segment, which is never synced, so that a power cut may keep only its indexes."""
+    suffixes = [suffix for suffix in (OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX) if log.has_file(base_offset, suffix)]
+    return any(log.filesystem.size(log.path(base_offset, suffix)) for suffix in suffixes)
 
 
 def _attach_segments(log: LoadingLog, bases: list[int]) -> None:
