@@ -16,7 +16,7 @@ from ottla.storage.log.boundaries import skip_deleted_batches
 from ottla.storage.log.loading import LoadingLog, write_if_space
 from ottla.storage.log.producer_state import CorruptSnapshot, ProducerStates, decode_snapshot, encode_snapshot
 from ottla.storage.log.replay import replay_batch
-from ottla.storage.log.scan import Shape
+from ottla.storage.log.scan import Defect
 from ottla.storage.log.segment import CURRENT_MAGIC, OFFSET_INDEX_SUFFIX, SNAPSHOT_SUFFIX, TIME_INDEX_SUFFIX, Segment
 from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
 
@@ -129,7 +129,7 @@ def _replay_producers(
         if span.magic >= CURRENT_MAGIC:
             batch = RecordBatch(file.pread(span.size_bytes, span.position))
             if batch.has_producer_id and not batch.is_crc_valid():  # it could turn an abort into a commit
-                raise log.corrupt(f"{segment.file.path}, byte {span.position}: {Shape.CHECKSUM.value}")
+                raise log.corrupt(f"{segment.file.path}, byte {span.position}: {Defect.CHECKSUM.value}")
             replay_batch(producers, indexed, batch)
 
 

@@ -46,7 +46,7 @@ class Intact(NamedTuple):
         return int(self.batch.last_offset) + 1
 
 
-class Shape(Enum):
+class Defect(Enum):
     """What invalid bytes look like."""
 
     INCOMPLETE = "incomplete batch"
@@ -62,16 +62,16 @@ class Invalid(NamedTuple):
     position: int
     end: int
     first_offset: int
-    shape: Shape
+    defect: Defect
 
     @property
     def description(self) -> str:
-        return f"byte {self.position}: {self.shape.value} (corruption at offset {self.first_offset})"
+        return f"byte {self.position}: {self.defect.value} (corruption at offset {self.first_offset})"
 
     @property
     def is_complete_batch(self) -> bool:
         """True if a batch was written here in full, which an interrupted write does not explain."""
-        return self.shape in (Shape.CHECKSUM, Shape.FRAME)
+        return self.defect in (Defect.CHECKSUM, Defect.FRAME)
 
 
 class IntactPrefix(NamedTuple):
@@ -203,22 +203,22 @@ class SegmentScanner:
     def invalid_at(self, position: int, next_offset: int) -> Invalid:
         """Measure and classify the invalid bytes that begin at a batch boundary."""
         if self.size_bytes - position < _FRAME.size:
-            return Invalid(position, self.size_bytes, next_offset, Shape.INCOMPLETE)
+            return Invalid(position, self.size_bytes, next_offset, Defect.INCOMPLETE)
         end = self.search(position + 1, next_offset)
         if self._has_valid_checksum(position, end):
-            return Invalid(position, end, next_offset, Shape.FRAME)
+            return Invalid(position, end, next_offset, Defect.FRAME)
         base_offset, frame_end, _ = self._frame_at(position)
         if not next_offset <= base_offset < self._offset_limit or frame_end < position + MIN_LENGTH:
-            return Invalid(position, end, next_offset, Shape.NOISE)
+            return Invalid(position, end, next_offset, Defect.NOISE)
         if frame_end > self.size_bytes:
-            return Invalid(position, end, next_offset, Shape.INCOMPLETE if end == self.size_bytes else Shape.NOISE)
+            return Invalid(position, end, next_offset, Defect.INCOMPLETE if end == self.size_bytes else Defect.NOISE)
         if end < frame_end and (frame_end == self.size_bytes or self.intact_at(frame_end, next_offset)):
             end = frame_end  # the search found a record's value that is itself a batch
-        return Invalid(position, end, next_offset, Shape.CHECKSUM)
+        return Invalid(position, end, next_offset, Defect.CHECKSUM)
 
     def has_hole(self, invalid: Invalid) -> bool:
         """True if part of the range may never have reached the disk. Such sectors are missing or read as zeros."""
-        if invalid.shape is Shape.INCOMPLETE:
+        if invalid.defect is Defect.INCOMPLETE:
             return True
         first = self._file.pread(_SECTOR_BYTES - invalid.position % _SECTOR_BYTES, invalid.position)
         last = self._file.pread(_SECTOR_BYTES, (invalid.end - 1) // _SECTOR_BYTES * _SECTOR_BYTES)

@@ -15,7 +15,7 @@ from ottla.storage.log.corruption import save_removed
 from ottla.storage.log.crash import CrashDamage, Remains, TailFacts, TailVerdict, judge_tail
 from ottla.storage.log.derived import remove_stray_snapshots, truncate_epochs
 from ottla.storage.log.loading import LoadingLog
-from ottla.storage.log.scan import NO_FOLLOWING, Intact, Invalid, SegmentScanner, Shape
+from ottla.storage.log.scan import NO_FOLLOWING, Defect, Intact, Invalid, SegmentScanner
 from ottla.storage.log.segment import Segment
 
 _log = logging.getLogger(__name__)
@@ -110,7 +110,7 @@ def _prepare_truncation(log: LoadingLog, segment: Segment, later: list[Segment])
 def _remains_of(invalid: Invalid) -> Remains:
     if invalid.is_complete_batch:
         return Remains.COMPLETE
-    return Remains.SHORT if invalid.shape is Shape.INCOMPLETE else Remains.NOISE
+    return Remains.SHORT if invalid.defect is Defect.INCOMPLETE else Remains.NOISE
 
 
 def _save(log: LoadingLog, segment: Segment, position: int) -> None:

@@ -17,7 +17,7 @@ from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.log.boundaries import ended_before
 from ottla.storage.log.index import CorruptIndex
-from ottla.storage.log.scan import NO_FOLLOWING, Intact, Invalid, SegmentScanner, Shape
+from ottla.storage.log.scan import NO_FOLLOWING, Defect, Intact, Invalid, SegmentScanner
 from ottla.storage.log.segment import LOG_SUFFIX, TXN_INDEX_SUFFIX, format_offset
 from ottla.storage.log.txn_index import AbortedTxn, TransactionIndex
 
@@ -105,7 +105,7 @@ class _GapFinder:
                     next_offset = self._end_of_tail(file, piece)
                 self._add_gap(file, Gap(path, piece, self._leader_epoch, next_offset), aborts)
             self._next_offset = next_offset
-        missing = Invalid(scanner.size_bytes, scanner.size_bytes, next_offset, Shape.MISSING)
+        missing = Invalid(scanner.size_bytes, scanner.size_bytes, next_offset, Defect.MISSING)
         if following == NO_FOLLOWING and next_offset < self._durable_offset:
             self._add_gap(file, Gap(path, missing, self._leader_epoch, self._durable_offset), aborts)
         elif next_offset < following < NO_FOLLOWING:
@@ -131,8 +131,8 @@ class _GapFinder:
         count = _single_batch_count(file, invalid)
         if count is None:
             is_known = self._was_clean and self._durable_offset >= invalid.first_offset
-            is_torn = invalid.shape is Shape.INCOMPLETE or (
-                invalid.shape is Shape.NOISE and self._durable_offset <= invalid.first_offset
+            is_torn = invalid.defect is Defect.INCOMPLETE or (
+                invalid.defect is Defect.NOISE and self._durable_offset <= invalid.first_offset
             )
             count = 0 if is_known or is_torn else invalid.end - invalid.position
         return max(invalid.first_offset + count, self._durable_offset)
@@ -188,7 +188,7 @@ def _single_batch_count(file: File, invalid: Invalid) -> int | None:
         return None
     data = file.pread(HEADER_BYTES, invalid.position)
     header, length = RecordBatch(data), int.from_bytes(data[BATCH_LENGTH_AT:LOG_OVERHEAD_BYTES], "big")
-    is_single = invalid.shape is Shape.FRAME or LOG_OVERHEAD_BYTES + length == size_bytes
+    is_single = invalid.defect is Defect.FRAME or LOG_OVERHEAD_BYTES + length == size_bytes
     return int(header.count) if is_single and 0 < header.count == header.last_offset_delta + 1 else None
 
 

@@ -141,7 +141,7 @@ def _read_spans(filesystem: FileSystem, segments: MetadataSegments) -> Iterator[
         with closing(filesystem.open(segments.path(base))) as file:
             for one in SegmentScanner(file, base, following).pieces():
                 if isinstance(one, Invalid):
-                    yield _Span(base, one.position, one.end, one.first_offset, one.first_offset, one.shape.value)
+                    yield _Span(base, one.position, one.end, one.first_offset, one.first_offset, one.defect.value)
                 else:
                     batch = one.batch if isinstance(one.batch, RecordBatch) else None
                     yield _Span(base, one.position, one.end, one.base_offset, one.next_offset, batch=batch)

@@ -42,7 +42,7 @@ def plan_edits(gaps: Sequence[Gap]) -> list[Edit]:
 
 
 def _close(gap: Gap) -> Iterator[Edit]:
-    notes = [gap.invalid.shape.value]
+    notes = [gap.invalid.defect.value]
     markers = {offset: _abort_marker(txn) for offset, txn in gap.aborted.items()}
     if gap.marker is not None:
         markers[gap.offsets[-1]] = bytes(gap.marker.buffer)

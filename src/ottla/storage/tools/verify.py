@@ -62,7 +62,7 @@ def verify_partition(filesystem: FileSystem, directory: str, *, was_running: boo
         stem = f"{directory}/{format_offset(base_offset)}"
         checked = _check_log(filesystem, stem + LOG_SUFFIX, base_offset, following)
         for one in () if is_metadata else checked.invalid:
-            problem = f"byte {one.position}: {one.shape.value} (offset {one.first_offset})"
+            problem = f"byte {one.position}: {one.defect.value} (offset {one.first_offset})"
             yield Finding(stem + LOG_SUFFIX, problem, one.end - one.position)
         if was_running and following == NO_FOLLOWING:
             break
