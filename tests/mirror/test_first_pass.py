@@ -6,8 +6,8 @@ from contextlib import contextmanager
 
 import pytest
 
+from ottla.client.fetch import send_fetch
 from ottla.mirror import copier, lane
-from ottla.mirror.side import Side
 from ottla.testing import EmbeddedBroker
 from tests.mirror.harness import Pair, append, bounds, end_transaction, settings, transact, trim, values
 from tests.support.polling import wait_until
@@ -81,18 +81,17 @@ def test_a_transaction_that_spans_the_skipped_offsets_blocks_no_consumer(pair, m
 def test_busy_partitions_do_not_starve_a_large_batch_without_a_fetch_session(ottla, monkeypatch):
     """The idle partition puts its topic first in a request, and with it the busy one."""
     monkeypatch.setattr(copier, "MAX_FETCH_BYTES", 1000)
-    fetch = Side.fetch
     with EmbeddedBroker({"max.incremental.fetch.session.cache.slots": "0"}) as source, EmbeddedBroker() as target:
         source.create_topic("busy", 2)
         source.create_topic("large", 1)
         for _ in range(3):
             source.produce("large", "x" * 5000)
 
-        async def fetch_after_a_write(side, *arguments):
+        async def fetch_after_a_write(*arguments, **options):
             source.produce("busy", "x", partition=1)
-            return await fetch(side, *arguments)
+            return await send_fetch(*arguments, **options)
 
-        monkeypatch.setattr(Side, "fetch", fetch_after_a_write)
+        monkeypatch.setattr(lane, "send_fetch", fetch_after_a_write)
         pair = Pair(source, target, ottla)
         with pair.following():
             pair.wait_until_identical("large")

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Final, NamedTuple
 
+from ottla.client.chunks import chunks
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
 from ottla.client.leaders import call_leaders
@@ -81,9 +82,8 @@ async def available_offsets(
     """Look up offsets, omitting partitions that fail or have no leader in the cached metadata."""
     led = [partition for partition in partitions if cluster.leader_of(partition) is not None]
     found: dict[TopicPartition, int] = {}
-    for start in range(0, len(led), PARTITIONS_PER_REQUEST):
-        wanted = dict.fromkeys(led[start : start + PARTITIONS_PER_REQUEST], timestamp_ms)
-        results = await list_offsets(cluster, wanted, isolation_level)
+    for chunk in chunks(led, PARTITIONS_PER_REQUEST):
+        results = await list_offsets(cluster, dict.fromkeys(chunk, timestamp_ms), isolation_level)
         found |= {key: result.offset for key, result in results.items() if not isinstance(result, KafkaError)}
     return found
 

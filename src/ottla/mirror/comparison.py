@@ -13,8 +13,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
+from ottla.client.chunks import chunks
 from ottla.errors import KafkaError
-from ottla.mirror.model import T, by_reason, chunks, some
+from ottla.mirror.model import T, by_reason, some
 from ottla.mirror.resume import (
     DIVERGED,
     PARTITIONS_PER_CHECK,

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from ottla.client.chunks import chunks
 from ottla.config.mirror_mark import COPYING, MirrorMark
 from ottla.errors import (
     ClusterAuthorizationFailed,
@@ -28,7 +29,7 @@ from ottla.mirror.creation import create_mirror
 from ottla.mirror.first_pass import end_open_transactions
 from ottla.mirror.groups import GroupCopier
 from ottla.mirror.lane import Lane, PartitionCopy
-from ottla.mirror.model import Messages, MirrorError, Selection, SourceUnreachable, chunks, some, wall_ms
+from ottla.mirror.model import Messages, MirrorError, Selection, SourceUnreachable, some, wall_ms
 from ottla.mirror.producer_ids import TargetInUse, highest_id, separate_producer_ids
 from ottla.mirror.resume import DIVERGED, PARTITIONS_PER_CHECK, ResumePoint, Stop, Verdict, find_resume_points, pairs_of
 from ottla.mirror.settings import copy_settings, failures_of, report_left_out

@@ -7,10 +7,11 @@ from collections.abc import Mapping
 from typing import Final
 
 from ottla.client.admin.groups import DEAD, SHARE, GroupListing
+from ottla.client.chunks import chunks
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import OffsetAndMetadata, commit_offsets, fetch_committed
 from ottla.errors import GroupAuthorizationFailed, GroupIdNotFound, KafkaError, UnknownMemberId
-from ottla.mirror.model import GROUPS, Messages, Selection, chunks, some
+from ottla.mirror.model import GROUPS, Messages, Selection, some
 from ottla.mirror.side import NO_RETRIES, Side
 from ottla.model import NO_LEADER_EPOCH, TopicId, TopicPartition
 

@@ -9,12 +9,13 @@ from contextlib import suppress
 from typing import Final
 
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
+from ottla.client.chunks import chunks
 from ottla.config.log_config import LogConfig
 from ottla.config.replication import OFFSETS_FACTOR, replication_problems
 from ottla.config.values import INT64_MAX
 from ottla.errors import KafkaError, OffsetOutOfRange
 from ottla.mirror.creation import create_mirror
-from ottla.mirror.model import chunks, wall_ms
+from ottla.mirror.model import wall_ms
 from ottla.mirror.resume import PARTITIONS_PER_CHECK, is_old_format, old_format
 from ottla.mirror.settings import is_copied
 from ottla.mirror.side import Side

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, Protocol
 from ottla.client.connection import Connection
 from ottla.client.consumer.fetch_session import FetchPosition, FetchSession
 from ottla.client.errors import raise_error
+from ottla.client.fetch import Fetched, records_of, send_fetch
 from ottla.errors import (
     CorruptMessage,
     FetchSessionIdNotFound,
@@ -29,7 +30,7 @@ from ottla.errors import (
 )
 from ottla.mirror.model import wall_ms
 from ottla.mirror.resume import DIVERGED, Pair, ResumePoint, Stop, missed_deletions, old_format
-from ottla.mirror.side import Copy, Fetched, Side, has_topic_ids_in_produce, records_of
+from ottla.mirror.side import Copy, Side, has_topic_ids_in_produce
 from ottla.model import FIRST_RESERVED_PRODUCER_ID, NO_OFFSET, TopicPartition
 from ottla.protocol.messages.fetch import PartitionData
 from ottla.protocol.mirror import CopiedPartition
@@ -231,7 +232,14 @@ class Lane:
             self._session.reset()
         positions = {key: self._positions[key] for key in self._passed_over} | self._positions
         plan, max_bytes = self._session.plan(positions), self._supervisor.fetch_bytes
-        fetched = await self._source.fetch(connection, plan, max_bytes, MAX_WAIT_MS, self._epochs)
+        fetched = await send_fetch(
+            self._source.cluster,
+            connection,
+            plan,
+            max_bytes=max_bytes,
+            max_wait_ms=MAX_WAIT_MS,
+            last_epochs=self._epochs,
+        )
         self._session.accept(fetched.session_id)
         return fetched
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Final, TypeVar
@@ -88,11 +88,6 @@ def by_reason(reasons: Mapping[T, str]) -> dict[str, list[T]]:
     for subject, reason in reasons.items():
         subjects.setdefault(reason, []).append(subject)
     return subjects
-
-
-def chunks(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
-    """Split a list, so that no request or response grows with the cluster."""
-    return (items[start : start + size] for start in range(0, len(items), size))
 
 
 def wall_ms() -> int:

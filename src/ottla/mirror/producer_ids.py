@@ -6,8 +6,9 @@ as duplicates, and its markers would decide the source's transactions.
 
 from __future__ import annotations
 
+from ottla.client.chunks import chunks
 from ottla.errors import KafkaError
-from ottla.mirror.model import Messages, MirrorError, chunks, some
+from ottla.mirror.model import Messages, MirrorError, some
 from ottla.mirror.side import PARTITIONS_PER_REQUEST, Side
 from ottla.mirror.survey import read_mirrors
 from ottla.model import FIRST_RESERVED_PRODUCER_ID, PRODUCER_ID_RANGE_BITS, TopicPartition

@@ -13,12 +13,13 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
+from ottla.client.chunks import chunks
 from ottla.config.mirror_mark import COPYING, PROMOTING
 from ottla.errors import InvalidTxnState, InvalidUpdateVersion, KafkaError, RequestTimedOut
 from ottla.mirror.access import AccessCopier
 from ottla.mirror.comparison import Comparison, compare, describe
 from ottla.mirror.groups import GroupCopier
-from ottla.mirror.model import Messages, MirrorError, Selection, chunks, some
+from ottla.mirror.model import Messages, MirrorError, Selection, some
 from ottla.mirror.resume import ResumePoint, Stop
 from ottla.mirror.settings import copy_settings, failures_of
 from ottla.mirror.side import PARTITIONS_PER_REQUEST, Side

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
+from ottla.client.chunks import chunks
 from ottla.errors import KafkaError, OffsetNotAvailable
-from ottla.mirror.model import chunks, wall_ms
+from ottla.mirror.model import wall_ms
 from ottla.mirror.side import NO_RETRIES, Side
 from ottla.mirror.survey import COPY_AGAIN, Mirror, Original, Survey
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, NO_LEADER_EPOCH, TopicId, TopicPartition

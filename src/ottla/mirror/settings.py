@@ -6,9 +6,10 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
+from ottla.client.chunks import chunks
 from ottla.config.topic_settings import KAFKA_TOPIC_SETTINGS, MIRROR
 from ottla.errors import KafkaError
-from ottla.mirror.model import Messages, chunks, some
+from ottla.mirror.model import Messages, some
 from ottla.mirror.side import TOPICS_PER_REQUEST, Side
 
 _OF_THE_SOURCE: Final = (

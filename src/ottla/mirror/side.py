@@ -10,19 +10,19 @@ from typing import Final, NamedTuple
 from ottla.acls import Operation
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
+from ottla.client.chunks import chunks
 from ottla.client.cluster import ClusterSettings
 from ottla.client.connection import Connection
-from ottla.client.consumer.fetch_session import FetchPosition, SessionRequest, forgotten_rows, topic_rows
+from ottla.client.consumer.fetch_session import FetchPosition
 from ottla.client.errors import raise_error
+from ottla.client.fetch import records_of, send_fetch, without_session
 from ottla.client.leaders import call_leaders
 from ottla.client.list_offsets import list_offsets
 from ottla.client.metadata import TopicInfo
 from ottla.errors import KafkaError, RequestTimedOut, UnsupportedVersion, error_for_code
-from ottla.mirror.model import chunks
-from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
+from ottla.model import TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
-from ottla.protocol.messages.fetch import FetchRequest, FetchResponse, PartitionData
 from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from ottla.protocol.mirror import (
     PRODUCE_VERSION,
@@ -43,9 +43,6 @@ TOPICS_PER_REQUEST: Final = 100
 PARTITIONS_PER_REQUEST: Final = 2_000
 PROBE_BYTES: Final = 128 * 1024
 PROBE_WAIT_MS: Final = 1_000
-_LAST_EPOCH_FROM: Final = 12
-_TOPIC_IDS_FROM: Final = 13
-_NO_SESSION: Final = -1
 
 States = dict[TopicPartition, "PartitionState | KafkaError"]
 
@@ -60,14 +57,6 @@ class Copy(NamedTuple):
     topic_id: TopicId
     report: CopiedPartition
     records: memoryview | None = None
-
-
-class Fetched(NamedTuple):
-    """A Fetch response."""
-
-    session_id: int
-    is_throttled: bool
-    partitions: dict[TopicPartition, PartitionData]
 
 
 class Side:
@@ -177,39 +166,6 @@ class Side:
 
     # ---- reading
 
-    async def fetch(
-        self,
-        connection: Connection,
-        plan: SessionRequest,
-        max_bytes: int,
-        max_wait_ms: int,
-        last_epochs: Mapping[TopicPartition, int] | None = None,
-    ) -> Fetched:
-        """Fetch uncommitted records, by topic id where the cluster has them. Raises the error of the whole request."""
-        has_ids = all(topic.topic_id != ZERO_TOPIC_ID for topic in self.cluster.topics.values())
-        version = connection.version_for(ApiKey.FETCH, None if has_ids else _TOPIC_IDS_FROM - 1)
-        request = FetchRequest(
-            max_wait_ms=max_wait_ms,
-            min_bytes=1,
-            max_bytes=max_bytes,
-            session_id=plan.session_id,
-            session_epoch=plan.session_epoch,
-            topics=topic_rows(plan),
-            forgotten_topics_data=forgotten_rows(plan),
-        )
-        if last_epochs and version >= _LAST_EPOCH_FROM:
-            for topic in request.topics:
-                for row in topic.partitions:
-                    row.last_fetched_epoch = last_epochs[TopicPartition(topic.topic, row.partition)]
-        response = await connection.send(ApiKey.FETCH, request, version, connection.request_timeout_ms + max_wait_ms)
-        assert isinstance(response, FetchResponse)
-        raise_error(response.error_code)
-        partitions = {}
-        for found in response.responses:
-            name = found.topic or self.cluster.topic_name(TopicId(found.topic_id)) or ""
-            partitions.update({TopicPartition(name, row.partition_index): row for row in found.partitions})
-        return Fetched(response.session_id, response.throttle_time_ms > 0, partitions)
-
     def position(self, key: TopicPartition, topic_id: TopicId, offset: int, max_bytes: int) -> FetchPosition:
         """Return fetch parameters with the leader's epoch, so that a replaced leader refuses them."""
         epoch = -1 if self.cluster.leader_of(key) is None else self.cluster.leader_epoch_of(key)
@@ -235,8 +191,10 @@ class Side:
         connection: Connection,
         keys: list[TopicPartition],
     ) -> dict[TopicPartition, bytes | KafkaError]:
-        plan = SessionRequest(0, _NO_SESSION, [(key, positions[key]) for key in keys], ())
-        fetched = await self.fetch(connection, plan, PROBE_BYTES * len(keys), max_wait_ms)
+        plan = without_session({key: positions[key] for key in keys})
+        fetched = await send_fetch(
+            self.cluster, connection, plan, max_bytes=PROBE_BYTES * len(keys), max_wait_ms=max_wait_ms
+        )
         found: dict[TopicPartition, bytes | KafkaError] = {}
         for key in keys:
             row = fetched.partitions.get(key)
@@ -253,11 +211,6 @@ class Side:
             return False
         state = (await self.send({key: Copy(topic_id, CopiedPartition(probe_offset=offset))}))[key]
         return isinstance(state, KafkaError) or not state.is_blank
-
-
-def records_of(row: PartitionData) -> memoryview:
-    """Return a fetched partition's bytes, of which the last batch may be incomplete."""
-    return row.records if isinstance(row.records, memoryview) else memoryview(b"")
 
 
 def has_topic_ids_in_produce(connection: Connection) -> bool:

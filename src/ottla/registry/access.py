@@ -12,6 +12,7 @@ from typing import Final
 
 from ottla.acls import Operation
 from ottla.client.admin.admin import Admin
+from ottla.client.chunks import chunks
 from ottla.client.cluster import Cluster
 from ottla.clock import Clock
 from ottla.errors import SaslAuthenticationFailed, UnsupportedSaslMechanism, UnsupportedVersion
@@ -56,8 +57,8 @@ class Caller:
             return set(subjects)
         topics = {subject: topic_of(subject) for subject in subjects}
         distinct, allowed = list(set(topics.values())), set[str | None]()
-        for start in range(0, len(distinct), TOPICS_PER_REQUEST):
-            response = await _describe(self._cluster, distinct[start : start + TOPICS_PER_REQUEST])
+        for chunk in chunks(distinct, TOPICS_PER_REQUEST):
+            response = await _describe(self._cluster, chunk)
             allowed.update(one.name for one in response.topics if one.topic_authorized_operations >> operation & 1)
         return {subject for subject, topic in topics.items() if topic in allowed}
 

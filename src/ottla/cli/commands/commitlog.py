@@ -9,7 +9,7 @@ import asyncio
 import base64
 import os
 import sys
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -42,6 +42,7 @@ from ottla.cli.common.output import (
     say_stopped,
 )
 from ottla.cli.common.process import drop_output
+from ottla.client.chunks import chunks
 from ottla.commitlog import DEFAULT_MAX_VALUE_BYTES, CommitLog, LogRecord, TornTail, check_log, read_log
 from ottla.errors import UnknownTopicOrPartition
 from ottla.model import TopicPartition
@@ -188,7 +189,7 @@ def import_(file: str, topic: str, partition: int, start_offset: int, acks: str,
     """Send the values in FILE to a partition of TOPIC, in order."""
     from ottla.cli.commands.produce.sending import InputRecord, TopicSender  # the file commands need no client
 
-    async def chunks() -> AsyncIterator[list[InputRecord]]:
+    async def input_records() -> AsyncIterator[list[InputRecord]]:
         records: list[InputRecord] = []
         size = 0
         try:
@@ -206,7 +207,7 @@ def import_(file: str, topic: str, partition: int, start_offset: int, acks: str,
     async def work() -> int:
         async with TopicSender(bootstrap, topic, producer_settings(acks=acks)) as sender:
             try:
-                problem = await sender.send_all(chunks())
+                problem = await sender.send_all(input_records())
             finally:
                 count = sender.producer.delivered_count
                 if as_json:
@@ -271,13 +272,8 @@ async def _export(consumer: Consumer, partition: TopicPartition, start_offset: i
             raise
         if batch is not None:
             values = [record.value or b"" for record in batch.records if record.offset < end]
-            for some in _slices(values):
+            for some in chunks(values, BATCH_COUNT):
                 log.append_many(some)
             count += len(values)
         position = max(position, consumer.known_position(partition) or 0)
     return count
-
-
-def _slices(values: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
-    for start in range(0, len(values), BATCH_COUNT):
-        yield values[start : start + BATCH_COUNT]

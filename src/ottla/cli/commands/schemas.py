@@ -28,6 +28,7 @@ from ottla.cli.common.output import (
 from ottla.cli.common.safety import force_option, unless_forced
 from ottla.cli.common.schema_registry import read_schema, registry_client, resolve_references, using
 from ottla.client.admin.rules import UnsafeChange
+from ottla.client.chunks import chunks
 from ottla.client.registry.client import LATEST, RegistryClient, unless_missing
 from ottla.client.registry.diff import diff_lines, readable_text
 from ottla.client.registry.errors import INVALID_SCHEMA, RegistryError
@@ -187,8 +188,8 @@ def versions(subject: str, deleted: bool, as_json: bool, bootstrap: str) -> None
 
 async def _in_groups(requests: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
     results: list[T] = []
-    for start in range(0, len(requests), CONCURRENT_REQUESTS):
-        group = (request() for request in requests[start : start + CONCURRENT_REQUESTS])
+    for chunk in chunks(requests, CONCURRENT_REQUESTS):
+        group = (request() for request in chunk)
         for result in await asyncio.gather(*group, return_exceptions=True):
             if isinstance(result, BaseException):
                 raise result

@@ -7,6 +7,7 @@ from typing import Final, TypeVar
 
 from ottla.acls import Acl, AclFilter
 from ottla.client.admin.controller import ask_controller
+from ottla.client.chunks import chunks
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
 from ottla.client.logs import client_logger
@@ -81,8 +82,8 @@ class Acls:
         for problem in dict.fromkeys(problem for acl in acls for problem in acl_problems(acl)):
             _log.warning("an ACL may never match: %s", problem)
         errors: list[KafkaError | None] = []
-        for start in range(0, len(acls), ITEMS_PER_REQUEST):
-            request = CreateAclsRequest(creations=[_creation(acl) for acl in acls[start : start + ITEMS_PER_REQUEST]])
+        for chunk in chunks(acls, ITEMS_PER_REQUEST):
+            request = CreateAclsRequest(creations=[_creation(acl) for acl in chunk])
             response = await ask_controller(self._cluster, ApiKey.CREATE_ACLS, request, CreateAclsResponse)
             errors += [error_for_code(row.error_code, row.error_message) for row in response.results]
         return dict(zip(acls, errors, strict=True))
@@ -98,9 +99,8 @@ class Acls:
         """
         filters = list(dict.fromkeys(filters))
         results: list[list[Acl] | KafkaError] = []
-        for start in range(0, len(filters), ITEMS_PER_REQUEST):
-            batch = filters[start : start + ITEMS_PER_REQUEST]
-            request = DeleteAclsRequest(filters=[_encode_filter(DeleteAclsFilter, one) for one in batch])
+        for chunk in chunks(filters, ITEMS_PER_REQUEST):
+            request = DeleteAclsRequest(filters=[_encode_filter(DeleteAclsFilter, one) for one in chunk])
             response = await ask_controller(self._cluster, ApiKey.DELETE_ACLS, request, DeleteAclsResponse)
             results += map(_deleted, response.filter_results)
         return dict(zip(filters, results, strict=True))

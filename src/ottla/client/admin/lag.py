@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from ottla.client.admin.controller import call_all_brokers
 from ottla.client.admin.share_groups import ShareGroups
+from ottla.client.chunks import chunks
 from ottla.client.cluster import Cluster
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import BATCHED_GROUPS_FROM, TOPIC_IDS_FROM, fetch_committed
@@ -125,8 +126,8 @@ async def measure_groups(cluster: Cluster, topic: str | None) -> list[GroupLag]:
     listed = {group.group_id: group for response in responses.values() for group in response.groups}
     results: dict[str, _Positions | KafkaError] = {}
     for node_id, response in responses.items():
-        for start in range(0, len(response.groups), GROUPS_PER_REQUEST):
-            results |= await _positions_of(cluster, node_id, response.groups[start : start + GROUPS_PER_REQUEST])
+        for chunk in chunks(response.groups, GROUPS_PER_REQUEST):
+            results |= await _positions_of(cluster, node_id, chunk)
     errors = {name: result for name, result in results.items() if isinstance(result, KafkaError)}
     positions = {
         name: {key: one for key, one in result.items() if one.offset is not None and topic in (None, key.topic)}

@@ -4,22 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
-from functools import partial
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
 from ottla.client.consumer.fetch_buffer import describe_problem
-from ottla.client.consumer.fetch_session import FetchPosition, SessionRequest, topic_rows
-from ottla.client.consumer.fetcher import TOPIC_IDS_FROM
-from ottla.client.errors import about_partition, raise_error
+from ottla.client.consumer.fetch_session import FetchPosition
+from ottla.client.errors import about_partition
+from ottla.client.fetch import aborted_of, records_of, send_fetch, without_session
 from ottla.client.leaders import call_leaders
 from ottla.console.problems import raise_first
 from ottla.errors import KafkaError, RequestTimedOut, error_for_code
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ZERO_TOPIC_ID, IsolationLevel, TopicPartition
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.fetch import FetchRequest, FetchResponse, PartitionData
+from ottla.protocol.messages.fetch import PartitionData
 from ottla.records.batch import RecordBatch
 from ottla.records.reading import Aborted, Batches, Problem, RecordReader, split_readable
 from ottla.records.record import Record
@@ -77,7 +75,7 @@ async def read_ranges(
         for partition, row in rows.items():
             wanted = pending.pop(partition)
             batches, problem = batches_in(row)
-            aborted = aborted_in(row) if isolation is IsolationLevel.READ_COMMITTED else None
+            aborted = Aborted(aborted_of(row)) if isolation is IsolationLevel.READ_COMMITTED else None
             reader = RecordReader(batches, wanted.start, end=problem, aborted=aborted)
             for run in _runs(partition, reader, batches, wanted):
                 yield run
@@ -95,13 +93,7 @@ async def read_ranges(
 
 def batches_in(row: PartitionData) -> tuple[Batches, Problem | None]:
     """Return a response's complete batches, and the problem that follows them."""
-    assert row.records is None or isinstance(row.records, memoryview)
-    return split_readable(row.records or b"", with_legacy=True)
-
-
-def aborted_in(row: PartitionData) -> Aborted:
-    """Return the aborted transactions of a read_committed response."""
-    return Aborted([(entry.producer_id, entry.first_offset) for entry in row.aborted_transactions or ()])
+    return split_readable(records_of(row), with_legacy=True)
 
 
 def _runs(partition: TopicPartition, reader: RecordReader, batches: Batches, wanted: range) -> Iterator[Run]:
@@ -118,30 +110,19 @@ async def fetch(
     cluster: Cluster, offsets: Mapping[TopicPartition, int], isolation: IsolationLevel
 ) -> dict[TopicPartition, PartitionData]:
     """Fetch once from each partition. Raises `KafkaError`."""
+
+    async def request(
+        connection: Connection, keys: list[TopicPartition]
+    ) -> dict[TopicPartition, PartitionData | KafkaError]:
+        plan = without_session({key: FetchPosition(ZERO_TOPIC_ID, offsets[key], -1, PARTITION_BYTES) for key in keys})
+        fetched = await send_fetch(
+            cluster, connection, plan, max_bytes=RESPONSE_BYTES, max_wait_ms=MAX_WAIT_MS, isolation_level=isolation
+        )
+        return {key: error_for_code(row.error_code) or row for key, row in fetched.partitions.items()}
+
     rows = {}
-    for partition, row in (await call_leaders(cluster, offsets, partial(_fetch, offsets, isolation))).items():
+    for partition, row in (await call_leaders(cluster, offsets, request)).items():
         if isinstance(row, KafkaError):
             raise about_partition(partition, row)
         rows[partition] = row
     return rows
-
-
-async def _fetch(
-    offsets: Mapping[TopicPartition, int], isolation: IsolationLevel, connection: Connection, keys: list[TopicPartition]
-) -> dict[TopicPartition, PartitionData | KafkaError]:
-    positions = [(key, FetchPosition(ZERO_TOPIC_ID, offsets[key], -1, PARTITION_BYTES)) for key in keys]
-    request = FetchRequest(
-        max_wait_ms=MAX_WAIT_MS,
-        min_bytes=1,
-        max_bytes=RESPONSE_BYTES,
-        isolation_level=isolation,
-        topics=topic_rows(SessionRequest(0, -1, positions, ())),
-    )
-    response = await connection.send(ApiKey.FETCH, request, connection.version_for(ApiKey.FETCH, TOPIC_IDS_FROM - 1))
-    assert isinstance(response, FetchResponse)
-    raise_error(response.error_code)
-    return {
-        TopicPartition(topic.topic, row.partition_index): error_for_code(row.error_code) or row
-        for topic in response.responses
-        for row in topic.partitions
-    }

@@ -15,12 +15,13 @@ from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
 from ottla.client.cluster import Cluster
-from ottla.console.queries.fetching import aborted_in, batches_in, fetch
+from ottla.client.fetch import aborted_of
+from ottla.console.queries.fetching import batches_in, fetch
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.batch import RecordBatch
 from ottla.records.control import ControlType, control_type_of
-from ottla.records.reading import NO_LIMIT
+from ottla.records.reading import NO_LIMIT, Aborted
 
 MAX_SECONDS: Final = 5.0
 
@@ -87,7 +88,7 @@ async def _from_aborted_list(cluster: Cluster, key: TopicPartition, writes: list
         row = (await fetch(cluster, {key: pending[-1].offset}, IsolationLevel.READ_COMMITTED))[key]
         if pending[-1].offset >= row.last_stable_offset:
             return
-        aborted = aborted_in(row)
+        aborted = Aborted(aborted_of(row))
         for batch in batches_in(row)[0]:
             is_aborted = isinstance(batch, RecordBatch) and aborted.is_void(batch)
             while pending and pending[-1].offset < batch.next_offset:

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ottla.client.admin.admin import Admin
+from ottla.client.chunks import chunks
 from ottla.client.list_offsets import PARTITIONS_PER_REQUEST, available_offsets
 from ottla.client.metadata import PartitionInfo, TopicInfo
 from ottla.errors import KafkaError
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 
-T = TypeVar("T")
 Offsets = dict[TopicPartition, int]
 
 
@@ -26,10 +26,6 @@ class PartitionRow(NamedTuple):
     end: int | None
     records: int | None
     size: int | None
-
-
-def chunks(items: Sequence[T], length: int = PARTITIONS_PER_REQUEST) -> Iterator[Sequence[T]]:
-    return (items[start : start + length] for start in range(0, len(items), length))
 
 
 def total(values: Iterable[int | None]) -> int | None:
@@ -79,7 +75,7 @@ async def _leader_sizes(admin: Admin, partitions: Sequence[TopicPartition]) -> d
     sizes: dict[TopicPartition, int] = {}
     for leader, led in by_leader.items():
         with suppress(KafkaError):  # sizes need Describe on the cluster
-            for chunk in chunks(led):
+            for chunk in chunks(led, PARTITIONS_PER_REQUEST):
                 for directory in (await admin.replicas.log_dirs(leader, chunk)).values():
                     if not isinstance(directory, KafkaError):
                         sizes |= {key: one.size_bytes for key, one in directory.replicas.items() if not one.is_future}

@@ -8,14 +8,15 @@ from typing import Final, TypeVar
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.connection import Connection
+from ottla.client.consumer.fetch_session import FetchPosition
 from ottla.client.errors import raise_error
+from ottla.client.fetch import aborted_of, records_of, send_fetch, without_session
 from ottla.client.leaders import call_leaders
 from ottla.client.list_offsets import list_offsets
 from ottla.clock import SystemClock
 from ottla.errors import KafkaError, LeaderNotAvailable, OffsetOutOfRange, UnknownTopicOrPartition
 from ottla.model import EARLIEST_TIMESTAMP, IsolationLevel, TopicPartition
 from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
 from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from ottla.registry.storage.topic import MAX_REPLICAS, READ_BYTES, TOPIC, TOPIC_CONFIGS, Attempt, Chunk
 
@@ -55,25 +56,26 @@ class KafkaTopic:
     async def _fetch(self, connection: Connection, offset: int) -> Chunk:
         if (topic := self._cluster.topics.get(TOPIC)) is None:
             raise UnknownTopicOrPartition
-        wanted = FetchPartition(
-            current_leader_epoch=topic.partitions[0].leader_epoch, fetch_offset=offset, partition_max_bytes=READ_BYTES
+        plan = without_session(
+            {_PARTITION: FetchPosition(topic.topic_id, offset, topic.partitions[0].leader_epoch, READ_BYTES)}
         )
-        request = FetchRequest(
+        fetched = await send_fetch(
+            self._cluster,
+            connection,
+            plan,
+            max_bytes=READ_BYTES,
+            max_wait_ms=0,
             isolation_level=IsolationLevel.READ_COMMITTED,
-            topics=[FetchTopic(topic=TOPIC, topic_id=topic.topic_id, partitions=[wanted])],
         )
-        response = await connection.call(ApiKey.FETCH, request, FetchResponse)
-        raise_error(response.error_code)
-        if not response.responses:
+        if not fetched.partitions:
             raise LeaderNotAvailable("a quota throttles the registry's fetches")
-        found = response.responses[0].partitions[0]
+        (found,) = fetched.partitions.values()
         if found.error_code == OffsetOutOfRange.code:  # such a response need not say where the log starts
             start = _checked((await list_offsets(self._cluster, {_PARTITION: EARLIEST_TIMESTAMP}))[_PARTITION])
             return Chunk(topic.topic_id, None, start.offset, start.offset)
         raise_error(found.error_code)
-        assert isinstance(found.records, bytes | memoryview | None)
-        aborted = [(one.producer_id, one.first_offset) for one in found.aborted_transactions or ()]
-        return Chunk(topic.topic_id, bytes(found.records or b""), found.log_start_offset, found.high_watermark, aborted)
+        records = bytes(records_of(found))
+        return Chunk(topic.topic_id, records, found.log_start_offset, found.high_watermark, aborted_of(found))
 
     async def append(self, attempt: Attempt) -> None:
         data = PartitionProduceData(records=attempt.batch(SystemClock().wall_ms()))
