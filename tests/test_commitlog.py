@@ -13,7 +13,7 @@ import pytest
 
 from ottla.commitlog import CommitLog, LogRecord, TornTail, WrongOffset, check_log, read_log
 from ottla.errors import KafkaStorageError, MessageTooLarge
-from ottla.storage.fs.files import LocalFile, LocalFileSystem
+from tests.storage.disks import FaultyDisk
 
 VALUES = [b"hello", b"", b"world!"]
 GOLDEN = bytes.fromhex(
@@ -186,81 +186,43 @@ def test_a_value_above_the_limit_is_refused_with_all_that_come_with_it(path: str
 # ---- a disk that fails
 
 
-class FailingFile(LocalFile):
-    """Fails as it is told to."""
-
-    __slots__ = ("fails",)
-
-    def __init__(self, descriptor: int) -> None:
-        super().__init__(descriptor)
-        self.fails: set[str] = set()
-
-    def append(self, data: bytes | bytearray | memoryview) -> None:
-        if "append" in self.fails:
-            super().append(data[: len(data) // 2])
-            raise OSError(errno.ENOSPC, "No space left on device")
-        super().append(data)
-
-    def sync(self) -> None:
-        if "sync" in self.fails:
-            raise OSError(errno.EIO, "Input/output error")
-        super().sync()
-
-    def truncate(self, size_bytes: int) -> None:
-        if "truncate" in self.fails:
-            raise OSError(errno.EIO, "Input/output error")
-        super().truncate(size_bytes)
-
-
-class FailingFileSystem(LocalFileSystem):
-    """Opens files that fail, and keeps them by name."""
-
-    __slots__ = ("files",)
-
-    def __init__(self) -> None:
-        self.files: dict[str, FailingFile] = {}
-
-    def open(self, path: str, *, create: bool = False) -> LocalFile:
-        file = self.files[path] = FailingFile(super().open(path, create=create).descriptor)
-        return file
-
-
-@pytest.mark.parametrize("failure", ["append", "sync"])
-def test_a_failed_append_leaves_no_trace(path: str, failure: str) -> None:
-    filesystem = FailingFileSystem()
+@pytest.mark.parametrize(("call", "error"), [("append", errno.ENOSPC), ("sync", errno.EIO)])
+def test_a_failed_append_leaves_no_trace(path: str, call: str, error: int) -> None:
+    filesystem = FaultyDisk()
     with CommitLog(path, filesystem=filesystem) as log:
         log.append(b"hello")
-        filesystem.files[path].fails = {failure}
+        filesystem.fail(call, error=error, torn_bytes=10)
         with pytest.raises(KafkaStorageError):
             log.append(b"lost")
         assert [record.value for record in log.read()] == [b"hello"]
-        filesystem.files[path].fails = set()
+        filesystem.heal()
         assert [log.append(value) for value in VALUES[1:]] == [1, 2]
     assert Path(path).read_bytes() == GOLDEN
 
 
 def test_a_log_that_cannot_be_repaired_refuses_appends_until_it_is_opened_again(path: str) -> None:
-    filesystem = FailingFileSystem()
+    filesystem = FaultyDisk()
     with CommitLog(path, filesystem=filesystem) as log:
         log.append(b"hello")
-        filesystem.files[path].fails = {"append", "truncate"}
+        filesystem.fill("append", torn_bytes=10)
+        filesystem.fail("truncate")
         for _ in range(2):
             with pytest.raises(KafkaStorageError):
                 log.append(b"lost")
-        filesystem.files[path].fails = set()
+        filesystem.heal()
         for _ in range(20):
             with pytest.raises(KafkaStorageError) as refusal:
                 log.append(b"lost")
-        assert len(list(walk_tb(refusal.value.__traceback__))) < 10, "of what was refused nothing is kept"
+        assert len(list(walk_tb(refusal.value.__traceback__))) < 10, "refused appends must not grow the traceback"
         assert [record.value for record in log.read()] == [b"hello"]
     with CommitLog(path) as log:
         assert log.append(b"") == 1
 
 
-def test_an_index_that_cannot_be_written_costs_no_append(path: str) -> None:
-    filesystem = FailingFileSystem()
+def test_appends_succeed_although_the_index_cannot_be_written(path: str) -> None:
+    filesystem = FaultyDisk()
     with CommitLog(path, filesystem=filesystem, index_interval_bytes=1) as log:
-        filesystem.files[path + ".index"].fails = {"append"}
+        filesystem.fill("append", path=path + ".index", torn_bytes=8)
         assert [log.append(value) for value in VALUES] == [0, 1, 2]
     with CommitLog(path, index_interval_bytes=1) as log:
         assert list(log.read(1)) == RECORDS[1:]
@@ -305,23 +267,10 @@ def test_a_bad_index_changes_no_answer_and_is_made_anew(path: str, damage: bytes
     assert index.read_bytes() == good
 
 
-def test_where_reading_starts_the_index_decides(path: str) -> None:
-    class Recording(LocalFileSystem):
-        __slots__ = ()
-
-        def open(self, path: str, *, create: bool = False) -> LocalFile:
-            return RecordingFile(super().open(path, create=create).descriptor)
-
-    class RecordingFile(LocalFile):
-        __slots__ = ()
-
-        def pread(self, size_bytes: int, position: int) -> bytes:
-            positions.append(position)
-            return super().pread(size_bytes, position)
-
-    positions: list[int] = []
+def test_reading_starts_at_the_index_entry(path: str) -> None:
+    filesystem = FaultyDisk()
     fill(path)
-    with CommitLog(path, filesystem=Recording(), index_interval_bytes=64) as log:
-        positions.clear()
+    with CommitLog(path, filesystem=filesystem, index_interval_bytes=64) as log:
+        filesystem.history.clear()
         next(log.read(190))
-        assert min(positions) == 188 * 16
+        assert min(filesystem.read_positions()) == 188 * 16

@@ -20,6 +20,7 @@ from ottla.model import TopicId, TopicPartition
 from ottla.server import Server, StartError
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.testing.cluster import broker_in_thread
+from tests.storage.disks import FaultyDisk
 from tests.storage.harness import TOPIC_ID, TP, LogHarness, start_manager
 from tests.support.batches import writable_batch
 
@@ -87,11 +88,7 @@ def data(original, tmp_path):
 
 
 def test_the_parents_of_a_new_directory_are_synced(tmp_path):
-    synced = []
-
-    class Recording(LocalFileSystem):
-        def sync_directory(self, path):
-            synced.append(Path(path))
+    files = FaultyDisk()
 
     async def start():
         settings = {
@@ -99,9 +96,9 @@ def test_the_parents_of_a_new_directory_are_synced(tmp_path):
             "metadata.log.dir": f"{tmp_path}/c/meta",
             "listeners": "PLAINTEXT://127.0.0.1:0",
         }
-        server = Server(BrokerConfig.from_properties(settings), filesystem=Recording())
+        server = Server(BrokerConfig.from_properties(settings), filesystem=files)
         await server.start()
-        at_startup = set(synced)
+        at_startup = set(map(Path, files.paths("sync_directory")))
         await server.stop()
         return at_startup
 
@@ -288,11 +285,10 @@ def test_deleting_a_link_keeps_other_files_and_a_target_that_is_linked_again(dat
 
 
 def with_unrenamable_partition(directory, code):
-    class Unrenamable(LocalFileSystem):
-        def rename(self, source, target):
-            raise OSError(code, os.strerror(code))
-
-    manager = start_manager(directory, filesystem=Unrenamable())
+    files = FaultyDisk()
+    files.faults.error = code
+    files.faults.fails = lambda call, path: call == "rename" and not path.endswith(".tmp")
+    manager = start_manager(directory, filesystem=files)
     manager.create(TP, TOPIC_ID, LogConfig())
     append(manager, 2)
     return manager

@@ -1,5 +1,6 @@
-"""A `LogManager` with its maintenance on a simulated disk, which can fail, be corrupted and outlive a crash."""
+"""The disk of the storage tests, and a `LogManager` on one that can fail, be corrupted and outlive a crash."""
 
+import errno
 from pathlib import Path
 from random import Random
 
@@ -8,6 +9,7 @@ from ottla.engine import ReadLimit
 from ottla.model import ProducerIdentity, TxnMarker
 from ottla.records.batch import split_batches
 from ottla.records.control import ControlType, marker_of
+from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.tools.repair import repair_partition
 from ottla.storage.tools.verify import verify_partition
 from ottla.testing.clock import START_WALL_MS, ManualClock
@@ -15,6 +17,43 @@ from ottla.testing.faults import Faults, FaultyFileSystem
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.harness import TOPIC_ID, TP, LogHarness, take_bytes
 from tests.support.batches import writable_batch
+
+
+class FaultyDisk(FaultyFileSystem):
+    """A file system, by default the local one, that records its calls and fails those that a test selects."""
+
+    def __init__(self, files=None, *, cut_at=None):
+        super().__init__(files or LocalFileSystem(), Faults(Random(0), cut_at))
+        self.history = self.faults.history = []
+        self.heal()
+
+    def fail(self, *calls, path="", error=errno.EIO, torn_bytes=None):
+        """Until `heal`, fail these calls, or all, on the files whose path contains `path`."""
+        others = self.faults.fails
+        if torn_bytes is not None:
+            self.faults.torn_bytes = torn_bytes
+
+        def fails(call, file):
+            if (call in calls or not calls) and path in file:
+                self.faults.error = error
+                return True
+            return others is not None and others(call, file)
+
+        self.faults.fails = fails
+
+    def fill(self, *calls, **options):
+        """`fail` as a full disk does."""
+        self.fail(*calls, error=errno.ENOSPC, **options)
+
+    def heal(self):
+        self.faults.fails = self.faults.torn_bytes = None
+
+    def paths(self, *calls):
+        """Return the path of each of these calls so far."""
+        return [path for call, path, _ in self.history if call in calls]
+
+    def read_positions(self):
+        return [position for call, _, position in self.history if call == "pread"]
 
 
 class SimulatedPartition:
@@ -32,8 +71,9 @@ class SimulatedPartition:
         self.start()
 
     def start(self):
-        self.faults = Faults(Random(0))
-        files = FaultyFileSystem(self.disk, self.faults)
+        files = FaultyDisk(self.disk)
+        self.faults, self.fail, self.fill, self.heal = files.faults, files.fail, files.fill, files.heal
+        self.history, self.paths = files.history, files.paths
         running = LogHarness(Path("/data"), filesystem=files, config=self.config, **self._options)
         self.manager, self.advance, self.clock = running.manager, running.advance, running.clock
         self.offload = running.offload

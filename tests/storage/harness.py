@@ -1,8 +1,7 @@
-"""What the tests of this room stand on: reference data, logs in a temporary directory, threads that run when told."""
+"""Reference data, logs and managers on any file system, and threads that run when a test says so."""
 
 from __future__ import annotations
 
-import errno
 import gzip
 import json
 from collections import deque
@@ -17,7 +16,7 @@ from ottla.engine import ReadResult, Sync
 from ottla.model import TopicId, TopicPartition
 from ottla.storage.flush.flusher import Flusher
 from ottla.storage.fs.file_cache import OpenFiles, SegmentSpan
-from ottla.storage.fs.files import FileSystem, LocalFile, LocalFileSystem
+from ottla.storage.fs.files import FileSystem, LocalFileSystem
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.crash import LastRun, Shutdown
 from ottla.storage.log.loading import LoadPoint
@@ -155,84 +154,6 @@ class LogHarness:
 def make_batch(count: int = 1, *, value: bytes = b"value", **options) -> bytearray:
     """Return a batch of `count` records with distinct keys."""
     return writable_batch(*[value] * count, keys=[b"k%d" % index for index in range(count)], **options)
-
-
-class UnsyncedFile(LocalFile):
-    """A file that does not wait for the disk."""
-
-    __slots__ = ()
-
-    @property
-    def sync_descriptor(self) -> int:
-        return -1
-
-    def sync(self) -> None: ...
-
-
-class UnsyncedFileSystem(LocalFileSystem):
-    """The local file system without waiting for the disk, for tests in which nothing can crash."""
-
-    __slots__ = ()
-
-    def open(self, path: str, *, create: bool = False) -> UnsyncedFile:
-        return UnsyncedFile(super().open(path, create=create).descriptor)
-
-    def replace(self, path: str, data: bytes, *, durable: bool = True) -> None:
-        super().replace(path, data, durable=False)
-
-    def sync_file(self, path: str) -> None: ...
-
-    def sync_directory(self, path: str) -> None: ...
-
-
-class FailingFile(LocalFile):
-    """A file whose appends or syncs fail while its file system says so."""
-
-    __slots__ = ("_files",)
-
-    def __init__(self, descriptor: int, files: FailingFileSystem) -> None:
-        super().__init__(descriptor)
-        self._files = files
-
-    @property
-    def sync_descriptor(self) -> int:
-        return -1
-
-    def append(self, data: bytes | bytearray | memoryview) -> None:
-        if self._files.torn_append_bytes is not None:
-            super().append(memoryview(data)[: self._files.torn_append_bytes])
-            raise OSError(errno.ENOSPC, "no space left on device")
-        super().append(data)
-
-    def append_all(self, parts: Sequence[memoryview | bytearray]) -> None:
-        for part in parts:
-            self.append(part)
-
-    def truncate(self, size_bytes: int) -> None:
-        if self._files.is_truncate_failing:
-            raise OSError(errno.EIO, "input/output error")
-        super().truncate(size_bytes)
-
-    def sync(self) -> None:
-        self._files.sync_count += 1
-        if self._files.is_sync_failing:
-            raise OSError(errno.EIO, "input/output error")
-        super().sync()
-
-
-class FailingFileSystem(LocalFileSystem):
-    """The local file system with switches for what goes wrong."""
-
-    __slots__ = ("is_sync_failing", "is_truncate_failing", "sync_count", "torn_append_bytes")
-
-    def __init__(self) -> None:
-        self.is_sync_failing = False
-        self.is_truncate_failing = False
-        self.torn_append_bytes: int | None = None
-        self.sync_count = 0
-
-    def open(self, path: str, *, create: bool = False) -> FailingFile:
-        return FailingFile(super().open(path, create=create).descriptor, self)
 
 
 def take_bytes(result: ReadResult) -> bytes:

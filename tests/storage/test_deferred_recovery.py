@@ -1,7 +1,6 @@
 """After a crash with many logs, the volume is synced once and small logs are recovered after startup."""
 
 from pathlib import Path
-from random import Random
 
 from ottla import system
 from ottla.clock import Timers
@@ -10,8 +9,8 @@ from ottla.config.log_config import LogConfig
 from ottla.model import TopicPartition
 from ottla.storage.loader import DEFERRED_BYTES, MANY_LOGS
 from ottla.testing.clock import START_WALL_MS, ManualClock
-from ottla.testing.faults import Faults, FaultyFileSystem
 from ottla.testing.memory import MemoryFileSystem
+from tests.storage.disks import FaultyDisk
 from tests.storage.harness import TOPIC_ID, ManualOffload, make_batch, start_manager
 from tests.support.batches import batch
 
@@ -20,7 +19,7 @@ PARTITIONS = [TopicPartition("t", number) for number in range(MANY_LOGS + 1)]
 LARGE, TORN, INTACT = PARTITIONS[:3]
 
 
-class Restarted(FaultyFileSystem):
+class Restarted(FaultyDisk):
     """A killed broker's files, and the manager that was started on them."""
 
     def __init__(self, *, can_sync_volume=True):
@@ -31,13 +30,14 @@ class Restarted(FaultyFileSystem):
             value = bytes(DEFERRED_BYTES if partition == LARGE else 1)
             killed.begin_append(partition, bytearray(batch(value)), leader_epoch=0)
         memory.open(f"{DATA}/{TORN}/{0:020}.log").append(make_batch()[:-1])
-        self.synced = set()
         self.can_sync_volume = can_sync_volume
-        faults = Faults(Random(1))
-        faults.fails = lambda call, path: call == "sync" and self.synced.add(Path(path).parent.name)
-        super().__init__(memory.kill(), faults)
+        super().__init__(memory.kill())
         self.offload = ManualOffload()
         self.manager = start_manager(DATA, filesystem=self, offload=self.offload)
+
+    @property
+    def synced(self):
+        return {Path(path).parent.name for path in self.paths("sync")}
 
     def sync_volume(self, path):
         return self.can_sync_volume

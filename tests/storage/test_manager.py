@@ -14,17 +14,15 @@ from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import ZERO_TOPIC_ID, AppendOrigin, TopicId, TopicPartition
 from ottla.records.batch import split_batches
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
-from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.logdir.directory import DirectoryError
 from ottla.storage.manager import LogManager
 from ottla.storage.partitions.future_log import COMPLETE_MARKER
 from ottla.testing.clock import START_WALL_MS, ManualClock
-from ottla.testing.faults import Faults, FaultyFileSystem
 from ottla.testing.memory import MemoryFileSystem
+from tests.storage.disks import FaultyDisk
 from tests.storage.harness import (
     TOPIC_ID,
     TP,
-    FailingFileSystem,
     LogHarness,
     ManualOffload,
     make_batch,
@@ -213,13 +211,13 @@ def test_directory_of_a_topic_that_is_gone_or_has_another_goes(tmp_path: Path, f
     assert kept.manager.offsets(TP).log_end_offset == 0
 
 
-def test_a_deleted_topics_files_go_when_the_disk_knows_of_the_deletion(tmp_path: Path) -> None:
-    faults = Faults(Random(1))
-    kept = LogHarness(tmp_path, filesystem=FaultyFileSystem(LocalFileSystem(), faults))
+def test_a_deleted_topics_files_stay_until_the_deletion_is_durable(tmp_path: Path) -> None:
+    files = FaultyDisk()
+    kept = LogHarness(tmp_path, filesystem=files)
     metadata = kept.manager.loader.open_metadata_log(kept.manager.directories[0], LogConfig(), 0)
     kept.manager.create(TP, TOPIC_ID, LogConfig(file_delete_delay_ms=0))
     metadata.append(make_batch(), leader_epoch=0)
-    faults.fails = lambda call, path: call == "sync" and path == metadata.active.file.path
+    files.fail("sync", path=metadata.active.file.path)
     kept.manager.delete(TP)
     kept.advance(0.1)
     assert list(tmp_path.glob("*-delete"))
@@ -227,15 +225,15 @@ def test_a_deleted_topics_files_go_when_the_disk_knows_of_the_deletion(tmp_path:
 
 def test_a_deleted_log_keeps_its_topic_id_until_its_rename_is_durable(tmp_path: Path) -> None:
     """Otherwise a power cut could restore its name without its id, and a new topic would adopt its records."""
-    faults = Faults(Random(1))
-    kept = LogHarness(tmp_path, filesystem=FaultyFileSystem(LocalFileSystem(), faults))
+    files = FaultyDisk()
+    kept = LogHarness(tmp_path, filesystem=files)
     kept.manager.create(TP, TOPIC_ID, LogConfig(file_delete_delay_ms=0))
     kept.manager.begin_append(TP, make_batch(), leader_epoch=0)
-    faults.fails = lambda call, path: call == "sync_directory" and path == str(tmp_path)
+    files.faults.fails = lambda call, path: call == "sync_directory" and path == str(tmp_path)
     kept.manager.delete(TP)
     kept.advance(0.1)
     assert list(tmp_path.glob("*-delete/partition.metadata"))
-    faults.fails = lambda call, path: False
+    files.heal()
     kept.advance(60)
     assert not list(tmp_path.glob("*-delete"))
 
@@ -316,12 +314,12 @@ def test_unclean_stop_cuts_the_torn_tail_at_start(tmp_path: Path) -> None:
     assert again.offsets(TP) == LogOffsets(0, 1, 1, 1)
 
 
-def test_failed_flush_at_the_stop_leaves_no_clean_mark(tmp_path: Path) -> None:
-    files = FailingFileSystem()
+def test_a_shutdown_whose_flush_fails_is_not_clean(tmp_path: Path) -> None:
+    files = FaultyDisk()
     manager = start_manager(tmp_path, filesystem=files)
     manager.create(TP, TOPIC_ID, LogConfig())
     manager.begin_append(TP, make_batch(), leader_epoch=0)
-    files.is_sync_failing = True
+    files.fail("sync")
 
     manager.close()
 
@@ -402,16 +400,6 @@ def test_aborted_transactions_survive_a_power_cut_after_the_stop(seed: int, *, i
     assert len(again.aborted_transactions(TP, 0, 10)) == 2
 
 
-class SyncedNames(LocalFileSystem):
-    """Remembers the directories whose names were synced."""
-
-    def __init__(self) -> None:
-        self.synced: list[str] = []
-
-    def sync_directory(self, path: str) -> None:
-        self.synced.append(path)
-
-
 @pytest.mark.parametrize("seed", range(12))
 @pytest.mark.parametrize("fsync", [False, True])
 def test_indexes_and_epochs_survive_a_power_cut_after_the_stop(seed: int, *, fsync: bool) -> None:
@@ -441,14 +429,14 @@ def test_indexes_and_epochs_survive_a_power_cut_after_the_stop(seed: int, *, fsy
 
 
 def test_a_stop_that_cannot_write_an_index_is_not_clean(tmp_path: Path) -> None:
-    faults = Faults(Random(1))
-    manager = make_manager(tmp_path, filesystem=FaultyFileSystem(LocalFileSystem(), faults))
+    files = FaultyDisk()
+    manager = make_manager(tmp_path, filesystem=files)
     manager.open()
     manager.load()
     for partition in (TP, TopicPartition("t", 1)):
         manager.create(partition, TOPIC_ID, LogConfig())
         manager.begin_append(partition, make_batch(), leader_epoch=0)
-    faults.fails = lambda call, path: path.endswith("t-0/00000000000000000000.index")
+    files.fail(path="t-0/00000000000000000000.index")
     manager.close()
     assert not (tmp_path / ".kafka_cleanshutdown").exists()
     assert (tmp_path / "t-1" / "00000000000000000000.timeindex").stat().st_size == 12
@@ -458,26 +446,26 @@ def test_a_stop_syncs_no_index_that_has_not_changed(tmp_path: Path) -> None:
     manager = with_partition(tmp_path)
     manager.begin_append(TP, make_batch(), leader_epoch=0)
     manager.close()
-    faults = Faults(Random(1))
-    again = start_manager(tmp_path, filesystem=FaultyFileSystem(LocalFileSystem(), faults))
+    files = FaultyDisk()
+    again = start_manager(tmp_path, filesystem=files)
     again.create(TP, TOPIC_ID, LogConfig())
     assert again.offsets(TP).log_end_offset == 1
-    faults.fails = lambda call, path: call == "sync_file" and path.endswith("index")
+    files.faults.fails = lambda call, path: call == "sync_file" and path.endswith("index")
     again.prepare_close()
     again.close()
     assert (tmp_path / ".kafka_cleanshutdown").exists()
 
 
-def test_first_flush_of_a_log_that_an_earlier_run_made_syncs_its_names(tmp_path: Path) -> None:
+def test_the_first_flush_after_a_restart_syncs_the_logs_directories(tmp_path: Path) -> None:
     first = start_manager(tmp_path, fsync=True)
     first.create(TP, TOPIC_ID, LogConfig())
     first.close()
-    files, offload = SyncedNames(), ManualOffload()
+    files, offload = FaultyDisk(), ManualOffload()
     second = start_manager(tmp_path, fsync=True, filesystem=files, offload=offload)
-    files.synced.clear()
+    files.history.clear()
     second.begin_append(TP, make_batch(), leader_epoch=0)
     offload.run_all()
-    assert {str(tmp_path), str(tmp_path / "t-0")} <= set(files.synced)
+    assert {str(tmp_path), str(tmp_path / "t-0")} <= set(files.paths("sync_directory"))
 
 
 def test_settings_hold_from_the_next_append_on(tmp_path: Path) -> None:

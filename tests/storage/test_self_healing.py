@@ -87,7 +87,7 @@ def test_errors_from_any_file_operation_on_are_overcome(scenario, options, error
         log.faults.fails = lambda call, _, calls=calls: "sync" not in call and 0 <= next(calls) < duration
         expected = scenario(log)
         settle(log)
-        log.faults.fails = None
+        log.heal()
         settle(log)
         assert (log.problems(), log.files(*OBSOLETE), log.read_committed()) == (set(), {}, expected), first
         assert not [name for one in log.manager.directories for name in log.disk.list(one.path) if "t-0." in name]
@@ -99,21 +99,16 @@ def test_errors_from_any_file_operation_on_are_overcome(scenario, options, error
             break
 
 
-def fill_disk(log):
-    log.faults.error = errno.ENOSPC
-    log.faults.fails = lambda call, _: call in ("append", "write", "replace")
-
-
 @pytest.mark.parametrize("log_format", ["kafka", "jafka"])
 def test_an_outage_ends_without_another_append(log_format):
     log = SimulatedPartition(ottla_format=log_format)
     log.append(b"first")
-    fill_disk(log)
+    log.fill("append", "write")
     with pytest.raises(KafkaStorageError):
         log.append(b"second")
     log.advance(5)
     assert log.manager.health.offline_partitions() == {TP}
-    log.faults.fails = None
+    log.heal()
     log.advance(1)
     assert not log.problems()
 
@@ -126,7 +121,7 @@ def test_retention_empties_a_log_on_a_full_disk(log_format, batches):
     )
     for _ in range(batches):
         log.append(b"expiring value")
-    fill_disk(log)
+    log.fill("append", "write")
     settle(log)
     assert not any(log.files(".log", ".jafka", ".deleted").values())
     log.cut_power()
@@ -151,11 +146,12 @@ def test_a_retry_of_old_records_is_a_duplicate(event):
 
 
 def test_aborts_only_append_to_the_transaction_index():
-    log, calls = SimulatedPartition(), []
-    log.faults.fails = lambda call, path: path.endswith(".txnindex") and calls.append(call)
+    log = SimulatedPartition()
+    log.history.clear()
     for _ in range(20):
         log.append_transactional(1, b"aborted")
         log.end_transaction(1, commit=False)
+    calls = [call for call, path, _ in log.history if path.endswith(".txnindex")]
     assert (calls.count("append"), {"write", "truncate", "remove"} & set(calls)) == (20, set())
     assert [len(data) for data in log.files(".txnindex").values()] == [20 * 34]
 
@@ -176,10 +172,10 @@ def test_a_failed_fsync_is_recorded_although_its_marker_cannot_be_written(failin
     log = SimulatedPartition()
     log.append(b"first")
     log.disk.sync_fails = lambda _: True
-    log.faults.fails = lambda call, _: call in failing_calls
+    log.fail(*failing_calls)
     log.append(b"only in the page cache")
     if "rename" in failing_calls:
-        log.faults.fails = None
+        log.heal()
         log.advance(10)
     log.kill()
     log.start()
@@ -191,7 +187,7 @@ def test_a_failed_fsync_is_recorded_although_its_marker_cannot_be_written(failin
 
 def test_deleting_a_partition_removes_its_half_created_directory():
     log, other = SimulatedPartition(), TP._replace(partition=1)
-    fill_disk(log)
+    log.fill("append", "write")
     with pytest.raises(KafkaStorageError):
         log.manager.create(other, log.topic_id, log.config)
     log.manager.delete(other)
@@ -206,6 +202,6 @@ def test_retention_at_the_end_of_a_move_leaves_no_files():
     log.advance(0)
     log.advance(30)
     assert log.problems() == {"move"}
-    log.faults.fails = None
+    log.heal()
     settle(log)
     assert (log.problems(), log.files(*OBSOLETE), log.read_committed()) == (set(), {}, {})

@@ -24,13 +24,12 @@ from ottla.records.control import ControlType, EndTransactionMarker, end_transac
 from ottla.storage.cleanup.offset_map import OffsetMap
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.logdir.directory import LogDirectory
-from tests.storage.disks import SimulatedPartition
+from ottla.testing.faults.disk import ScratchDisk
+from tests.storage.disks import FaultyDisk, SimulatedPartition
 from tests.storage.harness import (
     TOPIC_ID,
     TP,
-    FailingFileSystem,
     LogHarness,
-    UnsyncedFileSystem,
     make_batch,
     take_bytes,
 )
@@ -51,7 +50,7 @@ class Compacted:
             "log.retention.check.interval.ms": "1000000",
             **(settings or {}),
         }
-        self.kept = LogHarness(directory, filesystem=UnsyncedFileSystem(), properties=properties)
+        self.kept = LogHarness(directory, filesystem=ScratchDisk(), properties=properties)
         self.config = LogConfig(
             **{
                 "cleanup_policy": COMPACT,
@@ -491,7 +490,7 @@ def test_damaged_log_is_left_as_it_is_and_said_so_once(tmp_path: Path, caplog: p
 
 def with_failing_checkpoint():
     log = SimulatedPartition(cleanup_policy=COMPACT, internal_segment_bytes=170, min_cleanable_dirty_ratio=0.01)
-    log.faults.fails = lambda _, path: CLEAN_OFFSETS in path
+    log.fail(path=CLEAN_OFFSETS)
     for _ in range(3):
         log.append(b"value" * 10, key=b"k")
     log.advance(61)
@@ -503,7 +502,7 @@ def test_a_failed_checkpoint_is_reported_and_repeated_without_another_pass():
     log = with_failing_checkpoint()
     log.advance(61)
     assert log.problems() == {"checkpoint"}
-    log.faults.fails = None
+    log.heal()
     log.advance(61)
     assert log.problems() == set()
     assert log.disk.read(f"/data/{CLEAN_OFFSETS}") == b"0\n1\nt 0 2\n"
@@ -516,7 +515,7 @@ def test_a_checkpoint_that_a_deletion_overtakes_is_repeated(monkeypatch):
         write(directory, name, *arguments)
 
     log, write = with_failing_checkpoint(), LogDirectory.write_checkpoint
-    log.faults.fails = None
+    log.heal()
     with monkeypatch.context() as patch:
         patch.setattr(LogDirectory, "write_checkpoint", overtaken)
         log.advance(61)
@@ -541,7 +540,7 @@ def test_undeletable_output_does_not_hold_back_a_checkpoint(monkeypatch):
 
 
 def test_failing_disk_during_a_pass_leaves_the_originals(tmp_path: Path) -> None:
-    files = FailingFileSystem()
+    files = FaultyDisk()
     kept = LogHarness(tmp_path, filesystem=files, properties={"log.cleaner.backoff.ms": "1000"})
     kept.manager.create(
         TP, TOPIC_ID, LogConfig(cleanup_policy=COMPACT, internal_segment_bytes=200, min_cleanable_dirty_ratio=0.01)
@@ -549,9 +548,9 @@ def test_failing_disk_during_a_pass_leaves_the_originals(tmp_path: Path) -> None
     for value in range(6):
         kept.manager.begin_append(TP, make_batch(value=b"%d" % value), leader_epoch=0)
     kept.offload.run_all()
-    files.is_sync_failing = True
+    files.fail("sync")
     kept.advance(1)
-    files.is_sync_failing = False
+    files.heal()
     assert len(batches_of(kept)) == 6
     assert kept.manager.begin_append(TP, make_batch(), leader_epoch=0).base_offset == 6
 
@@ -658,7 +657,7 @@ def test_a_stuck_swap_does_not_stop_the_compaction_of_other_logs():
         log.advance(15)
     assert log.manager.size_bytes(other) == len(make_batch())
     assert (list(log.read_committed()), log.problems()) == ([0, 1], {"compaction"})
-    log.faults.fails = None
+    log.heal()
     for _ in range(4):
         log.advance(31)
     assert (list(log.read_committed()), log.problems(), log.files(".cleaned", ".swap")) == ([1], set(), {})
@@ -682,7 +681,7 @@ def test_deleting_the_output_of_an_earlier_pass_spares_a_stuck_swap():
     for _ in range(150):
         log.advance(1)
     assert not first_failures
-    log.faults.fails = None
+    log.heal()
     for _ in range(10):
         log.advance(31)
     assert (log.read_committed(), log.problems()) == (expected, set())
@@ -694,7 +693,7 @@ def test_a_stuck_swap_releases_its_offset_map():
         return sum(isinstance(one, OffsetMap) and len(one) > 0 for one in gc.get_objects())
 
     log, before = SimulatedPartition(cleanup_policy=COMPACT), count_maps()
-    log.faults.fails = lambda call, path: call == "rename" and ".cleaned" in path
+    log.fail("rename", path=".cleaned")
     log.append(b"value", key=b"k")
     log.manager.log(TP).roll()
     for _ in range(3):

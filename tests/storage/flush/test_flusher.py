@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable
 from pathlib import Path
-from random import Random
 
 import pytest
 
@@ -16,14 +15,13 @@ from ottla.model import TopicId, TopicPartition
 from ottla.storage.flush.flusher import MAX_CONCURRENT_FLUSHES, flush_concurrency
 from ottla.storage.manager import LogManager
 from ottla.testing.clock import START_WALL_MS, ManualClock
-from ottla.testing.faults import Faults, FaultyFileSystem
+from ottla.testing.faults.disk import ScratchDisk
 from ottla.testing.memory import MemoryFileSystem
+from tests.storage.disks import FaultyDisk
 from tests.storage.harness import (
     TOPIC_ID,
     TP,
-    FailingFileSystem,
     ManualOffload,
-    UnsyncedFileSystem,
     make_batch,
     make_host,
     make_manager,
@@ -35,7 +33,7 @@ class Bench:
     """A manager under `fsync` with one partition whose first flush, which also makes its names durable, has run."""
 
     def __init__(self, directory: Path) -> None:
-        self.files = FailingFileSystem()
+        self.files = FaultyDisk()
         self.offload = ManualOffload()
         self.manager: LogManager = make_manager(directory, fsync=True, filesystem=self.files, offload=self.offload)
         self.manager.open()
@@ -43,7 +41,7 @@ class Bench:
         self.manager.create(TP, TOPIC_ID, LogConfig())
         self.append()
         self.offload.run_all()
-        self.files.sync_count = 0
+        self.files.history.clear()
 
     def append(self) -> Ticket:
         return self.manager.begin_append(TP, make_batch(), leader_epoch=0)
@@ -71,7 +69,7 @@ def test_append_is_durable_after_the_flush_only(bench: Bench) -> None:
 def test_appends_of_one_round_share_a_flush(bench: Bench) -> None:
     tickets = [bench.append() for _ in range(10)]
     bench.offload.run_all()
-    assert bench.files.sync_count == 1
+    assert len(bench.files.paths("sync")) == 1
     assert all(ticket.is_durable for ticket in tickets)
 
 
@@ -90,7 +88,7 @@ def test_one_flush_runs_at_a_time_and_the_next_serves_all_that_came(bench: Bench
 
     bench.offload.run_work()
     assert all(ticket.is_durable for ticket in later)
-    assert bench.files.sync_count == 2
+    assert len(bench.files.paths("sync")) == 2
     assert not bench.offload.work
 
 
@@ -120,19 +118,19 @@ def test_every_callback_of_a_ticket_runs_once(bench: Bench) -> None:
     assert called == ["first", "second"]
 
 
-def test_failed_flush_ends_appends_for_good_and_not_reads(bench: Bench) -> None:
+def test_a_log_is_read_only_after_a_failed_flush(bench: Bench) -> None:
     """The kernel may have dropped what it could not write, so a later sync that works proves nothing."""
     ticket = bench.append()
     done: list[bool] = []
     ticket.on_done(lambda: done.append(True))
-    bench.files.is_sync_failing = True
+    bench.files.fail("sync")
     bench.offload.run_all()
 
     assert isinstance(ticket.error, KafkaStorageError)
     assert done == [True]
     assert not ticket.is_durable
     assert bench.high_watermark == 1
-    bench.files.is_sync_failing = False
+    bench.files.heal()
     with pytest.raises(KafkaStorageError):
         bench.append()
     assert bench.manager.read(TP, 0, ReadLimit(1000, 1, at_least_one_batch=True)).size_bytes > 0
@@ -142,7 +140,7 @@ def test_appends_behind_a_failed_flush_fail_with_it(bench: Bench) -> None:
     bench.append()
     bench.offload.run_loop()
     later = bench.append()
-    bench.files.is_sync_failing = True
+    bench.files.fail("sync")
     bench.offload.run_all()
     assert isinstance(later.error, KafkaStorageError)
 
@@ -164,7 +162,7 @@ def test_rolled_segment_is_synced_with_the_one_that_follows(bench: Bench) -> Non
     for _ in range(3):
         bench.append()
     bench.offload.run_all()
-    assert bench.files.sync_count == 2
+    assert len(bench.files.paths("sync")) == 2
     assert bench.high_watermark == 4
 
 
@@ -223,7 +221,7 @@ def test_a_log_deleted_before_its_flush_leaves_its_successor_alone(bench: Bench,
     assert bench.append().base_offset == 0
 
 
-def test_an_append_that_the_end_of_a_flush_leads_to_has_its_own_flush(bench: Bench) -> None:
+def test_an_append_from_a_tickets_callback_gets_its_own_flush(bench: Bench) -> None:
     """A connection whose request was acknowledged goes on with the next, within the call that told it so."""
     followed: list[Ticket] = []
     bench.append().on_done(lambda: followed.append(bench.append()))
@@ -232,7 +230,7 @@ def test_an_append_that_the_end_of_a_flush_leads_to_has_its_own_flush(bench: Ben
     assert bench.high_watermark == 3
 
 
-def test_a_fault_of_who_hears_of_progress_does_not_end_flushing(bench: Bench) -> None:
+def test_an_exception_in_a_listener_does_not_end_flushing(bench: Bench) -> None:
     def fail(_: TopicPartition) -> None:
         raise RuntimeError("a fault")
 
@@ -251,7 +249,7 @@ def test_a_fault_of_who_hears_of_progress_does_not_end_flushing(bench: Bench) ->
 
 def test_thousands_of_logs_do_not_have_their_files_open_at_once(tmp_path: Path) -> None:
     offload = ManualOffload()
-    manager = make_manager(tmp_path, fsync=True, filesystem=UnsyncedFileSystem(), offload=offload)
+    manager = make_manager(tmp_path, fsync=True, filesystem=ScratchDisk(), offload=offload)
     manager.open()
     manager.load()
     tickets = []
@@ -279,27 +277,25 @@ class ShortOfDescriptors:
     """A log under `fsync` on a file system that is out of descriptors from its append on, for three pauses."""
 
     def __init__(self, call: str) -> None:
-        self.is_short = False
+        self.call = call
         self.pauses = 0
         clock = ManualClock(START_WALL_MS)
-        faults = Faults(Random(1))
-        faults.error = errno.EMFILE
-        faults.fails = lambda tried, _: self.is_short and tried == call
         self.at_pause: Callable[[], None] = lambda: None
-        files = FaultyFileSystem(MemoryFileSystem(clock), faults)
-        host, self.offload = make_host(fsync=True, filesystem=files, clock=clock, pause=self.pause)
+        self.files = FaultyDisk(MemoryFileSystem(clock))
+        host, self.offload = make_host(fsync=True, filesystem=self.files, clock=clock, pause=self.pause)
         self.log = open_log(Path("/data/t-0"), host=host)
 
     def pause(self) -> None:
         self.pauses += 1
-        self.is_short = self.pauses < 3
+        if self.pauses == 3:
+            self.files.heal()
         self.at_pause()
 
     def append(self) -> Ticket:
         ticket = self.log.append(make_batch(), leader_epoch=0)
         self.log.active.file.close_if_idle()  # which takes note that it was touched
         self.log.active.file.close_if_idle()
-        self.is_short = True
+        self.files.fail(self.call, error=errno.EMFILE)
         self.offload.run_all()
         return ticket
 

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import errno
 from pathlib import Path
-from random import Random
 
 import pytest
 
 from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
 from ottla.storage.fs.files import LocalFileSystem
-from ottla.testing.faults import Faults, FaultyFileSystem
+from tests.storage.disks import FaultyDisk
 
 FILES = LocalFileSystem()
 
@@ -72,13 +71,13 @@ def test_places_of_closed_files_do_not_pile_up(tmp_path: Path) -> None:
 
 def test_without_descriptors_idle_files_are_closed_for_the_one_that_is_needed(tmp_path: Path) -> None:
     """Sockets may have taken what the bound counts on."""
-    faults = Faults(Random(1))
-    faults.error = errno.EMFILE
-    open_files = OpenFiles(FaultyFileSystem(FILES, faults), limit=10)
+    disk = FaultyDisk()
+    open_files = OpenFiles(disk, limit=10)
     files = [SegmentFile(open_files, str(tmp_path / str(number))) for number in range(4)]
     leased = files[0].lease()
     files[1].get()
-    faults.fails = lambda call, _: call == "open" and open_files.count > 1
+    disk.faults.error = errno.EMFILE
+    disk.faults.fails = lambda call, _: call == "open" and open_files.count > 1
 
     files[2].get()
 
@@ -87,10 +86,9 @@ def test_without_descriptors_idle_files_are_closed_for_the_one_that_is_needed(tm
 
 
 def test_without_descriptors_and_idle_files_opening_fails(tmp_path: Path) -> None:
-    faults = Faults(Random(1))
-    faults.error = errno.EMFILE
-    open_files = OpenFiles(FaultyFileSystem(FILES, faults), limit=10)
-    faults.fails = lambda call, _: True
+    disk = FaultyDisk()
+    open_files = OpenFiles(disk, limit=10)
+    disk.fail(error=errno.EMFILE)
     with pytest.raises(OSError, match="Too many open files"):
         SegmentFile(open_files, str(tmp_path / "one")).get()
     assert open_files.count == 0

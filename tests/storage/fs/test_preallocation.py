@@ -1,52 +1,26 @@
-"""`preallocate`: room is reserved for a segment when it begins, and what is left of it given back when it ends."""
+"""`preallocate`: space is reserved for a new segment, and the unused rest is released when it is closed."""
 
 from __future__ import annotations
 
-import errno
 from pathlib import Path
-from random import Random
 
 import pytest
 
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
-from ottla.storage.fs.files import LocalFile, LocalFileSystem
-from ottla.testing.faults import Faults, FaultyFileSystem
+from tests.storage.disks import FaultyDisk
 from tests.storage.harness import UNCLEAN, make_batch, make_host, open_log
 
 CONFIG = LogConfig(segment_bytes=1 << 20, preallocate=True)
 FIRST = "00000000000000000000.log"
 
 
-class NotedFile(LocalFile):
-    """A file that notes what is reserved and given back."""
-
-    __slots__ = ("_name", "_notes")
-
-    def __init__(self, descriptor: int, name: str, notes: list[tuple[str, str, int]]) -> None:
-        super().__init__(descriptor)
-        self._name = name
-        self._notes = notes
-
-    def preallocate(self, size_bytes: int) -> None:
-        super().preallocate(size_bytes)
-        self._notes.append(("reserve", self._name, size_bytes))
-
-    def truncate(self, size_bytes: int) -> None:
-        super().truncate(size_bytes)
-        self._notes.append(("trim", self._name, size_bytes))
+def size_changes(files: FaultyDisk) -> list[tuple[str, str, int]]:
+    return [(call, Path(path).name, size) for call, path, size in files.history if call in ("preallocate", "truncate")]
 
 
-class NotedFileSystem(LocalFileSystem):
-    def __init__(self) -> None:
-        self.notes: list[tuple[str, str, int]] = []
-
-    def open(self, path: str, *, create: bool = False) -> NotedFile:
-        return NotedFile(super().open(path, create=create).descriptor, Path(path).name, self.notes)
-
-
-def test_a_segments_room_is_reserved_at_its_begin_and_trimmed_at_its_end(tmp_path: Path) -> None:
-    files = NotedFileSystem()
+def test_a_segment_is_preallocated_when_created_and_trimmed_when_closed(tmp_path: Path) -> None:
+    files = FaultyDisk()
     log = open_log(tmp_path, CONFIG, host=make_host(filesystem=files)[0])
     size = len(make_batch())
     log.append(make_batch(), leader_epoch=0)
@@ -54,21 +28,21 @@ def test_a_segments_room_is_reserved_at_its_begin_and_trimmed_at_its_end(tmp_pat
     log.append(make_batch(), leader_epoch=0)
     log.close()
     second = "00000000000000000001.log"
-    assert files.notes == [
-        ("reserve", FIRST, 1 << 20),
-        ("trim", FIRST, size),
-        ("reserve", second, 1 << 20),
-        ("trim", second, size),
+    assert size_changes(files) == [
+        ("preallocate", FIRST, 1 << 20),
+        ("truncate", FIRST, size),
+        ("preallocate", second, 1 << 20),
+        ("truncate", second, size),
     ]
 
 
-def test_nothing_is_reserved_unasked(tmp_path: Path) -> None:
-    files = NotedFileSystem()
+def test_nothing_is_preallocated_by_default(tmp_path: Path) -> None:
+    files = FaultyDisk()
     log = open_log(tmp_path, LogConfig(), host=make_host(filesystem=files)[0])
     log.append(make_batch(), leader_epoch=0)
     log.roll()
     log.close()
-    assert files.notes == []
+    assert size_changes(files) == []
 
 
 def test_the_file_is_as_large_as_what_was_written(tmp_path: Path) -> None:
@@ -93,17 +67,16 @@ def test_the_blocks_are_there_and_go_with_the_trim(tmp_path: Path) -> None:
     assert (tmp_path / FIRST).stat().st_blocks <= 16
 
 
-def test_without_room_no_segment_begins_and_the_old_one_stays(tmp_path: Path) -> None:
-    faults = Faults(Random(1))
-    faults.error = errno.ENOSPC
-    host, _ = make_host(filesystem=FaultyFileSystem(LocalFileSystem(), faults))
+def test_a_roll_that_cannot_preallocate_keeps_the_active_segment(tmp_path: Path) -> None:
+    files = FaultyDisk()
+    host, _ = make_host(filesystem=files)
     log = open_log(tmp_path, LogConfig(internal_segment_bytes=100, preallocate=True), host=host)
     log.append(make_batch(), leader_epoch=0)
-    faults.fails = lambda call, _: call == "preallocate"
+    files.fill("preallocate")
     with pytest.raises(KafkaStorageError, match="cannot roll"):
         log.append(make_batch(), leader_epoch=0)
     assert sorted(path.name for path in tmp_path.glob("*.log")) == [FIRST]
-    faults.fails = None
+    files.heal()
     assert log.append(make_batch(), leader_epoch=0).base_offset == 1
 
 

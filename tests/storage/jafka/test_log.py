@@ -10,13 +10,12 @@ import pytest
 
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError, OffsetOutOfRange
-from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.jafka.index import ENTRY_BYTES
 from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
 from ottla.testing.clock import START_WALL_MS, ManualClock
-from ottla.testing.faults import Faults, FaultyFileSystem
 from ottla.testing.memory import MemoryFileSystem
-from tests.storage.harness import FailingFileSystem, make_host
+from tests.storage.disks import FaultyDisk
+from tests.storage.harness import make_host
 from tests.storage.jafka.harness import SMALL, open_copy, open_topic_log, segments
 
 ENTRY = bytes(100)
@@ -68,13 +67,13 @@ def test_only_what_was_flushed_is_readable(tmp_path: Path) -> None:
     assert log.readable_end == 700
 
 
-def test_a_log_whose_sync_failed_takes_nothing_more_and_is_read_on(tmp_path: Path) -> None:
-    files = FailingFileSystem()
+def test_a_log_is_read_only_after_a_failed_sync(tmp_path: Path) -> None:
+    files = FaultyDisk()
     host, offload = make_host(fsync=True, filesystem=files)
     log = open_copy(tmp_path, JafkaLogSettings(flush_messages=1), host=host)
     append(log)
     offload.run_all()
-    files.is_sync_failing = True
+    files.fail("sync")
     append(log)
     offload.run_all()
     assert log.readable_end == 100
@@ -83,24 +82,25 @@ def test_a_log_whose_sync_failed_takes_nothing_more_and_is_read_on(tmp_path: Pat
             append(log)
     assert log.read(0, 1000) == ENTRY
     assert log.failure is not None
-    assert len(list(walk_tb(log.failure.__traceback__))) < 10, "of what was refused nothing is kept"
+    assert len(list(walk_tb(log.failure.__traceback__))) < 10, "refused appends must not grow the traceback"
 
 
 def test_an_append_that_fails_leaves_nothing_behind(tmp_path: Path) -> None:
-    files = FailingFileSystem()
+    files = FaultyDisk()
     log = open_copy(tmp_path, host=make_host(filesystem=files)[0])
     append(log)
-    files.torn_append_bytes = 7
+    files.fill("append", torn_bytes=7)
     with pytest.raises(KafkaStorageError, match="append failed"):
         append(log)
-    files.torn_append_bytes = None
+    files.heal()
     append(log)
     assert (segments(tmp_path), log.readable_end) == ({0: 200}, 200)
-    files.torn_append_bytes, files.is_truncate_failing = 7, True
+    files.fill("append", torn_bytes=7)
+    files.fail("truncate")
     for _ in range(2):
         with pytest.raises(KafkaStorageError):
             append(log)
-    files.torn_append_bytes, files.is_truncate_failing = None, False
+    files.heal()
     append(log)
     assert (segments(tmp_path), log.readable_end) == ({0: 300}, 300)
 
@@ -232,9 +232,9 @@ def test_the_index_of_a_mirror_shrinks_with_retention(tmp_path):
 def test_a_log_that_cannot_be_opened_leaves_no_file_open(tmp_path, open_log, call):
     if call == "pread":
         open_log(tmp_path).close()
-    faults = Faults(Random(0))
-    faults.fails = lambda name, _: name == call
-    host = make_host(filesystem=FaultyFileSystem(LocalFileSystem(), faults))[0]
+    files = FaultyDisk()
+    files.fail(call)
+    host = make_host(filesystem=files)[0]
     with pytest.raises(OSError):
         open_log(tmp_path, host=host)
     assert host.open_files.count == 0

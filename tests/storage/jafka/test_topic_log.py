@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 from collections.abc import Sequence
 from pathlib import Path
 from random import Random
@@ -17,14 +16,13 @@ from ottla.model import NO_LEADER_EPOCH, NO_TIMESTAMP_MS
 from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from ottla.records.reading import decode
-from ottla.storage.fs.files import LocalFile, LocalFileSystem
 from ottla.storage.jafka import index
 from ottla.storage.jafka.log import JafkaLogSettings
 from ottla.storage.jafka.topic_log import ENTRY_EVERY_BYTES, READ_BYTES, JafkaTopicLog
 from ottla.testing.clock import ManualClock
-from ottla.testing.faults import Faults, FaultyFileSystem
 from ottla.testing.memory import MemoryFileSystem
-from tests.storage.harness import FailingFileSystem, make_host, take_bytes
+from tests.storage.disks import FaultyDisk
+from tests.storage.harness import make_host, take_bytes
 from tests.storage.jafka.harness import EVERY_MESSAGE, KEPT_A_SECOND, SMALL, message, open_topic_log, packed, segments
 from tests.support.batches import writable_batch
 
@@ -157,34 +155,6 @@ def test_a_message_larger_than_what_is_read_at_once(tmp_path: Path) -> None:
 # ---- retention
 
 
-class UnnotedFile(LocalFile):
-    """A file that takes nothing while its file system says so."""
-
-    __slots__ = ("_files",)
-
-    def __init__(self, descriptor: int, files: UnnotedFileSystem) -> None:
-        super().__init__(descriptor)
-        self._files = files
-
-    def append(self, data: bytes | bytearray | memoryview) -> None:
-        if self._files.is_failing:
-            raise OSError(errno.ENOSPC, "no space left on device")
-        super().append(data)
-
-
-class UnnotedFileSystem(LocalFileSystem):
-    """The local file system with a switch for positions that cannot be noted."""
-
-    __slots__ = ("is_failing",)
-
-    def __init__(self) -> None:
-        self.is_failing = False
-
-    def open(self, path: str, *, create: bool = False) -> LocalFile:
-        file = super().open(path, create=create)
-        return UnnotedFile(file.descriptor, self) if path.endswith("positions") else file
-
-
 def test_numbers_stay_when_old_segments_go(tmp_path: Path) -> None:
     clock = ManualClock(wall_ms=1 << 41)
     log = open_topic_log(tmp_path, SMALL, host=make_host(clock=clock)[0])
@@ -235,11 +205,11 @@ def test_nothing_goes_where_the_topic_says_so(tmp_path: Path) -> None:
     assert log.start == 0
 
 
-def test_a_segment_whose_end_could_not_be_noted_goes_all_the_same(tmp_path: Path) -> None:
-    files = UnnotedFileSystem()
+def test_retention_deletes_a_segment_whose_end_position_could_not_be_stored(tmp_path: Path) -> None:
+    files = FaultyDisk()
     clock = ManualClock(wall_ms=1 << 41)
     log = open_topic_log(tmp_path, SMALL, host=make_host(clock=clock, filesystem=files)[0])
-    files.is_failing = True
+    files.fill("append", path="positions", torn_bytes=0)
     fill(log, 9)
     clock.advance(2)
     log.apply_retention()
@@ -249,10 +219,9 @@ def test_a_segment_whose_end_could_not_be_noted_goes_all_the_same(tmp_path: Path
 
 def host_on_a_full_disk(clock):
     """New files get no block, but the last block of an existing one has room."""
-    faults = Faults(Random(0))
-    faults.error = errno.ENOSPC
-    faults.fails = lambda call, _: call in ("write", "replace")
-    return make_host(clock=clock, filesystem=FaultyFileSystem(LocalFileSystem(), faults))[0]
+    files = FaultyDisk()
+    files.fill("write")
+    return make_host(clock=clock, filesystem=files)[0]
 
 
 def test_a_full_disk_does_not_keep_an_expired_active_segment(tmp_path):
@@ -425,19 +394,19 @@ def test_damage_in_an_older_segment_is_passed_over(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("read", [lambda log: log.read(0, 100), lambda log: values(log, 0)], ids=["jafka", "kafka"])
 def test_a_failing_read_is_an_outage_that_ends_without_a_request(tmp_path, read):
-    faults, timers = Faults(Random(0)), Timers()
-    host, _ = make_host(filesystem=FaultyFileSystem(LocalFileSystem(), faults))
+    files, timers = FaultyDisk(), Timers()
+    host, _ = make_host(filesystem=files)
     host.retries.start(timers)
     log = open_topic_log(tmp_path, host=host)
     fill(log, 1)
-    faults.fails = lambda call, _: call == "pread"
+    files.fail("pread")
     with pytest.raises(KafkaStorageError, match="cannot be read"):
         read(log)
     for offline in ({log.partition}, set()):
         host.clock.advance(1)
         timers.run_due(host.clock.monotonic())
         assert host.health.offline_partitions() == offline
-        faults.fails = None
+        files.heal()
 
 
 def test_corruption_that_a_read_finds_is_reported(tmp_path):
@@ -507,17 +476,17 @@ def test_headers_are_refused(tmp_path: Path) -> None:
         open_topic_log(tmp_path).append_batch(bytearray(builder.build()))
 
 
-def test_who_waits_for_a_sync_that_fails_hears_of_it(tmp_path: Path) -> None:
-    files = FailingFileSystem()
+def test_a_failed_sync_fails_its_tickets_and_the_segment_is_rewritten_at_startup(tmp_path: Path) -> None:
+    files = FaultyDisk()
     host, offload = make_host(fsync=True, filesystem=files)
     log = open_topic_log(tmp_path, EVERY_MESSAGE, host=host)
-    files.is_sync_failing = True
+    files.fail("sync")
     ticket = log.append_batch(writable_batch(b"one"))
     offload.run_all()
     assert isinstance(ticket.error, KafkaStorageError)
     with pytest.raises(KafkaStorageError):
         log.append_batch(writable_batch(b"two"))
-    files.is_sync_failing = False
+    files.heal()
     inode = (tmp_path / f"{0:020d}.jafka").stat().st_ino
     again = open_topic_log(tmp_path, host=make_host(fsync=True)[0], is_clean=False)
     assert values(again, 0) == [(0, b"one")]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import os
 import stat
 import tarfile
@@ -40,7 +39,8 @@ from ottla.storage.manager import LogManager
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
 from ottla.testing.memory import MemoryFileSystem
-from tests.storage.harness import GOLDEN, TOPIC_ID, TP, FailingFileSystem, ManualOffload, make_manager
+from tests.storage.disks import FaultyDisk
+from tests.storage.harness import GOLDEN, TOPIC_ID, TP, ManualOffload, make_manager
 from tests.support.small_disk import SmallDisk
 
 METADATA = "__cluster_metadata-0"
@@ -275,15 +275,15 @@ def test_newest_snapshot_stays_whatever_its_size(tmp_path: Path) -> None:
 
 def test_failed_sync_before_a_snapshot_ends_appends(tmp_path: Path) -> None:
     """The system tells of a failed write-back once; the next flush would report records as durable that are lost."""
-    files = FailingFileSystem()
+    files = FaultyDisk()
     manager, log = start(tmp_path, fsync=True, filesystem=files)
     loaded(log)
     log.become_leader()
     ticket = log.append(METADATA_SHARD, list(records(b"a")), log.leader_epoch)
-    files.is_sync_failing = True
+    files.fail("sync")
     with pytest.raises(OSError):
         log.snapshot(METADATA_SHARD, records(b"all"))
-    files.is_sync_failing = False
+    files.heal()
 
     assert ticket.error is not None
     with pytest.raises(KafkaStorageError):
@@ -481,11 +481,10 @@ def test_a_hole_is_refused_where_another_broker_wrote_last(tmp_path: Path) -> No
         start(tmp_path)
 
 
-def test_without_room_to_note_what_is_on_disk_nothing_is_cut_off(tmp_path: Path) -> None:
-    faults = Faults(Random(1))
-    faults.error = errno.ENOSPC
-    run = Run(tmp_path, FaultyFileSystem(LocalFileSystem(), faults))
-    faults.fails = lambda call, path: call in ("append", "write") and "recovery-point" in path
+def test_nothing_is_truncated_if_the_recovery_point_could_not_be_written(tmp_path: Path) -> None:
+    files = FaultyDisk()
+    run = Run(tmp_path, files)
+    files.fill("append", "write", path="recovery-point")
     hole = run.size_bytes()
     tickets = [run.append(value) for value in (b"a" * 50, b"b")]
     run.flush()
@@ -496,13 +495,13 @@ def test_without_room_to_note_what_is_on_disk_nothing_is_cut_off(tmp_path: Path)
         start(tmp_path)
 
 
-def test_what_is_on_disk_is_noted_again_when_there_is_room(tmp_path: Path) -> None:
-    faults = Faults(Random(1))
-    run = Run(tmp_path, FaultyFileSystem(LocalFileSystem(), faults))
-    faults.fails = lambda call, path: call in ("append", "write") and "recovery-point" in path
+def test_the_recovery_point_is_written_again_after_an_error(tmp_path: Path) -> None:
+    files = FaultyDisk()
+    run = Run(tmp_path, files)
+    files.fail("append", "write", path="recovery-point")
     run.append(b"a")
     run.flush()
-    faults.fails = None
+    files.heal()
     run.append(b"b")
     run.flush()
     run.append(b"c")

@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 
 from ottla.errors import KafkaStorageError
-from ottla.storage.fs.files import LocalFile, LocalFileSystem
+from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.kraft.segments import Corruption, MetadataSegments, ValidPrefix
 from ottla.storage.log.index import OffsetIndex
+from tests.storage.disks import FaultyDisk
 from tests.support.batches import writable_batch
 
 
@@ -47,36 +48,19 @@ def test_batches_of_any_size_are_read(tmp_path: Path) -> None:
     assert offsets(tmp_path) == [0, 1, 2, 3, 4]
 
 
-class Reads(LocalFileSystem):
-    """Notes where log files are read."""
-
-    def __init__(self) -> None:
-        self.positions: list[int] = []
-
-    def open(self, path: str, *, create: bool = False) -> LocalFile:
-        positions = self.positions
-
-        class Noted(LocalFile):
-            def pread(self, size_bytes: int, position: int) -> bytes:
-                positions.append(position)
-                return super().pread(size_bytes, position)
-
-        return Noted(super().open(path, create=create).descriptor)
-
-
 @pytest.mark.parametrize(("offset", "position_of"), [(1, 0), (2, 2), (3, 2)])
-def test_what_lies_before_the_index_entry_is_not_read(tmp_path: Path, offset: int, position_of: int) -> None:
+def test_reading_starts_at_the_index_entry(tmp_path: Path, offset: int, position_of: int) -> None:
     batches = [batch_at(number) for number in range(5)]
     write(tmp_path, 0, *batches)
     index = OffsetIndex(LocalFileSystem(), str(tmp_path / f"{0:020d}.index"), 0, 1 << 20)
     index.append(2, 2 * len(batches[0]))
     index.store()
-    files = Reads()
+    files = FaultyDisk()
 
     found = [batch.base_offset for part in MetadataSegments(files, str(tmp_path)).read(offset, None) for batch in part]
 
     assert found == list(range(offset, 5))
-    assert min(files.positions) == position_of * len(batches[0])
+    assert min(files.read_positions()) == position_of * len(batches[0])
 
 
 @pytest.mark.parametrize("entry", [(2, 7), (1, 100_000), (4, 0)])

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 from pathlib import Path
-from random import Random
 from traceback import walk_tb
 
 import pytest
@@ -22,8 +21,8 @@ from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import encode_snapshot
 from ottla.storage.log.segment import SPAN_FROM_BYTES
 from ottla.testing.clock import START_WALL_MS, ManualClock
-from ottla.testing.faults import Faults, FaultyFileSystem
-from tests.storage.harness import CLEAN, UNCLEAN, FailingFileSystem, make_batch, make_host, open_log, take_bytes
+from tests.storage.disks import FaultyDisk
+from tests.storage.harness import CLEAN, UNCLEAN, make_batch, make_host, open_log, take_bytes
 
 FILES = LocalFileSystem()
 EVERYTHING = ReadLimit(1_000_000, 1_000_000, at_least_one_batch=True)
@@ -159,29 +158,30 @@ def test_delete_records_raises_the_log_start(tmp_path: Path) -> None:
 
 
 def test_append_that_finds_the_disk_full_leaves_the_log_as_it_was(tmp_path: Path) -> None:
-    files = FailingFileSystem()
+    files = FaultyDisk()
     log = open_log(tmp_path, host=make_host(filesystem=files)[0])
     log.append(make_batch(), leader_epoch=0)
     size = log.size_bytes
-    files.torn_append_bytes = 20
+    files.fill("append", torn_bytes=20)
 
-    with pytest.raises(KafkaStorageError, match="no space"):
+    with pytest.raises(KafkaStorageError, match="No space"):
         log.append(make_batch(), leader_epoch=0)
 
     assert (log.log_end_offset, log.size_bytes) == (1, size)
     assert files.size(log.active.file.path) == size
-    files.torn_append_bytes = None
+    files.heal()
     assert log.append(make_batch(), leader_epoch=0).base_offset == 1
 
 
 def test_a_partial_write_that_cannot_be_truncated_is_removed_by_the_next_append(tmp_path: Path) -> None:
-    files = FailingFileSystem()
+    files = FaultyDisk()
     log = open_log(tmp_path, host=make_host(filesystem=files)[0])
     log.append(make_batch(), leader_epoch=0)
-    files.torn_append_bytes, files.is_truncate_failing = 20, True
+    files.fill("append", torn_bytes=20)
+    files.fail("truncate")
     with pytest.raises(KafkaStorageError):
         log.append(make_batch(), leader_epoch=0)
-    files.torn_append_bytes, files.is_truncate_failing = None, False
+    files.heal()
 
     assert log.append(make_batch(), leader_epoch=0).base_offset == 1
     assert sum(path.stat().st_size for path in tmp_path.glob("*.log")) == 2 * len(make_batch())
@@ -203,34 +203,26 @@ def test_a_log_that_refuses_appends_keeps_nothing_of_them(tmp_path: Path) -> Non
 
 
 def test_an_append_that_finds_no_descriptor_is_tried_again(tmp_path: Path) -> None:
-    class ScarceFileSystem(LocalFileSystem):
-        is_exhausted = False
-
-        def open(self, path: str, *, create: bool = False) -> LocalFile:
-            if self.is_exhausted:
-                raise OSError(errno.EMFILE, "too many open files", path)
-            return super().open(path, create=create)
-
-    files = ScarceFileSystem()
+    files = FaultyDisk()
     log = open_log(tmp_path, host=make_host(filesystem=files)[0])
     log.append(make_batch(), leader_epoch=0)
     log.active.file.touched = False
     assert log.active.file.close_if_idle()
-    files.is_exhausted = True
+    files.fail("open", error=errno.EMFILE)
     with pytest.raises(KafkaStorageError):
         log.append(make_batch(), leader_epoch=0)
-    files.is_exhausted = False
+    files.heal()
 
     assert log.append(make_batch(), leader_epoch=0).base_offset == 1
 
 
-def test_epochs_that_cannot_be_written_come_with_the_next_flush(tmp_path: Path) -> None:
-    files = FaultyFileSystem(LocalFileSystem(), Faults(Random(1)))
+def test_the_next_flush_retries_an_epoch_checkpoint(tmp_path: Path) -> None:
+    files = FaultyDisk()
     host, offload = make_host(filesystem=files)
     log = open_log(tmp_path, host=host)
-    files.faults.fails = lambda call, path: "leader-epoch-checkpoint" in path
+    files.fail(path="leader-epoch-checkpoint")
     assert log.append(make_batch(), leader_epoch=7).base_offset == 0
-    files.faults.fails = None
+    files.heal()
 
     assert log.has_unflushed
     host.schedule_flush(log)
@@ -257,11 +249,11 @@ def test_epochs_that_change_during_a_flush_are_written_by_the_next_one(tmp_path:
 
 
 def test_an_abort_does_not_depend_on_the_index_file(tmp_path: Path) -> None:
-    faults = Faults(Random(1))
-    host, _ = make_host(filesystem=FaultyFileSystem(FILES, faults))
+    files = FaultyDisk()
+    host, _ = make_host(filesystem=files)
     log = open_log(tmp_path, host=host)
     log.append(make_batch(producer_id=1, producer_epoch=0, base_sequence=0, is_transactional=True), 0)
-    faults.fails = lambda call, path: path.endswith(".txnindex")
+    files.fail(path=".txnindex")
     marker = end_transaction_batch(
         EndTransactionMarker(ControlType.ABORT, 0), producer_id=1, producer_epoch=0, timestamp_ms=1_750_000_000_000
     )
@@ -454,21 +446,21 @@ def test_a_log_whose_index_is_nearly_full_takes_batches_singly(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("torn_bytes", [0, 1, 50])
-def test_a_write_of_several_batches_that_fails_leaves_none(tmp_path: Path, torn_bytes: int) -> None:
-    files = FailingFileSystem()
+def test_a_failed_write_of_several_batches_appends_none(tmp_path: Path, torn_bytes: int) -> None:
+    files = FaultyDisk()
     host, _ = make_host(filesystem=files)
     log = open_log(tmp_path, host=host)
     log.append(make_batch(), leader_epoch=0)
     before = (tmp_path / f"{0:020d}.log").read_bytes()
     batches = [make_batch(2), make_batch(3)]
-    files.torn_append_bytes = torn_bytes
+    files.fill("append", torn_bytes=torn_bytes)
 
     with pytest.raises(KafkaStorageError):
         together(log, *batches)
 
-    files.torn_append_bytes = None
+    files.heal()
     assert (tmp_path / f"{0:020d}.log").read_bytes() == before
-    assert [RecordBatch(batch).base_offset for batch in batches] == [0, 0], "as they came, to be tried again"
+    assert [RecordBatch(batch).base_offset for batch in batches] == [0, 0], "unchanged, so that they can be retried"
     assert log.offsets().log_end_offset == log.high_watermark == 1
     assert together(log, *batches) == [(1, 2), (3, 5)]
     assert len((tmp_path / f"{0:020d}.log").read_bytes()) == len(before) + sum(map(len, batches))
@@ -557,15 +549,15 @@ def test_what_needs_a_decision_for_itself_is_left(tmp_path: Path, run: list[byte
 
 
 def test_a_failed_write_of_several_batches_leaves_their_producer_as_it_was(tmp_path: Path) -> None:
-    files = FailingFileSystem()
+    files = FaultyDisk()
     host, _ = make_host(filesystem=files)
     log = open_log(tmp_path, host=host)
     log.append(sent(0), leader_epoch=0)
     before = encode_snapshot(log.producers)
-    files.torn_append_bytes = 10
+    files.fill("append", torn_bytes=10)
     with pytest.raises(KafkaStorageError):
         together(log, sent(1), sent(2))
-    files.torn_append_bytes = None
+    files.heal()
     assert encode_snapshot(log.producers) == before
     assert together(log, sent(1), sent(2)) == [(1, 1), (2, 2)]
 

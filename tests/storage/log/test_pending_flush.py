@@ -1,4 +1,4 @@
-"""What a log owes the disk: told once, to the next flush, by the names that hold then."""
+"""The files and directories that a log's next flush must sync: each once, and under its current name."""
 
 from __future__ import annotations
 
@@ -6,44 +6,29 @@ from pathlib import Path
 
 from ottla.config.log_config import LogConfig
 from ottla.storage.flush.flusher import FlushWork
-from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.fs.rename_lock import RenameLock
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.pending_flush import PendingFlush
+from ottla.testing.faults.disk import ScratchDisk
+from tests.storage.disks import FaultyDisk
 from tests.storage.harness import make_batch, make_host, open_log
 
 
-class ToldFileSystem(LocalFileSystem):
-    """Notes what is synced."""
-
-    __slots__ = ("synced",)
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.synced: list[str] = []
-
-    def sync_file(self, path: str) -> None:
-        self.synced.append(path)
-
-    def sync_directory(self, path: str) -> None:
-        self.synced.append(path)
-
-
 def flush(unsynced: PendingFlush, directory: str) -> list[str]:
-    files = ToldFileSystem()
+    files = FaultyDisk(ScratchDisk())
     work = FlushWork(files, 0, [])
     unsynced.drain_into(work, directory, RenameLock(), LeaderEpochs(files, f"{directory}/leader-epoch-checkpoint"))
     work.run()
-    return files.synced
+    return files.paths("sync_file", "sync_directory")
 
 
-def test_nothing_is_owed_at_first(tmp_path: Path) -> None:
+def test_nothing_is_pending_at_first(tmp_path: Path) -> None:
     unsynced = PendingFlush()
     assert not unsynced
     assert flush(unsynced, str(tmp_path)) == []
 
 
-def test_what_was_made_is_synced_once_and_each_directory_once(tmp_path: Path) -> None:
+def test_new_files_and_their_directories_are_synced_once(tmp_path: Path) -> None:
     unsynced = PendingFlush()
     unsynced.add_created((), ["/data/t-0", "/data"])
     unsynced.add_created(["/data/t-0/partition.metadata"], ["/data/t-0", "/data"])
@@ -67,7 +52,7 @@ def test_names_follow_the_log_into_another_directory(tmp_path: Path) -> None:
     assert not unsynced
 
 
-def test_epochs_are_written_where_they_were_not_and_where_they_were_in_memory_only(tmp_path: Path) -> None:
+def test_a_flush_stores_unwritten_and_unsynced_epochs(tmp_path: Path) -> None:
     for note in (lambda unsynced: setattr(unsynced, "has_epoch", True), PendingFlush.note_written_epoch):
         unsynced = PendingFlush()
         note(unsynced)
@@ -77,7 +62,7 @@ def test_epochs_are_written_where_they_were_not_and_where_they_were_in_memory_on
         assert not unsynced
 
 
-def test_a_segment_that_is_gone_is_owed_no_more(tmp_path: Path) -> None:
+def test_a_forgotten_segment_is_no_longer_pending(tmp_path: Path) -> None:
     log = open_log(tmp_path, LogConfig(index_interval_bytes=0), host=make_host()[0])
     log.append(make_batch(2), leader_epoch=0)
     old = log.active

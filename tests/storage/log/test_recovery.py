@@ -16,6 +16,7 @@ from ottla.storage.log.loading import LoadPoint
 from ottla.storage.log.producer_state import ProducerStates
 from ottla.storage.log.replay import recover_segment
 from ottla.storage.log.segment import Segment
+from tests.storage.disks import FaultyDisk
 from tests.storage.harness import A_DAY_MS, CLEAN, UNCLEAN, golden_lines, make_batch, make_host, open_log
 from tests.storage.producers import describe_producers
 
@@ -52,21 +53,8 @@ def test_recovered_segment_agrees_with_kafka(tmp_path: Path, case: dict[str, Any
     ]
 
 
-class SyncsNoted(LocalFileSystem):
-    """Remembers which files were synced by name."""
-
-    __slots__ = ("synced",)
-
-    def __init__(self) -> None:
-        self.synced: list[str] = []
-
-    def sync_file(self, path: str) -> None:
-        self.synced.append(Path(path).name)
-        super().sync_file(path)
-
-
 @pytest.mark.parametrize("point", [CLEAN, UNCLEAN], ids=["missing", "checked"])
-def test_indexes_that_are_made_anew_are_on_disk_before_they_count(tmp_path: Path, point: LoadPoint) -> None:
+def test_rebuilt_indexes_are_synced(tmp_path: Path, point: LoadPoint) -> None:
     """Below the recovery point the next start takes them as they are, and a power cut may tear what was not synced."""
     config = LogConfig(internal_segment_bytes=700, index_interval_bytes=10)
     log = open_log(tmp_path, config)
@@ -75,10 +63,10 @@ def test_indexes_that_are_made_anew_are_on_disk_before_they_count(tmp_path: Path
     log.close()
     index = tmp_path / f"{0:020d}.index"
     index.unlink()
-    files = SyncsNoted()
+    files = FaultyDisk()
     open_log(tmp_path, config, host=make_host(filesystem=files)[0], point=point)
     assert index.exists()
-    assert index.name in files.synced
+    assert str(index) in files.paths("sync_file")
 
 
 def set_base_offset(path: Path, number: int, base_offset: int) -> None:

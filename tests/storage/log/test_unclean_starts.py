@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from pathlib import Path
-from random import Random
 
 from ottla.config.log_config import LogConfig
 from ottla.model import TopicPartition
 from ottla.storage.manager import LogManager
 from ottla.testing.clock import START_WALL_MS, ManualClock
-from ottla.testing.faults import Faults, FaultyFileSystem
 from ottla.testing.memory import MemoryFileSystem
-from tests.storage.harness import TOPIC_ID, ManualOffload, make_batch, make_manager
+from tests.storage.disks import FaultyDisk
+from tests.storage.harness import TOPIC_ID, ManualOffload, make_batch, make_manager, start_manager
 
 DATA = Path("/data")
 PARTITIONS = [TopicPartition("t", number) for number in range(5)]
@@ -37,19 +36,10 @@ def run(memory: MemoryFileSystem, *, checkpointed: int, behind: int) -> MemoryFi
 
 
 def start(memory: MemoryFileSystem) -> tuple[LogManager, list[tuple[str, str]]]:
-    """Start again; returns what was done with the file system, and to which file."""
-    seen: list[tuple[str, str]] = []
-    faults = Faults(Random(1))
-
-    def note(call: str, path: str) -> bool:
-        seen.append((call, path.removeprefix(f"{DATA}/")))
-        return False
-
-    faults.fails = note
-    manager = make_manager(DATA, fsync=True, filesystem=FaultyFileSystem(memory, faults))
-    manager.open()
-    manager.load()
-    return manager, seen
+    """Restart, and return the manager and its file operations."""
+    files = FaultyDisk(memory)
+    manager = start_manager(DATA, fsync=True, filesystem=files)
+    return manager, [(call, path.removeprefix(f"{DATA}/")) for call, path, _ in files.history]
 
 
 def test_only_segments_from_the_last_flushed_batch_on_are_read() -> None:

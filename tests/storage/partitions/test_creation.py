@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import logging
 from pathlib import Path
 
@@ -12,28 +11,14 @@ from ottla.config.log_config import LogConfig
 from ottla.engine import LogOffsets, ReadLimit
 from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
-from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.manager import LogManager
 from ottla.storage.partitions.creation import MAX_INLINE_CREATIONS, SLICE_SECONDS
 from ottla.testing.clock import START_WALL_MS, ManualClock
+from tests.storage.disks import FaultyDisk
 from tests.storage.harness import TOPIC_ID, ManualOffload, make_batch, make_manager, start_manager, take_bytes
 
 MANY = MAX_INLINE_CREATIONS + 20
 MAKING_SECONDS = SLICE_SECONDS / 4
-
-
-class SlowDisk(LocalFileSystem):
-    """One on which a new directory takes a quarter of a turn, or none can be made."""
-
-    def __init__(self, clock: ManualClock) -> None:
-        self.clock = clock
-        self.is_full = False
-
-    def make_directory(self, path: str) -> None:
-        if self.is_full:
-            raise OSError(errno.ENOSPC, "no space left on device")
-        self.clock.advance(MAKING_SECONDS)
-        super().make_directory(path)
 
 
 class Bench:
@@ -43,10 +28,17 @@ class Bench:
         self.directory = directory
         self.offload = ManualOffload()
         self.clock = ManualClock(START_WALL_MS)
-        self.disk = SlowDisk(self.clock)
+        self.disk = FaultyDisk()
+        self.disk.faults.fails = self._take_time
         self.manager: LogManager = make_manager(directory, filesystem=self.disk, offload=self.offload, clock=self.clock)
         self.manager.open()
         self.manager.load()
+
+    def _take_time(self, call: str, _path: str) -> bool:
+        """A new directory takes a quarter of a time slice."""
+        if call == "make_directory":
+            self.clock.advance(MAKING_SECONDS)
+        return False
 
     def create(self, count: int = MANY) -> None:
         for number in range(count):
@@ -119,28 +111,28 @@ def test_what_is_deleted_before_its_turn_leaves_nothing(bench: Bench) -> None:
     assert bench.manager.offsets(LAST) == LogOffsets(0, 0, 0, 0)
 
 
-def test_a_turn_that_finds_the_disk_full_says_so_and_the_log_is_made_when_it_is_used(
+def test_a_background_creation_on_a_full_disk_is_logged_and_repeated_on_use(
     bench: Bench, caplog: pytest.LogCaptureFixture
 ) -> None:
     bench.create()
-    bench.disk.is_full = True
+    bench.disk.fill("make_directory")
     with caplog.at_level(logging.ERROR):
         bench.turn()
     assert f"{LAST} cannot be created" in caplog.text
     with pytest.raises(KafkaStorageError):
         bench.manager.begin_append(LAST, make_batch(1), leader_epoch=0)
 
-    bench.disk.is_full = False
+    bench.disk.heal()
     assert bench.manager.begin_append(LAST, make_batch(1), leader_epoch=0).base_offset == 0
 
 
 def test_a_failed_creation_is_an_outage_and_is_repeated_on_use(bench: Bench) -> None:
-    bench.disk.is_full = True
+    bench.disk.fill("make_directory")
     with pytest.raises(KafkaStorageError):
         bench.create(1)
     assert bench.manager.health.offline_partitions() == {partition(0)}
 
-    bench.disk.is_full = False
+    bench.disk.heal()
     assert bench.manager.offsets(partition(0)).log_end_offset == 0
     assert not bench.manager.health.problems()
     assert bench.made() == 1

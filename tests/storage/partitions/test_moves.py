@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import os
 from pathlib import Path
 from typing import Any
@@ -23,8 +22,8 @@ from ottla.model import TopicId, TopicPartition
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.partitions.future_log import COMPLETE_MARKER
 from ottla.storage.partitions.moves import RATE
-from tests.storage.disks import SimulatedPartition
-from tests.storage.harness import TOPIC_ID, TP, FailingFileSystem, LogHarness, make_batch, start_manager, take_bytes
+from tests.storage.disks import FaultyDisk, SimulatedPartition
+from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch, start_manager, take_bytes
 
 SEGMENT_BYTES = 1000
 DELAY_MS = 60_000
@@ -293,13 +292,9 @@ def test_a_compacted_log_is_not_rewritten_on_its_way(tmp_path: Path) -> None:
 
 
 def test_a_full_disk_leaves_the_log_where_it_is(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    class FullThere(LocalFileSystem):
-        def open(self, path: str, *, create: bool = False) -> Any:
-            if "-future" in path:
-                raise OSError(errno.ENOSPC, "no space left on device")
-            return super().open(path, create=create)
-
-    both = TwoDirectories(tmp_path, filesystem=FullThere())
+    files = FaultyDisk()
+    files.fill("open", path="-future")
+    both = TwoDirectories(tmp_path, filesystem=files)
     both.append(30)
     both.move()
     both.run()
@@ -309,11 +304,11 @@ def test_a_full_disk_leaves_the_log_where_it_is(tmp_path: Path, caplog: pytest.L
     assert "cannot move t-0" in caplog.text
 
 
-def test_a_copy_that_cannot_be_synced_ends_the_writing_and_the_original_stays(tmp_path: Path) -> None:
-    files = FailingFileSystem()
+def test_a_failed_sync_of_the_copy_stops_appends_and_keeps_the_original(tmp_path: Path) -> None:
+    files = FaultyDisk()
     both = TwoDirectories(tmp_path, filesystem=files)
     both.append(3)
-    files.is_sync_failing = True
+    files.fail("sync")
     both.move()
     both.run()
     with pytest.raises(KafkaStorageError):
@@ -322,13 +317,13 @@ def test_a_copy_that_cannot_be_synced_ends_the_writing_and_the_original_stays(tm
 
 
 def test_deleting_a_partition_deletes_a_copy_that_could_not_be_synced(tmp_path: Path) -> None:
-    files = FailingFileSystem()
+    files = FaultyDisk()
     both = TwoDirectories(tmp_path, filesystem=files)
     both.append(3)
-    files.is_sync_failing = True
+    files.fail("sync")
     both.move()
     both.run()
-    files.is_sync_failing = False
+    files.heal()
     with pytest.raises(KafkaStorageError):
         both.move()
     both.manager.delete(TP)

@@ -26,7 +26,7 @@ class Faults:
         cut_at: The number of the modifying call, from 0, that loses power.
     """
 
-    __slots__ = ("calls", "cut_at", "error", "fails", "is_cut", "random")
+    __slots__ = ("calls", "cut_at", "error", "fails", "history", "is_cut", "random", "torn_bytes")
 
     def __init__(self, random: Random, cut_at: int | None = None) -> None:
         self.random = random
@@ -36,13 +36,18 @@ class Faults:
         self.error = errno.EIO
         self.fails: Callable[[str, str], bool] | None = None
         """Called with each call's name and path. If it returns True, the call fails with the errno `error`."""
+        self.torn_bytes: int | None = None
+        """How much of an append that `fails` selected is written. By default, `random` chooses."""
+        self.history: list[tuple[str, str, int | None]] | None = None
+        """If this is a list, the name, path and `extent` of each call are added to it."""
 
-    def meet(self, call: str, path: str) -> bool:
+    def meet(self, call: str, path: str, extent: int | None = None) -> bool:
         """Count a modifying call.
 
         Args:
             call: The operation's name.
             path: The file that it modifies.
+            extent: The position that it writes at, or the size that it sets.
 
         Returns:
             Whether power is lost during this call.
@@ -53,21 +58,24 @@ class Faults:
         """
         if self.is_cut:
             raise PowerCut
-        self.check(call, path)
+        self.check(call, path, extent)
         self.is_cut = self.calls == self.cut_at
         self.calls += 1
         return self.is_cut
 
-    def check(self, call: str, path: str) -> None:
+    def check(self, call: str, path: str, extent: int | None = None) -> None:
         """Apply `fails` without counting the call.
 
         Args:
             call: The operation's name.
             path: The file that it uses.
+            extent: The position that it reads at, or the size that it reserves.
 
         Raises:
             OSError: `fails` selected the call.
         """
+        if self.history is not None:
+            self.history.append((call, path, extent))
         if self.fails is not None and self.fails(call, path):
             raise OSError(self.error, os.strerror(self.error), path)
 
@@ -94,7 +102,10 @@ class FaultyFile:
         try:
             is_last = self._faults.meet("append", self._path)
         except OSError:
-            self._file.append(memoryview(data)[: self._faults.random.randrange(len(data))])
+            torn_bytes = self._faults.torn_bytes
+            if torn_bytes is None:
+                torn_bytes = self._faults.random.randrange(len(data))
+            self._file.append(memoryview(data)[:torn_bytes])
             raise
         if is_last:
             self._file.append(memoryview(data)[: self._faults.random.randrange(len(data) + 1)])
@@ -107,7 +118,7 @@ class FaultyFile:
 
     def pwrite(self, data: bytes, position: int) -> None:
         try:
-            is_last = self._faults.meet("pwrite", self._path)
+            is_last = self._faults.meet("pwrite", self._path, position)
         except OSError:
             self._file.pwrite(data[: self._faults.random.randrange(len(data))], position)
             raise
@@ -117,7 +128,7 @@ class FaultyFile:
         self._file.pwrite(data, position)
 
     def pread(self, size_bytes: int, position: int) -> bytes:
-        self._faults.check("pread", self._path)
+        self._faults.check("pread", self._path, position)
         return self._file.pread(size_bytes, position)
 
     def size(self) -> int:
@@ -129,12 +140,12 @@ class FaultyFile:
         self._file.sync()
 
     def truncate(self, size_bytes: int) -> None:
-        if self._faults.meet("truncate", self._path):
+        if self._faults.meet("truncate", self._path, size_bytes):
             raise PowerCut
         self._file.truncate(size_bytes)
 
     def preallocate(self, size_bytes: int) -> None:
-        self._faults.check("preallocate", self._path)
+        self._faults.check("preallocate", self._path, size_bytes)
         self._file.preallocate(size_bytes)
 
     def is_resident(self, position: int, size_bytes: int) -> bool:
