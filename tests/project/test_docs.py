@@ -131,6 +131,19 @@ def test_functions_that_are_linked_exist_where_the_link_leads(page: Path) -> Non
             found = getattr(found, part)
 
 
+def test_the_messages_in_the_troubleshooting_guide_are_in_the_source() -> None:
+    page = (DOCS / "troubleshooting.md").read_text(encoding="utf-8")
+    cells = re.findall(r"^\| (.+?) \|", page, re.MULTILINE)
+    messages = {text for cell in cells for text in re.findall(r"`([^`]+)`", cell) if " " in text}
+    from_libraries = {"No space left on device", "certificate verify failed", "connection reset by peer"}
+    composed = {"no response to ApiVersions", "does it require TLS?"}
+    source = "".join(file.read_text(encoding="utf-8") for file in (ROOT / "src/ottla").rglob("*.py"))
+    source = re.sub(r'"\n +f?"', "", source)  # join the lines of a long string
+    quoted = {text for text in messages - from_libraries - composed if not text.startswith("ottla ")}
+    assert len(quoted) > 15
+    assert {text for text in quoted if text not in source} == set()
+
+
 def test_every_page_is_found_from_the_index() -> None:
     index = (DOCS / "index.md").read_text(encoding="utf-8")
     for page in DOCS.rglob("*.md"):
