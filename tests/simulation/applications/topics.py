@@ -2,6 +2,7 @@
 
 import asyncio
 
+from ottla.errors import InvalidTimestamp
 from tests.simulation.applications.producers import Writer, check_confirmed_writes
 from tests.simulation.audit import Auditor
 
@@ -49,6 +50,16 @@ class Operator(Auditor):
         self._note_logs(began)
         for _ in range(self.random.choice((0, 1, 3))):  # before any consumer can know of the topic
             await self.retry(self.append, self.random.choice(topic.partitions), self.random.randint(1, 8))
+
+    async def append(self, partition, count=1):
+        """The broker rightly refuses records as too new if its clock is set back while they are on their way."""
+        stepped_back_ms = self.world.loop.stepped_back_ms
+        try:
+            await super().append(partition, count)
+        except InvalidTimestamp:
+            if self.world.loop.stepped_back_ms == stepped_back_ms:
+                raise
+            await self.append(partition, count)
 
     async def remove(self, topic):
         """Writers finish first. Otherwise nobody could tell which topic of this name a record was meant for."""
