@@ -1,26 +1,26 @@
 """A workload on a log manager that a crash may end at any call, and what must be there after it.
 
-The workload appends plain and idempotent batches, rolls, flushes, checkpoints, deletes records, lets old
-segments go and compacts, on two partitions, by a seed. `crash` runs it up to the n-th change of the file system, lets
-the process die or the power fail, starts again, and checks: nothing acknowledged is missing, at its offset and byte for
-byte; what is there is whole and in order; a producer that repeats its last acknowledged batch is told so, and may go
-on.
+The workload appends plain and idempotent batches to two partitions, and rolls, flushes, checkpoints, deletes records
+and compacts, as a seed chooses. `crash` runs it up to a given file operation, kills the process or cuts the power, and
+restarts. Every acknowledged batch must then be at its offset, unchanged; all batches must be valid and in order; and a
+producer's retry of its last acknowledged batch must be a duplicate.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+from collections.abc import Callable
+from contextlib import suppress
 from itertools import pairwise
+from pathlib import Path
 from random import Random
 
-from ottla.clock import Timers
-from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
-from ottla.engine import ReadLimit, Ticket
+from ottla.engine import Ticket
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
-from ottla.records.batch import RecordBatch, split_batches
+from ottla.records.batch import RecordBatch
 from ottla.records.builder import BatchBuilder
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.logdir.directory import MetaProperties
@@ -28,7 +28,7 @@ from ottla.storage.manager import LogManager
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
 from ottla.testing.memory import MemoryFileSystem
-from tests.storage.harness import TOPIC_ID, ManualOffload, take_bytes
+from tests.storage.harness import TOPIC_ID, LogHarness, ManualOffload, make_manager, read_all
 
 KEPT, COMPACTED = TopicPartition("kept", 0), TopicPartition("compacted", 0)
 CONFIGS = {
@@ -48,12 +48,14 @@ PROPERTIES = {
     "log.flush.offset.checkpoint.interval.ms": "2000",
     "log.retention.check.interval.ms": "3000",
 }
+DATA = Path("/data")
 KEYS = 5
+SAMPLED_CUTS = 25
 META = MetaProperties("cluster", 1, bytes(15) + b"\x01")
 
 
 class Acknowledged:
-    """What a partition's producers were told."""
+    """What was acknowledged to a partition's producers."""
 
     def __init__(self) -> None:
         self.batches: dict[int, bytes] = {}
@@ -66,25 +68,22 @@ class Acknowledged:
         """Sequence and bytes of the idempotent producer's newest acknowledged batch."""
 
 
-class Workload:
+class Workload(LogHarness):
     """Runs on one file system until it is done or cut off."""
 
     def __init__(self, files: FileSystem, clock: ManualClock, seed: int) -> None:
         self.dice = Random(seed)
-        self.clock = clock
-        self.timers = Timers()
-        self.offload = ManualOffload()
-        self.manager = open_manager(files, clock, self.offload)
-        self.manager.start_maintenance(self.timers, BrokerConfig.from_properties(PROPERTIES))
+        super().__init__(DATA, clock=clock, fsync=True, filesystem=files, properties=PROPERTIES)
         self.acknowledged = {partition: Acknowledged() for partition in CONFIGS}
         self.sequence = {partition: 0 for partition in CONFIGS}
+
+    def _load(self, _config: LogConfig | None) -> None:
+        load_partitions(self.manager)
 
     def run(self, steps: int) -> None:
         for step in range(steps):
             self._step(step)
-        self.manager.prepare_close()
-        self.offload.run_all()
-        self.manager.close()
+        self.stop()
 
     def _step(self, step: int) -> None:
         partition = self.dice.choice(list(CONFIGS))
@@ -94,9 +93,7 @@ class Workload:
             if self.dice.random() < 0.5:
                 self.offload.run_all()
         elif chosen < 0.9:
-            self.clock.advance(1)
-            self.timers.run_due(self.clock.monotonic())
-            self.offload.run_all()
+            self.advance(1)
         elif chosen < 0.95:
             self.manager.log(partition).roll()
         else:
@@ -115,17 +112,17 @@ class Workload:
         for key, value in pairs:
             builder.append(self.clock.wall_ms(), key, value)
         batch = bytearray(builder.build())
-        told = self.acknowledged[partition]
+        expected = self.acknowledged[partition]
         end = self.manager.offsets(partition).log_end_offset
         for number, (key, value) in enumerate(pairs):  # before the append: a cut within it may leave all of it
-            told.sent.setdefault(key, []).append((end + number, value))
+            expected.sent.setdefault(key, []).append((end + number, value))
         ticket = self.manager.begin_append(partition, batch, leader_epoch=0)
         if is_idempotent:
             self.sequence[partition] += len(pairs)
         data, first_sequence = bytes(batch), sequence if is_idempotent else None
 
         def done() -> None:
-            note_acknowledged(told, ticket, data, pairs, first_sequence)
+            note_acknowledged(expected, ticket, data, pairs, first_sequence)
 
         ticket.on_done(done)
 
@@ -137,39 +134,68 @@ class Workload:
 
 
 def note_acknowledged(
-    told: Acknowledged,
+    expected: Acknowledged,
     ticket: Ticket,
     data: bytes,
     pairs: list[tuple[bytes, bytes | None]],
     sequence: int | None,
 ) -> None:
     assert ticket.error is None
-    told.batches[ticket.base_offset] = data
+    expected.batches[ticket.base_offset] = data
     for number, (key, value) in enumerate(pairs):
-        told.newest[key] = (ticket.base_offset + number, value)
+        expected.newest[key] = (ticket.base_offset + number, value)
     if sequence is not None:
-        told.last_of_producer = (sequence, data)
+        expected.last_of_producer = (sequence, data)
 
 
 def open_manager(files: FileSystem, clock: ManualClock, offload: ManualOffload) -> LogManager:
-    """Open the log directory, with both partitions in it."""
-    manager = LogManager(BrokerConfig.from_properties(PROPERTIES), clock, offload, files)
+    """Start a manager without its maintenance."""
+    manager = make_manager(DATA, fsync=True, filesystem=files, offload=offload, clock=clock, properties=PROPERTIES)
     manager.open()
+    load_partitions(manager)
+    return manager
+
+
+def load_partitions(manager: LogManager) -> None:
     for directory in manager.directories:
         if directory.meta is None:
             directory.format(META)
     manager.load(lambda topic: CONFIGS[TopicPartition(topic, 0)])
     for partition, config in CONFIGS.items():
         manager.create(partition, TOPIC_ID, config)
-    return manager
 
 
-def count_calls(seed: int, steps: int) -> int:
+def count_calls(seed: int, steps: int, kind: type[Workload] = Workload) -> int:
     """Return how many changes of the file system a whole workload makes."""
     clock = ManualClock(START_WALL_MS)
     faults = Faults(Random(seed))
-    Workload(FaultyFileSystem(MemoryFileSystem(clock), faults), clock, seed).run(steps)
+    kind(FaultyFileSystem(MemoryFileSystem(clock), faults), clock, seed).run(steps)
     return faults.calls
+
+
+def at_sampled_cuts(
+    scenario: Callable[[int, int, int], None], seed: int, steps: int, kind: type[Workload] = Workload
+) -> None:
+    """Call `scenario(seed, steps, cut_at)` for a sample of the workload's calls."""
+    calls = count_calls(seed, steps, kind)
+    for cut_at in sorted(Random(seed).sample(range(calls), SAMPLED_CUTS)):
+        try:
+            scenario(seed, steps, cut_at)
+        except BaseException as error:
+            error.add_note(f"seed {seed}, cut at call {cut_at} of {calls}")
+            raise
+
+
+def run_until_cut(
+    files: FileSystem, clock: ManualClock, seed: int, steps: int, kind: type[Workload] = Workload
+) -> dict[TopicPartition, Acknowledged]:
+    """Return what was acknowledged before `files` lost power, which may be during startup."""
+    acknowledged = {}
+    with suppress(PowerCut):
+        workload = kind(files, clock, seed)
+        acknowledged = workload.acknowledged
+        workload.run(steps)
+    return acknowledged
 
 
 def crash(seed: int, steps: int, cut_at: int, *, is_power_cut: bool) -> None:
@@ -177,12 +203,7 @@ def crash(seed: int, steps: int, cut_at: int, *, is_power_cut: bool) -> None:
     clock = ManualClock(START_WALL_MS)
     dice = Random(seed * 1_000_003 + cut_at)
     memory = MemoryFileSystem(clock)
-    workload: Workload | None = None
-    try:
-        workload = Workload(FaultyFileSystem(memory, Faults(dice, cut_at)), clock, seed)
-        workload.run(steps)
-    except PowerCut:
-        pass
+    acknowledged = run_until_cut(FaultyFileSystem(memory, Faults(dice, cut_at)), clock, seed, steps)
     left = memory.cut_power(dice) if is_power_cut else memory.kill()
     again = FaultyFileSystem(left, Faults(dice, dice.randrange(60)))
     try:
@@ -192,9 +213,8 @@ def crash(seed: int, steps: int, cut_at: int, *, is_power_cut: bool) -> None:
     else:
         left = left.kill()
     manager = open_manager(left, clock, ManualOffload())
-    if workload is not None:
-        for partition, told in workload.acknowledged.items():
-            check(manager, partition, told)
+    for partition, expected in acknowledged.items():
+        check(manager, partition, expected)
 
 
 def kill_then_cut_power(seed: int, steps: int, cut_at: int) -> None:
@@ -202,12 +222,7 @@ def kill_then_cut_power(seed: int, steps: int, cut_at: int) -> None:
     clock = ManualClock(START_WALL_MS)
     dice = Random(seed * 7_919 + cut_at)
     memory = MemoryFileSystem(clock)
-    workload: Workload | None = None
-    try:
-        workload = Workload(FaultyFileSystem(memory, Faults(dice, cut_at)), clock, seed)
-        workload.run(steps)
-    except PowerCut:
-        pass
+    acknowledged = run_until_cut(FaultyFileSystem(memory, Faults(dice, cut_at)), clock, seed, steps)
     left, offload = memory.kill(), ManualOffload()
     manager = open_manager(left, clock, offload)
     offload.run_all()
@@ -221,44 +236,43 @@ def kill_then_cut_power(seed: int, steps: int, cut_at: int) -> None:
     manager = open_manager(left.cut_power(dice), clock, ManualOffload())
     for partition, end in readable.items():
         assert manager.offsets(partition).log_end_offset >= end, "records that could be read are gone"
-    if workload is not None:
-        for partition, told in workload.acknowledged.items():
-            check(manager, partition, told)
+    for partition, expected in acknowledged.items():
+        check(manager, partition, expected)
 
 
-def check(manager: LogManager, partition: TopicPartition, told: Acknowledged) -> None:
+def check(manager: LogManager, partition: TopicPartition, expected: Acknowledged) -> None:
     offsets = manager.offsets(partition)
     batches = read_all(manager, partition)
     assert all(batch.is_crc_valid() for batch in batches)
     assert all(earlier.last_offset < later.base_offset for earlier, later in pairwise(batches))
-    acknowledged_end = max((RecordBatch(data).next_offset for data in told.batches.values()), default=0)
+    acknowledged_end = max((RecordBatch(data).next_offset for data in expected.batches.values()), default=0)
     assert offsets.log_end_offset >= acknowledged_end, "acknowledged records are gone"
     if partition == COMPACTED:
-        check_compacted(batches, told)
+        check_compacted(batches, expected)
     else:
         found = {batch.base_offset: bytes(batch.buffer) for batch in batches}
-        for base_offset, data in told.batches.items():
-            if RecordBatch(data).last_offset >= max(told.log_start_offset, offsets.log_start_offset):
+        for base_offset, data in expected.batches.items():
+            if RecordBatch(data).last_offset >= max(expected.log_start_offset, offsets.log_start_offset):
                 assert found.get(base_offset) == data, f"the batch at {base_offset} is gone or changed"
-    check_producer(manager, partition, told)
+    check_producer(manager, partition, expected)
 
 
-def check_compacted(batches: list[RecordBatch], told: Acknowledged) -> None:
+def check_compacted(batches: list[RecordBatch], expected: Acknowledged) -> None:
     """Of every key the newest acknowledged value is there, or one that was sent after it."""
     state: dict[bytes | None, tuple[int, bytes | None]] = {}
     for batch in batches:
         for record in batch.records():
-            assert (record.offset, record.value) in told.sent[record.key or b""], "a record that nobody sent"
+            assert (record.offset, record.value) in expected.sent[record.key or b""], "a record that nobody sent"
             state[record.key] = (record.offset, record.value)
-    for key, newest in told.newest.items():
+    for key, newest in expected.newest.items():
         found = state.get(key)
         assert found is not None and found[0] >= newest[0], f"{key!r} is {found}, and {newest} was acknowledged"
 
 
-def check_producer(manager: LogManager, partition: TopicPartition, told: Acknowledged) -> None:
-    if told.last_of_producer is None:
+def check_producer(manager: LogManager, partition: TopicPartition, expected: Acknowledged) -> None:
+    if expected.last_of_producer is None:
         return
-    sequence, data = told.last_of_producer
+    sequence, data = expected.last_of_producer
     state = manager.log(partition).producers.find(9)
     assert state is not None, "the producer is forgotten"
     repeated = (
@@ -275,20 +289,6 @@ def check_producer(manager: LogManager, partition: TopicPartition, told: Acknowl
     except KafkaError as error:
         raise AssertionError(f"the producer cannot go on: {error}") from error
     assert not ticket.is_duplicate
-
-
-def read_all(manager: LogManager, partition: TopicPartition) -> list[RecordBatch]:
-    offsets = manager.offsets(partition)
-    offset = offsets.log_start_offset
-    found: list[RecordBatch] = []
-    while offset < offsets.log_end_offset:
-        limit = ReadLimit(100_000, offsets.log_end_offset, at_least_one_batch=True)
-        batches = list(split_batches(take_bytes(manager.read(partition, offset, limit))))
-        if not batches:
-            break  # compaction left nothing behind this offset
-        found += batches
-        offset = batches[-1].next_offset
-    return found
 
 
 def main() -> None:

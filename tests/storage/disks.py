@@ -1,6 +1,7 @@
 """The disk of the storage tests, and a `LogManager` on one that can fail, be corrupted and outlive a crash."""
 
 import errno
+from itertools import count
 from pathlib import Path
 from random import Random
 
@@ -54,6 +55,20 @@ class FaultyDisk(FaultyFileSystem):
 
     def read_positions(self):
         return [position for call, _, position in self.history if call == "pread"]
+
+
+def fail_in_turn(make, error=errno.EIO, duration=1):
+    """Yield a new `make()`, a disk or partition, for each file operation of the caller's loop body but its syncs.
+
+    That operation fails, and so do the next ones, `duration` in all. The last run has no failure.
+    """
+    for first in count():
+        subject, calls = make(), count(-first)
+        subject.faults.error = error
+        subject.faults.fails = lambda call, _, calls=calls: "sync" not in call and 0 <= next(calls) < duration
+        yield first, subject
+        if next(calls) <= 0:
+            return
 
 
 class SimulatedPartition:

@@ -12,8 +12,9 @@ from typing import Any
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
-from ottla.engine import ReadResult, Sync
+from ottla.engine import ReadLimit, ReadResult, Sync
 from ottla.model import TopicId, TopicPartition
+from ottla.records.batch import RecordBatch, split_batches
 from ottla.storage.flush.flusher import Flusher
 from ottla.storage.fs.file_cache import OpenFiles, SegmentSpan
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
@@ -134,21 +135,33 @@ def start_manager(directory: Path, config: LogConfig | None = None, **settings: 
 
 
 class LogHarness:
-    """A manager with its housekeeper, on a clock that is moved by hand."""
+    """A manager with its maintenance, on a clock and threads that the test moves. `settings` go to `make_manager`."""
 
-    def __init__(self, directory: Path, **settings: Any) -> None:
-        self.clock = ManualClock(START_WALL_MS)
+    def __init__(
+        self, directory: Path, config: LogConfig | None = None, *, clock: ManualClock | None = None, **settings: Any
+    ) -> None:
+        self.clock = ManualClock(START_WALL_MS) if clock is None else clock
         self.timers = Timers()
         self.offload = ManualOffload()
-        self.manager = start_manager(directory, clock=self.clock, offload=self.offload, **settings)
-        properties = {"log.dirs": str(directory), **settings.get("properties", {})}
-        self.manager.start_maintenance(self.timers, BrokerConfig.from_properties(properties))
+        self.manager = make_manager(directory, clock=self.clock, offload=self.offload, **settings)
+        self.manager.open()
+        self._load(config)
+        self.settings = BrokerConfig.from_properties({"log.dirs": str(directory), **settings.get("properties", {})})
+        self.manager.start_maintenance(self.timers, self.settings)
+
+    def _load(self, config: LogConfig | None) -> None:
+        self.manager.load(config and (lambda _: config))
 
     def advance(self, seconds: float) -> None:
-        """Let time pass; what falls due is done to its end."""
+        """Move the clock, and finish all work that falls due."""
         self.clock.advance(seconds)
         self.timers.run_due(self.clock.monotonic())
         self.offload.run_all()
+
+    def stop(self) -> None:
+        self.manager.prepare_close()
+        self.offload.run_all()
+        self.manager.close()
 
 
 def make_batch(count: int = 1, *, value: bytes = b"value", **options) -> bytearray:
@@ -167,3 +180,19 @@ def take_bytes(result: ReadResult) -> bytes:
             assert isinstance(part, bytes)
             data += part
     return data
+
+
+def read_all(manager: LogManager, partition: TopicPartition, end_offset: int | None = None) -> list[RecordBatch]:
+    """Read as a consumer does, by default up to the log end."""
+    offsets = manager.offsets(partition)
+    offset = offsets.log_start_offset
+    end_offset = offsets.log_end_offset if end_offset is None else end_offset
+    found: list[RecordBatch] = []
+    while offset < end_offset:
+        limit = ReadLimit(100_000, end_offset, at_least_one_batch=True)
+        batches = list(split_batches(take_bytes(manager.read(partition, offset, limit))))
+        if not batches:
+            break  # compaction left nothing after this offset
+        found += batches
+        offset = batches[-1].next_offset
+    return found

@@ -2,34 +2,21 @@
 
 from __future__ import annotations
 
-from random import Random
+from functools import partial
 
 import pytest
 
-from tests.storage.crashes import count_calls, crash, kill_then_cut_power
+from tests.storage.crashes import at_sampled_cuts, crash, kill_then_cut_power
 
 STEPS = 60
-CUTS = 25
 
 
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize("is_power_cut", [False, True], ids=["killed", "power-cut"])
 def test_acknowledged_records_survive(seed: int, is_power_cut: bool) -> None:
-    calls = count_calls(seed, STEPS)
-    for cut_at in sorted(Random(seed).sample(range(calls), CUTS)):
-        try:
-            crash(seed, STEPS, cut_at, is_power_cut=is_power_cut)
-        except BaseException as error:
-            error.add_note(f"seed {seed}, cut at call {cut_at} of {calls}")
-            raise
+    at_sampled_cuts(partial(crash, is_power_cut=is_power_cut), seed, STEPS)
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_what_recovery_took_over_survives_a_power_cut(seed: int) -> None:
-    calls = count_calls(seed, STEPS)
-    for cut_at in sorted(Random(seed).sample(range(calls), CUTS)):
-        try:
-            kill_then_cut_power(seed, STEPS, cut_at)
-        except BaseException as error:
-            error.add_note(f"seed {seed}, cut at call {cut_at} of {calls}")
-            raise
+def test_records_recovered_after_a_kill_survive_a_power_cut(seed: int) -> None:
+    at_sampled_cuts(kill_then_cut_power, seed, STEPS)

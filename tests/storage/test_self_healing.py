@@ -1,15 +1,15 @@
 """Storage recovers without a restart from every error but a failed fsync, and its costs do not grow with history."""
 
 import errno
+import os
 from contextlib import suppress
-from itertools import count
 
 import pytest
 
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicId
 from ottla.testing.clock import START_WALL_MS
-from tests.storage.disks import SimulatedPartition
+from tests.storage.disks import SimulatedPartition, fail_in_turn
 from tests.storage.harness import A_DAY_MS, TP
 
 OBSOLETE = (".deleted", ".cleaned", ".swap")
@@ -81,10 +81,7 @@ def move(log):
 )
 def test_errors_from_any_file_operation_on_are_overcome(scenario, options, error, duration, monkeypatch):
     monkeypatch.setattr("time.sleep", lambda _: None)
-    for first in count():
-        log, calls = SimulatedPartition(internal_segment_bytes=170, **options), count(-first)
-        log.faults.error = error
-        log.faults.fails = lambda call, _, calls=calls: "sync" not in call and 0 <= next(calls) < duration
+    for first, log in fail_in_turn(lambda: SimulatedPartition(internal_segment_bytes=170, **options), error, duration):
         expected = scenario(log)
         settle(log)
         log.heal()
@@ -95,8 +92,37 @@ def test_errors_from_any_file_operation_on_are_overcome(scenario, options, error
         log.cut_power()
         log.start()
         assert (log.logs.offsets(TP), log.read_committed()) == (offsets, expected), first
-        if next(calls) <= 0:
-            break
+
+
+@pytest.mark.parametrize(("error", "duration"), [(errno.ENOSPC, 1), (errno.EIO, 2), (errno.EMFILE, 3)])
+@pytest.mark.parametrize("log_format", ["kafka", "jafka"])
+def test_an_append_that_fails_at_any_file_operation_leaves_no_trace(log_format, error, duration):
+    """With a longer duration, the partial write cannot be truncated either, and the next append removes it."""
+
+    def with_closed_files():
+        log = SimulatedPartition(ottla_format=log_format)
+        log.append(b"first")
+        log.manager.close_files()
+        log.faults.torn_bytes = 10
+        return log
+
+    def stored(log):
+        return b"".join(log.files(".log", ".jafka").values())
+
+    reference, refusals = with_closed_files(), 0
+    before = reference.logs.offsets(TP), stored(reference)
+    reference.append(b"second")
+    for first, log in fail_in_turn(with_closed_files, error, duration):
+        try:
+            log.append(b"second")
+        except KafkaStorageError as refusal:
+            refusals += 1
+            assert os.strerror(error) in str(refusal) and log.logs.offsets(TP) == before[0], first
+            assert duration > 1 or stored(log) == before[1], first
+            log.heal()
+            assert log.append(b"second") == 1, first
+        assert stored(log) == stored(reference), first
+    assert refusals >= 2, "both the open and the write must have failed"
 
 
 @pytest.mark.parametrize("log_format", ["kafka", "jafka"])

@@ -31,6 +31,7 @@ from tests.storage.harness import (
     TP,
     LogHarness,
     make_batch,
+    read_all,
     take_bytes,
 )
 from tests.support.batches import writable_batch
@@ -41,8 +42,8 @@ CLEAN_OFFSETS = "cleaner-offset-checkpoint"
 HOUR_MS = 3_600_000
 
 
-class Compacted:
-    """A compacted topic with tiny segments, its housekeeper, and records by key."""
+class Compacted(LogHarness):
+    """A compacted topic with tiny segments, its maintenance, and records by key."""
 
     def __init__(self, directory: Path, settings: dict[str, str] | None = None, **config: Any) -> None:
         properties = {
@@ -50,7 +51,7 @@ class Compacted:
             "log.retention.check.interval.ms": "1000000",
             **(settings or {}),
         }
-        self.kept = LogHarness(directory, filesystem=ScratchDisk(), properties=properties)
+        super().__init__(directory, filesystem=ScratchDisk(), properties=properties)
         self.config = LogConfig(
             **{
                 "cleanup_policy": COMPACT,
@@ -61,11 +62,11 @@ class Compacted:
                 **config,
             }
         )
-        self.kept.manager.create(TP, TOPIC_ID, self.config)
+        self.manager.create(TP, TOPIC_ID, self.config)
 
     @property
     def log(self) -> PartitionLog:
-        return self.kept.manager.log(TP)
+        return self.manager.log(TP)
 
     def put(
         self,
@@ -76,29 +77,29 @@ class Compacted:
     ) -> int:
         """Append one batch; returns its base offset."""
         builder = BatchBuilder(codec=codec, **producer)
-        stamp = self.kept.clock.wall_ms() if timestamp_ms is None else timestamp_ms
+        stamp = self.clock.wall_ms() if timestamp_ms is None else timestamp_ms
         for key, value in pairs:
             builder.append(stamp, key, value)
-        return self.kept.manager.begin_append(TP, bytearray(builder.build()), leader_epoch=0).base_offset
+        return self.manager.begin_append(TP, bytearray(builder.build()), leader_epoch=0).base_offset
 
     def end(self, producer_id: int, kind: ControlType) -> None:
         marker = EndTransactionMarker(kind, 0)
         batch = end_transaction_batch(
-            marker, producer_id=producer_id, producer_epoch=0, timestamp_ms=self.kept.clock.wall_ms()
+            marker, producer_id=producer_id, producer_epoch=0, timestamp_ms=self.clock.wall_ms()
         )
-        self.kept.manager.begin_append(TP, bytearray(batch), leader_epoch=0, origin=AppendOrigin.COORDINATOR)
+        self.manager.begin_append(TP, bytearray(batch), leader_epoch=0, origin=AppendOrigin.COORDINATOR)
 
     def roll(self) -> None:
         self.log.roll()
-        self.kept.offload.run_all()
+        self.offload.run_all()
 
     def clean(self) -> None:
         """Roll what there is, and let the cleaner come round."""
         self.roll()
-        self.kept.advance(1)
+        self.advance(1)
 
     def batches(self) -> list[RecordBatch]:
-        return batches_of(self.kept)
+        return batches_of(self)
 
     def records(self) -> list[tuple[int, bytes | None, bytes | None]]:
         return [
@@ -109,20 +110,10 @@ class Compacted:
         ]
 
 
-def batches_of(kept: LogHarness) -> list[RecordBatch]:
-    """Read as a consumer does: always from where the last batch ended."""
-    offsets = kept.manager.offsets(TP)
-    offset = offsets.log_start_offset
-    found: list[RecordBatch] = []
-    while offset < offsets.high_watermark:
-        result = kept.manager.read(TP, offset, ReadLimit(100_000, offsets.high_watermark, at_least_one_batch=True))
-        batches = list(split_batches(take_bytes(result)))
-        if not batches:
-            return found  # nothing but holes up to the end
-        assert all(batch.is_crc_valid() for batch in batches)
-        found += batches
-        offset = batches[-1].next_offset
-    return found
+def batches_of(topic: LogHarness) -> list[RecordBatch]:
+    batches = read_all(topic.manager, TP, topic.manager.offsets(TP).high_watermark)
+    assert all(batch.is_crc_valid() for batch in batches)
+    return batches
 
 
 def newest(pairs: Iterable[tuple[int, bytes | None, bytes | None]]) -> dict[bytes | None, bytes | None]:
@@ -136,7 +127,7 @@ def test_newest_value_of_each_key_stays_at_its_offset(tmp_path: Path) -> None:
     topic.put((b"c", b"only"))
     topic.clean()
     assert topic.records() == [(38, b"a", b"19"), (39, b"b", b"19"), (40, b"c", b"only")]
-    assert topic.kept.manager.offsets(TP) == LogOffsets(0, 41, 41, 41)
+    assert topic.manager.offsets(TP) == LogOffsets(0, 41, 41, 41)
 
 
 @pytest.mark.parametrize("codec", list(Codec))
@@ -158,7 +149,7 @@ def test_segments_are_merged_as_far_as_they_fit_one(tmp_path: Path) -> None:
     for _ in range(3):
         topic.put((b"more", b"1"))
         topic.clean()
-    topic.kept.advance(1)
+    topic.advance(1)
     assert before > 6
     assert len(topic.log.segments) <= 4
     names = sorted(path.name for path in (tmp_path / "t-0").iterdir())
@@ -171,7 +162,7 @@ def test_what_is_clean_is_not_compacted_again(tmp_path: Path, caplog: pytest.Log
         topic.put((b"k", b"%d" % value))
     with caplog.at_level(logging.INFO):
         topic.clean()
-        topic.kept.advance(10)
+        topic.advance(10)
     assert sum("compacted up to" in record.getMessage() for record in caplog.records) == 1
     assert (tmp_path / CLEAN_OFFSETS).read_text() == "0\n1\nt 0 20\n"
 
@@ -181,8 +172,8 @@ def test_clean_part_counts_again_after_a_restart(tmp_path: Path, caplog: pytest.
     for value in range(20):
         topic.put((b"k", b"%d" % value))
     topic.clean()
-    topic.kept.offload.run_all()
-    topic.kept.manager.close()
+    topic.offload.run_all()
+    topic.manager.close()
     again = LogHarness(
         tmp_path, properties={"log.cleaner.backoff.ms": "1000", "log.cleanup.policy": "compact", "log.roll.hours": "1"}
     )
@@ -197,14 +188,14 @@ def test_deleted_log_takes_its_clean_part_with_it_before_anything_was_compacted(
     for value in range(20):
         topic.put((b"k", b"%d" % value))
     topic.clean()
-    topic.kept.manager.close()
+    topic.manager.close()
     again = Compacted(tmp_path)
-    again.kept.manager.delete(TP)
-    again.kept.manager.create(TP, TOPIC_ID, again.config)
+    again.manager.delete(TP)
+    again.manager.create(TP, TOPIC_ID, again.config)
     for value in range(20):
         again.put((b"k", b"%d" % value))
     again.clean()
-    again.kept.advance(1)
+    again.advance(1)
     assert again.records() == [(19, b"k", b"19")], "what was clean in the log before says nothing of this one"
 
 
@@ -212,9 +203,9 @@ def test_nothing_is_compacted_where_the_cleaner_is_off(tmp_path: Path) -> None:
     topic = Compacted(tmp_path, {"log.cleaner.enable": "false"})
     for value in range(20):
         topic.put((b"k", b"%d" % value))
-    topic.kept.manager.configure_maintenance(BrokerConfig.from_properties({"log.cleaner.enable": "false"}))
+    topic.manager.configure_maintenance(BrokerConfig.from_properties({"log.cleaner.enable": "false"}))
     topic.clean()
-    topic.kept.advance(1000)
+    topic.advance(1000)
     assert len(topic.records()) == 20
 
 
@@ -236,7 +227,7 @@ def test_longest_wait_overrules_the_ratio(tmp_path: Path) -> None:
     topic.put((b"k", b"2"))
     topic.clean()
     assert len(topic.records()) == 2
-    topic.kept.advance(11)
+    topic.advance(11)
     assert topic.records() == [(1, b"k", b"2")]
 
 
@@ -246,10 +237,10 @@ def test_young_records_and_the_active_segment_are_left_alone(tmp_path: Path) -> 
     topic.put((b"k", b"2"))
     topic.clean()
     assert len(topic.records()) == 2
-    topic.kept.advance(61)
+    topic.advance(61)
     assert topic.records() == [(1, b"k", b"2")]
     topic.put((b"k", b"3"))
-    topic.kept.advance(61)
+    topic.advance(61)
     assert len(topic.records()) == 2
 
 
@@ -261,9 +252,9 @@ def test_tombstone_stays_until_its_horizon_and_goes_without_new_writes(tmp_path:
     topic.put((b"other", b"1"))
     topic.clean()
     assert topic.records() == [(1, b"k", None), (2, b"other", b"1")]
-    topic.kept.advance(2)
+    topic.advance(2)
     assert topic.records() == [(1, b"k", None), (2, b"other", b"1")]
-    topic.kept.advance(4)
+    topic.advance(4)
     assert topic.records() == [(2, b"other", b"1")]
 
 
@@ -275,16 +266,16 @@ def test_aborted_records_go_and_their_marker_later(tmp_path: Path) -> None:
     topic.end(7, ControlType.ABORT)
     topic.put((b"k2", b"committed"), base_sequence=1, **producer)
     topic.end(7, ControlType.COMMIT)
-    assert len(topic.kept.manager.aborted_transactions(TP, 0, 10)) == 1
+    assert len(topic.manager.aborted_transactions(TP, 0, 10)) == 1
 
     topic.clean()
     assert topic.records() == [(0, b"k", b"kept"), (3, b"k2", b"committed")]
     assert [batch.base_offset for batch in topic.batches() if batch.is_control] == [2, 4]
-    assert len(topic.kept.manager.aborted_transactions(TP, 0, 10)) == 1, "the marker came in the same pass"
+    assert len(topic.manager.aborted_transactions(TP, 0, 10)) == 1, "the marker came in the same pass"
     topic.put((b"k3", b"x"))
     topic.clean()
-    assert topic.kept.manager.aborted_transactions(TP, 0, 10) == []
-    topic.kept.advance(6)
+    assert topic.manager.aborted_transactions(TP, 0, 10) == []
+    topic.advance(6)
     assert [batch.base_offset for batch in topic.batches() if batch.is_control] == [4]
     assert topic.records() == [(0, b"k", b"kept"), (3, b"k2", b"committed"), (5, b"k3", b"x")]
 
@@ -315,8 +306,8 @@ def test_producers_newest_batch_stays_as_a_header_and_is_still_known_after_a_res
     (empty,) = [batch for batch in topic.batches() if not batch.count]
     assert (empty.base_offset, empty.last_offset, empty.base_sequence) == (9, 9, 9)
 
-    topic.kept.offload.run_all()
-    topic.kept.manager.close()
+    topic.offload.run_all()
+    topic.manager.close()
     for path in (tmp_path / "t-0").glob("*.snapshot"):
         path.unlink()
     again = LogHarness(tmp_path)
@@ -353,7 +344,7 @@ def test_consumer_gets_past_holes_at_every_offset(tmp_path: Path) -> None:
     ends = [batch.last_offset for batch in topic.batches()]
     for offset in range(31):
         limit = ReadLimit(10_000, 31, at_least_one_batch=True)
-        batches = list(split_batches(take_bytes(topic.kept.manager.read(TP, offset, limit))))
+        batches = list(split_batches(take_bytes(topic.manager.read(TP, offset, limit))))
         assert batches[0].last_offset == next(end for end in ends if end >= offset), offset
 
 
@@ -362,10 +353,10 @@ def test_everything_may_vanish_and_the_end_stays(tmp_path: Path) -> None:
     topic.put((b"k", b"1"))
     topic.put((b"k", None))
     topic.clean()
-    topic.kept.advance(1)
-    topic.kept.advance(1)
+    topic.advance(1)
+    topic.advance(1)
     assert topic.records() == []
-    assert topic.kept.manager.offsets(TP) == LogOffsets(0, 2, 2, 2)
+    assert topic.manager.offsets(TP) == LogOffsets(0, 2, 2, 2)
     assert topic.put((b"k", b"2")) == 2
 
 
@@ -375,10 +366,10 @@ def test_policy_that_changes_during_a_pass_ends_it(tmp_path: Path) -> None:
     for value in range(20):
         topic.put((b"k", b"%d" % value))
     topic.roll()
-    topic.kept.clock.advance(1)
-    topic.kept.timers.run_due(topic.kept.clock.monotonic())
-    topic.kept.manager.configure(TP, LogConfig(internal_segment_bytes=400, retention_ms=-1))
-    topic.kept.offload.run_all()
+    topic.clock.advance(1)
+    topic.timers.run_due(topic.clock.monotonic())
+    topic.manager.configure(TP, LogConfig(internal_segment_bytes=400, retention_ms=-1))
+    topic.offload.run_all()
     assert len(topic.records()) == 20
     assert not list((tmp_path / "t-0").glob("*.cleaned"))
 
@@ -388,13 +379,13 @@ def test_log_that_is_deleted_during_a_pass_takes_nothing_with_it(tmp_path: Path)
     for value in range(20):
         topic.put((b"k", b"%d" % value))
     topic.roll()
-    topic.kept.clock.advance(1)
-    topic.kept.timers.run_due(topic.kept.clock.monotonic())
-    topic.kept.manager.delete(TP)
-    topic.kept.manager.create(TP, TOPIC_ID, topic.config)
-    topic.kept.offload.run_all()
+    topic.clock.advance(1)
+    topic.timers.run_due(topic.clock.monotonic())
+    topic.manager.delete(TP)
+    topic.manager.create(TP, TOPIC_ID, topic.config)
+    topic.offload.run_all()
     assert topic.put((b"k", b"new")) == 0
-    topic.kept.advance(2)
+    topic.advance(2)
     assert topic.records() == [(0, b"k", b"new")]
 
 
@@ -404,17 +395,16 @@ def test_log_that_is_deleted_at_any_step_leaves_the_next_of_its_name_alone(tmp_p
     for value in range(20):
         topic.put((b"k", b"%d" % value))
     topic.roll()
-    kept = topic.kept
-    kept.clock.advance(1)
-    kept.timers.run_due(kept.clock.monotonic())
+    topic.clock.advance(1)
+    topic.timers.run_due(topic.clock.monotonic())
     for _ in range(steps):
-        if kept.offload.work:
-            kept.offload.run_work()
-    kept.manager.delete(TP)
-    kept.manager.create(TP, TOPIC_ID, topic.config)
+        if topic.offload.work:
+            topic.offload.run_work()
+    topic.manager.delete(TP)
+    topic.manager.create(TP, TOPIC_ID, topic.config)
     for key in range(20):
         topic.put((b"%d" % key, b"v"))
-    kept.offload.run_all()
+    topic.offload.run_all()
 
     left = tmp_path / "left"
     shutil.copytree(tmp_path / "t-0", left / "t-0")
@@ -430,7 +420,7 @@ def test_map_without_room_for_all_keys_takes_several_passes(tmp_path: Path) -> N
     for value in range(60):
         topic.put((b"k%d" % (value % 30), b"%d" % value))
     topic.clean()
-    topic.kept.advance(5)
+    topic.advance(5)
     assert sorted(newest(topic.records()).items()) == sorted((b"k%d" % (v % 30), b"%d" % v) for v in range(30, 60))
     assert len(topic.records()) == 30
 
@@ -439,9 +429,9 @@ def test_index_settings_that_became_smaller_end_no_compaction(tmp_path: Path) ->
     topic = Compacted(tmp_path, index_interval_bytes=0, internal_segment_bytes=10_000)
     for value in range(60):
         topic.put((b"k%d" % (value % 30), b"%d" % value))
-    topic.kept.manager.configure(TP, topic.config._replace(segment_index_bytes=80))
+    topic.manager.configure(TP, topic.config._replace(segment_index_bytes=80))
     topic.clean()
-    topic.kept.advance(5)
+    topic.advance(5)
     assert [offset for offset, _, _ in topic.records()] == list(range(30, 60))
 
 
@@ -453,7 +443,7 @@ def test_rate_is_kept(tmp_path: Path) -> None:
     topic.clean()
     assert topic.log.is_compacting
     for _ in range(3 * size // 1000 + 2):
-        topic.kept.advance(1)
+        topic.advance(1)
     assert not topic.log.is_compacting
 
 
@@ -466,10 +456,10 @@ def test_deleting_and_compacting_go_together(tmp_path: Path) -> None:
         topic.put((b"k", b"%d" % value))
     topic.clean()
     assert topic.records() == [(9, b"k", b"9")]
-    topic.kept.advance(HOUR_MS / 1000 + 2)
-    topic.kept.advance(2)
+    topic.advance(HOUR_MS / 1000 + 2)
+    topic.advance(2)
     assert topic.records() == []
-    assert topic.kept.manager.offsets(TP).log_start_offset == 10
+    assert topic.manager.offsets(TP).log_start_offset == 10
 
 
 def test_damaged_log_is_left_as_it_is_and_said_so_once(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -482,7 +472,7 @@ def test_damaged_log_is_left_as_it_is_and_said_so_once(tmp_path: Path, caplog: p
     data[70] ^= 1
     path.write_bytes(data)
     topic.clean()
-    topic.kept.advance(5)
+    topic.advance(5)
     assert sum("cannot be compacted" in record.getMessage() for record in caplog.records) == 1
     assert path.read_bytes() == data
     assert topic.put((b"k", b"still taken")) == 10
@@ -541,18 +531,18 @@ def test_undeletable_output_does_not_hold_back_a_checkpoint(monkeypatch):
 
 def test_failing_disk_during_a_pass_leaves_the_originals(tmp_path: Path) -> None:
     files = FaultyDisk()
-    kept = LogHarness(tmp_path, filesystem=files, properties={"log.cleaner.backoff.ms": "1000"})
-    kept.manager.create(
+    topic = LogHarness(tmp_path, filesystem=files, properties={"log.cleaner.backoff.ms": "1000"})
+    topic.manager.create(
         TP, TOPIC_ID, LogConfig(cleanup_policy=COMPACT, internal_segment_bytes=200, min_cleanable_dirty_ratio=0.01)
     )
     for value in range(6):
-        kept.manager.begin_append(TP, make_batch(value=b"%d" % value), leader_epoch=0)
-    kept.offload.run_all()
+        topic.manager.begin_append(TP, make_batch(value=b"%d" % value), leader_epoch=0)
+    topic.offload.run_all()
     files.fail("sync")
-    kept.advance(1)
+    topic.advance(1)
     files.heal()
-    assert len(batches_of(kept)) == 6
-    assert kept.manager.begin_append(TP, make_batch(), leader_epoch=0).base_offset == 6
+    assert len(batches_of(topic)) == 6
+    assert topic.manager.begin_append(TP, make_batch(), leader_epoch=0).base_offset == 6
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -590,18 +580,18 @@ def test_any_history_ends_in_the_newest_committed_values(tmp_path: Path, seed: i
             if is_commit:
                 model.update(written)
         else:
-            topic.kept.advance(dice.choice((1, 3, 10)))
+            topic.advance(dice.choice((1, 3, 10)))
     for producer_id in pending:
         topic.end(producer_id, ControlType.ABORT)
     topic.clean()
-    topic.kept.advance(1)
+    topic.advance(1)
     assert committed(topic) == {key: value for key, value in model.items() if value is not None}
 
 
 def committed(topic: Compacted) -> dict[bytes | None, bytes]:
     """Read as a read_committed consumer does, by the list of aborted transactions."""
-    end = topic.kept.manager.offsets(TP).high_watermark
-    upcoming = sorted(topic.kept.manager.aborted_transactions(TP, 0, end), key=lambda txn: txn.first_offset)
+    end = topic.manager.offsets(TP).high_watermark
+    upcoming = sorted(topic.manager.aborted_transactions(TP, 0, end), key=lambda txn: txn.first_offset)
     aborted: set[int] = set()
     state: dict[bytes | None, bytes] = {}
     for batch in topic.batches():

@@ -3,16 +3,15 @@
 import pytest
 
 from ottla.config.log_config import LogConfig
-from tests.storage.harness import TOPIC_ID, TP, ManualOffload, start_manager
+from tests.storage.harness import TOPIC_ID, TP, LogHarness
 from tests.support.batches import writable_batch
 
 
-class BlockedFlush:
+class BlockedFlush(LogHarness):
     """An append whose flush must also sync `link`, a symbolic link to itself."""
 
     def __init__(self, directory):
-        self.offload = ManualOffload()
-        self.manager = start_manager(directory, fsync=True, offload=self.offload)
+        super().__init__(directory, fsync=True)
         self.manager.create(TP, TOPIC_ID, LogConfig())
         self.link = directory / "link"
         self.link.symlink_to(self.link)

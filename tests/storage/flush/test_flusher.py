@@ -13,7 +13,6 @@ from ottla.engine import ReadLimit, Ticket
 from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import TopicId, TopicPartition
 from ottla.storage.flush.flusher import MAX_CONCURRENT_FLUSHES, flush_concurrency
-from ottla.storage.manager import LogManager
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults.disk import ScratchDisk
 from ottla.testing.memory import MemoryFileSystem
@@ -21,23 +20,21 @@ from tests.storage.disks import FaultyDisk
 from tests.storage.harness import (
     TOPIC_ID,
     TP,
+    LogHarness,
     ManualOffload,
     make_batch,
     make_host,
-    make_manager,
     open_log,
+    start_manager,
 )
 
 
-class Bench:
+class Bench(LogHarness):
     """A manager under `fsync` with one partition whose first flush, which also makes its names durable, has run."""
 
     def __init__(self, directory: Path) -> None:
         self.files = FaultyDisk()
-        self.offload = ManualOffload()
-        self.manager: LogManager = make_manager(directory, fsync=True, filesystem=self.files, offload=self.offload)
-        self.manager.open()
-        self.manager.load()
+        super().__init__(directory, fsync=True, filesystem=self.files)
         self.manager.create(TP, TOPIC_ID, LogConfig())
         self.append()
         self.offload.run_all()
@@ -186,9 +183,7 @@ def test_stop_while_a_flush_runs_is_not_clean(bench: Bench, tmp_path: Path) -> N
 
 def test_flush_messages_adds_flushes_without_fsync_policy(tmp_path: Path) -> None:
     offload = ManualOffload()
-    manager = make_manager(tmp_path, offload=offload)
-    manager.open()
-    manager.load()
+    manager = start_manager(tmp_path, offload=offload)
     manager.create(TP, TOPIC_ID, LogConfig(flush_messages=3))
     for expected in (0, 0, 1):
         manager.begin_append(TP, make_batch(), leader_epoch=0)
@@ -200,9 +195,7 @@ def test_flush_messages_adds_flushes_without_fsync_policy(tmp_path: Path) -> Non
 
 def test_os_policy_leaves_threads_alone(tmp_path: Path) -> None:
     offload = ManualOffload()
-    manager = make_manager(tmp_path, offload=offload)
-    manager.open()
-    manager.load()
+    manager = start_manager(tmp_path, offload=offload)
     manager.create(TP, TOPIC_ID, LogConfig())
     manager.begin_append(TP, make_batch(), leader_epoch=0)
     assert not offload.callbacks
@@ -249,9 +242,7 @@ def test_an_exception_in_a_listener_does_not_end_flushing(bench: Bench) -> None:
 
 def test_thousands_of_logs_do_not_have_their_files_open_at_once(tmp_path: Path) -> None:
     offload = ManualOffload()
-    manager = make_manager(tmp_path, fsync=True, filesystem=ScratchDisk(), offload=offload)
-    manager.open()
-    manager.load()
+    manager = start_manager(tmp_path, fsync=True, filesystem=ScratchDisk(), offload=offload)
     tickets = []
     for number in range(3 * MAX_CONCURRENT_FLUSHES):
         partition = TopicPartition("t", number)

@@ -14,7 +14,7 @@ from ottla.storage.jafka.index import ENTRY_BYTES
 from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
-from tests.storage.disks import FaultyDisk
+from tests.storage.disks import FaultyDisk, fail_in_turn
 from tests.storage.harness import make_host
 from tests.storage.jafka.harness import SMALL, open_copy, open_topic_log, segments
 
@@ -228,16 +228,23 @@ def test_the_index_of_a_mirror_shrinks_with_retention(tmp_path):
 
 
 @pytest.mark.parametrize("open_log", [open_copy, open_topic_log])
-@pytest.mark.parametrize("call", ["pread", "rename"])
-def test_a_log_that_cannot_be_opened_leaves_no_file_open(tmp_path, open_log, call):
-    if call == "pread":
-        open_log(tmp_path).close()
-    files = FaultyDisk()
-    files.fail(call)
-    host = make_host(filesystem=files)[0]
-    with pytest.raises(OSError):
-        open_log(tmp_path, host=host)
-    assert host.open_files.count == 0
+@pytest.mark.parametrize("is_new", [False, True])
+def test_a_log_that_cannot_be_opened_leaves_no_file_open(tmp_path, open_log, is_new):
+    failed_calls = set()
+    for first, files in fail_in_turn(FaultyDisk):
+        directory, host = tmp_path / str(first), make_host(filesystem=files)[0]
+        directory.mkdir()
+        if not is_new:
+            open_log(directory).close()
+        try:
+            log = open_log(directory, host=host)
+        except OSError:
+            failed_calls.add([call for call, *_ in files.history if "sync" not in call][first])
+            assert host.open_files.count == 0, first
+        else:
+            files.heal()
+            log.close()
+    assert ("rename" if is_new else "pread") in failed_calls
 
 
 @pytest.mark.parametrize("seed", range(50))

@@ -2,19 +2,16 @@
 
 import errno
 from copy import deepcopy
+from pathlib import Path
 from random import Random
 
-from ottla.clock import Timers
-from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.model import TopicPartition
 from ottla.storage.logdir.quorum_state import QuorumState, write_quorum_state
-from ottla.storage.manager import LogManager
 from ottla.testing.clock import START_WALL_MS, ManualClock
-from ottla.testing.faults import Faults, FaultyFileSystem
 from ottla.testing.memory import MemoryFileSystem
-from tests.storage.crashes import read_all
-from tests.storage.harness import TOPIC_ID, ManualOffload
+from tests.storage.disks import FaultyDisk
+from tests.storage.harness import TOPIC_ID, LogHarness, read_all
 from tests.support.batches import writable_batch
 
 A, B, C = PARTITIONS = [TopicPartition("t", number) for number in range(3)]
@@ -27,29 +24,23 @@ def segment(partition, base_offset=0):
     return f"/data/{partition}/{base_offset:020}.log"
 
 
-class Storage:
-    """One run of a manager. `calls` lists its file operations, and those in `failing` raise `faults.error`."""
+class Storage(LogHarness):
+    """One run of a manager. The pairs of call and path in `failing` raise `faults.error`."""
 
     def __init__(self, disk=None, *, cut_at=None, failing=(), error=errno.EIO, settings=(), has_topic=None):
-        self.clock, self.timers, self.offload = ManualClock(START_WALL_MS), Timers(), ManualOffload()
-        self.disk = disk or MemoryFileSystem(self.clock)
-        self.calls, self.failing = [], set(failing)
-        self.faults = Faults(Random(0), cut_at)
-        self.faults.fails, self.faults.error = self._fails, error
+        clock = ManualClock(START_WALL_MS)
+        self.disk = disk or MemoryFileSystem(clock)
+        self.files = FaultyDisk(self.disk, cut_at=cut_at)
+        self.failing, self.faults, self._has_topic = set(failing), self.files.faults, has_topic
+        self.faults.fails, self.faults.error = lambda call, path: (call, path) in self.failing, error
         properties = {"log.dirs": "/data,/more", "ottla.journal.bytes": str(JOURNAL_BYTES), **dict(settings)}
-        config = BrokerConfig.from_properties(properties)
-        files = FaultyFileSystem(self.disk, self.faults)
-        self.manager = LogManager(config, self.clock, self.offload, files)
-        self.manager.open()
+        super().__init__(Path("/data"), clock=clock, fsync=True, filesystem=self.files, properties=properties)
+
+    def _load(self, _config):
         self.manager.find_logs()
-        self.manager.begin(has_topic)
+        self.manager.begin(self._has_topic)
         self.manager.resolve_deleted(lambda topic_id, _: "t" if topic_id == TOPIC_ID else None)
         self.manager.recover()
-        self.manager.start_maintenance(self.timers, config)
-
-    def _fails(self, call, path):
-        self.calls.append((call, path))
-        return (call, path) in self.failing
 
     def create(self, partition, topic_id=TOPIC_ID, **config):
         self.manager.loader.registry.prefer(partition, self.manager.directories[0])
@@ -60,21 +51,11 @@ class Storage:
 
     def append(self, *partitions, value=b"value"):
         """Append in one event-loop iteration, and return the open files that were synced."""
-        self.calls.clear()
+        self.files.history.clear()
         tickets = [self.begin(partition, value) for partition in partitions]
         self.offload.run_all()
         assert all(ticket.is_durable for ticket in tickets)
-        return [path for call, path in self.calls if call == "sync"]
-
-    def advance(self, seconds):
-        self.clock.advance(seconds)
-        self.timers.run_due(self.clock.monotonic())
-        self.offload.run_all()
-
-    def stop(self):
-        self.manager.prepare_close()
-        self.offload.run_all()
-        self.manager.close()
+        return self.files.paths("sync")
 
     def contents(self):
         return {

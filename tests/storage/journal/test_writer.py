@@ -127,9 +127,9 @@ def test_the_recovery_point_covers_only_synced_segments():
     storage.advance(60)
     storage.advance(60)
     assert storage.manager.directories[0].read_recovery_points()[A] == 3
-    storage.calls.clear()
+    storage.files.history.clear()
     storage.advance(60)
-    assert storage.calls == []
+    assert storage.files.history == []
 
 
 def test_compaction_waits_until_the_entries_of_a_segment_are_released():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 from pathlib import Path
 from traceback import walk_tb
 
@@ -157,36 +156,6 @@ def test_delete_records_raises_the_log_start(tmp_path: Path) -> None:
         log.delete_records(5)
 
 
-def test_append_that_finds_the_disk_full_leaves_the_log_as_it_was(tmp_path: Path) -> None:
-    files = FaultyDisk()
-    log = open_log(tmp_path, host=make_host(filesystem=files)[0])
-    log.append(make_batch(), leader_epoch=0)
-    size = log.size_bytes
-    files.fill("append", torn_bytes=20)
-
-    with pytest.raises(KafkaStorageError, match="No space"):
-        log.append(make_batch(), leader_epoch=0)
-
-    assert (log.log_end_offset, log.size_bytes) == (1, size)
-    assert files.size(log.active.file.path) == size
-    files.heal()
-    assert log.append(make_batch(), leader_epoch=0).base_offset == 1
-
-
-def test_a_partial_write_that_cannot_be_truncated_is_removed_by_the_next_append(tmp_path: Path) -> None:
-    files = FaultyDisk()
-    log = open_log(tmp_path, host=make_host(filesystem=files)[0])
-    log.append(make_batch(), leader_epoch=0)
-    files.fill("append", torn_bytes=20)
-    files.fail("truncate")
-    with pytest.raises(KafkaStorageError):
-        log.append(make_batch(), leader_epoch=0)
-    files.heal()
-
-    assert log.append(make_batch(), leader_epoch=0).base_offset == 1
-    assert sum(path.stat().st_size for path in tmp_path.glob("*.log")) == 2 * len(make_batch())
-
-
 def test_a_log_that_refuses_appends_keeps_nothing_of_them(tmp_path: Path) -> None:
     """An exception keeps where it was raised, each time, and thereby what was going on there."""
     log = open_log(tmp_path)
@@ -200,20 +169,6 @@ def test_a_log_that_refuses_appends_keeps_nothing_of_them(tmp_path: Path) -> Non
 
     assert log.failure is not None
     assert len(list(walk_tb(log.failure.__traceback__))) < 10
-
-
-def test_an_append_that_finds_no_descriptor_is_tried_again(tmp_path: Path) -> None:
-    files = FaultyDisk()
-    log = open_log(tmp_path, host=make_host(filesystem=files)[0])
-    log.append(make_batch(), leader_epoch=0)
-    log.active.file.touched = False
-    assert log.active.file.close_if_idle()
-    files.fail("open", error=errno.EMFILE)
-    with pytest.raises(KafkaStorageError):
-        log.append(make_batch(), leader_epoch=0)
-    files.heal()
-
-    assert log.append(make_batch(), leader_epoch=0).base_offset == 1
 
 
 def test_the_next_flush_retries_an_epoch_checkpoint(tmp_path: Path) -> None:

@@ -46,7 +46,7 @@ def reads_of_recovery(disk):
     without = deepcopy(disk)
     without.remove(POINTS)
     resumed = Storage(disk)
-    reads = sum(call == "pread" and path.endswith(".log") for call, path in resumed.calls)
+    reads = sum(path.endswith(".log") for path in resumed.files.paths("pread"))
     assert state(resumed) == state(Storage(without))
     return reads
 
@@ -76,7 +76,7 @@ def test_points_continue_after_a_clean_restart(storage):
     restarted.create(A, segment_ms=2**60)
     fill(restarted, range(3 * BATCHES_PER_POINT + 1, 4 * BATCHES_PER_POINT + 2))
     resumed = Storage(restarted.killed())
-    assert resumed.calls.count(("pread", segment(A))) < 10
+    assert resumed.files.paths("pread").count(segment(A)) < 10
     assert resumed.contents() == restarted.contents()
 
 

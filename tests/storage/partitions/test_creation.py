@@ -11,28 +11,28 @@ from ottla.config.log_config import LogConfig
 from ottla.engine import LogOffsets, ReadLimit
 from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
-from ottla.storage.manager import LogManager
 from ottla.storage.partitions.creation import MAX_INLINE_CREATIONS, SLICE_SECONDS
-from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.storage.disks import FaultyDisk
-from tests.storage.harness import TOPIC_ID, ManualOffload, make_batch, make_manager, start_manager, take_bytes
+from tests.storage.harness import (
+    TOPIC_ID,
+    LogHarness,
+    make_batch,
+    start_manager,
+    take_bytes,
+)
 
 MANY = MAX_INLINE_CREATIONS + 20
 MAKING_SECONDS = SLICE_SECONDS / 4
 
 
-class Bench:
+class Bench(LogHarness):
     """A manager that was asked for more partitions than are made at once."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.offload = ManualOffload()
-        self.clock = ManualClock(START_WALL_MS)
         self.disk = FaultyDisk()
+        super().__init__(directory, filesystem=self.disk)
         self.disk.faults.fails = self._take_time
-        self.manager: LogManager = make_manager(directory, filesystem=self.disk, offload=self.offload, clock=self.clock)
-        self.manager.open()
-        self.manager.load()
 
     def _take_time(self, call: str, _path: str) -> bool:
         """A new directory takes a quarter of a time slice."""

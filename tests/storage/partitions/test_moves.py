@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.engine import ReadLimit, Ticket
 from ottla.errors import (
@@ -33,15 +32,14 @@ def log_config(**settings: Any) -> LogConfig:
     return LogConfig(**{"internal_segment_bytes": SEGMENT_BYTES, "file_delete_delay_ms": DELAY_MS, **settings})
 
 
-class TwoDirectories:
+class TwoDirectories(LogHarness):
     """A manager with two log directories and one log, which begins in the first."""
 
-    def __init__(self, root: Path, *, rate: int | None = None, log: dict[str, Any] | None = None, **kept: Any) -> None:
+    def __init__(
+        self, root: Path, *, rate: int | None = None, log: dict[str, Any] | None = None, **settings: Any
+    ) -> None:
         self.here, self.there = root / "here", root / "there"
-        properties = {"log.dirs": f"{self.here},{self.there}"}
-        self.kept = LogHarness(root, properties=properties, **kept)
-        self.manager = self.kept.manager
-        self.settings = BrokerConfig.from_properties(properties)
+        super().__init__(root, properties={"log.dirs": f"{self.here},{self.there}"}, **settings)
         if rate is not None:
             self.set_rate(rate)
         self.manager.directory_admin.move_to_directory(TP, str(self.here))
@@ -64,7 +62,7 @@ class TwoDirectories:
 
     def run(self, seconds: float = 1) -> None:
         for _ in range(int(seconds * 10)):
-            self.kept.advance(0.1)
+            self.advance(0.1)
 
     def read(self) -> bytes:
         offsets = self.manager.offsets(TP)
@@ -156,7 +154,7 @@ def test_what_waits_for_a_flush_gets_it_in_the_new_directory(tmp_path: Path, is_
     both = TwoDirectories(tmp_path, fsync=True)
     (waiting,) = both.append()
     if is_under_way:
-        both.kept.offload.run_loop()
+        both.offload.run_loop()
     both.move()
     assert both.manager.log(TP).directory.startswith(str(both.there))
     (later,) = both.append()
@@ -260,7 +258,7 @@ def test_retention_and_deleted_records_hold_on_the_way(tmp_path: Path) -> None:
     both.run(0.3)
     assert both.futures()
     start = both.manager.delete_records(TP, 103)
-    both.kept.advance(301)  # retention removes the segments before
+    both.advance(301)  # retention removes the segments before
     both.set_rate(10**9)
     both.run()
     assert both.names()[1] == ["t-0"]
@@ -282,7 +280,7 @@ def test_a_compacted_log_is_not_rewritten_on_its_way(tmp_path: Path) -> None:
     )
     both.append(200)
     both.move()
-    both.kept.advance(16)
+    both.advance(16)
     assert both.futures()
     assert both.manager.size_bytes(TP) > 30_000
     both.set_rate(10**9)
@@ -335,9 +333,8 @@ def crash(both: TwoDirectories) -> TwoDirectories:
     for directory in both.manager.directories:
         directory.release()
     again = TwoDirectories.__new__(TwoDirectories)
-    again.here, again.there, again.settings = both.here, both.there, both.settings
-    again.kept = LogHarness(both.here.parent, properties={"log.dirs": f"{both.here},{both.there}"})
-    again.manager = again.kept.manager
+    again.here, again.there = both.here, both.there
+    LogHarness.__init__(again, both.here.parent, properties={"log.dirs": f"{both.here},{both.there}"})
     again.manager.create(TP, TOPIC_ID, log_config())
     return again
 
@@ -375,9 +372,9 @@ def test_a_copy_in_which_the_log_went_on_is_the_log(tmp_path: Path) -> None:
     both = TwoDirectories(tmp_path)
     both.append(40)
     both.move()
-    both.kept.offload.run_work()
+    both.offload.run_work()
     while both.manager.log(TP).directory == str(both.here / "t-0"):
-        both.kept.offload.run_work()
+        both.offload.run_work()
     both.append(7)
     expected = both.read()
     assert both.names() == (["t-0"], ["future"])
@@ -393,7 +390,7 @@ def test_a_longer_copy_with_a_hole_is_not_the_log(tmp_path: Path) -> None:
     both.append(40)
     both.move()
     while both.manager.log(TP).directory == str(both.here / "t-0"):
-        both.kept.offload.run_work()
+        both.offload.run_work()
     expected = both.read()
     both.append(20)
     at_the_switch = max(int(name[:-4]) for name in os.listdir(both.here / "t-0") if name.endswith(".log"))
@@ -410,7 +407,7 @@ def test_a_log_that_is_almost_there_may_be_asked_back(tmp_path: Path) -> None:
     expected = both.read()
     both.move()
     while both.names() == (["t-0"], ["future"]):
-        work, done = both.kept.offload.work.popleft()
+        work, done = both.offload.work.popleft()
         work()
         if both.names() == (["t-0"], ["future"]):
             done(None)
@@ -428,7 +425,7 @@ def test_a_whole_copy_that_is_alone_is_the_log(tmp_path: Path) -> None:
     expected = both.read()
     both.move()
     while both.names() != (["delete"], ["future"]):
-        work, done = both.kept.offload.work.popleft()
+        work, done = both.offload.work.popleft()
         work()
         if both.names() != (["delete"], ["future"]):
             done(None)

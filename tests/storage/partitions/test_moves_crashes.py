@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from random import Random
 
 import pytest
@@ -13,11 +14,10 @@ from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage import crashes
-from tests.storage.crashes import CONFIGS, Workload, check, open_manager
+from tests.storage.crashes import CONFIGS, Workload, at_sampled_cuts, check, open_manager, run_until_cut
 from tests.storage.harness import ManualOffload
 
 STEPS = 60
-CUTS = 25
 DIRECTORIES = ("/data", "/more")
 
 
@@ -39,45 +39,32 @@ class Moving(Workload):
         super()._step(step)
 
 
-def count_calls(seed: int) -> int:
-    clock = ManualClock(START_WALL_MS)
-    faults = Faults(Random(seed))
-    Moving(FaultyFileSystem(MemoryFileSystem(clock), faults), clock, seed).run(STEPS)
-    return faults.calls
-
-
-def crash(seed: int, cut_at: int, *, is_power_cut: bool) -> None:
-    """Run, crash at a call, start again and go on with what was begun, crash again, and check what is there then."""
+def crash(seed: int, steps: int, cut_at: int, *, is_power_cut: bool) -> None:
+    """Run, crash at a call, restart and resume the moves, crash again, and check the logs."""
     clock = ManualClock(START_WALL_MS)
     dice = Random(seed * 1_000_003 + cut_at)
     memory = MemoryFileSystem(clock)
-    workload: Moving | None = None
-    try:
-        workload = Moving(FaultyFileSystem(memory, Faults(dice, cut_at)), clock, seed)
-        workload.run(STEPS)
-    except PowerCut:
-        pass
+    acknowledged = run_until_cut(FaultyFileSystem(memory, Faults(dice, cut_at)), clock, seed, steps, Moving)
     left = memory.cut_power(dice) if is_power_cut else memory.kill()
     faulty = FaultyFileSystem(left, Faults(dice, dice.randrange(120)))
     try:
         offload = ManualOffload()
         manager = open_manager(faulty, clock, offload)
-        go_on(manager, clock, offload)
+        resume_moves(manager, clock, offload)
     except PowerCut:
         pass
     left = left.cut_power(dice) if is_power_cut else left.kill()
     offload = ManualOffload()
     manager = open_manager(left, clock, offload)
     if dice.random() < 1 / 2:
-        go_on(manager, clock, offload)
+        resume_moves(manager, clock, offload)
         names = [name for path in DIRECTORIES for name in left.list(path) if name.endswith("-future")]
-        assert not names, "what was begun is ended"
-    if workload is not None:
-        for partition, told in workload.acknowledged.items():
-            check(manager, partition, told)
+        assert not names, "a move is unfinished"
+    for partition, expected in acknowledged.items():
+        check(manager, partition, expected)
 
 
-def go_on(manager: LogManager, clock: ManualClock, offload: ManualOffload) -> None:
+def resume_moves(manager: LogManager, clock: ManualClock, offload: ManualOffload) -> None:
     timers = Timers()
     manager.start_maintenance(timers, BrokerConfig.from_properties(crashes.PROPERTIES))
     for _ in range(10):
@@ -89,10 +76,4 @@ def go_on(manager: LogManager, clock: ManualClock, offload: ManualOffload) -> No
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize("is_power_cut", [False, True], ids=["killed", "power-cut"])
 def test_moving_logs_survive(seed: int, is_power_cut: bool) -> None:
-    calls = count_calls(seed)
-    for cut_at in sorted(Random(seed).sample(range(calls), CUTS)):
-        try:
-            crash(seed, cut_at, is_power_cut=is_power_cut)
-        except BaseException as error:
-            error.add_note(f"seed {seed}, cut at call {cut_at} of {calls}")
-            raise
+    at_sampled_cuts(partial(crash, is_power_cut=is_power_cut), seed, STEPS, Moving)
