@@ -290,7 +290,8 @@ class Member(Application, RebalanceListener):
     @property
     def may_be_removed(self):
         """Whether the application or a fault has given the group a reason, since the member last lost partitions."""
-        is_overdue = not self._is_polling and self.loop.now - self._polled_at > MAX_POLL_SECONDS - MARGIN_SECONDS
+        busy_seconds = self._busy_seconds + self.loop.now - self._polled_at
+        is_overdue = not self._is_polling and busy_seconds > MAX_POLL_SECONDS - MARGIN_SECONDS
         return is_overdue or self.late_at >= self._lost_at or self.stage.was_disturbed(self._lost_at)
 
     def _observe(self, partition, records):
