@@ -1,6 +1,7 @@
 """The request log, and the API versions of older Kafka releases."""
 
 import pytest
+from confluent_kafka.admin import AdminClient
 from kafka.protocol.broker_version_data import BROKER_API_VERSIONS
 
 from ottla.client import ProducerSettings, sync
@@ -54,3 +55,14 @@ def test_clients_negotiate_the_oldest_release_before_they_log_in(ottla_broker, n
         producer.send("t", b"x")
     assert new_consumer().poll(60).value() == b"x"
     assert {("Produce", 7), ("Fetch", 10)} <= {(one.api, one.version) for one in ottla_broker.requests()}
+
+
+@pytest.mark.ottla({"ottla.auto.create.topics.delay.ms": 600_000})
+def test_an_auto_created_topic_stays_unknown_for_the_delay(ottla_broker):
+    admin = AdminClient(ottla_broker.client_config())
+    ottla_broker.create_topic("explicit")
+    for _ in range(2):  # the second request does not extend the delay
+        assert admin.list_topics("new").topics["new"].error.name() == "UNKNOWN_TOPIC_OR_PART"
+        assert list(admin.list_topics().topics) == ["explicit"]
+        ottla_broker.advance(301)
+    assert list(admin.list_topics("new").topics["new"].partitions) == [0]

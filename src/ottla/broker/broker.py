@@ -16,6 +16,7 @@ from ottla.broker.expected_retries import ExpectedRetries
 from ottla.broker.fetch.fetch_sessions import MAX_SESSION_ID, FetchSessions
 from ottla.broker.fetch.reader import FetchReader
 from ottla.broker.leadership import Leadership, SoleLeadership
+from ottla.broker.metadata.auto_create import HiddenTopics
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.image import MetadataView, TopicImage
 from ottla.broker.metadata.topic_names import check_not_internal
@@ -112,6 +113,7 @@ class Broker:
         self.authorizer: Authorizer | None = None
         if self.config.text("authorizer.class.name"):
             self.authorizer = Authorizer(metadata.view.access_rules, self.config)
+        self.hidden_topics = HiddenTopics(clock, self.config)
         self._log = log
         self._directories = directories
         self._expected_retries = ExpectedRetries()

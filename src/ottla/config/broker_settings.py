@@ -829,6 +829,9 @@ OTTLA_SETTINGS: Final = table(
             doc="Principals that bypass ACLs, separated by semicolons: `User:admin;User:ops`."),
     Setting("ottla.authentication.timeout.ms", INT, 10_000, at_least(1), LOW, READ_ONLY,
             doc="Milliseconds allowed for a TLS handshake, and again for a SASL exchange."),
+    Setting("ottla.auto.create.topics.delay.ms", INT, 0, at_least(0), LOW, READ_ONLY,
+            doc="How long Metadata still reports an auto-created topic as unknown, as Kafka does for some "
+                "milliseconds. With 0, only the request that creates it gets that response."),
     Setting("ottla.cluster.cache.bytes", LONG, 1_073_741_824, at_least(134_217_728), LOW, READ_ONLY,
             doc="Disk space for old data that a cluster broker has read from the store."),
     Setting("ottla.cluster.database", PASSWORD, None, None, HIGH, READ_ONLY,

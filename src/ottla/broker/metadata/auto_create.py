@@ -2,12 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from ottla.broker.metadata.create_topics import NewTopic
+from ottla.clock import Clock
 from ottla.config.broker_config import BrokerConfig
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
+
+
+class HiddenTopics:
+    """The topics that Metadata does not report yet, which imitates Kafka's asynchronous auto-creation."""
+
+    def __init__(self, clock: Clock, config: BrokerConfig) -> None:
+        self._clock = clock
+        self._seconds = config.integer("ottla.auto.create.topics.delay.ms") / 1000
+        self._deadlines: dict[str, float] = {}
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._deadlines and self._clock.monotonic() < self._deadlines[name]
+
+    def add(self, names: Iterable[str]) -> None:
+        """Hide topics that are about to be created."""
+        if self._seconds:
+            now = self._clock.monotonic()
+            current = {name: deadline for name, deadline in self._deadlines.items() if now < deadline}
+            self._deadlines = dict.fromkeys(names, now + self._seconds) | current
 
 
 def topic_to_create(name: str, config: BrokerConfig) -> NewTopic:

@@ -68,6 +68,7 @@ def handle(request: MetadataRequest, context: RequestContext) -> Steps[MetadataR
         creates = request.allow_auto_topic_creation and broker.config.auto_create_topics_enable
         response.topics = yield from _encode(_by_name(names, context, missing, creates=creates), request, context)
         if missing and creates:
+            broker.hidden_topics.add(missing)
             change = broker.metadata.auto_create_topics_in_steps(name for name in missing if name != METADATA_TOPIC)
             yield from audit.audited(context, change, audit.created_topics)
     if request.include_cluster_authorized_operations:
@@ -119,7 +120,8 @@ def _operations(topic: Found, context: RequestContext) -> int:
 
 
 def _all_visible(context: RequestContext) -> Iterable[TopicImage]:
-    topics = list(context.broker.image.topics())
+    hidden = context.broker.hidden_topics
+    topics = [topic for topic in context.broker.image.topics() if topic.name not in hidden]
     if context.authorizer is None:
         return topics
     return (topic for topic in topics if context.allows(Operation.DESCRIBE, Resource.TOPIC, topic.name, log=False))
@@ -148,10 +150,11 @@ def _by_name(names: Iterable[str], context: RequestContext, missing: list[str], 
         may_describe = context.allows(Operation.DESCRIBE, Resource.TOPIC, name)
         if not may_describe or (found is None and creates and not _may_create(name, context)):
             yield MetadataResponseTopic(error_code=TopicAuthorizationFailed.code, name=name)
-        elif found is not None:
+        elif found is not None and name not in context.broker.hidden_topics:
             yield found
         elif is_legal_topic_name(name):
-            missing.append(name)
+            if found is None:
+                missing.append(name)
             is_internal = name in INTERNAL_TOPICS
             code = UnknownTopicOrPartition.code
             yield MetadataResponseTopic(error_code=code, name=name, is_internal=is_internal)
