@@ -84,5 +84,6 @@ def test_the_manual(run_pytest):
     pages = [ROOT / "README.md", ROOT / "docs/testing.md", *(ROOT / "docs/testing" / name for name in tasks)]
     blocks = [block for page in pages for block in left_to(page, "tests/testing/test_plugin.py::test_the_manual")]
     source = "\n".join(block.text for block in blocks if block.language == "python")
-    output = run_pytest(source, ini=next(block.text for block in blocks if block.language == "ini"))
+    ini = "\n".join(block.text.removeprefix("[pytest]") for block in blocks if block.language == "ini")
+    output = run_pytest(source, ini=f"[pytest]{ini}")
     assert f"\n{source.count('def test_')} passed" in output, output

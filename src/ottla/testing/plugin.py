@@ -1,12 +1,15 @@
-"""The pytest plugin. Every pytest run loads it, so it imports the broker only when a fixture is used."""
+"""The pytest plugin. Every pytest run loads it, so it imports the broker only for a fixture or `ottla_env`."""
 
 from __future__ import annotations
 
+import atexit
+import os
 import re
 import sys
+import warnings
 from collections.abc import Generator, Iterator, Mapping
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pytest
 
@@ -21,8 +24,18 @@ _MARKER = "ottla(settings, secure=False, brokers=1, kafka_version=None, max_vers
 _OPTIONS = ("settings", "secure", "brokers", "kafka_version", "max_versions")
 _BROKERS: pytest.StashKey[list[EmbeddedBroker]] = pytest.StashKey()
 _PYFAKEFS_FIXTURES = ("fs", "fs_class", "fs_module", "fs_session")
-_INI_OPTIONS = ("ottla_settings", "ottla_secure", "ottla_brokers", "ottla_kafka_version")
+_INI_OPTIONS = ("ottla_settings", "ottla_secure", "ottla_brokers", "ottla_kafka_version", "ottla_topics", "ottla_env")
 _UNKNOWN_INI_OPTIONS: pytest.StashKey[list[str]] = pytest.StashKey()
+
+
+class _Exported(NamedTuple):
+    """The session's broker, if `ottla_env` has started it, and the variables that describe it."""
+
+    broker: EmbeddedBroker
+    variables: dict[str, str]
+
+
+_EXPORTED: pytest.StashKey[_Exported] = pytest.StashKey()
 
 
 class _UnknownIniOptions:
@@ -42,15 +55,65 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     number: Any = "int" if pytest.version_tuple[:1] >= (9,) else "string"  # pytest 9 checks the types of TOML values
     parser.addini("ottla_brokers", "The number of nodes of Ottla's test brokers.", type=number, default="1")
     parser.addini("ottla_kafka_version", "The Kafka release whose API versions Ottla's test brokers offer.")
+    parser.addini("ottla_topics", "Topics of Ottla's test brokers, one NAME[:PARTITIONS] per line.", type="linelist")
+    parser.addini(
+        "ottla_env",
+        "Start ottla_session_broker before collection and export variables, one NAME=VALUE per line. "
+        "A value may contain {address}, {host}, {port} and {registry_url}.",
+        type="linelist",
+    )
+
+
+@pytest.hookimpl(tryfirst=True)  # pytest-django imports the settings in this hook
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    _export_broker(early_config)
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    _export_broker(config)  # if a conftest.py has loaded this plugin
     config.addinivalue_line("markers", f"{_MARKER}: configure the ottla_broker fixture.")
     config.pluginmanager.register(_UnknownIniOptions(config.stash.setdefault(_UNKNOWN_INI_OPTIONS, [])))
 
 
+def _export_broker(config: pytest.Config) -> None:
+    """Each xdist worker starts its own, and replaces the variables that it inherited."""
+    try:
+        lines = config.getini("ottla_env")
+    except TypeError as error:
+        raise pytest.UsageError(str(error)) from None
+    if not lines or _EXPORTED in config.stash:
+        return
+    from ottla.testing.environment import fill_templates, parse_templates
+
+    try:
+        templates = parse_templates(lines)
+    except ValueError as error:
+        raise pytest.UsageError(f"ottla_env: {error}") from None
+    try:
+        broker = _new_broker(config, []).start()
+        atexit.register(broker.close)  # after the exit handlers that flush the suite's global clients
+        variables = fill_templates(templates, broker)
+    except (Exception, pytest.fail.Exception) as error:
+        raise pytest.UsageError(f"cannot start the broker for ottla_env: {error}") from None
+    config.stash[_EXPORTED] = _Exported(broker, variables)
+    patch = pytest.MonkeyPatch()
+    config.add_cleanup(patch.undo)
+    for name, value in variables.items():
+        patch.setenv(name, value)
+
+
+def pytest_report_header(config: pytest.Config) -> list[str]:
+    exported = config.stash.get(_EXPORTED, None)
+    return [] if exported is None else [f"ottla: test broker in {', '.join(exported.variables)}"]
+
+
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """pyfakefs unloads the modules that were first imported under it, which would leave two copies of our classes."""
+    if (exported := session.config.stash.get(_EXPORTED, None)) is not None:
+        for name, value in exported.variables.items():
+            if os.environ.get(name) != value:
+                message = f"a plugin or module has changed {name}, which no longer has the value from ottla_env"
+                warnings.warn(pytest.PytestWarning(message), stacklevel=1)
+    # pyfakefs unloads the modules that were first imported under it, which would leave two copies of our classes.
     fixtures = {name for item in session.items for name in getattr(item, "fixturenames", ())}
     if fixtures.intersection(__all__) and fixtures.intersection(_PYFAKEFS_FIXTURES):
         for module in ("testing.embedded", "client.sync", "client.properties"):
@@ -75,8 +138,11 @@ def ottla_session_broker(request: pytest.FixtureRequest) -> Iterator[EmbeddedBro
     """One broker for the session or xdist worker, configured by the ini file. It keeps its state until `reset()`.
 
     Yields:
-        The running broker.
+        The running broker, which is the one that `ottla_env` exports.
     """
+    if _EXPORTED in request.config.stash:
+        yield request.config.stash[_EXPORTED].broker
+        return
     with _new_broker(request.config, []) as broker:
         yield broker
 
@@ -99,10 +165,12 @@ def _read_ini(config: pytest.Config) -> tuple[dict[str, object], dict[str, Any]]
     for name in config.stash.get(_UNKNOWN_INI_OPTIONS, []):
         pytest.fail(unknown("ini option", name, _INI_OPTIONS), pytrace=False)
     settings: dict[str, object] = {}
-    if lines := config.getini("ottla_settings"):
+    lines, topics = config.getini("ottla_settings"), config.getini("ottla_topics")
+    if lines or topics:
         from ottla.config.broker_config import parse_overrides
+        from ottla.config.declared_topics import with_declared_topics
 
-        settings.update(parse_overrides(lines))
+        settings.update(with_declared_topics(parse_overrides(lines), topics))
     brokers = str(config.getini("ottla_brokers"))
     if not brokers.isdecimal():
         pytest.fail(f"ottla_brokers is {brokers!r}; expected a number", pytrace=False)
@@ -131,7 +199,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         for marker in item.iter_markers():
             if marker.name in (*__all__, *_INI_OPTIONS) and not _is_registered(item.config, marker.name):
                 pytest.fail(f"unknown marker {marker.name!r}; did you mean {_MARKER}?", pytrace=False)
-    if "ottla_session_broker" in fixtures and "ottla_broker" not in fixtures and item.get_closest_marker("ottla"):
+    is_shared = "ottla_session_broker" in fixtures or _EXPORTED in item.config.stash
+    if is_shared and "ottla_broker" not in fixtures and item.get_closest_marker("ottla"):
         pytest.fail("a marker cannot configure the shared ottla_session_broker; use the ini file", pytrace=False)
 
 
@@ -147,5 +216,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
         from ottla.testing.embedded import EmbeddedBroker
 
         values = [*item.stash.get(_BROKERS, []), *getattr(item, "funcargs", {}).values()]
+        if _EXPORTED in item.config.stash:
+            values.append(item.config.stash[_EXPORTED].broker)
         for broker in dict.fromkeys(value for value in values if issubclass(type(value), EmbeddedBroker)):
             report.sections.append(("Ottla broker", broker.report()))

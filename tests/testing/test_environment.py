@@ -1,0 +1,119 @@
+"""`ottla_env` serves suites that read the broker's address at import."""
+
+import pytest
+
+from ottla.testing.environment import parse_templates
+
+INI = """
+[pytest]
+ottla_env =
+    BROKERS
+    HOST = {host}
+    URL=kafka://{host}:{port}/
+    CONFIG={"bootstrap.servers": "{address}"}
+ottla_topics =
+    orders:3
+    prices:1:1:compact
+"""
+CONFTEST = """
+import atexit, json, os, socket
+from confluent_kafka import Producer
+
+ADDRESS = os.environ["BROKERS"]
+PRODUCER = Producer(json.loads(os.environ["CONFIG"]) | {"retry.backoff.ms": 5, "reconnect.backoff.ms": 5})
+
+@atexit.register
+def at_exit():
+    socket.create_connection(ADDRESS.split(":")).close()
+    print("reachable at exit")
+"""
+SUITE = """
+import os, pytest
+from conftest import ADDRESS, PRODUCER
+
+URL = os.environ["URL"]
+
+@pytest.mark.parametrize("attempt", range(4))
+def test_faults_and_resets(ottla_session_broker, attempt):
+    broker = ottla_session_broker
+    broker.reset()
+    assert (ADDRESS, URL, broker.topics()) == (broker.address, f"kafka://{broker.address}/", ["orders", "prices"])
+    fault = broker.faults.error("Produce", "NOT_ENOUGH_REPLICAS", times=1)
+    PRODUCER.produce("orders", b"x", partition=2)
+    assert PRODUCER.flush(60) == 0
+    assert (fault.hits, len(broker.records("orders"))) == (1, 1)
+
+def test_a_broker_of_its_own(ottla_broker):
+    assert ottla_broker.address != ADDRESS and ottla_broker.topics() == ["orders", "prices"]
+
+def test_report():
+    assert False
+
+@pytest.mark.ottla(secure=True)
+def test_marker(): ...
+"""
+
+
+@pytest.mark.parametrize("arguments", [(), ("-pxdist", "-n2")], ids=["alone", "xdist"])
+def test_the_broker_runs_from_import_to_exit(run_pytest, tmp_path, arguments):
+    (tmp_path / "conftest.py").write_text(CONFTEST)
+    output = run_pytest(SUITE, "--tb=short", *arguments, ini=INI)
+    for expected in (
+        "1 failed, 5 passed, 1 error",
+        "prices: offsets",
+        "cannot configure the shared",
+        "reachable at exit",
+    ):
+        assert expected in output, output
+
+
+def test_a_secure_broker_and_its_registry_are_exported(run_pytest):
+    ini = """
+[pytest]
+ottla_secure = true
+ottla_brokers = 2
+ottla_env =
+    NODE={host}:{port}
+    LOGIN={username}:{password}
+    CA={ca_file}
+    REGISTRY={registry_url}
+    OVERWRITTEN
+"""
+    source = """
+import os
+SEEN = dict(os.environ)
+os.environ["OVERWRITTEN"] = "elsewhere"
+
+def test_it(ottla_session_broker):
+    broker = ottla_session_broker
+    assert (SEEN["NODE"], SEEN["CA"]) == (broker.nodes[1], broker.client_config()["ssl.ca.location"])
+    assert broker.registry_config() == {"url": SEEN["REGISTRY"], "basic.auth.user.info": SEEN["LOGIN"]}
+"""
+    output = run_pytest(source, ini=ini)
+    assert "1 passed" in output and "has changed OVERWRITTEN" in output, output
+
+
+def test_a_broker_that_cannot_start_is_a_usage_error(run_pytest):
+    output = run_pytest("", ini="[pytest]\nottla_env = BROKERS\nottla_topics = orders:many")
+    assert output.startswith("ERROR: cannot start the broker for ottla_env") and "'orders:many'" in output, output
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("A={adress}", "did you mean 'address'"),
+        ("A=address", "malformed placeholder"),
+        ("A=$address", "malformed placeholder"),
+        ("A=${host}", "malformed placeholder"),
+        ("A={{port}}", "malformed placeholder"),
+        ("A={host}:{port", "malformed placeholder"),
+        ("A={host} B={port}", "one variable per line"),
+        ('A="{address}"', "without quotes"),
+        ("A, B", "not a variable name"),
+        ("A: {address}", "not a variable name"),
+        ("FIRST", "appears twice"),
+    ],
+)
+def test_a_mistake_in_a_line_is_refused(line, message):
+    with pytest.raises(ValueError, match=message):
+        parse_templates(["FIRST", line])
