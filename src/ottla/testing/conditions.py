@@ -11,8 +11,9 @@ from ottla.client.consumer.records import ConsumerRecord
 from ottla.errors import GroupIdNotFound, UnknownTopicOrPartition
 from ottla.testing.coordinators import describe_lag, get_group, lag, members_of
 from ottla.testing.host import BrokerHost
+from ottla.testing.positions import Positions
 from ottla.testing.topics import describe_topic, read_topic
-from ottla.testing.waiting import NotYet
+from ottla.testing.waiting import NoPositions, NotYet
 
 T = TypeVar("T")
 
@@ -35,11 +36,15 @@ def has_records(broker: Broker, topic: str, count: int, partition: int | None) -
     return records
 
 
-def is_stable(broker: Broker, group_id: str, count: int | None) -> list[str]:
+def is_stable(positions: Positions, group_id: str, count: int | None, is_patient: bool, broker: Broker) -> list[str]:
     group = get_group(broker, group_id)
     members = members_of(group)
     if group.state_name != ("Empty" if count == 0 else "Stable") or count not in (None, len(members)):
         raise NotYet(f"state {group.state_name} with {len(members)} member(s): {sorted(members.values())}")
+    if members and positions.missing(broker, group):
+        if is_patient:
+            raise NoPositions("members without positions")
+        positions.mark(broker, group)
     return sorted(members)
 
 

@@ -10,6 +10,7 @@ from ottla.broker.broker import Broker
 from ottla.broker.groups.classic.requests import LeavingMember
 from ottla.broker.groups.group import Group, GroupType
 from ottla.broker.groups.share.group import ShareGroup
+from ottla.broker.partition import Partition
 from ottla.broker.runtime.share_state import ShareKey, ShareState
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise
@@ -60,15 +61,21 @@ def lag(broker: Broker, group_id: str, topic: str | None = None) -> dict[TopicPa
 
 def _share_lag(broker: Broker, group: ShareGroup, topic: str | None) -> dict[TopicPartition, int]:
     known = {*group.subscribed_topics(), *map(broker.topic_name, group.partitions.topic_ids)}
-    shards, lags = broker.coordinators.share_state.shards, {}
+    lags = {}
     for name in [name for name in user_topics(broker) if name in known] if topic is None else [topic]:
-        for number, partition in enumerate(get_partitions(broker, name)):
-            key = ShareKey(group.group_id, partition.topic_id, number)
-            state = (shards.partition_count and shards.for_key(key.coordinator_key).find(key)) or ShareState()
+        for partition in get_partitions(broker, name):
+            state = share_state(broker, group, partition)
             finished = [range(first, last + 1) for first, last, status, _ in state.runs if status in FINISHED]
             records = read_partition(partition, max(0, state.start_offset), IsolationLevel.READ_COMMITTED)
             lags[partition.topic_partition] = sum(all(one.offset not in run for run in finished) for one in records)
     return lags
+
+
+def share_state(broker: Broker, group: ShareGroup, partition: Partition) -> ShareState:
+    """Return a share group's stored state of a partition. Its start offset is negative until a member has fetched."""
+    shards = broker.coordinators.share_state.shards
+    key = ShareKey(group.group_id, partition.topic_id, partition.topic_partition.partition)
+    return (shards.partition_count and shards.for_key(key.coordinator_key).find(key)) or ShareState()
 
 
 def describe_group(broker: Broker, group: Group) -> str:

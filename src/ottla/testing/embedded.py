@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Self, cast
 from ottla.client.arguments import HeadersLike
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.validation import checked_arguments
+from ottla.clock import real_monotonic
 from ottla.config.values import ConfigError
 from ottla.model import TopicPartition
 from ottla.testing.arguments import (
@@ -31,12 +32,14 @@ from ottla.testing.process.parent import ProcessEnded, RemoteBroker
 from ottla.testing.process.surroundings import Surroundings
 from ottla.testing.received import ReceivedRequest
 from ottla.testing.snapshot import Snapshot
-from ottla.testing.waiting import Wait
+from ottla.testing.waiting import NoPositions, Wait
 
 if TYPE_CHECKING:
     from ottla.testing.service import BrokerService
 
 TIMEOUT_SECONDS: Final = 10.0
+POSITION_SECONDS: Final = 2.0
+"""How long a stable group may take to find its positions. A member that does not poll never does."""
 
 _PASSWORD: Final = urandom(16).hex()
 """One per process, because a snapshot carries its SCRAM users to other brokers."""
@@ -526,7 +529,10 @@ class EmbeddedBroker:
     def wait_for_stable_group(
         self, group: str, members: NonNegativeInt | None = None, *, timeout: Seconds = TIMEOUT_SECONDS
     ) -> list[str]:
-        """Wait until a group has finished rebalancing.
+        """Wait until a group has finished rebalancing and will receive the next record.
+
+        Members get two seconds to find their positions. One that takes longer, perhaps because it does not poll yet,
+        is later given the offset that is the latest now.
 
         Args:
             group: The group id.
@@ -600,7 +606,17 @@ class EmbeddedBroker:
 
     def _group_wait(self, group: str, members: int | None, timeout: float) -> Wait[list[str]]:
         expected = f"group {group!r} to be stable" + ("" if members is None else f" with {members} member(s)")
-        return Wait(expected, partial(self._service.check_stable, group, members), timeout)
+        patience_ends = real_monotonic() + timeout
+
+        def check() -> list[str]:
+            nonlocal patience_ends
+            try:
+                return self._service.check_stable(group, members, real_monotonic() < patience_ends)
+            except NoPositions:
+                patience_ends = min(patience_ends, real_monotonic() + POSITION_SECONDS)
+                raise
+
+        return Wait(expected, check, timeout)
 
     def _lag_wait(self, group: str, topic: str | None, timeout: float) -> Wait[None]:
         return Wait(f"group {group!r} to have no lag", partial(self._service.check_no_lag, group, topic), timeout)

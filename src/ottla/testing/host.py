@@ -25,6 +25,7 @@ from ottla.testing.faults.fault import Fault
 from ottla.testing.loop_thread import BrokerThread
 from ottla.testing.nodes.topology import Topology
 from ottla.testing.options import Options
+from ottla.testing.positions import Positions
 from ottla.testing.request_log import RequestLog
 from ottla.testing.server import ControlledServer
 from ottla.testing.time_travel import OffsetClock, TimestampShift
@@ -54,6 +55,7 @@ class BrokerHost:
         self.warning_log = WarningLog()
         self.topology = Topology(options.brokers)
         self.request_log = RequestLog(self.topology.node_of)
+        self.positions = Positions()
         self.addresses: dict[int, str] = {}
         self.directory = ""
         self.clock_skew = ClockSkew(read_test_time or self.clock.wall_ms)
@@ -103,6 +105,7 @@ class BrokerHost:
         server.admission.attach(self.error_log, first=True, fast_path=False)
         if self._serves_test:
             server.admission.attach(self.clock_skew)
+            server.admission.attach(self.positions, first=True)
             server.admission.attach(self.request_log, first=True)
         for interceptor in self._interceptors:
             server.admission.attach(interceptor)
@@ -143,6 +146,7 @@ class BrokerHost:
         """Give up the ports of a stopped server."""
         self._reserved_ports.close()
         self._listeners = []
+        self.positions.clear()
         self.topology.ports.clear()
         self.topology.reset()
 
@@ -152,6 +156,7 @@ class BrokerHost:
         self.clock_skew.skews_ms = dict(skews_ms)
         self.error_log.clear()
         self.request_log.clear()
+        self.positions.clear()
         self.warning_log.lines.clear()
         self.topology.reset()
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, Final
@@ -183,8 +184,9 @@ class BrokerService:
     def check_records(self, topic: str, count: int, partition: int | None) -> list[ConsumerRecord]:
         return conditions.check(self._host, lambda broker: conditions.has_records(broker, topic, count, partition))
 
-    def check_stable(self, group: str, members: int | None) -> list[str]:
-        return conditions.check(self._host, lambda broker: conditions.is_stable(broker, group, members))
+    def check_stable(self, group: str, members: int | None, is_patient: bool) -> list[str]:
+        is_stable = partial(conditions.is_stable, self._host.positions, group, members, is_patient)
+        return conditions.check(self._host, is_stable)
 
     def check_no_lag(self, group: str, topic: str | None) -> None:
         conditions.check(self._host, lambda broker: conditions.has_no_lag(broker, group, topic))

@@ -28,6 +28,10 @@ class NotYet(Exception):
     """A condition does not hold. The message describes the current state."""
 
 
+class NoPositions(NotYet):
+    """A group is stable, but some of its members do not know where to start."""
+
+
 class Wait(Generic[T]):
     """One wait for `check` to stop raising `NotYet`. Its timeout is in real time, and it continues across restarts."""
 

@@ -1,0 +1,213 @@
+"""Follows how members find their positions, so that none misses a record produced after `wait_for_stable_group`.
+
+A member that is assigned a partition sends OffsetFetch and, without a usable committed offset, ListOffsets. Only the
+first names the group, so the two are related by client id.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import NamedTuple
+
+from ottla.broker.broker import Broker
+from ottla.broker.groups.classic.group import ClassicGroup
+from ottla.broker.groups.consumer.classic_codec import decode_assignment, decode_subscription, owned_partitions
+from ottla.broker.groups.consumer.group import ConsumerGroup
+from ottla.broker.groups.group import Group
+from ottla.broker.groups.group_topics import GroupTopics
+from ottla.broker.groups.share.group import ShareGroup
+from ottla.dialects.kafka.admission import Exchange, Interceptor
+from ottla.dialects.kafka.responses import RequestContext
+from ottla.engine import LogOffsets
+from ottla.model import LATEST_TIMESTAMP, TopicPartition
+from ottla.protocol.messages.fetch import FetchRequest
+from ottla.protocol.messages.list_offsets import ListOffsetsRequest, ListOffsetsResponse
+from ottla.protocol.messages.offset_fetch import OffsetFetchRequest
+from ottla.protocol.primitives import DecodeError
+from ottla.protocol.schema import Message
+from ottla.testing.coordinators import share_state
+from ottla.testing.faults.groups import part_for_group, request_groups
+from ottla.testing.faults.targets import request_targets
+from ottla.testing.topics import get_partitions, user_topics
+
+
+class _Committed(Enum):
+    NOTHING = auto()
+    USABLE = auto()
+    OUT_OF_RANGE = auto()
+
+
+class _Tenure(NamedTuple):
+    """A member's ownership of a partition, from the epoch or generation in which it was assigned."""
+
+    member_id: str
+    client_id: str
+    epoch: int
+    is_retained: bool = False
+    """Whether a classic member kept the partition, and so its position, through the last rebalance."""
+
+    def continues(self, earlier: _Tenure) -> bool:
+        return self.member_id == earlier.member_id and (self.is_retained or self.epoch == earlier.epoch)
+
+
+@dataclass(slots=True)
+class _Lookup:
+    """A member has requested its committed offset."""
+
+    tenure: _Tenure
+    is_complete: bool
+    connections: set[RequestContext] = field(default_factory=set)
+    """Those on which its client id has since listed an offset."""
+
+
+class _Mark(NamedTuple):
+    """The end of a partition when a wait returned, for the members of that time."""
+
+    offsets: LogOffsets
+    member_ids: frozenset[str]
+
+
+class Positions(Interceptor):
+    """Must be attached before the faults, so that it sees responses as the client does."""
+
+    def __init__(self) -> None:
+        self._lookups: dict[TopicPartition, dict[str, _Lookup]] = {}
+        self._marks: dict[TopicPartition, dict[str, _Mark]] = {}
+        """Both are by partition and group id."""
+
+    def clear(self) -> None:
+        self._lookups.clear()
+        self._marks.clear()
+
+    def missing(self, broker: Broker, group: Group) -> list[TopicPartition]:
+        """Return the subscribed partitions on which a stable group could still miss a new record."""
+        if isinstance(group, ShareGroup):
+            topics = group.subscribed_topics().intersection(user_topics(broker))
+            partitions = [one for name in topics for one in get_partitions(broker, name)]
+            return [one.topic_partition for one in partitions if share_state(broker, group, one).start_offset < 0]
+        if not isinstance(group, ClassicGroup | ConsumerGroup):
+            return []
+        tenures = _tenures(broker, group)
+        return [
+            one.topic_partition
+            for name in filter(group.is_subscribed_to, user_topics(broker))
+            for one in get_partitions(broker, name)
+            if not self._is_settled(group, one.topic_partition, tenures.get(one.topic_partition))
+        ]
+
+    def mark(self, broker: Broker, group: Group) -> None:
+        """Have members without a position find the present ends of their partitions as the latest offsets."""
+        for partition in self.missing(broker, group):
+            mark = _Mark(broker.partition(*partition).offsets(), frozenset(group.members))
+            self._marks.setdefault(partition, {})[group.group_id] = mark
+
+    def _is_settled(self, group: Group, partition: TopicPartition, tenure: _Tenure | None) -> bool:
+        lookup = self._lookups.get(partition, {}).get(group.group_id)
+        if tenure is not None and lookup is not None and lookup.is_complete and tenure.continues(lookup.tenure):
+            return True
+        owners = group.members if tenure is None else [tenure.member_id]  # the group may not know a new topic yet
+        return all(self._mark_of(group.group_id, partition, member_id) for member_id in owners)
+
+    def _mark_of(self, group_id: str, partition: TopicPartition, member_id: str) -> _Mark | None:
+        mark = self._marks.get(partition, {}).get(group_id)
+        return mark if mark is not None and member_id in mark.member_ids else None
+
+    # -- requests --
+
+    def on_request(self, exchange: Exchange) -> None:
+        request, broker = exchange.request, exchange.context.broker
+        if isinstance(request, OffsetFetchRequest):
+            for group in broker.groups.groups():
+                if group.group_id in request_groups(request):
+                    self._on_offset_fetch(exchange, part_for_group(request, group.group_id), group)
+        elif isinstance(request, FetchRequest) and any(self._marks.values()):
+            for partition in self._marks.keys() & request_targets(request, broker):
+                self._on_fetch(exchange, partition)
+
+    def _on_offset_fetch(self, exchange: Exchange, request: Message, group: Group) -> None:
+        broker = exchange.context.broker
+        tenures = _tenures(broker, group)
+        for partition in tenures.keys() & request_targets(request, broker):
+            lookups, tenure = self._lookups.setdefault(partition, {}), tenures[partition]
+            known = lookups.get(group.group_id)
+            if _is_from(exchange, tenure) and (known is None or not tenure.continues(known.tenure)):
+                is_complete = _committed(broker, group.group_id, partition) is _Committed.USABLE
+                lookups[group.group_id] = _Lookup(tenure, is_complete)
+
+    def _on_fetch(self, exchange: Exchange, partition: TopicPartition) -> None:
+        """A member that fetches has a position, perhaps from a seek. Its later ListOffsets must get the true end."""
+        broker = exchange.context.broker
+        if not self._marks[partition]:
+            return
+        tenures = {group.group_id: _tenures(broker, group).get(partition) for group in broker.groups.groups()}
+        candidates = [(group_id, one) for group_id, one in tenures.items() if one and _is_from(exchange, one)]
+        if len(candidates) == 1 and _committed(broker, candidates[0][0], partition) is not _Committed.OUT_OF_RANGE:
+            self._complete(partition, *candidates[0])
+
+    def _complete(self, partition: TopicPartition, group_id: str, tenure: _Tenure) -> None:
+        self._lookups.setdefault(partition, {})[group_id] = _Lookup(tenure, is_complete=True)
+        self._marks.get(partition, {}).pop(group_id, None)
+
+    def on_response(self, exchange: Exchange, response: Message | None) -> None:
+        request = exchange.request
+        if not isinstance(request, ListOffsetsRequest) or not isinstance(response, ListOffsetsResponse):
+            return
+        timestamps = {(t.name, one.partition_index): one.timestamp for t in request.topics for one in t.partitions}
+        for topic in response.topics:
+            for result in topic.partitions:
+                if result.error_code or exchange.drops_response:
+                    continue
+                partition = TopicPartition(topic.name, result.partition_index)
+                for offsets, _ in self._on_offset_listed(exchange, partition):
+                    if timestamps.get(partition) == LATEST_TIMESTAMP:
+                        end = offsets.last_stable_offset if request.isolation_level else offsets.high_watermark
+                        result.offset = min(result.offset, end)
+
+    def _on_offset_listed(self, exchange: Exchange, partition: TopicPartition) -> list[_Mark]:
+        """Return the marks that apply. Groups that share a client id are complete only once all can have listed."""
+        broker, waiting = exchange.context.broker, {}
+        for group_id, lookup in self._lookups.get(partition, {}).items():
+            if not lookup.is_complete and _is_from(exchange, lookup.tenure):
+                tenure = _tenures(broker, broker.groups.find(group_id)).get(partition)
+                if tenure is not None and tenure.continues(lookup.tenure):
+                    lookup.connections.add(exchange.context)
+                    waiting[group_id] = lookup
+        marks = [self._mark_of(group_id, partition, lookup.tenure.member_id) for group_id, lookup in waiting.items()]
+        if len(set().union(*(lookup.connections for lookup in waiting.values()))) >= len(waiting):
+            for group_id, lookup in waiting.items():
+                self._complete(partition, group_id, lookup.tenure)
+        return list(filter(None, marks))
+
+
+def _is_from(exchange: Exchange, tenure: _Tenure) -> bool:
+    return (exchange.header.client_id or "") == tenure.client_id
+
+
+def _committed(broker: Broker, group_id: str, partition: TopicPartition) -> _Committed:
+    committed = broker.groups.committed_offsets(group_id).get(partition.topic, {}).get(partition.partition)
+    if committed is None or committed.offset < 0:
+        return _Committed.NOTHING
+    offsets = broker.partition(*partition).offsets()
+    is_usable = offsets.log_start_offset <= committed.offset <= offsets.high_watermark
+    return _Committed.USABLE if is_usable else _Committed.OUT_OF_RANGE
+
+
+def _tenures(broker: Broker, group: Group | None) -> dict[TopicPartition, _Tenure]:
+    """Return the owners of the existing partitions."""
+    topics, by_id = GroupTopics(broker.image), {}
+    if isinstance(group, ConsumerGroup):
+        for member in group.members.values():
+            by_id |= {one: _Tenure(member.member_id, member.client_id, since) for one, since in member.assigned.items()}
+    elif isinstance(group, ClassicGroup) and group.uses_consumer_protocol:
+        for classic in group.members.values():
+            with suppress(DecodeError):  # it has no assignment yet
+                kept = owned_partitions(decode_subscription(classic.metadata(group.protocol_name)), topics)
+                for one in decode_assignment(classic.assignment, topics):
+                    by_id[one] = _Tenure(classic.member_id, classic.client_id, group.generation_id, one in kept)
+    return {
+        TopicPartition(topic.name, number): tenure
+        for (topic_id, number), tenure in by_id.items()
+        if (topic := broker.image.topic_by_id(topic_id)) is not None and 0 <= number < len(topic.partitions)
+    }
