@@ -17,7 +17,7 @@ from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.kraft.snapshots import check_batches
 from ottla.storage.log.index import CorruptIndex, OffsetIndex
-from ottla.storage.log.scan import NO_FOLLOWING, SegmentScanner
+from ottla.storage.log.scan import NO_FOLLOWING, Intact, SegmentScanner
 from ottla.storage.log.segment import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, format_offset, walk_batches
 from ottla.storage.logdir import metadata_progress
 
@@ -68,7 +68,8 @@ class MetadataSegments:
         for base_offset, following in zip(base_offsets, [*base_offsets[1:], 0], strict=False):
             with closing(self._filesystem.open(self.path(base_offset))) as file:
                 scanner = SegmentScanner(file, base_offset, NO_FOLLOWING)
-                position, reached = _consecutive_prefix(scanner, max(base_offset, snapshot_offset))
+                batches = scanner.intact_from(0, base_offset)
+                position, reached = _consecutive_prefix(batches, max(base_offset, snapshot_offset))
                 end_offset = max(end_offset, reached)
                 if position != scanner.size_bytes or following > max(base_offset, end_offset, snapshot_offset):
                     is_last = base_offset == base_offsets[-1]
@@ -180,10 +181,10 @@ def _read_whole_batches(file: File, position: int, size_bytes: int, where: str) 
     return data[:end]
 
 
-def _consecutive_prefix(scanner: SegmentScanner, first_needed: int) -> tuple[int, int]:
+def _consecutive_prefix(batches: Iterator[Intact], first_needed: int) -> tuple[int, int]:
     """Return the position and offset at which a segment's valid batches end or skip offsets; 0 if it has none."""
     position = end_offset = 0
-    for found in scanner.leading_batches():
+    for found in batches:
         if not isinstance(found.batch, RecordBatch) or not continues(found.base_offset, end_offset, first_needed):
             break
         position, end_offset = found.end, found.next_offset

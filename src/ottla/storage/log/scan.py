@@ -87,7 +87,7 @@ def intact_prefix(filesystem: FileSystem, directory: str, base_offset: int, endi
     with closing(filesystem.open(f"{directory}/{format_offset(base_offset)}{LOG_SUFFIX}{ending}")) as file:
         scanner = SegmentScanner(file, base_offset, NO_FOLLOWING)
         size_bytes, end_offset = 0, base_offset
-        for found in scanner.leading_batches():
+        for found in scanner.intact_from(0, base_offset):
             size_bytes, end_offset = found.end, found.next_offset
         return IntactPrefix(size_bytes, end_offset, is_whole=size_bytes == scanner.size_bytes)
 
@@ -136,41 +136,37 @@ class SegmentScanner:
         """Tell a corrupt base offset from a gap that compaction left: the next batch continues the true one."""
         true_end_offset = next_offset + (span.last_offset + 1 - span.base_offset)
         with suppress(KafkaError):
-            after = self._span_at(span.position + span.size_bytes)
+            after = next(walk_batches(self._file, span.position + span.size_bytes, self.size_bytes), None)
             if after is not None and after.base_offset == true_end_offset:
                 self._check_frame(after, next_offset)
                 self.check_content(after)
                 return True
         return False
 
-    def _span_at(self, position: int) -> BatchSpan | None:
-        return next(walk_batches(self._file, position, self.size_bytes), None)
-
     # ---- finding valid batches
 
-    def intact_at(self, position: int, next_offset: int) -> Intact | None:
-        """Return the batch at a position if it passes `check`."""
+    def intact_from(self, position: int, next_offset: int) -> Iterator[Intact]:
+        """Yield the batches from a position on, up to the first that fails `check`."""
         with suppress(KafkaError):
-            if (span := self._span_at(position)) is not None:
-                return Intact(position, position + span.size_bytes, span.base_offset, self.check(span, next_offset))
-        return None
+            for span in walk_batches(self._file, position, self.size_bytes):
+                batch = self.check(span, next_offset)
+                yield Intact(span.position, span.position + span.size_bytes, span.base_offset, batch)
+                next_offset = span.last_offset + 1
 
-    def leading_batches(self) -> Iterator[Intact]:
-        """Yield the batches before the first invalid one."""
-        position, next_offset = 0, self._base_offset
-        while (found := self.intact_at(position, next_offset)) is not None:
-            yield found
-            position, next_offset = found.end, found.next_offset
+    def intact_at(self, position: int, next_offset: int) -> Intact | None:
+        return next(self.intact_from(position, next_offset), None)
 
     def pieces(self, position: int = 0) -> Iterator[Intact | Invalid]:
         """Divide the file into intact batches with increasing offsets, and the ranges between them."""
         next_offset = self._base_offset
         while position < self.size_bytes:
-            piece = self.intact_at(position, next_offset) or self.invalid_at(position, next_offset)
-            if isinstance(piece, Intact):
-                next_offset = piece.next_offset
-            position = piece.end
-            yield piece
+            for found in self.intact_from(position, next_offset):
+                position, next_offset = found.end, found.next_offset
+                yield found
+            if position < self.size_bytes:
+                invalid = self.invalid_at(position, next_offset)
+                position = invalid.end
+                yield invalid
 
     def search(self, position: int, next_offset: int) -> int:
         """Return the position of the first intact batch from `position` on, or else the size of the file."""
