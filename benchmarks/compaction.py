@@ -25,7 +25,7 @@ from benchmarks.processes import Running, running
 from benchmarks.report import describe_machine, format_table
 from benchmarks.systems import ROOT, SYSTEMS, prepare_loadgen
 from benchmarks.target import Target
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from ottla.testing.cluster import running_broker
@@ -48,7 +48,7 @@ async def write_log(directory: Path, megabytes: int, size: int, copies: int, cod
     keys = count // copies
     per_batch = max(BATCH_BYTES // size, 1)
     async with running_broker(settings) as broker:
-        broker.broker.metadata.create_topics([NewTopic(TOPIC, 1, 1)])
+        broker.broker.metadata.create_topics([TopicSpec(TOPIC, 1, 1)])
         partition = broker.broker.partition(TOPIC, 0)
         for first in range(0, count, per_batch):
             builder = BatchBuilder(codec=codec)

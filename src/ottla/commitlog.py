@@ -59,7 +59,7 @@ class WrongOffset(CorruptMessage):
         self.position = position
 
 
-class _Span(NamedTuple):
+class _RecordSpan(NamedTuple):
     """A record's location. Its value spans from `position` + 12 to `end`."""
 
     offset: int
@@ -67,7 +67,7 @@ class _Span(NamedTuple):
     end: int
 
 
-def _spans(file: File, position: int, end: int) -> Iterator[_Span]:
+def _spans(file: File, position: int, end: int) -> Iterator[_RecordSpan]:
     """Iterate over the record headers in a byte range. Raises `TornTail` if a record extends past `end`."""
     chunk, chunk_at = b"", position
     while position < end:
@@ -81,11 +81,11 @@ def _spans(file: File, position: int, end: int) -> Iterator[_Span]:
         record_end = position + _HEADER.size + size
         if record_end > end:
             raise TornTail(position)
-        yield _Span(offset, position, record_end)
+        yield _RecordSpan(offset, position, record_end)
         position = record_end
 
 
-def _value(file: File, span: _Span) -> bytes:
+def _value(file: File, span: _RecordSpan) -> bytes:
     size = span.end - span.position - _HEADER.size
     value = file.pread(size, span.position + _HEADER.size)
     if len(value) < size:

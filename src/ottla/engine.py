@@ -209,7 +209,7 @@ class EpochEndOffset(NamedTuple):
     end_offset: int
 
 
-class ActiveProducer(NamedTuple):
+class ProducerSummary(NamedTuple):
     """A producer's state in one partition. Unknown fields are -1."""
 
     producer_id: int
@@ -347,10 +347,10 @@ class RecordLog(Protocol):
 
     def size_bytes(self, partition: TopicPartition) -> int: ...
 
-    def producers(self, partition: TopicPartition) -> Iterable[ActiveProducer]:
+    def producers(self, partition: TopicPartition) -> Iterable[ProducerSummary]:
         """Return the state of the partition's active producers. It is built on demand, since there may be millions."""
 
-    def find_producer(self, partition: TopicPartition, producer_id: int) -> ActiveProducer | None:
+    def find_producer(self, partition: TopicPartition, producer_id: int) -> ProducerSummary | None:
         """Return one producer's state, including appends that are not durable yet."""
 
     def on_advance(self, callback: Callable[[TopicPartition], None]) -> None:

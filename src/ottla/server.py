@@ -24,7 +24,7 @@ from ottla.config.values import ConfigError
 from ottla.dialects.choice import Dialects
 from ottla.dialects.connection_gate import ConnectionGate
 from ottla.dialects.kafka.admission import Admission
-from ottla.dialects.listener import HostNames, IdleConnections, Listener, SocketSettings
+from ottla.dialects.listener import HostNames, IdleConnections, ProtocolListener, SocketSettings
 from ottla.dialects.request_memory import RequestMemory
 from ottla.engines.base import Engine, EngineParts, StartError
 from ottla.engines.host_name import local_host_name
@@ -67,11 +67,11 @@ class Server:
         """Set by `start` if `with_metrics` was given."""
         self.admission = Admission()
         """Where interceptors of Kafka requests attach."""
-        self.listeners: list[Listener] = []
+        self.listeners: list[ProtocolListener] = []
         self.secure_listeners: SecureListeners | None = None
         self.control: ControlPlane | None = None
         """Set once a cluster broker has opened its engine."""
-        self._peer_listener: Listener | None = None
+        self._peer_listener: ProtocolListener | None = None
         loop = asyncio.get_running_loop()
         self.timers = LoopTimers(loop, self.clock)
         self._offload = LoopOffload(loop)
@@ -145,7 +145,7 @@ class Server:
             await run_steps(self.broker.time_slices, create_declared_topics(self.broker.metadata))
 
     @staticmethod
-    async def _listen(listener: Listener) -> None:
+    async def _listen(listener: ProtocolListener) -> None:
         try:
             await listener.start()
         except OSError as error:  # two processes can bind the same port, but only one can listen
@@ -233,7 +233,7 @@ class Server:
 
                 self.secure_listeners = self.secure_listeners or SecureListeners(broker, self._offload)
                 dialect = await self.secure_listeners.secure(configured, dialect)
-            listener = Listener(
+            listener = ProtocolListener(
                 configured.name,
                 dialect,
                 gate=gate,

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from ottla.broker.fetch.plan import FetchEntry
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.model import ZERO_TOPIC_ID
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import RunningBroker, running_broker
@@ -20,7 +20,7 @@ async def broker_with_topic(*, partitions: int = 1, **settings: str) -> AsyncIte
     """Run a broker that has one topic, on a clock that the test moves."""
     properties = {name.replace("__", "."): value for name, value in settings.items()}
     async with running_broker(properties, clock=ManualClock(START_WALL_MS)) as running:
-        running.broker.metadata.create_topics([NewTopic(TOPIC, partitions, 1)])
+        running.broker.metadata.create_topics([TopicSpec(TOPIC, partitions, 1)])
         yield running
 
 

@@ -11,7 +11,7 @@ import pytest
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.broker.metadata.create_partitions import GrownTopic
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.metadata.reassign_partitions import RequestedReassignment
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.config.resource_type import ResourceType
@@ -48,7 +48,7 @@ def on_broker(check: Callable[[Broker], None], **settings: str) -> None:
     async def main() -> None:
         async with running_broker(settings) as running:
             running.broker.metadata.create_topics(
-                [NewTopic("plain", 1, 1), NewTopic("own", 1, 1, configs=[("max.message.bytes", "3000")])]
+                [TopicSpec("plain", 1, 1), TopicSpec("own", 1, 1, configs=[("max.message.bytes", "3000")])]
             )
             check(running.broker)
 
@@ -93,7 +93,7 @@ def test_the_change_for_one_broker_goes_before_that_for_all() -> None:
 def test_new_topics_and_new_partitions_have_the_settings_of_now() -> None:
     def check(broker: Broker) -> None:
         alter(broker, BROKER, "", ("log.retention.ms", SET, "7000"))
-        broker.metadata.create_topics([NewTopic("later", 1, 1)])
+        broker.metadata.create_topics([TopicSpec("later", 1, 1)])
         assert broker.partition("later", 0).config.retention_ms == 7000
 
     on_broker(check, **{"log.retention.hours": "1"})
@@ -112,7 +112,7 @@ def test_whoever_asks_the_broker_gets_the_setting_of_now() -> None:
 def test_no_topic_is_made_or_grows_where_every_log_directory_is_cordoned() -> None:
     def check(broker: Broker) -> None:
         metadata = broker.metadata
-        chosen, assigned = NewTopic("chosen", 1, 1), NewTopic("assigned", -1, -1, assignments=[(0, [1])])
+        chosen, assigned = TopicSpec("chosen", 1, 1), TopicSpec("assigned", -1, -1, assignments=[(0, [1])])
         alter(broker, BROKER, "1", ("cordoned.log.dirs", SET, "*"))
         created = metadata.create_topics([chosen, assigned]).result
         assert isinstance(created["chosen"], InvalidReplicationFactor)
@@ -139,7 +139,7 @@ def test_a_restart_keeps_what_was_changed(tmp_path: Path) -> None:
             check(running.broker)
 
     def change(broker: Broker) -> None:
-        broker.metadata.create_topics([NewTopic("plain", 1, 1)])
+        broker.metadata.create_topics([TopicSpec("plain", 1, 1)])
         alter(broker, TOPIC, "plain", ("retention.ms", SET, "5000"))
         alter(broker, BROKER, "", ("message.max.bytes", SET, "2000"), ("max.connections", SET, "8"))
         alter(broker, BROKER, "1", ("max.connections", SET, "9"))

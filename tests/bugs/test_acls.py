@@ -5,7 +5,7 @@ import logging
 import pytest
 
 from ottla.acls import ANONYMOUS, CLUSTER_NAME, Acl, AclFilter, Operation, Pattern, Permission, Resource
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client import Admin, Producer, sync
 from ottla.client.admin.users import QuotaEntity
@@ -37,7 +37,7 @@ def deny(*arguments, **fields):
 
 def with_topic(room, *operations):
     broker = room.running.broker
-    broker.metadata.create_topics([NewTopic(TOPIC, 3)])
+    broker.metadata.create_topics([TopicSpec(TOPIC, 3)])
     for operation in operations:
         grant(broker, operation, TOPIC)
     return broker

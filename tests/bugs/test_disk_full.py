@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.config.broker_config import BrokerConfig
 from ottla.errors import KafkaStorageError
 from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
@@ -110,7 +110,7 @@ def test_topics_come_and_go_again_when_there_is_room(tmp_path: Path) -> None:
             await room.create("t")
             disk.fill(*NEEDS_SPACE)
             with pytest.raises(KafkaStorageError):
-                server.broker.metadata.create_topics([NewTopic("u", 1, 1)])
+                server.broker.metadata.create_topics([TopicSpec("u", 1, 1)])
             assert server.broker.find_topic("u") is None
             disk.heal()
             await room.create("u")

@@ -5,7 +5,7 @@ import struct
 
 import pytest
 
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.client.lite import LiteClient
 from ottla.dialects.jafka.codec import RequestType
 from ottla.errors import TopicAuthorizationFailed
@@ -76,7 +76,7 @@ async def test_a_post_needs_write_and_for_a_new_topic_create(room):
 async def test_an_acknowledged_post_is_flushed_and_visible(room, is_kafka_format):
     broker = room.running.broker
     if is_kafka_format:
-        broker.metadata.create_topics([NewTopic("t")])
+        broker.metadata.create_topics([TopicSpec("t")])
     for count in range(1, 11):
         assert (await post(room), broker.partition("t", 0).offsets().high_watermark) == (200, count)
     assert await room.read_all("t") == [(offset, b"v") for offset in range(10)]

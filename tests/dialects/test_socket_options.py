@@ -6,7 +6,7 @@ import socket
 import pytest
 import uvloop
 
-from ottla.dialects.listener import Listener
+from ottla.dialects.listener import ProtocolListener
 from ottla.server import StartError
 from ottla.testing.cluster import running_broker
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asy
 
 
 def test_startup_fails_if_another_process_listens_first(run, monkeypatch):
-    start = Listener.start
+    start = ProtocolListener.start
 
     async def lose_the_race(listener):
         with socket.create_server((listener.host, listener.port)):
@@ -25,7 +25,7 @@ def test_startup_fails_if_another_process_listens_first(run, monkeypatch):
             async with running_broker():
                 pass
 
-    monkeypatch.setattr(Listener, "start", lose_the_race)
+    monkeypatch.setattr(ProtocolListener, "start", lose_the_race)
     run(main())
 
 
@@ -38,7 +38,7 @@ def test_accepted_sockets_have_nodelay_and_keepalive(run, monkeypatch):
             options.set_result([get(socket.SOL_TCP, socket.TCP_NODELAY), get(socket.SOL_SOCKET, socket.SO_KEEPALIVE)])
             transport.abort()
 
-        monkeypatch.setattr(Listener, "_on_accepted", inspect)
+        monkeypatch.setattr(ProtocolListener, "_on_accepted", inspect)
         async with running_broker() as running:
             with socket.create_connection(running.address.split(":")):
                 assert all(await options)

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from ottla.broker.metadata.alter_configs import ConfigAlteration
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.metadata.quorum import QuorumListener
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.resource_type import ResourceType
-from ottla.dialects.listener import Listener
+from ottla.dialects.listener import ProtocolListener
 from ottla.model import TopicPartition
 from ottla.server import Server, StartError
 from ottla.testing.clock import START_WALL_MS, ManualClock
@@ -61,7 +61,7 @@ def test_metadata_may_have_a_directory_of_its_own(tmp_path: Path) -> None:
         logs, metadata = tmp_path / "logs", tmp_path / "metadata"
         settings = {"log.dirs": str(logs), "metadata.log.dir": str(metadata)}
         async with running_broker(settings) as running:
-            running.broker.metadata.create_topics([NewTopic("t", 1, 1)])
+            running.broker.metadata.create_topics([TopicSpec("t", 1, 1)])
             assert [one.path for one in running.broker.administration.log_directories()] == [str(logs)]
         assert (metadata / METADATA).is_dir()
         assert not (logs / METADATA).exists()
@@ -80,7 +80,7 @@ def test_segments_of_metadata_may_be_as_small_as_a_test_wants_them(tmp_path: Pat
         settings = {"log.dirs": str(tmp_path), "internal.metadata.log.segment.bytes": "2000"}
         async with running_broker(settings) as running:
             for number in range(40):
-                running.broker.metadata.create_topics([NewTopic(f"topic-{number}", 1, 1)])
+                running.broker.metadata.create_topics([TopicSpec(f"topic-{number}", 1, 1)])
         async with running_broker(settings) as running:
             assert len(list(running.broker.image.topics())) == 40
 
@@ -114,7 +114,7 @@ def test_a_topic_whose_deletion_was_lost_has_its_records(tmp_path: Path) -> None
     async def scenario() -> None:
         settings = {"log.dirs": str(tmp_path)}
         async with running_broker(settings) as running:
-            running.broker.metadata.create_topics([NewTopic("t", 2, 1)])
+            running.broker.metadata.create_topics([TopicSpec("t", 2, 1)])
             topic = running.broker.find_topic("t")
             assert topic is not None
             running.broker.append(topic.partition(1), memoryview(make_batch(3)))
@@ -143,7 +143,7 @@ def test_of_two_that_bind_one_port_at_once_the_second_to_listen_says_so(
 ) -> None:
     """It has begun with its directory by then, and leaves it as after a clean stop."""
 
-    async def refuse(_: Listener) -> None:
+    async def refuse(_: ProtocolListener) -> None:
         raise OSError(errno.EADDRINUSE, "Address already in use")
 
     async def scenario() -> None:
@@ -155,7 +155,7 @@ def test_of_two_that_bind_one_port_at_once_the_second_to_listen_says_so(
         async with running_broker({"log.dirs": str(tmp_path)}):
             """Nothing was left locked."""
 
-    monkeypatch.setattr(Listener, "start", refuse)
+    monkeypatch.setattr(ProtocolListener, "start", refuse)
     asyncio.run(scenario())
 
 
@@ -171,7 +171,7 @@ def test_chores_begin_with_the_settings_that_were_changed_before_the_start(tmp_p
             run_to_completion(
                 broker.administration.alter_configs([ConfigAlteration(ResourceType.BROKER, "1", [throttle])])
             )
-            broker.metadata.create_topics([NewTopic("t", 1, 1)])
+            broker.metadata.create_topics([TopicSpec("t", 1, 1)])
             for _ in range(5):
                 broker.append(broker.partition("t", 0), memoryview(make_batch(value=b"x" * 100_000)))
             source = next(path for path in directories if (path / "t-0").exists())

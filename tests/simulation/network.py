@@ -4,7 +4,7 @@ import asyncio
 from collections import deque
 from types import SimpleNamespace
 
-from ottla.dialects.listener import Listener
+from ottla.dialects.listener import ProtocolListener
 from ottla.errors import NetworkException, error_for_code
 from ottla.protocol.apis import API, ApiKey
 from tests.support.share import build
@@ -17,7 +17,7 @@ def check(*error_codes):
         raise error_for_code(code)
 
 
-class SimulatedListener(Listener):
+class SimulatedListener(ProtocolListener):
     is_accepting = False
 
     async def bind(self, host, port):

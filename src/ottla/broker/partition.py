@@ -14,10 +14,10 @@ from ottla.broker.runtime.lease import Lease
 from ottla.config.log_config import LogConfig
 from ottla.engine import (
     AbortedTransaction,
-    ActiveProducer,
     EpochEndOffset,
     FileSpan,
     LogOffsets,
+    ProducerSummary,
     ReadLimit,
     RecordLog,
     Ticket,
@@ -277,7 +277,7 @@ class Partition:
         """Append a commit or abort marker. Raises as `RecordLog.append_marker`."""
         return self._log.append_marker(self.topic_partition, marker, self.leader_epoch)
 
-    def find_producer(self, producer_id: int) -> ActiveProducer | None:
+    def find_producer(self, producer_id: int) -> ProducerSummary | None:
         return self._log.find_producer(self.topic_partition, producer_id)
 
     def size_bytes(self) -> int:

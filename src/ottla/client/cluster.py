@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
-from ottla.client.connection import Connection, ConnectionSettings, Dialer, Identity, format_address
+from ottla.client.connection import Connection, ConnectionSettings, Dialer, ExpectedBroker, format_address
 from ottla.client.errors import ClientClosed, ClusterUnreachable, ConnectionLost
 from ottla.client.logs import client_logger
 from ottla.client.loop_guard import LoopGuard
@@ -261,7 +261,9 @@ class Cluster:
         return connection
 
     async def _connect_to(self, broker: BrokerAddress) -> Connection:
-        identity = Identity(self.cluster_id, broker.node_id, self._brokers_check_identity) if self.cluster_id else None
+        identity = (
+            ExpectedBroker(self.cluster_id, broker.node_id, self._brokers_check_identity) if self.cluster_id else None
+        )
         is_redirected = self.settings.use_bootstrap_address and len(self.brokers) == 1
         host, port = self._entrance if is_redirected else (broker.host, broker.port)
         try:

@@ -79,7 +79,7 @@ class ConnectionSettings:
         check_settings(self, request_timeout_ms=POSITIVE_INT32, connect_timeout_ms=POSITIVE)
 
 
-class Identity(NamedTuple):
+class ExpectedBroker(NamedTuple):
     """The broker that a connection must reach. An advertised address may lead elsewhere, as behind a remapped port."""
 
     cluster_id: str
@@ -383,7 +383,7 @@ class Connection(asyncio.BufferedProtocol):
 
     # ---- opening
 
-    async def learn_versions(self, identity: Identity | None = None) -> None:
+    async def learn_versions(self, identity: ExpectedBroker | None = None) -> None:
         """Negotiate API versions, retrying once if the broker does not support our ApiVersions version."""
         version = API_VERSIONS_AT_MOST if identity is None else IDENTITY_FROM
         response = await self._request_versions(version, identity)
@@ -404,7 +404,7 @@ class Connection(asyncio.BufferedProtocol):
         if found is not None and found != cluster_id:
             raise ConnectionLost(self.address, f"it leads to another cluster, {found}, not to {cluster_id}")
 
-    async def _request_versions(self, version: int, identity: Identity | None = None) -> ApiVersionsResponse:
+    async def _request_versions(self, version: int, identity: ExpectedBroker | None = None) -> ApiVersionsResponse:
         request = ApiVersionsRequest()
         if identity is not None:
             request.cluster_id, request.node_id = identity.cluster_id, identity.node_id
@@ -417,7 +417,7 @@ class Connection(asyncio.BufferedProtocol):
 
 
 async def open_connection(
-    host: str, port: int, settings: ConnectionSettings, identity: Identity | None = None
+    host: str, port: int, settings: ConnectionSettings, identity: ExpectedBroker | None = None
 ) -> Connection:
     """Connect, learn the broker's versions and authenticate.
 
@@ -490,7 +490,7 @@ class Dialer:
         self._failures: dict[str, int] = {}
         self._retry_at: dict[str, float] = {}
 
-    async def connect(self, host: str, port: int, identity: Identity | None = None) -> Connection:
+    async def connect(self, host: str, port: int, identity: ExpectedBroker | None = None) -> Connection:
         """Connect after any pending backoff. Raises `ConnectionLost` or an authentication error."""
         address = format_address(host, port)
         loop = asyncio.get_running_loop()

@@ -113,12 +113,12 @@ class HostNames:
         self._offload.submit(look_up, done)
 
 
-class Connection:
+class AcceptedConnection:
     """One accepted connection, as `ConnectionGate` sees it."""
 
     __slots__ = ("_listener", "_port", "_stream", "host")
 
-    def __init__(self, listener: Listener, stream: Stream, host: str, port: int) -> None:
+    def __init__(self, listener: ProtocolListener, stream: Stream, host: str, port: int) -> None:
         self._listener = listener
         self._stream = stream
         self.host = canonical_address(host)
@@ -141,7 +141,7 @@ class Connection:
         self._stream.abort()
 
 
-class Listener:
+class ProtocolListener:
     """A listening address that serves one wire protocol."""
 
     def __init__(
@@ -169,7 +169,7 @@ class Listener:
         self._clock = clock
         self._socket_settings = sockets
         self._server: asyncio.Server | None = None
-        self._connections: dict[Stream, Connection] = {}  # in order of arrival
+        self._connections: dict[Stream, AcceptedConnection] = {}  # in order of arrival
         self._all_closed = asyncio.Event()
         self._all_closed.set()
 
@@ -178,9 +178,9 @@ class Listener:
         """The number of open connections, including those waiting for admission."""
         return len(self._connections)
 
-    def duplicate(self) -> Listener:
+    def duplicate(self) -> ProtocolListener:
         """Return an unbound listener with the same name, protocol and limits."""
-        return Listener(
+        return ProtocolListener(
             self.name,
             self.dialect,
             gate=self._gate,
@@ -250,7 +250,7 @@ class Listener:
 
     def _on_accepted(self, stream: Stream, transport: asyncio.Transport) -> None:
         host, port = (transport.get_extra_info("peername") or ("", 0))[:2]
-        connection = self._connections[stream] = Connection(self, stream, host, port)
+        connection = self._connections[stream] = AcceptedConnection(self, stream, host, port)
         self._all_closed.clear()
         self._gate.arrive(connection)
 

@@ -27,7 +27,7 @@ from ottla.dialects.kafka.error_responses import error_response
 from ottla.dialects.kafka.errors import CloseConnection
 from ottla.dialects.kafka.responses import DeferredResponse, HandlerResult, RequestContext, Settled
 from ottla.dialects.kafka.served_apis import SERVED_APIS
-from ottla.dialects.listener import HostNames, IdleConnections, Listener, SocketSettings
+from ottla.dialects.listener import HostNames, IdleConnections, ProtocolListener, SocketSettings
 from ottla.dialects.request_memory import RequestMemory
 from ottla.dialects.tls import TlsDialect
 from ottla.dialects.work_queue import WorkQueue
@@ -44,7 +44,7 @@ MAX_CONNECTIONS: Final = 4096
 _log = logging.getLogger(__name__)
 
 
-def peer_hosts(config: BrokerConfig, listeners: Sequence[Listener]) -> tuple[str, str | None]:
+def peer_hosts(config: BrokerConfig, listeners: Sequence[ProtocolListener]) -> tuple[str, str | None]:
     """Return the address to bind, and the host by which peers reach it; None stands for this machine's name.
 
     Both come from the inter-broker listener. A container that binds all interfaces often advertises localhost, for
@@ -60,7 +60,7 @@ def peer_hosts(config: BrokerConfig, listeners: Sequence[Listener]) -> tuple[str
 
 def create_peer_listener(
     broker: Broker, leadership: ClusterLeadership, key_pair: KeyPair, peers: CredentialStore
-) -> Listener:
+) -> ProtocolListener:
     """Return the unbound listener."""
     offload = broker.offload
     config = BrokerConfig.from_properties(
@@ -79,7 +79,7 @@ def create_peer_listener(
     mechanisms = {MECHANISM: ServerMechanism(partial(ScramServer, MECHANISM, peers), 0)}
     memory = RequestMemory(config, timers, clock)
     sasl = SaslDialect(_PeerDialect(broker, leadership, memory.buffers), mechanisms, workers)
-    return Listener(
+    return ProtocolListener(
         config.listeners[0].name,
         TlsDialect(sasl, ServerTls(config, config.listeners[0]), broker, workers),
         gate=ConnectionGate(config, timers, clock, HostNames(offload).resolve),

@@ -15,7 +15,7 @@ from ottla.broker.broker import Broker
 from ottla.broker.runtime.histogram import Histogram
 from ottla.dialects.kafka.admission import Admission
 from ottla.dialects.kafka.request_monitor import RequestMonitor
-from ottla.dialects.listener import Listener
+from ottla.dialects.listener import ProtocolListener
 from ottla.dialects.request_memory import RequestMemory
 from ottla.engines.base import Engine, StorageOperation
 from ottla.metrics.groups import collect_groups
@@ -55,7 +55,7 @@ class MonitoredServer(Protocol):
     """The parts of `ottla.server.Server` that metrics read."""
 
     admission: Admission
-    listeners: list[Listener]
+    listeners: list[ProtocolListener]
     secure_listeners: SecureListeners | None
     control: ControlPlane | None
     request_memory: RequestMemory | None

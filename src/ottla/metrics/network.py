@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.response_memory import ENTRY_BYTES
 from ottla.dialects.kafka.request_monitor import RequestMonitor
-from ottla.dialects.listener import Listener
+from ottla.dialects.listener import ProtocolListener
 from ottla.dialects.request_memory import RequestMemory
 from ottla.metrics.scrape import Family, Scrape
 from ottla.protocol.apis import API
@@ -49,7 +49,7 @@ def collect_requests(scrape: Scrape, monitor: RequestMonitor) -> None:
             scrape.add(ERRORS, count, api.name, error)
 
 
-def collect_listeners(scrape: Scrape, listeners: Sequence[Listener], secure: SecureListeners | None) -> None:
+def collect_listeners(scrape: Scrape, listeners: Sequence[ProtocolListener], secure: SecureListeners | None) -> None:
     for listener in listeners:
         scrape.add(CONNECTIONS, listener.connection_count, listener.name)
     if secure is None:

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
 from ottla.client.connection import Connection
-from ottla.client.consumer.fetch_session import FetchPosition, FetchSession
+from ottla.client.consumer.fetch_session import FetchPosition, FetchSessionHandler
 from ottla.client.errors import raise_error
 from ottla.client.fetch import Fetched, records_of, send_fetch
 from ottla.errors import (
@@ -139,7 +139,7 @@ class Lane:
         self._source = source
         self._target = target
         self._supervisor = supervisor
-        self._session = FetchSession()
+        self._session = FetchSessionHandler()
         self._connection: Connection | None = None
         self._cursors: dict[TopicPartition, _Cursor] = {}
         self._positions: dict[TopicPartition, FetchPosition] = {}

@@ -18,11 +18,11 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.engine import (
     AbortedTransaction,
-    ActiveProducer,
     EpochEndOffset,
     LogOffsets,
     Offload,
     Pending,
+    ProducerSummary,
     ReadLimit,
     ReadResult,
     RecordLog,
@@ -499,12 +499,12 @@ class LogManager:
         except OSError as error:
             raise KafkaStorageError(f"cannot read the size of {partition}: {error}") from error
 
-    def producers(self, partition: TopicPartition) -> Iterable[ActiveProducer]:
+    def producers(self, partition: TopicPartition) -> Iterable[ProducerSummary]:
         if not self._registry.location(partition).has_kafka_format:
             return ()
         return map(describe_producer, list(self.log(partition).producers))
 
-    def find_producer(self, partition: TopicPartition, producer_id: int) -> ActiveProducer | None:
+    def find_producer(self, partition: TopicPartition, producer_id: int) -> ProducerSummary | None:
         state = self.log(partition).producers.find(producer_id)
         return None if state is None else describe_producer(state)
 
@@ -525,8 +525,8 @@ def marker_batch(marker: TxnMarker, now_ms: int) -> bytearray:
     return bytearray(batch)
 
 
-def describe_producer(state: ProducerState) -> ActiveProducer:
-    return ActiveProducer(
+def describe_producer(state: ProducerState) -> ProducerSummary:
+    return ProducerSummary(
         state.producer_id,
         state.producer_epoch,
         state.last_sequence,

@@ -16,7 +16,7 @@ from contextlib import ExitStack, closing, suppress
 from typing import Final
 
 from ottla.testing.options import Options
-from ottla.testing.process.channel import Channel
+from ottla.testing.process.channel import CallChannel
 from ottla.testing.process.parent_clock import ParentClock
 from ottla.testing.service import BrokerService
 
@@ -69,13 +69,13 @@ def main(argument: str) -> None:
     with closing(Brokers(ParentClock(first))) as brokers:
         with suppress(KeyboardInterrupt):
             for end in sockets:
-                threading.Thread(target=_serve, args=(Channel(end), brokers), daemon=True).start()
+                threading.Thread(target=_serve, args=(CallChannel(end), brokers), daemon=True).start()
         # This watchdog needs no GIL, so it ends the process even if a broker hangs.
         faulthandler.dump_traceback_later(CLEANUP_SECONDS, exit=True, file=os.open(os.devnull, os.O_WRONLY))
     os._exit(0)  # the parent may be waiting, and finalizing the interpreter is slow
 
 
-def _serve(channel: Channel, brokers: Brokers) -> None:
+def _serve(channel: CallChannel, brokers: Brokers) -> None:
     with closing(channel), suppress(ConnectionError):
         while True:
             channel.send(_outcome(brokers, *channel.receive()))

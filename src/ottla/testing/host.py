@@ -23,7 +23,7 @@ from ottla.testing.error_log import ErrorLog
 from ottla.testing.faults.disk import ScratchDisk
 from ottla.testing.faults.fault import Fault
 from ottla.testing.loop_thread import BrokerThread
-from ottla.testing.nodes.topology import Topology
+from ottla.testing.nodes.topology import NodeTopology
 from ottla.testing.options import Options
 from ottla.testing.positions import Positions
 from ottla.testing.request_log import RequestLog
@@ -53,7 +53,7 @@ class BrokerHost:
         self.error_log = ErrorLog()
         self.disk_faults: list[Fault] = []
         self.warning_log = WarningLog()
-        self.topology = Topology(options.brokers)
+        self.topology = NodeTopology(options.brokers)
         self.request_log = RequestLog(self.topology.node_of)
         self.positions = Positions()
         self.addresses: dict[int, str] = {}

@@ -12,7 +12,7 @@ from ottla.dialects.kafka.router import Router
 from ottla.engines.local import LocalEngine
 from ottla.server import Server
 from ottla.testing.faults.disk import ScratchDisk
-from ottla.testing.nodes.topology import Topology
+from ottla.testing.nodes.topology import NodeTopology
 from ottla.testing.time_travel import OffsetClock
 from ottla.testing.versions.cap import VersionCap
 
@@ -30,7 +30,12 @@ class ControlledServer(Server):
     """A server that can crash, catch up with a clock jump, and pose as several nodes or an older Kafka."""
 
     def __init__(
-        self, config: BrokerConfig, clock: OffsetClock, disk: ScratchDisk, topology: Topology, cap: VersionCap | None
+        self,
+        config: BrokerConfig,
+        clock: OffsetClock,
+        disk: ScratchDisk,
+        topology: NodeTopology,
+        cap: VersionCap | None,
     ) -> None:
         super().__init__(config, clock=clock, filesystem=disk)
         self._topology = topology

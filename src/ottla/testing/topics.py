@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from ottla.broker.broker import Broker
-from ottla.broker.metadata.create_topics import USE_DEFAULT, NewTopic
+from ottla.broker.metadata.create_topics import USE_DEFAULT, TopicSpec
 from ottla.broker.metadata.image import PartitionImage
 from ottla.broker.metadata.topic_names import check_not_internal
 from ottla.broker.partition import Partition
@@ -64,7 +64,7 @@ def create_topic(
         if setting not in TOPIC_SETTINGS:
             raise ConfigError(unknown("topic setting", setting, TOPIC_SETTINGS))
     partitions, replicas = (USE_DEFAULT if count is None else count for count in (partitions, replicas))
-    topic = NewTopic(name, partitions, replicas, configs=list(configs.items()))
+    topic = TopicSpec(name, partitions, replicas, configs=list(configs.items()))
     committed = yield from broker.metadata.create_topics_in_steps([topic])
     if isinstance(result := committed.result[name], KafkaError):
         raise result

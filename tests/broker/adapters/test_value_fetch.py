@@ -10,7 +10,7 @@ import pytest
 
 from ottla.broker.adapters.value_fetch import ValueFetch
 from ottla.broker.adapters.value_reader import CHUNK_BYTES
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.errors import CorruptMessage, KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
@@ -60,7 +60,7 @@ def run(tmp_path: Path) -> Callable[[Callable[[RunningBroker], Awaitable[None]]]
     def runner(test: Callable[[RunningBroker], Awaitable[None]]) -> None:
         async def main() -> None:
             async with running_broker({"log.dirs": str(tmp_path)}, clock=ManualClock(START_WALL_MS)) as running:
-                running.broker.metadata.create_topics([NewTopic("t", 1, configs=[("segment.bytes", str(MIB))])])
+                running.broker.metadata.create_topics([TopicSpec("t", 1, configs=[("segment.bytes", str(MIB))])])
                 await test(running)
 
         asyncio.run(main())

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 from ottla.broker.fetch.plan import FetchEntry, FetchPlan
 from ottla.broker.fetch.reader import FetchReader
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.partition import Partition, PartitionRead
 from ottla.broker.runtime.purgatory import Purgatory, Waiting
@@ -170,7 +170,7 @@ def test_who_reads_a_segment_that_is_over_waits_for_nothing() -> None:
 
     async def test(running: RunningBroker) -> None:
         configs = (("internal.segment.bytes", str(2 * SIZE)),)
-        running.broker.metadata.create_topics([NewTopic("rolling", 1, 1, configs=configs)])
+        running.broker.metadata.create_topics([TopicSpec("rolling", 1, 1, configs=configs)])
         partition = running.broker.partition("rolling", 0)
         for _ in range(3):
             running.broker.append(partition, batch(b"one"))

@@ -16,7 +16,7 @@ from ottla.broker.metadata.alter_scram_users import (
     decide_alter_scram_users,
 )
 from ottla.broker.metadata.create_partitions import GrownTopic
-from ottla.broker.metadata.create_topics import NewTopic, TopicCreation
+from ottla.broker.metadata.create_topics import TopicCreation, TopicSpec
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.metadata.features import FORMAT_LEVELS
 from ottla.broker.metadata.local_controller import METADATA_SHARD, LocalController
@@ -77,7 +77,7 @@ def test_the_broker_is_registered_unfenced_at_the_epoch_of_its_records_offset() 
 def test_a_change_is_seen_at_once_and_answered_when_durable() -> None:
     store = MemoryStore(format_records())
     controller = start(store)
-    committed = controller.create_topics([NewTopic("t", 3, 1)])
+    committed = controller.create_topics([TopicSpec("t", 3, 1)])
     topic = controller.view.topic("t")
     assert topic is not None
     assert len(topic.partitions) == 3
@@ -87,7 +87,7 @@ def test_a_change_is_seen_at_once_and_answered_when_durable() -> None:
 
 def test_validate_only_answers_and_changes_nothing() -> None:
     controller = start()
-    committed = controller.create_topics([NewTopic("t")], validate_only=True)
+    committed = controller.create_topics([TopicSpec("t")], validate_only=True)
     assert isinstance(committed.result["t"], TopicCreation)
     assert committed.ticket is None
     assert controller.view.topic("t") is None
@@ -96,7 +96,7 @@ def test_validate_only_answers_and_changes_nothing() -> None:
 def test_after_a_restart_everything_is_as_it_was() -> None:
     store = MemoryStore(format_records())
     first = start(store)
-    first.create_topics([NewTopic("t", 2, 1, configs=[("retention.ms", "5")]), NewTopic("gone")])
+    first.create_topics([TopicSpec("t", 2, 1, configs=[("retention.ms", "5")]), TopicSpec("gone")])
     first.delete_topics([TopicReference("gone")])
     again = start(store)
     topic, before = again.view.topic("t"), first.view.topic("t")
@@ -108,7 +108,7 @@ def test_after_a_restart_everything_is_as_it_was() -> None:
 
 def test_a_restart_raises_leader_epochs_and_writes_them_at_the_first_append() -> None:
     store = MemoryStore(format_records())
-    start(store).create_topics([NewTopic("t", 1, 1)])
+    start(store).create_topics([TopicSpec("t", 1, 1)])
     for expected in (2, 4):
         controller = start(store)
         topic = controller.view.topic("t")
@@ -123,7 +123,7 @@ def test_a_restart_raises_leader_epochs_and_writes_them_at_the_first_append() ->
 
 def test_an_epoch_in_which_nothing_was_appended_is_not_recorded() -> None:
     store = MemoryStore(format_records())
-    start(store).create_topics([NewTopic("t", 1, 1)])
+    start(store).create_topics([TopicSpec("t", 1, 1)])
     for _ in range(3):
         topic = start(store).view.topic("t")
         assert topic is not None
@@ -132,7 +132,7 @@ def test_an_epoch_in_which_nothing_was_appended_is_not_recorded() -> None:
 
 def test_a_topic_of_this_run_has_its_epoch_recorded_already() -> None:
     controller = start()
-    controller.create_topics([NewTopic("t", 1, 1)])
+    controller.create_topics([TopicSpec("t", 1, 1)])
     topic = controller.view.topic("t")
     assert topic is not None
     assert controller.write_leader_epoch(topic.topic_id, 0) is None
@@ -142,7 +142,7 @@ def test_changes_are_announced_once_with_what_they_are() -> None:
     controller = start()
     changes = Changes()
     controller.listen(changes)
-    controller.create_topics([NewTopic("a", configs=[("retention.ms", "5")]), NewTopic("b")])
+    controller.create_topics([TopicSpec("a", configs=[("retention.ms", "5")]), TopicSpec("b")])
     controller.create_partitions([GrownTopic("a", 5)])
     run_to_completion(
         controller.alter_configs_in_steps([ConfigAlteration(ResourceType.TOPIC, "b", [("retention.ms", 0, "9")])])
@@ -210,7 +210,7 @@ def test_topic_ids_are_never_reserved_ones() -> None:
     controller.load()
     controller.begin()
     controller.register(IDENTITY)
-    created = controller.create_topics([NewTopic("t")]).result["t"]
+    created = controller.create_topics([TopicSpec("t")]).result["t"]
     assert isinstance(created, TopicCreation)
     assert created.topic_id == topic_id(5)
 
@@ -219,7 +219,7 @@ def test_a_snapshot_is_taken_when_enough_was_appended() -> None:
     store = MemoryStore(format_records())
     controller = start(store, metadata_log_max_record_bytes_between_snapshots="2000")
     for number in range(30):
-        controller.create_topics([NewTopic(f"t{number}", 1, 1)])
+        controller.create_topics([TopicSpec(f"t{number}", 1, 1)])
     assert store.snapshot_offset > 0
     assert store.record_bytes_since_snapshot < 2_000
     assert sorted(start(store).view.topic_names()) == sorted(f"t{number}" for number in range(30))
@@ -231,7 +231,7 @@ def test_a_snapshot_that_cannot_be_written_fails_no_change(caplog: pytest.LogCap
             raise OSError("no space left")
 
     controller = start(FullStore(format_records()), metadata_log_max_record_bytes_between_snapshots="1")
-    assert isinstance(controller.create_topics([NewTopic("t")]).result["t"], TopicCreation)
+    assert isinstance(controller.create_topics([TopicSpec("t")]).result["t"], TopicCreation)
     assert controller.view.topic("t") is not None
     assert "snapshot cannot be written" in caplog.text
 
@@ -249,7 +249,7 @@ def test_a_change_that_cannot_be_appended_changes_nothing() -> None:
     controller = start(store)
     store.is_broken = True
     with pytest.raises(KafkaStorageError):
-        controller.create_topics([NewTopic("t")])
+        controller.create_topics([TopicSpec("t")])
     assert [type(row) for row in run_to_completion(controller.auto_create_topics_in_steps(["u"])).result.values()] == [
         KafkaStorageError
     ]
@@ -259,10 +259,10 @@ def test_a_change_that_cannot_be_appended_changes_nothing() -> None:
 def test_on_a_full_disk_only_what_makes_room_is_recorded() -> None:
     store = MemoryStore(format_records())
     controller = start(store)
-    controller.create_topics([NewTopic("t", 1, 1)])
+    controller.create_topics([TopicSpec("t", 1, 1)])
     store.is_full = True
     with pytest.raises(KafkaStorageError, match="disk is full"):
-        controller.create_topics([NewTopic("u", 1, 1)])
+        controller.create_topics([TopicSpec("u", 1, 1)])
     with pytest.raises(KafkaStorageError, match="disk is full"):
         run_to_completion(controller.next_producer_id())
     assert [type(row) for row in run_to_completion(controller.create_internal_topic("v")).result.values()] == [
@@ -282,7 +282,7 @@ def test_a_transaction_that_was_never_ended_is_called_off_at_the_next_start() ->
     )
     again = start(store)
     assert again.view.topic("t") is None
-    again.create_topics([NewTopic("u")])
+    again.create_topics([TopicSpec("u")])
     assert start(store).view.topic("u") is not None
     assert controller.view.topic("u") is None
 
@@ -323,7 +323,7 @@ STEPS = st.lists(
 def take_step(controller: LocalController, step: str, name: str, number: int) -> None:
     match step:
         case "create":
-            controller.create_topics([NewTopic(name, number, 1, configs=[("retention.ms", str(number))])])
+            controller.create_topics([TopicSpec(name, number, 1, configs=[("retention.ms", str(number))])])
         case "delete":
             controller.delete_topics([TopicReference(name)])
         case "grow":
@@ -404,13 +404,13 @@ def fails_after(store: MemoryStore, batches: int) -> None:
 
 @pytest.mark.parametrize("validate_only", [False, True])
 def test_very_many_topics_are_created_in_steps_as_they_are_at_once(validate_only: bool) -> None:
-    topics = [NewTopic(f"t{number}", number % 7, 1) for number in range(300)]
-    topics += [NewTopic("twice", 1, 1), NewTopic("bad name", 1, 1), NewTopic("twice", 1, 1)]
-    topics += [NewTopic("a.b", 1, 1), NewTopic("a_b", 1, 1), NewTopic("there", 1, 1)]
+    topics = [TopicSpec(f"t{number}", number % 7, 1) for number in range(300)]
+    topics += [TopicSpec("twice", 1, 1), TopicSpec("bad name", 1, 1), TopicSpec("twice", 1, 1)]
+    topics += [TopicSpec("a.b", 1, 1), TopicSpec("a_b", 1, 1), TopicSpec("there", 1, 1)]
     answers = []
     controllers = [start(), start()]
     for controller, in_steps in zip(controllers, [False, True], strict=True):
-        controller.create_topics([NewTopic("there", 1, 1)])
+        controller.create_topics([TopicSpec("there", 1, 1)])
         if in_steps:
             committed, yields = finish(controller.create_topics_in_steps(topics, validate_only=validate_only))
             assert yields > 300 * 4 / 32
@@ -424,10 +424,10 @@ def test_very_many_topics_are_created_in_steps_as_they_are_at_once(validate_only
 
 def test_a_topic_that_came_between_two_steps_keeps_a_colliding_one_away() -> None:
     controller = start()
-    steps = controller.create_topics_in_steps([NewTopic(f"t.{number}", 1, 1) for number in range(300)])
+    steps = controller.create_topics_in_steps([TopicSpec(f"t.{number}", 1, 1) for number in range(300)])
     while controller.view.topic("t.0") is None:
         next(steps)
-    controller.create_topics([NewTopic("t_299", 1, 1)])
+    controller.create_topics([TopicSpec("t_299", 1, 1)])
     committed, _ = finish(steps)
     assert isinstance(committed.result["t.299"], InvalidTopicException)
     assert all(isinstance(committed.result[f"t.{number}"], TopicCreation) for number in range(299))
@@ -437,14 +437,14 @@ def test_a_few_topics_are_created_by_one_batch() -> None:
     store = MemoryStore(format_records())
     controller = start(store)
     before = len(store.batches)
-    _, yields = finish(controller.create_topics_in_steps([NewTopic(f"t{number}", 10, 1) for number in range(10)]))
+    _, yields = finish(controller.create_topics_in_steps([TopicSpec(f"t{number}", 10, 1) for number in range(10)]))
     assert yields == 0 and len(store.batches) == before + 1
 
 
 def test_a_request_for_too_many_partitions_creates_none() -> None:
     controller = start()
     with pytest.raises(PolicyViolation):
-        finish(controller.create_topics_in_steps([NewTopic(f"t{number}", 101, 1) for number in range(100)]))
+        finish(controller.create_topics_in_steps([TopicSpec(f"t{number}", 101, 1) for number in range(100)]))
     assert not list(controller.view.topics())
 
 
@@ -452,7 +452,7 @@ def test_what_keeps_later_topics_from_being_created_is_told_of_them() -> None:
     store = MemoryStore(format_records())
     controller = start(store)
     fails_after(store, 2)
-    topics = [NewTopic(f"t{number}", 63, 1) for number in range(4)]
+    topics = [TopicSpec(f"t{number}", 63, 1) for number in range(4)]
     committed, _ = finish(controller.create_topics_in_steps(topics))
     outcomes = list(committed.result.values())
     assert [isinstance(outcome, TopicCreation) for outcome in outcomes] == [True, True, False, False]
@@ -465,7 +465,7 @@ def test_very_many_topics_are_deleted_in_steps_as_they_are_at_once() -> None:
     answers = []
     controllers = [start(), start()]
     for controller, in_steps in zip(controllers, [False, True], strict=True):
-        controller.create_topics([NewTopic(f"t{number}", 1, 1) for number in range(100)])
+        controller.create_topics([TopicSpec(f"t{number}", 1, 1) for number in range(100)])
         (last,) = [topic for topic in controller.view.topics() if topic.name == "t99"]
         asked = [TopicReference(f"t{number}") for number in range(10, 120)]
         asked += [TopicReference(), TopicReference("t10"), TopicReference(None, last.topic_id)]
@@ -483,7 +483,7 @@ def test_very_many_topics_are_deleted_in_steps_as_they_are_at_once() -> None:
 def test_what_keeps_later_topics_from_being_deleted_is_told_of_them() -> None:
     store = MemoryStore(format_records())
     controller = start(store)
-    controller.create_topics([NewTopic(f"t{number}", 1, 1) for number in range(20)])
+    controller.create_topics([TopicSpec(f"t{number}", 1, 1) for number in range(20)])
     fails_after(store, 1)
     asked = [TopicReference(f"t{number}") for number in range(20)]
     committed, _ = finish(controller.delete_topics_in_steps(asked))

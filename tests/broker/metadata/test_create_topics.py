@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 
 import pytest
 
-from ottla.broker.metadata.create_topics import NewTopic, TopicCreation, TopicPlacement, decide_create_topics
+from ottla.broker.metadata.create_topics import TopicCreation, TopicPlacement, TopicSpec, decide_create_topics
 from ottla.broker.metadata.records import (
     ClearElrRecord,
     ConfigRecord,
@@ -31,7 +31,7 @@ def accept(configs: Mapping[str, str]) -> None:
 
 
 def decide(
-    *topics: NewTopic, state: MetadataState | None = None
+    *topics: TopicSpec, state: MetadataState | None = None
 ) -> tuple[Sequence[MetadataRecord], Mapping[str, TopicCreation | KafkaError]]:
     state = state_of(BROKER) if state is None else state
     decision = decide_create_topics(
@@ -40,7 +40,7 @@ def decide(
     return decision.records, decision.result
 
 
-def refusal(topic: NewTopic, state: MetadataState | None = None) -> str:
+def refusal(topic: TopicSpec, state: MetadataState | None = None) -> str:
     records, answer = decide(topic, state=state)
     error = answer[topic.name]
     assert isinstance(error, KafkaError), f"{topic} was created"
@@ -49,7 +49,7 @@ def refusal(topic: NewTopic, state: MetadataState | None = None) -> str:
 
 
 def test_a_topic_becomes_its_record_its_settings_and_its_partitions() -> None:
-    records, answer = decide(NewTopic("t", 2, 1, configs=[("retention.ms", "5")]))
+    records, answer = decide(TopicSpec("t", 2, 1, configs=[("retention.ms", "5")]))
     assert answer == {"t": TopicCreation("t", NEW_ID, 2, 1, {"retention.ms": "5"})}
     assert [type(record) for record in records] == [TopicRecord, ConfigRecord, PartitionRecord, PartitionRecord]
     last = records[-1]
@@ -59,14 +59,14 @@ def test_a_topic_becomes_its_record_its_settings_and_its_partitions() -> None:
 
 
 def test_counts_of_minus_one_are_the_brokers_defaults() -> None:
-    _, answer = decide(NewTopic("t"))
+    _, answer = decide(TopicSpec("t"))
     created = answer["t"]
     assert isinstance(created, TopicCreation)
     assert (created.num_partitions, created.replication_factor) == (2, 1)
 
 
 def test_the_last_of_a_repeated_setting_wins() -> None:
-    _, answer = decide(NewTopic("t", configs=[("retention.ms", "5"), ("retention.ms", "6")]))
+    _, answer = decide(TopicSpec("t", configs=[("retention.ms", "5"), ("retention.ms", "6")]))
     created = answer["t"]
     assert isinstance(created, TopicCreation)
     assert created.configs == {"retention.ms": "6"}
@@ -75,46 +75,46 @@ def test_the_last_of_a_repeated_setting_wins() -> None:
 def test_min_insync_replicas_clears_eligible_leaders_before_the_partitions() -> None:
     """Kafka writes the record even for a topic that is being created."""
     state = state_of(BROKER, FeatureLevelRecord(name="eligible.leader.replicas.version", feature_level=1))
-    records, _ = decide(NewTopic("t", 1, configs=[("min.insync.replicas", "1")]), state=state)
+    records, _ = decide(TopicSpec("t", 1, configs=[("min.insync.replicas", "1")]), state=state)
     assert [type(record) for record in records] == [TopicRecord, ConfigRecord, ClearElrRecord, PartitionRecord]
 
 
 @pytest.mark.parametrize(
     ("topic", "error"),
     [
-        (NewTopic(""), "INVALID_TOPIC_EXCEPTION"),
-        (NewTopic("."), "INVALID_TOPIC_EXCEPTION"),
-        (NewTopic(".."), "INVALID_TOPIC_EXCEPTION"),
-        (NewTopic("a b"), "INVALID_TOPIC_EXCEPTION"),
-        (NewTopic("ü"), "INVALID_TOPIC_EXCEPTION"),
-        (NewTopic("x" * 250), "INVALID_TOPIC_EXCEPTION"),
-        (NewTopic("__cluster_metadata"), "INVALID_REQUEST"),
-        (NewTopic("t", 0, 1), "INVALID_PARTITIONS"),
-        (NewTopic("t", -2, 1), "INVALID_PARTITIONS"),
-        (NewTopic("t", 1, 0), "INVALID_REPLICATION_FACTOR"),
-        (NewTopic("t", 1, -2), "INVALID_REPLICATION_FACTOR"),
-        (NewTopic("t", 1, 2), "INVALID_REPLICATION_FACTOR"),
-        (NewTopic("t", 0, 0), "INVALID_REPLICATION_FACTOR"),
-        (NewTopic("t", 0, 2), "INVALID_PARTITIONS"),
-        (NewTopic("t", configs=[("retention.ms", None)]), "INVALID_CONFIG"),
-        (NewTopic("t", 2, -1, assignments=[(0, [1]), (1, [1])]), "INVALID_REQUEST"),
-        (NewTopic("t", -1, 1, assignments=[(0, [1])]), "INVALID_REQUEST"),
-        (NewTopic("t", assignments=[(0, [1, 1])]), "INVALID_REPLICA_ASSIGNMENT"),
-        (NewTopic("t", assignments=[(0, [])]), "INVALID_REPLICA_ASSIGNMENT"),
-        (NewTopic("t", assignments=[(0, [9])]), "INVALID_REPLICA_ASSIGNMENT"),
-        (NewTopic("t", assignments=[(0, [-1])]), "INVALID_REPLICA_ASSIGNMENT"),
-        (NewTopic("t", assignments=[(0, [1]), (0, [1])]), "INVALID_REPLICA_ASSIGNMENT"),
-        (NewTopic("t", assignments=[(0, [1]), (2, [1])]), "INVALID_REPLICA_ASSIGNMENT"),
-        (NewTopic("t", assignments=[(1, [1])]), "INVALID_REPLICA_ASSIGNMENT"),
-        (NewTopic("t", assignments=[(0, [1]), (1, [1, 9])]), "INVALID_REPLICA_ASSIGNMENT"),
+        (TopicSpec(""), "INVALID_TOPIC_EXCEPTION"),
+        (TopicSpec("."), "INVALID_TOPIC_EXCEPTION"),
+        (TopicSpec(".."), "INVALID_TOPIC_EXCEPTION"),
+        (TopicSpec("a b"), "INVALID_TOPIC_EXCEPTION"),
+        (TopicSpec("ü"), "INVALID_TOPIC_EXCEPTION"),
+        (TopicSpec("x" * 250), "INVALID_TOPIC_EXCEPTION"),
+        (TopicSpec("__cluster_metadata"), "INVALID_REQUEST"),
+        (TopicSpec("t", 0, 1), "INVALID_PARTITIONS"),
+        (TopicSpec("t", -2, 1), "INVALID_PARTITIONS"),
+        (TopicSpec("t", 1, 0), "INVALID_REPLICATION_FACTOR"),
+        (TopicSpec("t", 1, -2), "INVALID_REPLICATION_FACTOR"),
+        (TopicSpec("t", 1, 2), "INVALID_REPLICATION_FACTOR"),
+        (TopicSpec("t", 0, 0), "INVALID_REPLICATION_FACTOR"),
+        (TopicSpec("t", 0, 2), "INVALID_PARTITIONS"),
+        (TopicSpec("t", configs=[("retention.ms", None)]), "INVALID_CONFIG"),
+        (TopicSpec("t", 2, -1, assignments=[(0, [1]), (1, [1])]), "INVALID_REQUEST"),
+        (TopicSpec("t", -1, 1, assignments=[(0, [1])]), "INVALID_REQUEST"),
+        (TopicSpec("t", assignments=[(0, [1, 1])]), "INVALID_REPLICA_ASSIGNMENT"),
+        (TopicSpec("t", assignments=[(0, [])]), "INVALID_REPLICA_ASSIGNMENT"),
+        (TopicSpec("t", assignments=[(0, [9])]), "INVALID_REPLICA_ASSIGNMENT"),
+        (TopicSpec("t", assignments=[(0, [-1])]), "INVALID_REPLICA_ASSIGNMENT"),
+        (TopicSpec("t", assignments=[(0, [1]), (0, [1])]), "INVALID_REPLICA_ASSIGNMENT"),
+        (TopicSpec("t", assignments=[(0, [1]), (2, [1])]), "INVALID_REPLICA_ASSIGNMENT"),
+        (TopicSpec("t", assignments=[(1, [1])]), "INVALID_REPLICA_ASSIGNMENT"),
+        (TopicSpec("t", assignments=[(0, [1]), (1, [1, 9])]), "INVALID_REPLICA_ASSIGNMENT"),
     ],
 )
-def test_a_topic_that_cannot_be_is_refused(topic: NewTopic, error: str) -> None:
+def test_a_topic_that_cannot_be_is_refused(topic: TopicSpec, error: str) -> None:
     assert refusal(topic) == error
 
 
 def test_an_assignment_decides_the_number_of_partitions() -> None:
-    _, answer = decide(NewTopic("t", assignments=[(1, [1]), (0, [1]), (2, [1])]))
+    _, answer = decide(TopicSpec("t", assignments=[(1, [1]), (0, [1]), (2, [1])]))
     created = answer["t"]
     assert isinstance(created, TopicCreation)
     assert created.num_partitions == 3
@@ -122,24 +122,24 @@ def test_an_assignment_decides_the_number_of_partitions() -> None:
 
 def test_an_existing_topic_is_refused_also_when_its_name_has_dots() -> None:
     state = state_of(BROKER, TopicRecord(name="a.b", topic_id=topic_id(1)), TopicRecord(name="t", topic_id=topic_id(2)))
-    assert refusal(NewTopic("t"), state) == "TOPIC_ALREADY_EXISTS"
-    assert refusal(NewTopic("a.b"), state) == "TOPIC_ALREADY_EXISTS"
-    assert refusal(NewTopic("a_b"), state) == "INVALID_TOPIC_EXCEPTION"
+    assert refusal(TopicSpec("t"), state) == "TOPIC_ALREADY_EXISTS"
+    assert refusal(TopicSpec("a.b"), state) == "TOPIC_ALREADY_EXISTS"
+    assert refusal(TopicSpec("a_b"), state) == "INVALID_TOPIC_EXCEPTION"
 
 
 def test_an_internal_topic_can_be_created_by_anyone() -> None:
-    _, answer = decide(NewTopic(OFFSETS_TOPIC, 1, 1))
+    _, answer = decide(TopicSpec(OFFSETS_TOPIC, 1, 1))
     assert isinstance(answer[OFFSETS_TOPIC], TopicCreation)
 
 
 def test_names_of_one_request_may_collide_with_each_other() -> None:
     """Kafka compares with existing topics only (seen on a running 4.4.0)."""
-    _, answer = decide(NewTopic("q.b"), NewTopic("q_b"))
+    _, answer = decide(TopicSpec("q.b"), TopicSpec("q_b"))
     assert all(isinstance(row, TopicCreation) for row in answer.values())
 
 
 def test_a_name_that_stands_twice_has_one_refused_row_and_harms_no_other() -> None:
-    records, answer = decide(NewTopic("t", 1), NewTopic("other", 1), NewTopic("t", 2))
+    records, answer = decide(TopicSpec("t", 1), TopicSpec("other", 1), TopicSpec("t", 2))
     assert list(answer) == ["t", "other"]
     error = answer["t"]
     assert isinstance(error, KafkaError)
@@ -150,19 +150,19 @@ def test_a_name_that_stands_twice_has_one_refused_row_and_harms_no_other() -> No
 @pytest.mark.parametrize(
     "topics",
     [
-        [NewTopic("t", 10_001, 1)],
-        [NewTopic("t", 6_000, 1), NewTopic("u", 6_000, 1)],
-        [NewTopic("t", 9_999, 1), NewTopic("u")],
+        [TopicSpec("t", 10_001, 1)],
+        [TopicSpec("t", 6_000, 1), TopicSpec("u", 6_000, 1)],
+        [TopicSpec("t", 9_999, 1), TopicSpec("u")],
     ],
 )
-def test_too_many_partitions_refuse_the_whole_request(topics: list[NewTopic]) -> None:
+def test_too_many_partitions_refuse_the_whole_request(topics: list[TopicSpec]) -> None:
     with pytest.raises(PolicyViolation):
         decide(*topics)
 
 
 def test_settings_are_checked_before_counts() -> None:
-    assert refusal(NewTopic("t", 0, 0, configs=[("retention.ms", None)])) == "INVALID_CONFIG"
+    assert refusal(TopicSpec("t", 0, 0, configs=[("retention.ms", None)])) == "INVALID_CONFIG"
 
 
 def test_without_a_live_broker_nothing_can_be_placed() -> None:
-    assert refusal(NewTopic("t", 1, 1), state_of()) == "INVALID_REPLICATION_FACTOR"
+    assert refusal(TopicSpec("t", 1, 1), state_of()) == "INVALID_REPLICATION_FACTOR"

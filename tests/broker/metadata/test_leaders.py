@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ottla.broker.metadata import leaders
-from ottla.broker.metadata.create_topics import NewTopic, TopicPlacement, decide_create_topics
+from ottla.broker.metadata.create_topics import TopicPlacement, TopicSpec, decide_create_topics
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.placement import eligible_brokers, live_brokers
 from ottla.broker.metadata.reassign_partitions import RequestedReassignment, decide_reassignments
@@ -73,7 +73,7 @@ class Cluster:
         self.apply(leaders.decide_handover(self.view, self.moving()), node_id)
 
     def create(self, partitions, replication_factor=1):
-        topics = [NewTopic(f"t{len(self.view.topic_names())}", partitions, replication_factor)]
+        topics = [TopicSpec(f"t{len(self.view.topic_names())}", partitions, replication_factor)]
         hooks = {"check_configs": lambda _: None, "new_topic_id": lambda: uuid4().bytes}
         self.apply(decide_create_topics(self.view, topics, TopicPlacement(1, 1, bytes(16)), **hooks))
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.clock import Timers
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.metadata.harness import MemoryStore, start
@@ -15,7 +15,7 @@ def test_a_snapshot_is_written_an_hour_after_the_first_record_that_is_in_none() 
     controller = start(store)
     controller.watch_snapshot_age(timers, clock)
     clock.advance(HOUR_S - 1)
-    controller.create_topics([NewTopic("t", 1, 1)])
+    controller.create_topics([TopicSpec("t", 1, 1)])
     timers.run_due(clock.monotonic())
     assert store.snapshot_offset == 0
     clock.advance(1)
@@ -29,7 +29,7 @@ def test_while_everything_is_in_a_snapshot_nothing_waits() -> None:
     controller.watch_snapshot_age(timers, clock)
     controller.snapshot()
     assert len(timers) == 0
-    controller.create_topics([NewTopic("t", 1, 1)])
+    controller.create_topics([TopicSpec("t", 1, 1)])
     assert len(timers) == 1
 
 
@@ -63,11 +63,11 @@ def test_a_large_snapshot_is_encoded_in_steps_and_includes_changes_made_meanwhil
     store, timers, clock = MemoryStore(), Timers(), ManualClock(START_WALL_MS)
     controller = start(store)
     controller.watch_snapshot_age(timers, clock)
-    controller.create_topics([NewTopic("large", 600, 1)])
+    controller.create_topics([TopicSpec("large", 600, 1)])
     clock.advance(HOUR_S)
     timers.run_due(clock.monotonic())
     assert store.snapshot_offset == 0
-    controller.create_topics([NewTopic("late", 1, 1)])
+    controller.create_topics([TopicSpec("late", 1, 1)])
     while timers.run_due(clock.monotonic()):
         pass
     assert store.snapshot_offset == store.next_offset

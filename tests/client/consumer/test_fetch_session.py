@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ottla.client.consumer.fetch_session import FetchPosition, FetchSession
+from ottla.client.consumer.fetch_session import FetchPosition, FetchSessionHandler
 from ottla.model import TopicId, TopicPartition
 
 ID, OTHER_ID = TopicId(b"i" * 16), TopicId(b"o" * 16)
@@ -13,21 +13,21 @@ def at(offset: int, topic_id: TopicId = ID) -> FetchPosition:
     return FetchPosition(topic_id, offset, 0, 1000)
 
 
-def established(session: FetchSession) -> FetchSession:
+def established(session: FetchSessionHandler) -> FetchSessionHandler:
     session.plan({A: at(5), B: at(7)})
     session.accept(42)
     return session
 
 
 def test_the_first_request_names_everything() -> None:
-    said = FetchSession().plan({A: at(5), B: at(7)})
+    said = FetchSessionHandler().plan({A: at(5), B: at(7)})
 
     assert (said.session_id, said.session_epoch) == (0, 0)
     assert said.positions == [(A, at(5)), (B, at(7))]
 
 
 def test_later_requests_name_what_moved() -> None:
-    session = established(FetchSession())
+    session = established(FetchSessionHandler())
 
     said = session.plan({A: at(6), B: at(7)})
 
@@ -38,13 +38,13 @@ def test_later_requests_name_what_moved() -> None:
 
 
 def test_a_partition_that_is_not_wanted_is_forgotten_under_its_old_id() -> None:
-    session = established(FetchSession())
+    session = established(FetchSessionHandler())
 
     assert session.plan({B: at(7)}).forgotten == [(A, ID)]
 
 
 def test_a_topic_made_anew_is_forgotten_and_named_again() -> None:
-    session = established(FetchSession())
+    session = established(FetchSessionHandler())
 
     said = session.plan({A: at(0, OTHER_ID), B: at(7)})
 
@@ -53,7 +53,7 @@ def test_a_topic_made_anew_is_forgotten_and_named_again() -> None:
 
 
 def test_a_broker_without_sessions_is_told_everything_each_time() -> None:
-    session = FetchSession()
+    session = FetchSessionHandler()
     session.plan({A: at(5)})
     session.accept(0)
 
@@ -63,7 +63,7 @@ def test_a_broker_without_sessions_is_told_everything_each_time() -> None:
 
 
 def test_after_trouble_everything_is_named_and_the_session_replaced() -> None:
-    session = established(FetchSession())
+    session = established(FetchSessionHandler())
     session.reset()
     assert session.plan({A: at(5)})[:2] == (42, 0)
 
@@ -72,7 +72,7 @@ def test_after_trouble_everything_is_named_and_the_session_replaced() -> None:
 
 
 def test_the_epoch_goes_on_at_one_after_its_largest() -> None:
-    session = established(FetchSession())
+    session = established(FetchSessionHandler())
     session._epoch = 2**31 - 1
     session.accept(42)
 

@@ -14,7 +14,7 @@ import uvloop
 
 from ottla.broker.adapters.value_reader import CHUNK_BYTES
 from ottla.broker.fetch.plan import FetchEntry, FetchPlan
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.partition import PartitionRead, take_bytes
 from ottla.broker.runtime.purgatory import Waiting
 from ottla.errors import UnsupportedForMessageFormat
@@ -302,7 +302,7 @@ def test_a_fetch_that_waits_is_woken_by_a_jafka_client(run: Any) -> None:
 
 def test_what_kafkas_clients_produce_is_converted_in_its_order(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
-        running.broker.metadata.create_topics([NewTopic("k", 1)])
+        running.broker.metadata.create_topics([TopicSpec("k", 1)])
         client = await Client.connect(running)
         kafka_append(running, "k", b"one", None)
         await client.tell(produce("k", 0, message(b"two", attributes=0x80)))
@@ -320,7 +320,7 @@ def test_questions_convert_a_stretch_at_a_time_and_wait_for_their_turn(run: Any)
     value = b"x" * 10_000
 
     async def test(running: RunningBroker) -> None:
-        running.broker.metadata.create_topics([NewTopic("k", 1)])
+        running.broker.metadata.create_topics([TopicSpec("k", 1)])
         for _ in range(20):
             kafka_append(running, "k", *[value] * 10)
         client = await Client.connect(running)
@@ -347,7 +347,7 @@ def batched(data: bytes, size: int) -> list[bytes]:
 
 def test_offsets_stay_what_they_are_when_kafkas_log_is_trimmed(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
-        running.broker.metadata.create_topics([NewTopic("k", 1)])
+        running.broker.metadata.create_topics([TopicSpec("k", 1)])
         client = await Client.connect(running)
         kafka_append(running, "k", b"one")
         kafka_append(running, "k", b"two")
@@ -401,7 +401,7 @@ def test_offsets_stay_what_they_are_when_kafkas_log_is_compacted_and_retained(tm
 
     async def compact(clock: ManualClock) -> None:
         async with running_broker(settings, clock=clock) as running:
-            running.broker.metadata.create_topics([NewTopic("k", 1, configs=list(configs.items()))])
+            running.broker.metadata.create_topics([TopicSpec("k", 1, configs=list(configs.items()))])
             for value in values:
                 kafka_append(running, "k", value)
             assert await seen(running) == expected

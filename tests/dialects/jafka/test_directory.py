@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.jafka_properties import from_jafka
 from ottla.server import Server, StartError
@@ -97,11 +97,11 @@ def test_a_log_of_jafkas_that_is_put_into_a_directory_of_ours_becomes_a_topic(di
     ours = tmp_path / "ours"
 
     async def nothing(running: RunningBroker) -> None:
-        running.broker.metadata.create_topics([NewTopic("wide", 1)])
+        running.broker.metadata.create_topics([TopicSpec("wide", 1)])
 
     async def found(running: RunningBroker) -> None:
         assert kafka_values(running, "with-dash", 0) == [b"dash"]
-        running.broker.metadata.create_topics([NewTopic("t", 1)])
+        running.broker.metadata.create_topics([TopicSpec("t", 1)])
 
     async def grown(running: RunningBroker) -> None:
         assert kafka_values(running, "with-dash", 2) == ["Käse".encode()]

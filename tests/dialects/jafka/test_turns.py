@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from ottla.broker.adapters.value_reader import read_values
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.records.jafka import PIECE_BYTES
 from ottla.testing.cluster import RunningBroker, running_broker
 from tests.dialects.jafka.harness import (
@@ -132,7 +132,7 @@ def test_a_large_set_is_checked_and_appended_in_steps(run: Any, is_kafka_topic: 
 
     async def test(running: RunningBroker) -> None:
         if is_kafka_topic:
-            running.broker.metadata.create_topics([NewTopic("t", 1)])
+            running.broker.metadata.create_topics([TopicSpec("t", 1)])
         _, turns = await turns_for(running, produce("t", 0, data + b"cut") + offsets("x", 0, -1, 1), 10)
         assert turns > len(values) / 256 / 5
         assert all_values(running, "t") == values
@@ -148,7 +148,7 @@ def test_of_a_large_set_that_is_damaged_at_its_end_nothing_is_appended(run: Any,
 
     async def test(running: RunningBroker) -> None:
         if is_kafka_topic:
-            running.broker.metadata.create_topics([NewTopic("t", 1)])
+            running.broker.metadata.create_topics([TopicSpec("t", 1)])
         client = await Client.connect(running)
         assert await in_turns(running, client.ask(produce("t", 0, data))) is None
         assert (running.broker.find_topic("t") is not None) == is_kafka_topic
@@ -162,7 +162,7 @@ def test_what_was_begun_is_done_although_the_peer_is_gone(run: Any) -> None:
     data = message(bytes(1000)) * (2 * PIECE_BYTES // 1000)
 
     async def test(running: RunningBroker) -> None:
-        running.broker.metadata.create_topics([NewTopic("t", 1)])
+        running.broker.metadata.create_topics([TopicSpec("t", 1)])
         client = await Client.connect(running)
         client.writer.write(produce("t", 0, data))
         await client.writer.drain()
@@ -178,7 +178,7 @@ def test_what_was_begun_is_done_although_the_peer_is_gone(run: Any) -> None:
 @pytest.mark.parametrize("request_bytes", [fetch("t", 0, 0), offsets("t", 0, -1, 1)], ids=["fetch", "offsets"])
 def test_kafka_records_are_converted_while_other_work_fills_every_time_slice(run: Any, request_bytes: bytes) -> None:
     async def test(running: RunningBroker) -> None:
-        running.broker.metadata.create_topics([NewTopic("t", 1)])
+        running.broker.metadata.create_topics([TopicSpec("t", 1)])
         client = await Client.connect(running)
         empty = await in_turns(running, client.ask(request_bytes))
         kafka_append(running, "t", b"value")

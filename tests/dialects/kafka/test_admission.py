@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.dialects.kafka.admission import Interceptor
 from ottla.dialects.kafka.router import Router
 from ottla.dialects.kafka.session import MAX_INLINE_ELEMENTS, KafkaSession
@@ -39,7 +39,7 @@ class Scripted(Interceptor):
 def connect(tmp_path):
     def connect(interceptor):
         bench = HandlerHarness(tmp_path, ottla_flush_policy="os")
-        bench.controller.create_topics([NewTopic(TOPIC, 1, 1)])
+        bench.controller.create_topics([TopicSpec(TOPIC, 1, 1)])
         talk, router = Conversation(bench), Router()
         talk.session = KafkaSession(router, bench.context(-1), talk.channel, FrameReader(ReceiveBuffers()))
         router.admission.attach(interceptor)

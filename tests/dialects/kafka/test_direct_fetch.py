@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from ottla.broker.fetch.plan import LONG_ENTRIES, FetchEntry
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.dialects.kafka.admission import Interceptor
 from ottla.dialects.kafka.handlers.fetch_decoding import MAX_PARSED_ELEMENTS, FetchArguments
 from ottla.dialects.kafka.served_apis import SERVED_APIS
@@ -42,7 +42,7 @@ class Observer(Interceptor):
 @pytest.fixture
 def bench(tmp_path):
     bench = HandlerHarness(tmp_path)
-    bench.controller.create_topics([NewTopic(TOPIC, 2, 1)])
+    bench.controller.create_topics([TopicSpec(TOPIC, 2, 1)])
     talk = Conversation(bench)
     for value in (b"small", bytes(SPAN_FROM_BYTES), b"small"):
         talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(value)))

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.runtime.time_slices import TimeSlices
 from ottla.dialects.kafka.admission import Interceptor
@@ -51,7 +51,7 @@ from tests.support.wire import produce_request
 @pytest.fixture
 def talk(tmp_path: Path) -> Conversation:
     bench = HandlerHarness(tmp_path)
-    bench.controller.create_topics([NewTopic(TOPIC, 1, 1)])
+    bench.controller.create_topics([TopicSpec(TOPIC, 1, 1)])
     return Conversation(bench)
 
 
@@ -279,7 +279,7 @@ def test_requests_of_one_read_have_the_same_effects_as_one_by_one(
     frames = random_frames(Conversation(HandlerHarness(tmp_path / "frames")), dice, 40)
     for name, pieces in (("together", [b"".join(frames)]), ("one by one", frames)):
         bench = HandlerHarness(tmp_path / name, None, **settings)
-        bench.controller.create_topics([NewTopic(TOPIC, 2, 1, configs=tuple(configs.items()))])
+        bench.controller.create_topics([TopicSpec(TOPIC, 2, 1, configs=tuple(configs.items()))])
         talk = Conversation(bench)
         for piece in pieces:
             talk.send(piece)
@@ -359,7 +359,7 @@ def test_a_topic_that_goes_while_a_run_is_appended_takes_no_more_of_it(talk: Con
 
     def act() -> None:
         bench.controller.delete_topics([TopicReference(name=TOPIC)])
-        bench.controller.create_topics([NewTopic(TOPIC, 1, 1, configs=(("message.timestamp.type", "LogAppendTime"),))])
+        bench.controller.create_topics([TopicSpec(TOPIC, 1, 1, configs=(("message.timestamp.type", "LogAppendTime"),))])
 
     other = Conversation(bench)
     channel = Acting(act)
@@ -396,7 +396,7 @@ def test_what_came_before_a_request_that_ends_the_connection_is_answered(tmp_pat
     """With acks=0 an error is told by ending the connection, which is no answer to the request before."""
     disk = ManualOffload()
     bench = HandlerHarness(tmp_path, disk)
-    bench.controller.create_topics([NewTopic(TOPIC, 1, 1)])
+    bench.controller.create_topics([TopicSpec(TOPIC, 1, 1)])
     talk = Conversation(bench)
     refused = produce(acks=0, topic="nowhere")
     talk.send(
@@ -418,7 +418,7 @@ def test_what_was_read_before_a_request_that_ends_the_connection_is_not_held(tmp
     """The disk may take its time, and files that were read from stay open until they were sent from."""
     disk = ManualOffload()
     bench = HandlerHarness(tmp_path, disk)
-    bench.controller.create_topics([NewTopic(TOPIC, 1, 1)])
+    bench.controller.create_topics([TopicSpec(TOPIC, 1, 1)])
     writer, talk = Conversation(bench), Conversation(bench)
     writer.send(writer.frame(ApiKey.PRODUCE, 9, produce(bytes(SPAN_FROM_BYTES))))
     disk.run_all()
@@ -435,7 +435,7 @@ def test_what_was_read_before_a_request_that_ends_the_connection_is_not_held(tmp
 
 def test_an_idempotent_gap_is_told_as_such_where_batches_get_their_time(tmp_path: Path) -> None:
     bench = HandlerHarness(tmp_path)
-    bench.controller.create_topics([NewTopic(TOPIC, 1, 1, configs=(("message.timestamp.type", "LogAppendTime"),))])
+    bench.controller.create_topics([TopicSpec(TOPIC, 1, 1, configs=(("message.timestamp.type", "LogAppendTime"),))])
     talk = Conversation(bench)
     for sequence in (0, 1, 5):
         builder = BatchBuilder(producer_id=7, producer_epoch=0, base_sequence=sequence)
@@ -459,7 +459,7 @@ class Busy:
 
     def __init__(self, directory: Path, disk: ManualOffload | None = None, *, partitions: int = 1) -> None:
         self.bench = HandlerHarness(directory, disk)
-        self.bench.controller.create_topics([NewTopic(TOPIC, partitions, 1)])
+        self.bench.controller.create_topics([TopicSpec(TOPIC, partitions, 1)])
         self.clock = BusyClock()
         self.bench.broker.time_slices = TimeSlices(self.bench.timers, self.clock)
         self.one = Conversation(self.bench)

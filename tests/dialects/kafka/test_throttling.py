@@ -6,7 +6,7 @@ from unittest.mock import patch
 import pytest
 
 from ottla.broker.metadata.alter_client_quotas import QuotaAlteration
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.broker.security.quotas import FETCH, MIN_PURGE_SIZE, MUTATIONS, PRODUCE, Buckets
 from ottla.dialects.kafka.dialect import KafkaDialect
@@ -23,7 +23,7 @@ RATE, SECONDS, BURST_SECONDS = 10_000, 200, 10
 @pytest.fixture
 def bench(tmp_path):
     bench = HandlerHarness(tmp_path)
-    bench.controller.create_topics([NewTopic(TOPIC, 1, 1)])
+    bench.controller.create_topics([TopicSpec(TOPIC, 1, 1)])
     bench.dialect = KafkaDialect(bench.broker)
     return bench
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.dialects.kafka.admission import Interceptor
 from ottla.errors import KafkaStorageError
 from ottla.protocol.apis import ApiKey
@@ -42,7 +42,7 @@ class Side:
         self.directory = directory
         self.disk = ManualOffload()
         bench = HandlerHarness(directory, self.disk if policy == "fsync" else None)
-        bench.controller.create_topics([NewTopic(name, PARTITIONS, 1, configs=configs) for name, configs in TOPICS])
+        bench.controller.create_topics([TopicSpec(name, PARTITIONS, 1, configs=configs) for name, configs in TOPICS])
         self.talk = Conversation(bench)
         self.topic_ids = {topic: known.topic_id for topic, _ in TOPICS if (known := bench.broker.find_topic(topic))}
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import uvloop
 
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client.lite import LiteClient
 from ottla.errors import KafkaError, NetworkException, UnknownTopicOrPartition
@@ -38,7 +38,7 @@ def run(request: pytest.FixtureRequest) -> Any:
     def runner(test: Test, settings: Mapping[str, str] = LISTENERS, clock: ManualClock | None = None) -> None:
         async def main() -> None:
             async with running_broker(settings, clock=clock) as running:
-                running.broker.metadata.create_topics([NewTopic("events", 1)])
+                running.broker.metadata.create_topics([TopicSpec("events", 1)])
                 append(running, b"hello", b"", b"world!")
                 await test(running)
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.dialects.lite.codec import Produce
 from ottla.dialects.lite.handlers import VALUES_PER_STEP, _append
@@ -19,11 +19,11 @@ MANY = Produce("t", 0, [b"v"] * (VALUES_PER_STEP + 1))
 
 def test_values_are_appended_by_the_rules_of_the_topic_that_is_there_at_their_end(tmp_path: Path) -> None:
     bench = HandlerHarness(tmp_path)
-    bench.controller.create_topics([NewTopic("t", 1, 1)])
+    bench.controller.create_topics([TopicSpec("t", 1, 1)])
     steps = _append(MANY, bench.broker)
     next(steps)
     bench.controller.delete_topics([TopicReference("t")])
-    bench.controller.create_topics([NewTopic("t", 1, 1, configs=(("message.timestamp.type", "LogAppendTime"),))])
+    bench.controller.create_topics([TopicSpec("t", 1, 1, configs=(("message.timestamp.type", "LogAppendTime"),))])
 
     ticket, _ = finish(steps)
 
@@ -33,7 +33,7 @@ def test_values_are_appended_by_the_rules_of_the_topic_that_is_there_at_their_en
 
 def test_values_for_a_topic_that_went_meanwhile_are_refused(tmp_path: Path) -> None:
     bench = HandlerHarness(tmp_path)
-    bench.controller.create_topics([NewTopic("t", 1, 1)])
+    bench.controller.create_topics([TopicSpec("t", 1, 1)])
     steps = _append(MANY, bench.broker)
     next(steps)
     bench.controller.delete_topics([TopicReference("t")])

@@ -11,7 +11,7 @@ import pytest
 import uvloop
 
 from ottla.broker.adapters.value_reader import read_values
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.testing.cluster import RunningBroker, running_broker
 from tests.dialects.lite.harness import KEEP_ALIVE, SECONDS, connect
 from tests.support.turns import BusyClock
@@ -30,7 +30,7 @@ def run(request: pytest.FixtureRequest) -> Any:
     def runner(test: Callable[[RunningBroker], Awaitable[None]]) -> None:
         async def main() -> None:
             async with running_broker(KEEP_ALIVE, clock=BusyClock()) as running, asyncio.timeout(3 * SECONDS):
-                running.broker.metadata.create_topics([NewTopic("t", 1)])
+                running.broker.metadata.create_topics([TopicSpec("t", 1)])
                 await test(running)
 
         loop: Callable[[Coroutine[Any, Any, None]], None] = uvloop.run if request.param == "uvloop" else asyncio.run

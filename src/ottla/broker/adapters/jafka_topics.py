@@ -19,7 +19,7 @@ from ottla.broker.adapters.value_reader import CHUNK_BYTES, read_values
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.create_partitions import GrownTopic
-from ottla.broker.metadata.create_topics import NewTopic, TopicCreation
+from ottla.broker.metadata.create_topics import TopicCreation, TopicSpec
 from ottla.broker.metadata.decision import Committed, ResultT
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.partition import Partition
@@ -89,13 +89,13 @@ class JafkaTopicSettings:
             max_message_bytes=config.integer("ottla.jafka.max.message.bytes"),
         )
 
-    def new_topic(self, name: str, count: int) -> NewTopic:
+    def new_topic(self, name: str, count: int) -> TopicSpec:
         """Define a topic in Jafka's format, with a size limit that allows for the record batch overhead."""
         limit = self.max_message_bytes + BATCH_OVERHEAD_BYTES
         configs = [("max.message.bytes", str(limit)), (FORMAT, JAFKA_FORMAT)]
         if name in self.retention_hours:
             configs.append(("retention.ms", str(self.retention_hours[name] * HOUR_MS)))
-        return NewTopic(name, count, configs=configs)
+        return TopicSpec(name, count, configs=configs)
 
 
 def _by_topic(items: Iterable[str]) -> dict[str, int]:
@@ -110,7 +110,7 @@ def take_over(metadata: MetadataController, logs: Sequence[TopicPartition]) -> N
     counts: dict[str, int] = {}
     for log in logs:
         counts[log.topic] = max(counts.get(log.topic, 0), log.partition + 1)
-    new: list[NewTopic] = []
+    new: list[TopicSpec] = []
     grown: list[GrownTopic] = []
     for name, count in counts.items():
         known = metadata.view.topic(name)

@@ -26,7 +26,7 @@ from ottla.broker.metadata.unregister import decide_unregister_broker, decide_un
 from ottla.broker.metadata.update_features import FeatureUpdate, decide_update_features
 from ottla.broker.read_only import refuse_change
 from ottla.broker.runtime.time_slices import Steps
-from ottla.engine import ActiveProducer, LogDirectories, LogDirectoryInfo, RecordLog
+from ottla.engine import LogDirectories, LogDirectoryInfo, ProducerSummary, RecordLog
 from ottla.errors import ReplicaNotAvailable, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 from ottla.random_ids import random_uuid
@@ -134,7 +134,7 @@ class Administration:
         """Bytes of a partition's segments. Raises `UnknownTopicOrPartition`, `KafkaStorageError`."""
         return self._log.size_bytes(partition)
 
-    def producers(self, partition: TopicPartition) -> Iterable[ActiveProducer]:
+    def producers(self, partition: TopicPartition) -> Iterable[ProducerSummary]:
         """The producers that a partition's log remembers. Raises as `size_bytes`."""
         return self._log.producers(partition)
 

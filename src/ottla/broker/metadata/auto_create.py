@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.clock import Clock
 from ottla.config.broker_config import BrokerConfig
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
@@ -30,16 +30,16 @@ class HiddenTopics:
             self._deadlines = dict.fromkeys(names, now + self._seconds) | current
 
 
-def topic_to_create(name: str, config: BrokerConfig) -> NewTopic:
+def topic_to_create(name: str, config: BrokerConfig) -> TopicSpec:
     """Return the definition with which the topic is created automatically."""
     internal = _INTERNAL.get(name)
     if internal is not None:
         return internal(config)
-    return NewTopic(name, config.num_partitions, config.default_replication_factor)
+    return TopicSpec(name, config.num_partitions, config.default_replication_factor)
 
 
-def _offsets_topic(config: BrokerConfig) -> NewTopic:
-    return NewTopic(
+def _offsets_topic(config: BrokerConfig) -> TopicSpec:
+    return TopicSpec(
         OFFSETS_TOPIC,
         config.integer("offsets.topic.num.partitions"),
         config.integer("offsets.topic.replication.factor"),
@@ -51,8 +51,8 @@ def _offsets_topic(config: BrokerConfig) -> NewTopic:
     )
 
 
-def _transaction_topic(config: BrokerConfig) -> NewTopic:
-    return NewTopic(
+def _transaction_topic(config: BrokerConfig) -> TopicSpec:
+    return TopicSpec(
         TRANSACTION_TOPIC,
         config.integer("transaction.state.log.num.partitions"),
         config.integer("transaction.state.log.replication.factor"),
@@ -66,8 +66,8 @@ def _transaction_topic(config: BrokerConfig) -> NewTopic:
     )
 
 
-def _share_group_topic(config: BrokerConfig) -> NewTopic:
-    return NewTopic(
+def _share_group_topic(config: BrokerConfig) -> TopicSpec:
+    return TopicSpec(
         SHARE_GROUP_STATE_TOPIC,
         config.integer("share.coordinator.state.topic.num.partitions"),
         config.integer("share.coordinator.state.topic.replication.factor"),
@@ -81,7 +81,7 @@ def _share_group_topic(config: BrokerConfig) -> NewTopic:
     )
 
 
-_INTERNAL: Final[Mapping[str, Callable[[BrokerConfig], NewTopic]]] = {
+_INTERNAL: Final[Mapping[str, Callable[[BrokerConfig], TopicSpec]]] = {
     OFFSETS_TOPIC: _offsets_topic,
     TRANSACTION_TOPIC: _transaction_topic,
     SHARE_GROUP_STATE_TOPIC: _share_group_topic,

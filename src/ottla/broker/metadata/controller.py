@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final, Protocol
 from ottla.broker.metadata.auto_create import topic_to_create
 from ottla.broker.metadata.create_topics import (
     CreateTopicsResults,
-    NewTopic,
     TopicCreation,
     TopicPlacement,
+    TopicSpec,
     check_total,
     decide_create_topics,
     name_errors,
@@ -167,7 +167,7 @@ class MetadataController(ABC):
         """Store and replay the records of a decision."""
 
     def create_topics_in_steps(
-        self, topics: Sequence[NewTopic], *, validate_only: bool = False
+        self, topics: Sequence[TopicSpec], *, validate_only: bool = False
     ) -> Steps[Committed[CreateTopicsResults]]:
         """Create topics, in several batches if there are many. Raises `PolicyViolation` for too many partitions.
 
@@ -186,7 +186,7 @@ class MetadataController(ABC):
         errors = yield from name_errors(self._state, topics)
         results: dict[str, TopicCreation | KafkaError] = {}
         ticket: Ticket | None = None
-        chunk: list[NewTopic] = []
+        chunk: list[TopicSpec] = []
         left = PARTITIONS_PER_BATCH
         valid = [topic for topic in topics if errors[topic.name] is None]
         if not valid:  # a rejection must also wait for the earlier changes that it reveals
@@ -221,7 +221,7 @@ class MetadataController(ABC):
         )
 
     def _decide_new_topics(
-        self, topics: Sequence[NewTopic], companions: Container[str] = ()
+        self, topics: Sequence[TopicSpec], companions: Container[str] = ()
     ) -> Decision[CreateTopicsResults]:
         return decide_create_topics(
             self._state,
@@ -383,7 +383,7 @@ class MetadataController(ABC):
     # -- changes without waiting, for features that only a single broker has, such as lite and Jafka listeners --
 
     def create_topics(
-        self, topics: Sequence[NewTopic], *, validate_only: bool = False
+        self, topics: Sequence[TopicSpec], *, validate_only: bool = False
     ) -> Committed[CreateTopicsResults]:
         return self._run_now(self.create_topics_in_steps(topics, validate_only=validate_only))
 

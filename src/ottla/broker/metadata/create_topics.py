@@ -40,7 +40,7 @@ NAMES_PER_STEP: Final = 64
 USE_DEFAULT: Final = -1
 
 
-class NewTopic(NamedTuple):
+class TopicSpec(NamedTuple):
     """A topic to create. A count of -1 selects the broker's default; `assignments` are (partition, brokers)."""
 
     name: str
@@ -75,7 +75,7 @@ CreateTopicsResults = Mapping[str, TopicCreation | KafkaError]
 
 def decide_create_topics(
     view: MetadataView,
-    topics: Sequence[NewTopic],
+    topics: Sequence[TopicSpec],
     placement: TopicPlacement,
     *,
     check_configs: Callable[[Mapping[str, str]], None],
@@ -112,7 +112,7 @@ def decide_create_topics(
     return Decision(records, results)
 
 
-def name_errors(view: MetadataView, topics: Sequence[NewTopic]) -> Steps[dict[str, KafkaError | None]]:
+def name_errors(view: MetadataView, topics: Sequence[TopicSpec]) -> Steps[dict[str, KafkaError | None]]:
     """Validate the topic names of a request, in order."""
     counts = Counter(topic.name for topic in topics)
     errors: dict[str, KafkaError | None] = {}
@@ -134,7 +134,7 @@ def _duplicate_error(name: str) -> KafkaError:
     return InvalidRequest(f"The request names the topic {name} more than once.")
 
 
-def partitions_of(topic: NewTopic, placement: TopicPlacement) -> int:
+def partitions_of(topic: TopicSpec, placement: TopicPlacement) -> int:
     """Return the requested number of partitions."""
     if topic.assignments:
         return len(topic.assignments)
@@ -167,14 +167,14 @@ def _topic_records(view: MetadataView, topic: TopicImage) -> list[MetadataRecord
     return records + [partition_record(topic.topic_id, partition) for partition in topic.partitions]
 
 
-def _new_partitions(topic: NewTopic, placement: TopicPlacement, candidates: Candidates) -> list[PartitionImage]:
+def _new_partitions(topic: TopicSpec, placement: TopicPlacement, candidates: Candidates) -> list[PartitionImage]:
     return [
         new_partition(number, brokers, placement.directory_id, candidates.eligible)
         for number, brokers in enumerate(_assignments(topic, placement, candidates))
     ]
 
 
-def _new_configs(topic: NewTopic, check_configs: Callable[[Mapping[str, str]], None]) -> dict[str, str]:
+def _new_configs(topic: TopicSpec, check_configs: Callable[[Mapping[str, str]], None]) -> dict[str, str]:
     configs: dict[str, str] = {}
     for key, value in topic.configs:
         if value is None:
@@ -184,7 +184,7 @@ def _new_configs(topic: NewTopic, check_configs: Callable[[Mapping[str, str]], N
     return configs
 
 
-def _assignments(topic: NewTopic, placement: TopicPlacement, candidates: Candidates) -> list[Sequence[int]]:
+def _assignments(topic: TopicSpec, placement: TopicPlacement, candidates: Candidates) -> list[Sequence[int]]:
     if topic.assignments:
         return _manual_assignments(topic, candidates)
     if topic.replication_factor != USE_DEFAULT and topic.replication_factor < 1:
@@ -196,7 +196,7 @@ def _assignments(topic: NewTopic, placement: TopicPlacement, candidates: Candida
     return place_replicas(partitions_of(topic, placement), replication_factor, candidates)
 
 
-def _manual_assignments(topic: NewTopic, candidates: Candidates) -> list[Sequence[int]]:
+def _manual_assignments(topic: TopicSpec, candidates: Candidates) -> list[Sequence[int]]:
     if topic.replication_factor != USE_DEFAULT:
         raise InvalidRequest("A manual assignment and a replication factor cannot be given together.")
     if topic.num_partitions != USE_DEFAULT:

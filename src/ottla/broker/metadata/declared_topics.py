@@ -12,7 +12,7 @@ from functools import partial
 
 from ottla.broker.metadata.auto_create import topic_to_create
 from ottla.broker.metadata.controller import MetadataController
-from ottla.broker.metadata.create_topics import NewTopic, TopicCreation
+from ottla.broker.metadata.create_topics import TopicCreation, TopicSpec
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import MetadataView, TopicImage
 from ottla.broker.metadata.leaders import target_replicas
@@ -45,10 +45,10 @@ def create_declared_topics(metadata: MetadataController) -> Steps[None]:
             _log.warning("topic %s differs from its declaration and is left as it is: %s", topic.name, differences)
 
 
-def _definition(topic: DeclaredTopic, config: BrokerConfig) -> NewTopic:
+def _definition(topic: DeclaredTopic, config: BrokerConfig) -> TopicSpec:
     """Start from the automatic definition, which has the settings that an internal topic needs."""
     default = topic_to_create(topic.name, config)
-    return NewTopic(
+    return TopicSpec(
         topic.name,
         topic.partitions or default.num_partitions,
         topic.replicas or default.replication_factor,
@@ -56,7 +56,7 @@ def _definition(topic: DeclaredTopic, config: BrokerConfig) -> NewTopic:
     )
 
 
-def _create(metadata: MetadataController, topics: Sequence[NewTopic]) -> Steps[None]:
+def _create(metadata: MetadataController, topics: Sequence[TopicSpec]) -> Steps[None]:
     view = metadata.view
     broker_count = max(len(eligible_brokers(view)), 1)
     missing = [

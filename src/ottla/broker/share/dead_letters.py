@@ -13,7 +13,7 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.peer_calls import PeerCalls
 from ottla.broker.runtime.share_state import ARCHIVING
@@ -116,7 +116,7 @@ class DeadLetters:
         if not name or not name.startswith(prefix):
             raise InvalidConfig(f"the name of dead letter topic {name!r} must start with {prefix!r}")
         if broker.image.topic(name) is None and broker.config.get("errors.deadletterqueue.auto.create.topics.enable"):
-            topic = NewTopic(name, configs=[(TOPIC_SETTING, "true"), ("message.timestamp.type", "CreateTime")])
+            topic = TopicSpec(name, configs=[(TOPIC_SETTING, "true"), ("message.timestamp.type", "CreateTime")])
             yield from durably(broker.metadata.create_topics_in_steps([topic]))
         partitions = broker.partitions_of(name)
         if not partitions or not partitions[0].config.errors_deadletterqueue_group_enable:

@@ -22,7 +22,7 @@ from ottla.cli.common.options import (
 )
 from ottla.cli.common.output import DONE, FAILED, UNREACHABLE, count_text, print_json, print_line, run, say_error
 from ottla.client.cluster import USE_BOOTSTRAP_ADVICE
-from ottla.client.connection import ConnectionSettings, Identity, format_address, open_connection
+from ottla.client.connection import ConnectionSettings, ExpectedBroker, format_address, open_connection
 from ottla.client.errors import ConnectionLost
 from ottla.client.metadata import parse_bootstrap
 from ottla.errors import KafkaError
@@ -94,7 +94,7 @@ async def _find_unreachable(
     """Connect to each advertised address and return the failures with their reasons."""
     failures: dict[str, str] = {}
     for broker in metadata.brokers:
-        identity = Identity(metadata.cluster_id, broker.node_id, checks_identity) if metadata.cluster_id else None
+        identity = ExpectedBroker(metadata.cluster_id, broker.node_id, checks_identity) if metadata.cluster_id else None
         try:
             await (await open_connection(broker.host, broker.port, settings, identity)).close()
         except KafkaError as error:

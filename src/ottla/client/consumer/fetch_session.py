@@ -32,7 +32,7 @@ class SessionRequest(NamedTuple):
     forgotten: Sequence[tuple[TopicPartition, TopicId]]
 
 
-class FetchSession:
+class FetchSessionHandler:
     """The partitions that one broker has cached for this consumer."""
 
     __slots__ = ("_epoch", "_id", "_known")

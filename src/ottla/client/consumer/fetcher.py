@@ -16,7 +16,13 @@ from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
 from ottla.client.consumer.fetch_buffer import FetchBuffer, FetchedPartition
 from ottla.client.consumer.fetch_errors import FetchErrors
-from ottla.client.consumer.fetch_session import FetchPosition, FetchSession, SessionRequest, forgotten_rows, topic_rows
+from ottla.client.consumer.fetch_session import (
+    FetchPosition,
+    FetchSessionHandler,
+    SessionRequest,
+    forgotten_rows,
+    topic_rows,
+)
 from ottla.client.consumer.offset_fetcher import OffsetFetcher
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.metadata import BrokerAddress
@@ -96,8 +102,8 @@ class Fetcher:
         self._buffer = buffer
         self._errors = FetchErrors(cluster, reset, buffer, on_retry)
         self._offsets = OffsetFetcher(cluster, subscription, settings.isolation_level, reset, buffer, self._errors)
-        self._sessions: defaultdict[int, tuple[Connection | None, FetchSession]] = defaultdict(
-            lambda: (None, FetchSession())
+        self._sessions: defaultdict[int, tuple[Connection | None, FetchSessionHandler]] = defaultdict(
+            lambda: (None, FetchSessionHandler())
         )
         self._fetching: dict[int, asyncio.Task[None]] = {}
         self._finding_positions: asyncio.Task[None] | None = None
@@ -251,11 +257,11 @@ class Fetcher:
             del self._fetching[node_id]
             self.kick()
 
-    def _session(self, node_id: int, connection: Connection) -> FetchSession:
+    def _session(self, node_id: int, connection: Connection) -> FetchSessionHandler:
         """Return the connection's session. A new connection may reach a restarted broker, so it gets a new one."""
         known, session = self._sessions[node_id]
         if known is not connection:
-            session = FetchSession()
+            session = FetchSessionHandler()
             self._sessions[node_id] = (connection, session)
         return session
 
@@ -283,7 +289,7 @@ class Fetcher:
         assert isinstance(response, FetchResponse)
         return response, names
 
-    def _is_session_rejected(self, session: FetchSession, response: FetchResponse) -> bool:
+    def _is_session_rejected(self, session: FetchSessionHandler, response: FetchResponse) -> bool:
         """Update the session. Return True if the broker rejected it and a full fetch is needed."""
         error = error_for_code(response.error_code)
         if error is None:

@@ -62,14 +62,14 @@ def is_header_text(text: str) -> bool:
     return text.isascii() and text.isprintable() and bool(text) and text == text.strip()
 
 
-class Endpoint(NamedTuple):
+class RegistryEndpoint(NamedTuple):
     """A registry's URL without credentials or a final slash, and the user name and password that it had."""
 
     url: str
     login: tuple[str, str] | None
 
 
-def parse_urls(text: str) -> list[Endpoint]:
+def parse_urls(text: str) -> list[RegistryEndpoint]:
     """Parse URLs that are separated by commas; HOST:PORT means http. Raises `ConfigError`, which quotes no password."""
     endpoints = [_endpoint(url.strip()) for url in text.split(",") if url.strip()]
     if not endpoints:
@@ -79,7 +79,7 @@ def parse_urls(text: str) -> list[Endpoint]:
     return endpoints
 
 
-def _endpoint(url: str) -> Endpoint:
+def _endpoint(url: str) -> RegistryEndpoint:
     try:
         parts = urlsplit(url if "://" in url else f"http://{url}")
         is_valid = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0
@@ -88,7 +88,9 @@ def _endpoint(url: str) -> Endpoint:
     address = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path.rstrip('/')}"
     if not is_valid or parts.query or parts.fragment or "@" in address or " " in address or not address.isprintable():
         raise _invalid(url)
-    return Endpoint(address, (unquote(parts.username), unquote(parts.password or "")) if parts.username else None)
+    return RegistryEndpoint(
+        address, (unquote(parts.username), unquote(parts.password or "")) if parts.username else None
+    )
 
 
 def _invalid(url: str) -> ConfigError:

@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 import httpx
 
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
-from ottla.client.registry.settings import Endpoint, RegistrySettings, is_header_text
+from ottla.client.registry.settings import RegistryEndpoint, RegistrySettings, is_header_text
 from ottla.client.retry import Backoff
 
 MEDIA_TYPE: Final = "application/vnd.schemaregistry.v1+json"
@@ -32,7 +32,7 @@ _TEMPORARY: Final = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS, *
 class Transport:
     """Sends requests to the URL that responded last. Between `open` and `close` it reuses connections."""
 
-    def __init__(self, endpoints: Sequence[Endpoint], settings: RegistrySettings) -> None:
+    def __init__(self, endpoints: Sequence[RegistryEndpoint], settings: RegistrySettings) -> None:
         self._endpoints = list(endpoints)
         self._settings = settings
         self._url_login = next((endpoint.login for endpoint in endpoints if endpoint.login), None)
@@ -66,7 +66,9 @@ class Transport:
         tried = "; ".join(f"{url} ({error})" for url, error in failures.items())
         raise RegistryUnavailable(f"cannot reach the schema registry: tried {tried}", last.status, last.code)
 
-    async def _attempt(self, endpoint: Endpoint, method: str, path: str, query: Mapping[str, str], body: object) -> Any:
+    async def _attempt(
+        self, endpoint: RegistryEndpoint, method: str, path: str, query: Mapping[str, str], body: object
+    ) -> Any:
         headers = {"Accept": f"{MEDIA_TYPE}, application/json", "Content-Type": MEDIA_TYPE, **self._settings.headers}
         content = None if body is None else json.dumps(body).encode()
         received = bytearray()
@@ -90,7 +92,7 @@ class Transport:
             raise RegistryError(f"cannot send a request to {endpoint.url}: {error}") from None
         return _result(endpoint.url, reply.status_code, received, (authorization.partition(" ")[2], secret))
 
-    async def _credentials(self, endpoint: Endpoint) -> tuple[str, str]:
+    async def _credentials(self, endpoint: RegistryEndpoint) -> tuple[str, str]:
         """Return the Authorization header and the secret in it, both empty without credentials."""
         settings = self._settings
         if settings.token is not None:

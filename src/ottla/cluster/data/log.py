@@ -20,12 +20,12 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.engine import (
     AbortedTransaction,
-    ActiveProducer,
     EpochEndOffset,
     LogDirectoryInfo,
     LogOffsets,
     Offload,
     Pending,
+    ProducerSummary,
     ReadLimit,
     ReadResult,
     RecordLog,
@@ -271,10 +271,10 @@ class ClusterLog:
         led = self._find(partition)
         return 0 if led is None else led.size_bytes
 
-    def producers(self, partition: TopicPartition) -> Iterable[ActiveProducer]:
+    def producers(self, partition: TopicPartition) -> Iterable[ProducerSummary]:
         return map(describe_producer, list(self.log(partition).producers))
 
-    def find_producer(self, partition: TopicPartition, producer_id: int) -> ActiveProducer | None:
+    def find_producer(self, partition: TopicPartition, producer_id: int) -> ProducerSummary | None:
         state = self.log(partition).producers.find(producer_id)
         return None if state is None else describe_producer(state)
 

@@ -15,7 +15,7 @@ from typing import Final
 from ottla.acls import ANONYMOUS, Operation
 from ottla.broker.adapters.value_fetch import ValueFetch
 from ottla.broker.broker import Broker
-from ottla.broker.metadata.create_topics import NewTopic, TopicCreation
+from ottla.broker.metadata.create_topics import TopicCreation, TopicSpec
 from ottla.broker.metadata.topic_names import check_not_internal
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.security.audit import log_change, topic_created
@@ -109,7 +109,7 @@ def _create(request: CreateTopic, broker: Broker, reply: Reply) -> None:
     check_not_internal(request.topic)
     if (topic := broker.find_topic(request.topic)) is not None:
         return reply(struct.pack(">I", len(topic.partitions)))
-    committed = broker.metadata.create_topics([NewTopic(request.topic, request.partitions)])
+    committed = broker.metadata.create_topics([TopicSpec(request.topic, request.partitions)])
     created = committed.result[request.topic]
     if not isinstance(created, TopicCreation):
         raise created

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from ottla.broker.broker import Broker
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably, wait_for
 from ottla.errors import KafkaError, OffsetOutOfRange, UnknownTopicId, UnknownTopicOrPartition
@@ -39,7 +39,7 @@ class BrokerTopic:
 
 
 def _create(broker: Broker) -> Steps[None]:
-    topic = NewTopic(TOPIC, 1, 1, configs=list(TOPIC_CONFIGS.items()))
+    topic = TopicSpec(TOPIC, 1, 1, configs=list(TOPIC_CONFIGS.items()))
     results = yield from durably(broker.metadata.create_topics_in_steps([topic]))
     if isinstance(result := results[TOPIC], KafkaError):
         raise result

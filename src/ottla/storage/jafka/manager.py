@@ -15,9 +15,9 @@ from typing import Final
 from ottla.config.log_config import LogConfig
 from ottla.engine import (
     AbortedTransaction,
-    ActiveProducer,
     EpochEndOffset,
     LogOffsets,
+    ProducerSummary,
     ReadLimit,
     ReadResult,
     RecordLog,
@@ -290,10 +290,10 @@ class JafkaLogs:
     def size_bytes(self, partition: TopicPartition) -> int:
         return self._manager.size_bytes(partition)
 
-    def producers(self, partition: TopicPartition) -> Sequence[ActiveProducer]:
+    def producers(self, partition: TopicPartition) -> Sequence[ProducerSummary]:
         return ()
 
-    def find_producer(self, partition: TopicPartition, producer_id: int) -> ActiveProducer | None:
+    def find_producer(self, partition: TopicPartition, producer_id: int) -> ProducerSummary | None:
         return None
 
     def on_advance(self, callback: Callable[[TopicPartition], None]) -> None:

@@ -19,7 +19,7 @@ from ottla.protocol.schema import Message
 from ottla.testing.faults.patches import PatchingInterceptor
 from ottla.testing.faults.targets import arrays
 from ottla.testing.nodes.leaders import elect_leaders, find_partition
-from ottla.testing.nodes.topology import Topology
+from ottla.testing.nodes.topology import NodeTopology
 
 _NODE_RESOURCES: Final = (ResourceType.BROKER, ResourceType.BROKER_LOGGER)
 
@@ -27,7 +27,7 @@ _NODE_RESOURCES: Final = (ResourceType.BROKER, ResourceType.BROKER_LOGGER)
 class AdminRouting(PatchingInterceptor):
     """Handlers know only the first node's id, so it is swapped with that of the node that received the request."""
 
-    def __init__(self, topology: Topology) -> None:
+    def __init__(self, topology: NodeTopology) -> None:
         super().__init__()
         self._topology = topology
 

@@ -16,7 +16,7 @@ from ottla.protocol.messages.list_transactions import ListTransactionsResponse
 from ottla.protocol.schema import Message
 from ottla.testing.faults.groups import GROUP_FIELDS, fail_entries
 from ottla.testing.faults.patches import PatchingInterceptor
-from ottla.testing.nodes.topology import CoordinatorKey, Topology
+from ottla.testing.nodes.topology import CoordinatorKey, NodeTopology
 
 _TRANSACTION_FIELDS: Final = ("transactional_id", "transactional_ids", "v3_and_below_transactional_id")
 _FOR_TRANSACTION_COORDINATOR: Final = (
@@ -35,7 +35,7 @@ _NOT_FOR_GROUP_COORDINATOR: Final = (
 
 
 class CoordinatorRouting(PatchingInterceptor):
-    def __init__(self, topology: Topology) -> None:
+    def __init__(self, topology: NodeTopology) -> None:
         super().__init__()
         self._topology = topology
 

@@ -18,13 +18,13 @@ from ottla.testing.faults.errors import Matches, fail_part, fail_reads, replace_
 from ottla.testing.faults.patches import PatchingInterceptor
 from ottla.testing.faults.targets import request_targets
 from ottla.testing.nodes.leaders import find_partition, is_led_elsewhere
-from ottla.testing.nodes.topology import Topology
+from ottla.testing.nodes.topology import NodeTopology
 
 ACKS_ALL: Final = -1
 
 
 class LeaderRouting(PatchingInterceptor):
-    def __init__(self, topology: Topology) -> None:
+    def __init__(self, topology: NodeTopology) -> None:
         super().__init__()
         self._topology = topology
 

@@ -14,10 +14,10 @@ from ottla.broker.metadata.records import BrokerRegistrationChangeRecord, Metada
 from ottla.broker.metadata.registration import BrokerIdentity, registration_record
 from ottla.model import TopicPartition
 from ottla.random_ids import random_uuid
-from ottla.testing.nodes.topology import Topology
+from ottla.testing.nodes.topology import NodeTopology
 
 
-def register_nodes(broker: Broker, topology: Topology) -> None:
+def register_nodes(broker: Broker, topology: NodeTopology) -> None:
     """Add the other nodes to a starting broker, and give back the partitions that it took over at startup."""
     controller, own = broker.metadata, broker.image.broker(broker.node_id)
     assert isinstance(controller, LocalController) and own is not None

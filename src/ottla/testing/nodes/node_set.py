@@ -6,7 +6,7 @@ import asyncio
 from collections import defaultdict
 
 from ottla.dialects.kafka.router import Router
-from ottla.dialects.listener import Listener
+from ottla.dialects.listener import ProtocolListener
 from ottla.model import TopicPartition
 from ottla.server import Server
 from ottla.testing.nodes.admin_routing import AdminRouting
@@ -14,17 +14,17 @@ from ottla.testing.nodes.coordinator_routing import CoordinatorRouting
 from ottla.testing.nodes.leader_routing import LeaderRouting
 from ottla.testing.nodes.leaders import elect_leaders, register_nodes
 from ottla.testing.nodes.share_routing import ShareRouting
-from ottla.testing.nodes.topology import CoordinatorKey, Topology
+from ottla.testing.nodes.topology import CoordinatorKey, NodeTopology
 from ottla.testing.topics import describe_partition
 
 
 class NodeSet:
     """Use it on the server's event loop."""
 
-    def __init__(self, server: Server, topology: Topology) -> None:
+    def __init__(self, server: Server, topology: NodeTopology) -> None:
         self._server = server
         self._topology = topology
-        self._listeners: dict[int, list[Listener]] = defaultdict(list)
+        self._listeners: dict[int, list[ProtocolListener]] = defaultdict(list)
 
     async def open(self, router: Router) -> None:
         """Turn a server that does not accept connections yet into several nodes. Raises `OSError`."""
@@ -39,7 +39,7 @@ class NodeSet:
         for routing in (LeaderRouting(topology), ShareRouting(topology), CoordinatorRouting(topology), admin):
             server.admission.attach(routing)
 
-    async def _bind_for_each_node(self, first: Listener) -> None:
+    async def _bind_for_each_node(self, first: ProtocolListener) -> None:
         topology, listener = self._topology, first
         (endpoint,) = self._server.broker.membership.brokers(first.name)
         for node_id in topology.node_ids:

@@ -17,13 +17,13 @@ from ottla.protocol.messages.share_acknowledge import ShareAcknowledgeRequest, S
 from ottla.protocol.messages.share_fetch import ShareFetchRequest, ShareFetchResponse
 from ottla.testing.faults.patches import PatchingInterceptor
 from ottla.testing.nodes.leaders import is_led_elsewhere
-from ottla.testing.nodes.topology import Topology
+from ottla.testing.nodes.topology import NodeTopology
 
 PartitionId = tuple[bytes, int]
 
 
 class ShareRouting(PatchingInterceptor):
-    def __init__(self, topology: Topology) -> None:
+    def __init__(self, topology: NodeTopology) -> None:
         super().__init__()
         self._topology = topology
         self._sessions: dict[RequestContext, set[PartitionId]] = defaultdict(set)

@@ -16,7 +16,7 @@ class CoordinatorKey(NamedTuple):
     is_transaction: bool
 
 
-class Topology:
+class NodeTopology:
     """The `engine.Membership` of a broker with `count` nodes, whose ids start at its own `node_id`."""
 
     def __init__(self, count: int) -> None:

@@ -14,7 +14,7 @@ from typing import Any, Final
 _LENGTH: Final = Struct("Q")
 
 
-class Channel:
+class CallChannel:
     """Carries one call at a time. Its methods raise `ConnectionError` if the other end is closed."""
 
     def __init__(self, end: _socket.socket) -> None:

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any, Final
 
 from ottla.testing.options import Options
-from ottla.testing.process.channel import Channel
+from ottla.testing.process.channel import CallChannel
 from ottla.testing.process.parent_clock import serve_clock
 from ottla.testing.process.surroundings import current_environment
 
@@ -43,7 +43,7 @@ class ChildProcess:
     """A process that serves the methods of `child.Brokers`, and exits when this one does."""
 
     def __init__(self) -> None:
-        self._idle: deque[Channel] = deque()
+        self._idle: deque[CallChannel] = deque()
         self.is_inherited = False
         self.unused: deque[int] = deque()
         """Brokers whose handles were garbage collected. A finalizer must not block, so they are released later."""
@@ -85,7 +85,7 @@ class ChildProcess:
             self._idle.pop().close()
 
     @contextmanager
-    def _channel(self) -> Iterator[Channel]:
+    def _channel(self) -> Iterator[CallChannel]:
         try:
             channel = self._idle.pop()
         except IndexError:
@@ -100,11 +100,11 @@ class ChildProcess:
             raise
         self._idle.append(channel)
 
-    def _new_channel(self) -> Channel:
+    def _new_channel(self) -> CallChannel:
         ours, theirs = socket_pair()
         with closing(theirs), suppress(OSError):  # the channel reports it on first use
             self._process.send_socket(theirs)
-        return Channel(ours)
+        return CallChannel(ours)
 
 
 class RemoteBroker:

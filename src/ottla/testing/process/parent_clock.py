@@ -10,12 +10,12 @@ from contextlib import closing, suppress
 from types import BuiltinFunctionType
 from typing import Final
 
-from ottla.testing.process.channel import Channel
+from ottla.testing.process.channel import CallChannel
 
 TIMEOUT_SECONDS: Final = 5
 
 
-def serve_clock(channel: Channel) -> None:
+def serve_clock(channel: CallChannel) -> None:
     """Respond to `ParentClock` on a thread, until the child exits."""
     if isinstance(start_new_thread, BuiltinFunctionType):
         start_new_thread(_serve, (channel,))  # freezegun gives the real time to the threads of `threading`
@@ -23,7 +23,7 @@ def serve_clock(channel: Channel) -> None:
         channel.close()
 
 
-def _serve(channel: Channel) -> None:
+def _serve(channel: CallChannel) -> None:
     with closing(channel), suppress(OSError):
         while True:
             channel.receive()
@@ -39,7 +39,7 @@ class ParentClock:
 
     def __init__(self, end: _socket.socket) -> None:
         end.settimeout(TIMEOUT_SECONDS)
-        self._channel = Channel(end)
+        self._channel = CallChannel(end)
         self._lock = threading.Lock()
 
     def wall_ms(self) -> int | None:

@@ -10,7 +10,7 @@ import pytest
 
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.alter_configs import ConfigAlteration
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.config.resource_type import ResourceType
 from ottla.dialects.kafka.errors import CloseConnection
@@ -97,7 +97,7 @@ UNKNOWN_TOPIC, INVALID_TOPIC, SECURITY_DISABLED, STORAGE_ERROR, NO_SUCH_DIRECTOR
 @pytest.fixture
 def bench(tmp_path: Path) -> HandlerHarness:
     bench = HandlerHarness(tmp_path)
-    bench.controller.create_topics([NewTopic("a", 2, 1), NewTopic("b", 1, 1)])
+    bench.controller.create_topics([TopicSpec("a", 2, 1), TopicSpec("b", 1, 1)])
     return bench
 
 
@@ -377,7 +377,7 @@ def test_a_log_on_its_way_is_a_future_replica_and_the_metadata_knows_where_it_ar
         async with running_broker({"log.dirs": f"{one},{two}"}) as running:
             broker = running.broker
             assert ask(broker, two, "t") == UNKNOWN_TOPIC  # and yet it is made there
-            broker.metadata.create_topics([NewTopic("t", 1, 1)])
+            broker.metadata.create_topics([TopicSpec("t", 1, 1)])
             assert (two / "t-0").exists()
             for _ in range(5):
                 broker.append(broker.partition("t", 0), memoryview(make_batch(value=b"x" * 100_000)))

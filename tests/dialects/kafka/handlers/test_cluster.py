@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.dialects.kafka.handlers import (
     describe_cluster,
@@ -31,7 +31,7 @@ NOT_ASKED, TOPIC_OPERATIONS = -(2**31), 3576
 @pytest.fixture
 def bench(tmp_path: Path) -> HandlerHarness:
     bench = HandlerHarness(tmp_path)
-    bench.controller.create_topics([NewTopic("a", 2, 1), NewTopic("b", 3, 1)])
+    bench.controller.create_topics([TopicSpec("a", 2, 1), TopicSpec("b", 3, 1)])
     return bench
 
 
@@ -124,7 +124,7 @@ def test_a_full_page_points_at_the_next_topic_even_when_it_is_unknown(bench: Han
 
 def test_no_page_is_larger_than_the_broker_allows(tmp_path: Path) -> None:
     bench = HandlerHarness(tmp_path, max_request_partition_size_limit="1")
-    bench.controller.create_topics([NewTopic("a", 2, 1)])
+    bench.controller.create_topics([TopicSpec("a", 2, 1)])
     assert page(bench, 2_000, None)[0] == [("a", NONE, 1)]
 
 

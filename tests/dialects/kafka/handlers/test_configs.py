@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.dialects.kafka.handlers import (
     alter_configs,
     describe_configs,
@@ -33,7 +33,7 @@ SET = 0
 @pytest.fixture
 def bench(tmp_path: Path) -> HandlerHarness:
     bench = HandlerHarness(tmp_path)
-    bench.controller.create_topics([NewTopic("t", 1, 1)])
+    bench.controller.create_topics([TopicSpec("t", 1, 1)])
     return bench
 
 

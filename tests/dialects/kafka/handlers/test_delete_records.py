@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from ottla.broker.metadata.alter_configs import ConfigAlteration
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.dialects.kafka.handlers import delete_records
 from ottla.protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
@@ -23,7 +23,7 @@ def bench(tmp_path: Path) -> HandlerHarness:
     bench = HandlerHarness(tmp_path)
     policies = {"plain": "delete", "compacted": "compact", "both": "compact,delete", "kept": ""}
     for name, policy in policies.items():
-        bench.controller.create_topics([NewTopic(name, 2, 1, configs=[("cleanup.policy", policy)])])
+        bench.controller.create_topics([TopicSpec(name, 2, 1, configs=[("cleanup.policy", policy)])])
         bench.broker.append(bench.broker.partition(name, 0), memoryview(make_batch(3)))
     return bench
 

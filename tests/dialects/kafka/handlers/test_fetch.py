@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from ottla.broker.fetch.plan import FetchEntry, FetchPlan
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.partition import NO_OFFSETS, PartitionRead
 from ottla.dialects.kafka.handlers import fetch
@@ -52,7 +52,7 @@ class Consumer:
     def __init__(self, directory, partitions=3):
         self.bench = HandlerHarness(directory)
         self.broker = self.bench.broker
-        self.bench.controller.create_topics([NewTopic("t", partitions, 1)])
+        self.bench.controller.create_topics([TopicSpec("t", partitions, 1)])
         self.log = ObservedLog(self.broker.partition("t", 0)._log)
         for partition in self.broker.find_topic("t").partitions:
             partition._log = self.log
@@ -147,7 +147,7 @@ def test_a_session_reports_every_partition_of_a_deleted_topic_and_follows_its_su
     consumer.bench.controller.delete_topics([TopicReference("t")])
     assert [row.error_code for row in consumer.result(waiting).values()] == [UnknownTopicOrPartition.code] * 3
 
-    consumer.bench.controller.create_topics([NewTopic("t", 3, 1)])
+    consumer.bench.controller.create_topics([TopicSpec("t", 3, 1)])
     waiting = consumer.send({}, max_wait_ms=500)
     consumer.append(1)
     assert [row.high_watermark for row in consumer.result(waiting).values()] == [0, 1, 0]

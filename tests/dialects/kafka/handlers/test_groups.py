@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.metadata.update_features import FeatureUpdate
 from ottla.broker.runtime.time_slices import run_to_completion
@@ -63,7 +63,7 @@ UNKNOWN_TOPIC_ID = 100
 def bench(tmp_path: Path) -> HandlerHarness:
     """A broker with a topic of two partitions, where nobody asked for a coordinator yet."""
     bench = HandlerHarness(tmp_path, offsets_topic_num_partitions="3")
-    bench.controller.create_topics([NewTopic("t", 2, 1)])
+    bench.controller.create_topics([TopicSpec("t", 2, 1)])
     return bench
 
 

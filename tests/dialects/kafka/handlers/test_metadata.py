@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.dialects.kafka.handlers import create_partitions, metadata, metadata_cache
 from ottla.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
@@ -13,7 +13,7 @@ from tests.dialects.kafka.handlers.harness import HandlerHarness
 @pytest.fixture
 def bench(tmp_path):
     bench = HandlerHarness(tmp_path)
-    bench.controller.create_topics([NewTopic("a", 2, 1), NewTopic("b", 1, 1)])
+    bench.controller.create_topics([TopicSpec("a", 2, 1), TopicSpec("b", 1, 1)])
     return bench
 
 
@@ -38,7 +38,7 @@ def test_only_changed_topics_are_encoded_again(bench, monkeypatch):
 def test_a_recreated_topic_has_its_new_id(bench):
     describe(bench)
     bench.controller.delete_topics([TopicReference("a")])
-    bench.controller.create_topics([NewTopic("a", 2, 1)])
+    bench.controller.create_topics([TopicSpec("a", 2, 1)])
 
     assert describe(bench)["a"].topic_id == bench.broker.find_topic("a").topic_id
 
@@ -52,7 +52,7 @@ def test_versions_and_authorized_operations_are_cached_separately(bench):
 
 def test_deleted_topics_do_not_accumulate(bench):
     for number in range(30):
-        bench.controller.create_topics([NewTopic(f"t{number}", 1, 1)])
+        bench.controller.create_topics([TopicSpec(f"t{number}", 1, 1)])
         describe(bench)
         bench.controller.delete_topics([TopicReference(f"t{number}")])
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.dialects.kafka.handlers import fetch, list_offsets
 from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
@@ -19,7 +19,7 @@ FENCED_LEADER_EPOCH = 74
 @pytest.fixture
 def bench(tmp_path: Path) -> HandlerHarness:
     bench = HandlerHarness(tmp_path)
-    bench.controller.create_topics([NewTopic("t", 1, 1)])
+    bench.controller.create_topics([TopicSpec("t", 1, 1)])
     return bench
 
 

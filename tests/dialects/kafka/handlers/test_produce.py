@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from ottla.records.batch import BATCH_LENGTH_AT, MAGIC_AT
@@ -164,7 +164,7 @@ async def test_an_earlier_error_of_the_request_comes_before_wrong_acks(room: Wir
 def test_a_record_is_flushed_and_visible_before_it_is_acknowledged(tmp_path, acks):
     disk = ManualOffload()
     bench = HandlerHarness(tmp_path, disk)
-    bench.controller.create_topics([NewTopic(conversation.TOPIC, 1, 1)])
+    bench.controller.create_topics([TopicSpec(conversation.TOPIC, 1, 1)])
     talk = conversation.Conversation(bench)
 
     talk.send(talk.frame(ApiKey.PRODUCE, 9, conversation.produce(acks=acks)))

@@ -12,7 +12,7 @@ from typing import Final
 
 from ottla.broker.groups.streams.status import StatusCode, StreamsStatus, summarize
 from ottla.broker.groups.streams.topology import DERIVED, Topology
-from ottla.broker.metadata.create_topics import USE_DEFAULT, NewTopic
+from ottla.broker.metadata.create_topics import USE_DEFAULT, TopicSpec
 from ottla.errors import StreamsInvalidTopology
 from ottla.protocol.internal.streams_group_records import Subtopology, TopicInfo
 from ottla.records.hashing import java_string_hash
@@ -28,7 +28,7 @@ class Layout:
     """The number of tasks of each subtopology; empty if there is a problem."""
     partitions: Mapping[str, int] = field(default_factory=dict)
     """The partition count of each required topic; empty if there is a problem."""
-    missing_topics: Sequence[NewTopic] = ()
+    missing_topics: Sequence[TopicSpec] = ()
 
 
 class _PartitionCountError(Exception):
@@ -119,7 +119,7 @@ class _Planner:
             raise StreamsInvalidTopology(f"subtopology {subtopology.subtopology_id:.300} has no source topic")
         return max(self._counts[name] for name in inputs)
 
-    def _missing_topics(self) -> list[NewTopic]:
+    def _missing_topics(self) -> list[TopicSpec]:
         missing = []
         for name, topic in self._topology.internal_topics.items():
             if name not in self._existing:
@@ -132,9 +132,9 @@ class _Planner:
         return missing
 
 
-def _new_topic(topic: TopicInfo, partitions: int) -> NewTopic:
+def _new_topic(topic: TopicInfo, partitions: int) -> TopicSpec:
     replicas = USE_DEFAULT if topic.replication_factor == DERIVED else topic.replication_factor
-    return NewTopic(topic.name, partitions, replicas, configs=[(one.key, one.value) for one in topic.topic_configs])
+    return TopicSpec(topic.name, partitions, replicas, configs=[(one.key, one.value) for one in topic.topic_configs])
 
 
 def _in_kafka_order(ids: Collection[str]) -> list[str]:

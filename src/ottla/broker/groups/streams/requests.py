@@ -11,7 +11,7 @@ from ottla.broker.groups.streams.member import Endpoint
 from ottla.broker.groups.streams.status import StreamsStatus
 from ottla.broker.groups.streams.tasks import Task, TaskOffsets
 from ottla.broker.groups.streams.topology import Topology
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.errors import InvalidRequest
 
 
@@ -50,5 +50,5 @@ class StreamsOutcome:
     assigned: Collection[Task] | None = None
     endpoint_epoch: int = 0
     endpoints: Sequence[HostedPartitions] | None = None
-    missing_topics: Sequence[NewTopic] = ()
+    missing_topics: Sequence[TopicSpec] = ()
     """Internal topics that the caller creates with the member's permissions."""

@@ -13,7 +13,7 @@ from typing import Final
 
 from ottla.acls import Operation, Resource
 from ottla.broker.broker import Broker
-from ottla.broker.metadata.create_topics import NewTopic, TopicCreation
+from ottla.broker.metadata.create_topics import TopicCreation, TopicSpec
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
 from ottla.broker.security.quotas import MUTATIONS
@@ -62,7 +62,7 @@ def handle(request: CreateTopicsRequest, context: RequestContext) -> Steps[Settl
     return CreateTopicsResponse(topics=rows)
 
 
-def unauthorized(topics: list[NewTopic], context: RequestContext) -> Steps[dict[str, KafkaError]]:
+def unauthorized(topics: list[TopicSpec], context: RequestContext) -> Steps[dict[str, KafkaError]]:
     """Return the topics that the client may not create."""
     rejected: dict[str, KafkaError] = {}
     mirrors = [topic.name for topic in topics if topic.configs and MIRROR in dict(topic.configs)]
@@ -74,7 +74,7 @@ def unauthorized(topics: list[NewTopic], context: RequestContext) -> Steps[dict[
     return rejected | {topic.name: error for topic, error in zip(topics, errors, strict=True) if error is not None}
 
 
-def over_quota(topics: list[NewTopic], context: RequestContext, *, may_reject: bool) -> Steps[dict[str, KafkaError]]:
+def over_quota(topics: list[TopicSpec], context: RequestContext, *, may_reject: bool) -> Steps[dict[str, KafkaError]]:
     """Charge the valid topics to the mutation quota, and return those that exceed it."""
     quota = context.quota
     if quota is None or not quota.is_limited(MUTATIONS):
@@ -92,8 +92,8 @@ def _has_creatable_topic(request: CreateTopicsRequest) -> bool:
     return any(count == 1 and name != METADATA_TOPIC for name, count in counts.items())
 
 
-def _new_topic(topic: CreatableTopic) -> NewTopic:
-    return NewTopic(
+def _new_topic(topic: CreatableTopic) -> TopicSpec:
+    return TopicSpec(
         name=topic.name,
         num_partitions=topic.num_partitions,
         replication_factor=topic.replication_factor,

@@ -10,7 +10,7 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.authorization import denial
 from ottla.dialects.kafka.errors import error_code
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
-from ottla.engine import ActiveProducer
+from ottla.engine import ProducerSummary
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.protocol.messages.describe_producers import (
     DescribeProducersRequest,
@@ -65,7 +65,7 @@ def _partition(topic: str, context: RequestContext, number: int) -> Steps[Partit
     return row
 
 
-def _producer(producer: ActiveProducer) -> ProducerState:
+def _producer(producer: ProducerSummary) -> ProducerState:
     return ProducerState(
         producer_id=producer.producer_id,
         producer_epoch=producer.producer_epoch,

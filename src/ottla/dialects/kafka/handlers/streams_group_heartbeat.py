@@ -16,7 +16,7 @@ from ottla.broker.groups.streams.requests import StreamsHeartbeat, StreamsOutcom
 from ottla.broker.groups.streams.status import StatusCode, summarize
 from ottla.broker.groups.streams.tasks import Task, TaskOffsets, read_tasks, task_rows
 from ottla.broker.groups.streams.topology import Topology, check_size
-from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.handlers.create_topics import over_quota, unauthorized
@@ -49,7 +49,7 @@ def handle(request: StreamsGroupHeartbeatRequest, context: RequestContext) -> St
     return response
 
 
-def _create(topics: list[NewTopic], context: RequestContext) -> Steps[dict[str, KafkaError]]:
+def _create(topics: list[TopicSpec], context: RequestContext) -> Steps[dict[str, KafkaError]]:
     """Create the topics if the member may create all of them, and return the errors."""
     if denied := (yield from unauthorized(topics, context)):
         return denied
