@@ -1,0 +1,5 @@
+"""Tests of what differs on Windows. `make test-windows` runs them under Wine, with the others in subset.txt."""
+
+import sys
+
+collect_ignore_glob = [] if sys.platform == "win32" else ["*"]

@@ -1,0 +1,73 @@
+"""A broker and its clients on Windows."""
+
+import asyncio
+import socket
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from ottla import client
+from ottla.client.sync import Admin, Producer
+from ottla.errors import InvalidTopicException
+from ottla.testing import EmbeddedBroker
+from ottla.testing.cluster import broker_in_thread
+from tests.support.polling import wait_until
+
+AWKWARD_TOPICS = ["CON", "nul.events", "aux.", "COM1.x", "..a", "t" * 249]
+
+
+def test_topics_may_have_reserved_and_long_names():
+    with EmbeddedBroker() as broker:
+        for topic in AWKWARD_TOPICS:
+            broker.create_topic(topic)
+            broker.produce(topic, topic.encode())
+        broker.restart(crash=True)
+        broker.restore(broker.snapshot())
+        assert [broker.records(topic)[0].value.decode() for topic in AWKWARD_TOPICS] == AWKWARD_TOPICS
+        directory = Path(broker.directory)
+    assert not directory.exists()
+
+
+def test_a_topic_that_differs_only_in_case_is_refused(ottla_broker):
+    ottla_broker.create_topic("orders")
+    with pytest.raises(InvalidTopicException, match="collides with existing topic: orders"):
+        ottla_broker.create_topic("Orders")
+
+
+def test_a_topic_with_open_segments_is_deleted_and_created_again(tmp_path):
+    settings = {"log.dirs": str(tmp_path), "log.segment.delete.delay.ms": 0}
+    with broker_in_thread(settings) as broker, Admin(broker.address) as admin:
+        for _ in range(2):
+            admin.create_topic("t")
+            with Producer(broker.address) as producer:
+                assert producer.send("t", b"value").result().offset == 0
+            admin.delete_topic("t")
+        wait_until(lambda: not list(tmp_path.glob("t-0*")))
+
+
+def test_more_connections_than_select_supports(ottla_broker):
+    host, port = ottla_broker.address.split(":")
+    with ExitStack() as stack:
+        for _ in range(600):
+            stack.enter_context(socket.create_connection((host, int(port))))
+        with Producer(ottla_broker.address) as producer:
+            assert producer.send("t", b"value").result().offset == 0
+
+
+def test_the_asyncio_client_and_waits_work_on_the_default_loop(ottla_broker):
+    value = bytes(900_000)
+    address = ottla_broker.address.replace("127.0.0.1", "localhost")
+
+    async def round_trip():
+        assert isinstance(asyncio.get_running_loop(), asyncio.ProactorEventLoop)
+        async with client.Producer(address) as producer, client.Consumer(address) as consumer:
+            waiting = asyncio.create_task(ottla_broker.wait_for_records_async("t", 1))
+            await producer.send("t", value)
+            await waiting
+            await consumer.assign_topics("t")
+            await consumer.seek_to_beginning()
+            return await consumer.next_record(30_000)
+
+    ottla_broker.create_topic("t")
+    assert asyncio.run(round_trip()).value == value
