@@ -24,6 +24,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from ctypes.wintypes import BOOL, DWORD, HANDLE, LPCWSTR, LPVOID
 from selectors import SelectSelector
 from subprocess import STARTUPINFO, list2cmdline
+from threading import current_thread, main_thread
 from typing import Any, Final
 
 ERROR_ACCESS_DENIED: Final = 5
@@ -47,6 +48,7 @@ _JOB_LIMIT_KILL_ON_CLOSE: Final = 0x2000
 
 _SYSTEM_TIME_OF_DAY: Final = 3
 _SIGNAL_CHECK_SECONDS: Final = 0.2
+_MAX_WAIT_SECONDS: Final = 1000
 
 
 class _Overlapped(ctypes.Structure):
@@ -160,13 +162,14 @@ def cancel_io(descriptor: int) -> None:
 class WindowsSelector(SelectSelector):
     """Waits for any number of sockets, while `select.select` fails above 512.
 
-    It also returns regularly, because Ctrl-C does not interrupt the wait.
+    On the main thread it returns regularly, because Ctrl-C does not interrupt the wait.
     """
 
     def _select(
         self, readers: Collection[int], writers: Collection[int], _: object, timeout: float | None = None
     ) -> tuple[list[int], list[int], list[int]]:
-        seconds = _SIGNAL_CHECK_SECONDS if timeout is None else min(timeout, _SIGNAL_CHECK_SECONDS)
+        limit = _SIGNAL_CHECK_SECONDS if current_thread() is main_thread() else _MAX_WAIT_SECONDS
+        seconds = limit if timeout is None else min(timeout, limit)
         # An `fd_set` is a count and that many sockets. A failed connect is reported in the third set.
         sets = [(ctypes.c_size_t * (len(one) + 1))(len(one), *one) for one in (readers, writers, writers)]
         if _select(0, *sets, (ctypes.c_long * 2)(0, int(seconds * 1_000_000))) < 0:

@@ -3,7 +3,6 @@
 import asyncio
 import socket
 from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 
@@ -25,7 +24,7 @@ def test_topics_may_have_reserved_and_long_names():
         broker.restart(crash=True)
         broker.restore(broker.snapshot())
         assert [broker.records(topic)[0].value.decode() for topic in AWKWARD_TOPICS] == AWKWARD_TOPICS
-        directory = Path(broker.directory)
+        directory = broker.directory
     assert not directory.exists()
 
 
@@ -41,7 +40,7 @@ def test_a_topic_with_open_segments_is_deleted_and_created_again(tmp_path):
         for _ in range(2):
             admin.create_topic("t")
             with Producer(broker.address) as producer:
-                assert producer.send("t", b"value").result().offset == 0
+                assert producer.send("t", b"value").offset == 0
             admin.delete_topic("t")
         wait_until(lambda: not list(tmp_path.glob("t-0*")))
 
@@ -52,7 +51,7 @@ def test_more_connections_than_select_supports(ottla_broker):
         for _ in range(600):
             stack.enter_context(socket.create_connection((host, int(port))))
         with Producer(ottla_broker.address) as producer:
-            assert producer.send("t", b"value").result().offset == 0
+            assert producer.send("t", b"value").offset == 0
 
 
 def test_the_asyncio_client_and_waits_work_on_the_default_loop(ottla_broker):
@@ -66,7 +65,7 @@ def test_the_asyncio_client_and_waits_work_on_the_default_loop(ottla_broker):
             await producer.send("t", value)
             await waiting
             await consumer.assign_topics("t")
-            await consumer.seek_to_beginning()
+            consumer.seek_to_beginning()
             return await consumer.next_record(30_000)
 
     ottla_broker.create_topic("t")

@@ -185,18 +185,11 @@ class WindowsFileSystem:
         if found is not None and found.st_nlink > 1:  # do not overwrite a hard-linked backup
             self.replace(path, bytes(data))
             return
-        with closing(self.open(path, create=True)) as file:
-            file.truncate(0)
-            file.append(data)
+        _write_file(extended_path(path), data, durable=False)
 
     def replace(self, path: str, data: bytes, *, durable: bool = True) -> None:
-        temporary = path + ".tmp"
-        with closing(self.open(temporary, create=True)) as file:
-            file.truncate(0)
-            file.append(data)
-            if durable:
-                file.sync()
-        self.rename(temporary, path)
+        _write_file(extended_path(path + ".tmp"), data, durable=durable)
+        _rename(extended_path(path + ".tmp"), extended_path(path))
         if durable:
             self.sync_directory(os.path.dirname(path))
 
@@ -221,14 +214,7 @@ class WindowsFileSystem:
         os.makedirs(extended_path(path), 0o700 if holds_credentials else 0o777, exist_ok=True)
 
     def rename(self, source: str, target: str) -> None:
-        source, target = extended_path(source), extended_path(target)
-        with _suspended(source) as moved, _orphaned(target):
-            if os.path.isdir(source) and _is_plain_directory(target):
-                os.rmdir(target)  # POSIX replaces an empty one
-            _retry(lambda: os.replace(source, target))
-            for file in moved:
-                assert file.path is not None
-                file.rename(target + file.path[len(source) :])
+        _rename(extended_path(source), extended_path(target))
 
     def remove(self, path: str) -> None:
         path = extended_path(path)
@@ -316,6 +302,24 @@ def _open_for_sync(path: str) -> WindowsFile:
         raise SyncNotStarted(error.errno, error.strerror, path) from error
 
 
+def _write_file(path: str, data: bytes | bytearray | memoryview, *, durable: bool) -> None:
+    with closing(_open(path, is_writable=True, create=True)) as file:
+        file.truncate(0)
+        file.append(data)
+        if durable:
+            file.sync()
+
+
+def _rename(source: str, target: str) -> None:
+    with _suspended(source) as moved, _orphaned(target):
+        if os.path.isdir(source) and _is_plain_directory(target):
+            os.rmdir(target)  # POSIX replaces an empty one
+        _retry(lambda: os.replace(source, target))
+        for file in moved:
+            assert file.path is not None
+            file.rename(target + file.path[len(source) :])
+
+
 def _sync_directory(path: str) -> None:
     """Flush a directory where the file system and the permissions allow it, which Windows does not promise."""
     try:
@@ -382,12 +386,14 @@ def _orphaned(path: str) -> Iterator[None]:
 
 def _break_hard_link(path: str) -> None:
     """Give `path` a private copy of a file that a backup shares."""
-    if os.stat(path).st_nlink <= 1:
+    original = os.stat(path)
+    if original.st_nlink <= 1:
         return
     temporary = path + ".tmp"
     with ExitStack() as on_failure, _suspended(path):
         on_failure.callback(WindowsFileSystem().remove, temporary)
-        shutil.copy2(path, temporary)  # with its modification time, on which retention can depend
+        shutil.copyfile(path, temporary)
+        os.utime(temporary, ns=(original.st_atime_ns, original.st_mtime_ns))  # retention can depend on it
         WindowsFileSystem().sync_file(temporary)
         _retry(lambda: os.replace(temporary, path))
         on_failure.pop_all()
