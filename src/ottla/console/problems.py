@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from ottla import errors
@@ -78,10 +77,3 @@ def _explain_registry(error: RegistryError) -> PageProblem:
     if error.is_not_found:
         return PageProblem(404, _TITLES[404], str(error), "It may have been deleted.")
     return PageProblem(400, "The schema registry rejected the request", str(error))
-
-
-def raise_first(results: Iterable[object]) -> None:
-    """Raise the first error among the results of a batch call."""
-    for result in results:
-        if isinstance(result, errors.KafkaError):
-            raise result

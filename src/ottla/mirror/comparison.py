@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from ottla.client.chunks import chunks
+from ottla.client.results import all_or_raise
 from ottla.errors import KafkaError
 from ottla.mirror.model import T, by_reason, some
 from ottla.mirror.resume import (
@@ -191,12 +192,7 @@ async def _judge_conflict(source: Side, target: Side, conflict: Conflict) -> str
 
 
 async def _offsets(side: Side, keys: Sequence[TopicPartition], at: int = LATEST_TIMESTAMP) -> dict[TopicPartition, int]:
-    offsets = {}
-    for key, offset in (await side.offsets(keys, at)).items():
-        if isinstance(offset, KafkaError):
-            raise offset
-        offsets[key] = offset
-    return offsets
+    return all_or_raise(await side.offsets(keys, at))
 
 
 def describe(reasons: Mapping[T, str]) -> list[str]:

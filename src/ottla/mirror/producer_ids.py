@@ -7,7 +7,7 @@ as duplicates, and its markers would decide the source's transactions.
 from __future__ import annotations
 
 from ottla.client.chunks import chunks
-from ottla.errors import KafkaError
+from ottla.client.results import all_or_raise
 from ottla.mirror.model import Messages, MirrorError, some
 from ottla.mirror.side import PARTITIONS_PER_REQUEST, Side
 from ottla.mirror.survey import read_mirrors
@@ -58,9 +58,7 @@ async def _users_of_ids(target: Side) -> list[str]:
         for one in topics[name].partitions
     ]
     for chunk in chunks(partitions, PARTITIONS_PER_REQUEST):
-        for key, producers in (await target.admin.replicas.producers(chunk)).items():
-            if isinstance(producers, KafkaError):
-                raise producers
+        for key, producers in all_or_raise(await target.admin.replicas.producers(chunk)).items():
             if any(one.producer_id < FIRST_RESERVED_PRODUCER_ID for one in producers):
                 users.add(f"topic {key.topic}")
     return sorted(users)

@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from ottla.client.chunks import chunks
+from ottla.client.results import all_or_raise
 from ottla.config.mirror_mark import COPYING, PROMOTING
 from ottla.errors import InvalidTxnState, InvalidUpdateVersion, KafkaError, RequestTimedOut
 from ottla.mirror.access import AccessCopier
@@ -220,9 +221,7 @@ class Promotion:
         """No coordinator of the target knows them, so they would block `read_committed` consumers for good."""
         admin, aborted = self._target.admin, []
         for chunk in chunks(partitions, PARTITIONS_PER_REQUEST):
-            for key, producers in (await admin.replicas.producers(chunk)).items():
-                if isinstance(producers, KafkaError):
-                    raise producers
+            for key, producers in all_or_raise(await admin.replicas.producers(chunk)).items():
                 for one in (producer for producer in producers if producer.txn_start_offset >= 0):
                     try:
                         await admin.transactions.abort(key, one.txn_start_offset)

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from ottla.client.chunks import chunks
+from ottla.client.results import or_raise
 from ottla.errors import KafkaError, OffsetNotAvailable
 from ottla.mirror.model import wall_ms
 from ottla.mirror.side import NO_RETRIES, Side
@@ -161,7 +162,7 @@ async def find_resume_points(
         key = pair.key
         if key in states:
             try:
-                point = ResumePoint(states[key].log_end, _offset(starts[key]), _offset(ends[key]))
+                point = ResumePoint(states[key].log_end, or_raise(starts[key]), or_raise(ends[key]))
                 copy = _batch(copied.get(key))
                 results[key] = verdict = _judge_offsets(pair, states[key], point, copy)
                 if reads_batches and isinstance(verdict, ResumePoint) and verdict.end > verdict.source_start:
@@ -169,12 +170,6 @@ async def find_resume_points(
             except KafkaError as error:
                 results[key] = error
     return results
-
-
-def _offset(result: int | KafkaError) -> int:
-    if isinstance(result, KafkaError):
-        raise result
-    return result
 
 
 def _batch(result: bytes | KafkaError | None) -> RecordBatch | None:

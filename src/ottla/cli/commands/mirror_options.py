@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import wraps
 from typing import Any, NamedTuple, cast
 
 import click
 
 from ottla.cli.common.client_config import warn_ignored
-from ottla.cli.common.options import F, parse_settings
+from ottla.cli.common.options import F, parse_settings, with_options
 from ottla.cli.common.output import describe_os_error, warn
 from ottla.client.cluster import ClusterSettings
 from ottla.client.connection import ConnectionSettings
@@ -66,7 +66,7 @@ def source_options(command: F) -> F:
     ) -> Any:
         return command(source=_read_source(source, source_profile, source_config, source_property), **arguments)
 
-    return _with(
+    return with_options(
         cast(F, invoke),
         click.option("--source", metavar="HOST:PORT[,...]", help="The source's bootstrap servers."),
         click.option("--source-profile", metavar="NAME", help="Read the source's client properties from a profile."),
@@ -94,7 +94,7 @@ def topic_options(command: F) -> F:
     ) -> Any:
         return command(selection=Selection(topic, exclude_topic, exclude_group, skip), **arguments)
 
-    return _with(
+    return with_options(
         cast(F, invoke),
         click.option(
             "-t", "--topic", multiple=True, metavar="PATTERN", help="Only these topics; * and ? are wildcards."
@@ -105,7 +105,7 @@ def topic_options(command: F) -> F:
 
 def selection_options(command: F) -> F:
     """Add those of `topic_options`, --exclude-group and --skip."""
-    return _with(
+    return with_options(
         command,
         topic_options,
         click.option("--exclude-group", multiple=True, metavar="PATTERN", help="Leave out these groups' offsets."),
@@ -113,9 +113,3 @@ def selection_options(command: F) -> F:
             "--skip", multiple=True, type=click.Choice([GROUPS, ACLS, QUOTAS]), help="Leave out all of these."
         ),
     )
-
-
-def _with(command: F, *options: Callable[[F], F]) -> F:
-    for option in reversed(options):
-        command = option(command)
-    return command

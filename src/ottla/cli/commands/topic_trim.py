@@ -10,6 +10,7 @@ import click
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option, parse_time
 from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, run, say
 from ottla.client.admin.admin import Admin
+from ottla.client.results import all_or_raise
 from ottla.clock import SystemClock
 from ottla.errors import KafkaError
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
@@ -110,9 +111,5 @@ async def _targets(
 
 
 async def _offsets(admin: Admin, partitions: Sequence[TopicPartition], timestamp_ms: int) -> dict[TopicPartition, int]:
-    offsets = {}
-    for partition, result in (await admin.list_offsets(dict.fromkeys(partitions, timestamp_ms))).items():
-        if isinstance(result, KafkaError):
-            raise result
-        offsets[partition] = result.offset
-    return offsets
+    results = all_or_raise(await admin.list_offsets(dict.fromkeys(partitions, timestamp_ms)))
+    return {partition: result.offset for partition, result in results.items()}

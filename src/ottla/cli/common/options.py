@@ -147,10 +147,14 @@ def _with_client_options(command: F, *file_flags: str) -> F:
         ),
         click.option("-v", "--verbose", cls=ClientOption, is_flag=True, help="Trace requests on standard error."),
     )
-    decorated = cast(F, invoke)
+    return with_options(cast(F, invoke), *options)
+
+
+def with_options(command: F, *options: Callable[[F], F]) -> F:
+    """Add options to a command, in the order in which its help lists them."""
     for option in reversed(options):
-        decorated = option(decorated)
-    return decorated
+        command = option(command)
+    return command
 
 
 def examples(*lines: str) -> str:
@@ -249,10 +253,7 @@ def producer_options(command: F) -> F:
     def invoke(**arguments: Any) -> Any:
         return command(**{name: value for name, value in arguments.items() if name not in _PRODUCER_FLAGS})
 
-    decorated = cast(F, invoke)
-    for option in reversed(_PRODUCER_OPTIONS):
-        decorated = option(decorated)
-    return decorated
+    return with_options(cast(F, invoke), *_PRODUCER_OPTIONS)
 
 
 _PRODUCER_FLAGS: Final = {

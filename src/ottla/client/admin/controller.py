@@ -8,6 +8,7 @@ from typing import TypeVar
 
 from ottla.client.cluster import Cluster
 from ottla.client.errors import ConnectionLost, raise_error
+from ottla.client.results import or_raise
 from ottla.errors import KafkaError, LeaderNotAvailable, NotController, UnknownTopicOrPartition, error_for_code
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
@@ -87,7 +88,4 @@ def only(results: Mapping[K, R | KafkaError]) -> R:
     """Return the one result, or raise it."""
     if not results:
         raise UnknownTopicOrPartition("the response contains no result")
-    result = next(iter(results.values()))
-    if isinstance(result, KafkaError):
-        raise result
-    return result
+    return or_raise(next(iter(results.values())))

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, GroupDescription, PartitionLag
 from ottla.client.group.offsets import OffsetAndMetadata
-from ottla.client.list_offsets import OffsetAndTimestamp
+from ottla.client.results import all_or_raise
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.model import TopicPartition
 
@@ -134,11 +134,5 @@ async def _offsets_at_time(
     if timestamp_ms is None:
         return {}
     results = await admin.list_offsets(dict.fromkeys((row.partition for row in rows), timestamp_ms))
-    for result in results.values():
-        if isinstance(result, KafkaError):  # treating it as "no such record" would skip to the end
-            raise result
-    return {
-        partition: result.offset
-        for partition, result in results.items()
-        if isinstance(result, OffsetAndTimestamp) and result.offset >= 0
-    }
+    found = all_or_raise(results)  # treating an error as "no such record" would skip to the end
+    return {partition: result.offset for partition, result in found.items() if result.offset >= 0}

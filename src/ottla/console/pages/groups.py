@@ -10,8 +10,9 @@ from ottla.client.admin.controller import only
 from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.lag import total_lag
 from ottla.client.admin.offset_reset import PlannedOffset, ResetRefused, ResetTarget, apply_reset, plan_reset
+from ottla.client.results import all_or_raise
 from ottla.console.forms import Form, FormField, run_form
-from ottla.console.problems import Rejected, explain, raise_first
+from ottla.console.problems import Rejected, explain
 from ottla.console.queries.lag import list_groups, time_lags
 from ottla.console.queries.partitions import all_topics
 from ottla.console.tables import paginate, search
@@ -114,7 +115,7 @@ async def forget(visit: Visit) -> Response:
             only(await visit.admin.share_groups.delete_offsets(group.group_id, [topic]))
         else:
             chosen = [partition for partition in partitions if partition.topic == topic]
-            raise_first((await visit.admin.groups.delete_offsets(group.group_id, chosen)).values())
+            all_or_raise(await visit.admin.groups.delete_offsets(group.group_id, chosen))
         return visit.redirect(_home(visit), f"Deleted the offsets for {topic}.")
 
     fields = [FormField("topic", "Topic", choices=sorted({partition.topic for partition in partitions}))]

@@ -14,7 +14,7 @@ from ottla.client.consumer.fetch_session import FetchPosition
 from ottla.client.errors import about_partition
 from ottla.client.fetch import aborted_of, records_of, send_fetch, without_session
 from ottla.client.leaders import call_leaders
-from ottla.console.problems import raise_first
+from ottla.client.results import all_or_raise
 from ottla.errors import KafkaError, RequestTimedOut, error_for_code
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ZERO_TOPIC_ID, IsolationLevel, TopicPartition
 from ottla.protocol.messages.fetch import PartitionData
@@ -55,8 +55,7 @@ async def list_offsets(
 ) -> dict[TopicPartition, int]:
     """Return each partition's offset at a time. Raises `KafkaError`."""
     results = await admin.list_offsets(dict.fromkeys(partitions, timestamp_ms), isolation)
-    raise_first(results.values())
-    return {key: result.offset for key, result in results.items() if not isinstance(result, KafkaError)}
+    return {key: result.offset for key, result in all_or_raise(results).items()}
 
 
 async def read_ranges(

@@ -13,6 +13,7 @@ from ottla.client.errors import raise_error
 from ottla.client.fetch import aborted_of, records_of, send_fetch, without_session
 from ottla.client.leaders import call_leaders
 from ottla.client.list_offsets import list_offsets
+from ottla.client.results import or_raise
 from ottla.clock import SystemClock
 from ottla.errors import KafkaError, LeaderNotAvailable, OffsetOutOfRange, UnknownTopicOrPartition
 from ottla.model import EARLIEST_TIMESTAMP, IsolationLevel, TopicPartition
@@ -38,7 +39,7 @@ class KafkaTopic:
 
     async def describe(self) -> tuple[int, str]:
         resource = ConfigResource.topic(TOPIC)
-        configs = _checked((await self._admin.describe_configs([resource], ["cleanup.policy"]))[resource])
+        configs = or_raise((await self._admin.describe_configs([resource], ["cleanup.policy"]))[resource])
         topic = await self._admin.describe_topic(TOPIC)  # cached metadata would miss new partitions
         return len(topic.partitions), configs["cleanup.policy"].value or ""
 
@@ -71,7 +72,7 @@ class KafkaTopic:
             raise LeaderNotAvailable("a quota throttles the registry's fetches")
         (found,) = fetched.partitions.values()
         if found.error_code == OffsetOutOfRange.code:  # such a response need not say where the log starts
-            start = _checked((await list_offsets(self._cluster, {_PARTITION: EARLIEST_TIMESTAMP}))[_PARTITION])
+            start = or_raise((await list_offsets(self._cluster, {_PARTITION: EARLIEST_TIMESTAMP}))[_PARTITION])
             return Chunk(topic.topic_id, None, start.offset, start.offset)
         raise_error(found.error_code)
         records = bytes(records_of(found))
@@ -96,10 +97,4 @@ class KafkaTopic:
         async def request(connection: Connection, _: list[TopicPartition]) -> dict[TopicPartition, T | KafkaError]:
             return {_PARTITION: await send(connection)}
 
-        return _checked((await call_leaders(self._cluster, [_PARTITION], request))[_PARTITION])
-
-
-def _checked(result: T | KafkaError) -> T:
-    if isinstance(result, KafkaError):
-        raise result
-    return result
+        return or_raise((await call_leaders(self._cluster, [_PARTITION], request))[_PARTITION])

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
 from functools import wraps
 from typing import Any, NamedTuple, cast
 
 import click
 
 from ottla.cli.commands.produce.csv_input import CsvOptions
-from ottla.cli.common.options import F, registry_option, schema_type_option
+from ottla.cli.common.options import F, registry_option, schema_type_option, with_options
 
 
 class SchemaChoice(NamedTuple):
@@ -27,12 +26,6 @@ class SchemaOptions(NamedTuple):
     key: SchemaChoice | None
     value: SchemaChoice | None
     decimal_mark: str | None
-
-
-def _with_options(command: F, options: Sequence[Callable[[F], F]]) -> F:
-    for option in reversed(options):
-        command = option(command)
-    return command
 
 
 def csv_options(command: F) -> F:
@@ -58,7 +51,7 @@ def csv_options(command: F) -> F:
         click.option("--columns", metavar="NAME,...", help="The names for CSV that has no header."),
         click.option("--drop-column", "dropped", multiple=True, metavar="NAME", help="Leave a column out of values."),
     )
-    return _with_options(cast(F, invoke), options)
+    return with_options(cast(F, invoke), *options)
 
 
 def schema_options(command: F) -> F:
@@ -104,4 +97,4 @@ def schema_options(command: F) -> F:
         click.option("--decimal-mark", type=click.Choice([".", ","]), help="Decides what a cell such as 1,234 means."),
         registry_option,
     )
-    return _with_options(cast(F, invoke), options)
+    return with_options(cast(F, invoke), *options)
