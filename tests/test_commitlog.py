@@ -90,7 +90,7 @@ def test_a_claimed_size_takes_no_memory(path: str) -> None:
     assert drained(read_log(path)) == (RECORDS[:1], True)
 
 
-def test_a_restart_goes_on_where_it_stopped(path: str) -> None:
+def test_a_reopened_log_continues_at_its_end(path: str) -> None:
     for expected, value in enumerate(VALUES):
         with CommitLog(path) as log:
             assert log.append(value) == expected
@@ -107,7 +107,7 @@ def test_a_torn_tail_is_cut_at_the_start_wherever_it_was_torn(path: str) -> None
             assert list(log.read()) == [*RECORDS[:whole], LogRecord(whole, b"next")], cut
 
 
-def test_offsets_that_do_not_follow_each_other_are_told_and_left_alone(path: str) -> None:
+def test_nonconsecutive_offsets_are_reported_and_left_unchanged(path: str) -> None:
     data = GOLDEN + GOLDEN[:17]  # a server that counted from 0 again
     with CommitLog(write(path, data)) as log:
         assert isinstance(log.problem, WrongOffset)
@@ -118,7 +118,7 @@ def test_offsets_that_do_not_follow_each_other_are_told_and_left_alone(path: str
     assert isinstance(check_log(path).problem, WrongOffset)
 
 
-def test_check_tells_what_is_good_and_changes_nothing(path: str) -> None:
+def test_check_reports_the_valid_part_and_changes_nothing(path: str) -> None:
     write(path, GOLDEN[:-1])
 
     result = check_log(path)
@@ -164,7 +164,7 @@ def test_a_log_belongs_to_one_process(path: str) -> None:
     CommitLog(path).close()
 
 
-def test_a_closed_log_says_so(path: str) -> None:
+def test_a_closed_log_refuses_calls(path: str) -> None:
     log = CommitLog(path)
     log.append(b"x")
     reading = log.read()
@@ -252,7 +252,7 @@ def test_the_index_names_one_record_in_every_so_many_bytes(path: str) -> None:
     [None, b"", b"short", struct.pack(">QQ", 0, 7), struct.pack(">QQ", 150, 0) * 50],
     ids=["missing", "empty", "torn", "a wrong position", "wrong offsets"],
 )
-def test_a_bad_index_changes_no_answer_and_is_made_anew(path: str, damage: bytes | None) -> None:
+def test_a_corrupt_index_changes_no_result_and_is_rebuilt(path: str, damage: bytes | None) -> None:
     records = fill(path)
     index = Path(path + ".index")
     good = index.read_bytes()

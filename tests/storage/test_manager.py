@@ -131,7 +131,7 @@ def test_appends_that_wait_fail_when_their_log_is_deleted(tmp_path: Path) -> Non
     assert not ticket.is_durable
 
 
-def test_directories_that_wait_for_removal_go_at_start(tmp_path: Path) -> None:
+def test_directories_that_wait_for_removal_are_removed_at_startup(tmp_path: Path) -> None:
     (tmp_path / f"t-0.{'0' * 32}-delete").mkdir()
     LogHarness(tmp_path).advance(0.1)
     assert not list(tmp_path.glob("*-delete"))
@@ -184,7 +184,7 @@ def test_finding_logs_changes_nothing(tmp_path: Path) -> None:
     assert not (tmp_path / ".kafka_cleanshutdown").exists()
 
 
-def test_the_topic_that_came_in_between_makes_room(tmp_path: Path) -> None:
+def test_undoing_a_deletion_sets_a_recreated_topics_directory_aside(tmp_path: Path) -> None:
     manager = with_partition(tmp_path)
     manager.begin_append(TP, make_batch(2), leader_epoch=0)
     manager.delete(TP)
@@ -200,7 +200,7 @@ def test_the_topic_that_came_in_between_makes_room(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("found", [None, "t"])
-def test_directory_of_a_topic_that_is_gone_or_has_another_goes(tmp_path: Path, found: str | None) -> None:
+def test_the_directory_of_a_deleted_or_replaced_topic_is_removed(tmp_path: Path, found: str | None) -> None:
     kept = LogHarness(tmp_path)
     kept.manager.create(TP, TOPIC_ID, LogConfig())
     discarded = tmp_path / f"t-0.{TOPIC_ID.hex()}-delete"
@@ -488,7 +488,7 @@ def test_silent_producers_are_forgotten_when_that_is_due(tmp_path: Path) -> None
     assert len(manager.log(TP).producers) == 0
 
 
-def test_progress_is_told(tmp_path: Path) -> None:
+def test_an_append_notifies_the_listener(tmp_path: Path) -> None:
     manager = with_partition(tmp_path)
     told: list[TopicPartition] = []
     manager.on_advance(told.append)
@@ -507,7 +507,7 @@ def test_stops_leave_one_producer_snapshot(tmp_path: Path) -> None:
     assert [path.stem for path in (tmp_path / "t-0").glob("*.snapshot")] == [f"{4:020d}"]
 
 
-def test_snapshot_of_records_that_a_crash_took_goes(tmp_path: Path) -> None:
+def test_a_snapshot_of_records_lost_in_a_crash_is_deleted(tmp_path: Path) -> None:
     """Else it would speak of others than are there, once the log has grown past it again."""
     manager = with_partition(tmp_path)
     manager.configure(TP, LogConfig(internal_segment_bytes=200))
@@ -602,7 +602,7 @@ def test_log_that_was_emptied_does_not_keep_others_from_a_clean_stop(tmp_path: P
 
 
 @pytest.mark.parametrize("is_clean", [True, False])
-def test_log_that_cannot_be_opened_says_so_once(
+def test_a_log_that_cannot_be_opened_is_reported_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, *, is_clean: bool
 ) -> None:
     """Whoever asks for it hears it each time, and clients ask again and again."""
@@ -625,7 +625,7 @@ def test_log_that_cannot_be_opened_says_so_once(
     manager.close()
 
 
-def test_log_whose_newest_segment_is_damaged_names_the_file_and_the_place(tmp_path: Path) -> None:
+def test_corruption_in_the_last_segment_is_reported_with_file_and_position(tmp_path: Path) -> None:
     manager = with_partition(tmp_path)
     for _ in range(3):
         manager.begin_append(TP, make_batch(3), leader_epoch=0)

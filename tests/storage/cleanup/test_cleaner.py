@@ -244,7 +244,7 @@ def test_young_records_and_the_active_segment_are_left_alone(tmp_path: Path) -> 
     assert len(topic.records()) == 2
 
 
-def test_tombstone_stays_until_its_horizon_and_goes_without_new_writes(tmp_path: Path) -> None:
+def test_a_tombstone_stays_until_its_horizon_and_is_removed_without_new_writes(tmp_path: Path) -> None:
     """KAFKA-4529 "tombstone can be deleted too early" (by times of records in the future), KAFKA-8522 (never)."""
     topic = Compacted(tmp_path, delete_retention_ms=5_000)
     topic.put((b"k", b"1"))
@@ -258,7 +258,7 @@ def test_tombstone_stays_until_its_horizon_and_goes_without_new_writes(tmp_path:
     assert topic.records() == [(2, b"other", b"1")]
 
 
-def test_aborted_records_go_and_their_marker_later(tmp_path: Path) -> None:
+def test_aborted_records_are_removed_before_their_marker(tmp_path: Path) -> None:
     topic = Compacted(tmp_path, delete_retention_ms=5_000)
     topic.put((b"k", b"kept"))
     producer: dict[str, Any] = {"producer_id": 7, "producer_epoch": 0, "is_transactional": True}
@@ -415,7 +415,7 @@ def test_log_that_is_deleted_at_any_step_leaves_the_next_of_its_name_alone(tmp_p
     assert len(topic.records()) == 20, "nothing is compacted any more"
 
 
-def test_map_without_room_for_all_keys_takes_several_passes(tmp_path: Path) -> None:
+def test_an_offset_map_too_small_for_all_keys_takes_several_passes(tmp_path: Path) -> None:
     topic = Compacted(tmp_path, {"log.cleaner.dedupe.buffer.size": "2000"})
     for value in range(60):
         topic.put((b"k%d" % (value % 30), b"%d" % value))
@@ -462,7 +462,7 @@ def test_deleting_and_compacting_go_together(tmp_path: Path) -> None:
     assert topic.manager.offsets(TP).log_start_offset == 10
 
 
-def test_damaged_log_is_left_as_it_is_and_said_so_once(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_corrupt_log_is_left_unchanged_and_reported_once(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     topic = Compacted(tmp_path)
     for value in range(10):
         topic.put((b"k", b"%d" % value))

@@ -57,7 +57,7 @@ def test_the_file_is_as_large_as_what_was_written(tmp_path: Path) -> None:
     assert (again.log_end_offset, again.truncated_bytes) == (2, 0)
 
 
-def test_the_blocks_are_there_and_go_with_the_trim(tmp_path: Path) -> None:
+def test_preallocated_blocks_are_released_on_close(tmp_path: Path) -> None:
     """On file systems that can; others have none before and after."""
     log = open_log(tmp_path, CONFIG)
     reserved = (tmp_path / FIRST).stat().st_blocks

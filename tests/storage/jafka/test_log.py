@@ -116,7 +116,7 @@ def test_files_are_closed_when_too_many_are_open(tmp_path: Path) -> None:
     assert host.open_files.count == 0
 
 
-def test_a_restart_goes_on_with_the_same_positions_and_records(tmp_path: Path) -> None:
+def test_a_restart_keeps_positions_and_records(tmp_path: Path) -> None:
     log = open_copy(tmp_path, SMALL, kafka_offset=7)
     append(log, 5)
     log.close()
@@ -148,7 +148,7 @@ def test_messages_that_a_power_cut_took_are_not_readable_any_more(tmp_path: Path
     assert (again.readable_end, again.next_kafka_offset) == (100, 1)
 
 
-def test_a_missing_segment_is_told(tmp_path: Path) -> None:
+def test_a_missing_segment_is_refused(tmp_path: Path) -> None:
     log = open_copy(tmp_path, SMALL)
     append(log, 9)
     (tmp_path / f"{400:020d}.jafka").unlink()
@@ -172,7 +172,7 @@ def test_positions_by_time(tmp_path: Path) -> None:
     assert log.positions_before(0, 10) == []
 
 
-def test_old_segments_go_and_positions_go_on(tmp_path: Path) -> None:
+def test_retention_deletes_old_segments_and_positions_continue(tmp_path: Path) -> None:
     clock = ManualClock(START_WALL_MS)
     log = open_copy(tmp_path, SMALL, host=make_host(clock=clock)[0])
     append(log, 4)
@@ -190,7 +190,7 @@ def test_old_segments_go_and_positions_go_on(tmp_path: Path) -> None:
     assert (again.start, again.readable_end, again.next_kafka_offset) == (500, 500, 5)
 
 
-def test_spare_segments_go_by_size(tmp_path: Path) -> None:
+def test_retention_deletes_segments_by_size(tmp_path: Path) -> None:
     log = open_copy(tmp_path, SMALL, config=LogConfig(retention_bytes=600))
     append(log, 12)
     log.apply_retention()
@@ -248,7 +248,7 @@ def test_a_log_that_cannot_be_opened_leaves_no_file_open(tmp_path, open_log, is_
 
 
 @pytest.mark.parametrize("seed", range(50))
-def test_what_somebody_has_seen_stands_at_its_place_after_power_cuts(seed: int) -> None:
+def test_readable_messages_keep_their_positions_after_power_cuts(seed: int) -> None:
     dice = Random(seed)
     clock = ManualClock(wall_ms=1 << 41)
     files = MemoryFileSystem(clock)

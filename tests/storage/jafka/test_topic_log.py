@@ -127,7 +127,7 @@ def test_numbers_stay_over_segments_and_restarts(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_numbers_are_found_wherever_the_noted_ones_lie(tmp_path: Path, seed: int) -> None:
+def test_offsets_are_found_between_index_entries(tmp_path: Path, seed: int) -> None:
     dice = Random(seed)
     log = open_topic_log(tmp_path, JafkaLogSettings(file_size_bytes=200_000, flush_messages=1))
     expected: list[bytes] = []
@@ -178,7 +178,7 @@ def test_numbers_stay_when_old_segments_go(tmp_path: Path) -> None:
     assert numbers(last) == [9]
 
 
-def test_spare_segments_go_by_size(tmp_path: Path) -> None:
+def test_retention_deletes_segments_by_size(tmp_path: Path) -> None:
     log = open_topic_log(tmp_path, SMALL, config=LogConfig(retention_bytes=600, ottla_format="jafka"))
     fill(log, 12)
     log.apply_retention()
@@ -197,7 +197,7 @@ def test_retention_does_not_encode_the_index_entries_that_it_keeps(tmp_path, mon
     assert numbers(open_topic_log(tmp_path, SMALL)) == list(range(4, 80))
 
 
-def test_nothing_goes_where_the_topic_says_so(tmp_path: Path) -> None:
+def test_an_empty_cleanup_policy_deletes_nothing(tmp_path: Path) -> None:
     config = LogConfig(retention_bytes=0, cleanup_policy=frozenset(), ottla_format="jafka")
     log = open_topic_log(tmp_path, SMALL, config=config)
     fill(log, 12)
@@ -375,7 +375,7 @@ def test_positions_that_lie_behind_the_end_or_are_torn_are_forgotten(tmp_path: P
         assert path.read_bytes()[: len(whole) - 28] == whole[:-28]
 
 
-def test_damage_in_an_older_segment_is_passed_over(tmp_path: Path) -> None:
+def test_corruption_in_an_older_segment_is_skipped(tmp_path: Path) -> None:
     log = open_topic_log(tmp_path, SMALL)
     fill(log, 10)
     path = tmp_path / f"{400:020d}.jafka"
@@ -420,7 +420,7 @@ def test_corruption_that_a_read_finds_is_reported(tmp_path):
     assert [(problem.kind, problem.is_outage) for problem in host.health.problems()] == [("corruption", False)]
 
 
-def test_a_start_behind_the_files_is_told(tmp_path: Path) -> None:
+def test_a_log_start_beyond_the_segments_is_refused(tmp_path: Path) -> None:
     log = open_topic_log(tmp_path, SMALL)
     fill(log, 5)
     log.delete_records(5)
@@ -462,7 +462,7 @@ def test_without_syncs_an_append_is_done_at_once(tmp_path: Path) -> None:
         writable_batch(b"v", producer_id=5, producer_epoch=0, is_transactional=True),
     ],
 )
-def test_what_messages_cannot_say_is_refused(tmp_path: Path, refused: bytearray) -> None:
+def test_records_that_jafkas_format_cannot_hold_are_refused(tmp_path: Path, refused: bytearray) -> None:
     log = open_topic_log(tmp_path)
     with pytest.raises(UnsupportedForMessageFormat):
         log.append_batch(refused)
@@ -494,7 +494,7 @@ def test_a_failed_sync_fails_its_tickets_and_the_segment_is_rewritten_at_startup
     assert not (tmp_path / "flush-failed").exists()
 
 
-def test_who_waits_when_the_topic_is_deleted_hears_of_it(tmp_path: Path) -> None:
+def test_deleting_the_topic_fails_waiting_appends(tmp_path: Path) -> None:
     host, offload = make_host(fsync=True)
     log = open_topic_log(tmp_path, EVERY_MESSAGE, host=host, config=KEPT_A_SECOND)
     ticket = log.append_batch(writable_batch(b"one"))

@@ -228,7 +228,7 @@ def segments_in(directory: Path) -> list[int]:
     return sorted(int(path.stem) for path in (directory / METADATA).glob("*.log"))
 
 
-def test_old_snapshots_go_by_their_age(tmp_path: Path) -> None:
+def test_old_snapshots_are_deleted_by_age(tmp_path: Path) -> None:
     _, log = start(tmp_path, config=metadata_log_config(segment_bytes=1 << 20, segment_ms=A_WEEK_MS, retention_ms=1))
     loaded(log)
     log.become_leader()
@@ -243,7 +243,7 @@ def test_old_snapshots_go_by_their_age(tmp_path: Path) -> None:
     assert snapshots_in(tmp_path) == [SnapshotId(5, 1).file_name, SnapshotId(6, 1).file_name]
 
 
-def test_old_snapshots_go_by_size_and_the_log_before_the_oldest_with_them(tmp_path: Path) -> None:
+def test_old_snapshots_are_deleted_by_size_with_the_log_before_the_oldest(tmp_path: Path) -> None:
     config = metadata_log_config(segment_bytes=500, segment_ms=A_WEEK_MS, retention_bytes=3_000)
     manager, log = start(tmp_path, config=config)
     loaded(log)
@@ -314,7 +314,7 @@ def test_a_large_state_is_written_in_several_batches(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("damage", ["flip", "cut"])
-def test_a_damaged_snapshot_is_refused(tmp_path: Path, damage: str) -> None:
+def test_a_corrupt_snapshot_is_refused(tmp_path: Path, damage: str) -> None:
     run_once(tmp_path, b"a")
     path = tmp_path / METADATA / FIRST_SNAPSHOT
     data = bytearray(path.read_bytes())
@@ -343,7 +343,7 @@ def test_a_flipped_bit_before_the_end_is_refused_and_nothing_is_cut(tmp_path: Pa
     assert path.read_bytes() == bytes(data)
 
 
-def test_a_damaged_length_before_the_end_is_refused(tmp_path: Path) -> None:
+def test_a_corrupt_length_before_the_end_is_refused(tmp_path: Path) -> None:
     run_once(tmp_path, b"a" * 300)
     run_once(tmp_path, b"b" * 300)
     (tmp_path / ".kafka_cleanshutdown").unlink()
@@ -537,7 +537,7 @@ def test_a_start_after_a_power_cut_has_all_that_was_acknowledged(seed: int) -> N
         memory = memory.kill()
 
 
-def test_a_missing_metadata_log_is_not_begun_anew_beside_partitions(tmp_path: Path) -> None:
+def test_a_missing_metadata_log_is_not_recreated_beside_partitions(tmp_path: Path) -> None:
     manager, log = start(tmp_path)
     loaded(log)
     log.become_leader()
@@ -551,7 +551,7 @@ def test_a_missing_metadata_log_is_not_begun_anew_beside_partitions(tmp_path: Pa
     assert not (tmp_path / METADATA).exists()
 
 
-def test_a_log_that_lost_its_segments_is_not_begun_anew_beside_partitions(tmp_path: Path) -> None:
+def test_a_log_that_lost_its_segments_is_not_recreated_beside_partitions(tmp_path: Path) -> None:
     manager, log = start(tmp_path)
     loaded(log)
     log.become_leader()

@@ -80,7 +80,7 @@ def test_a_torn_batch_is_the_end_of_the_newest_segment_only(tmp_path: Path) -> N
         offsets(tmp_path)
 
 
-def test_a_damaged_batch_is_refused_unless_the_log_is_known_to_end_there(tmp_path: Path) -> None:
+def test_a_corrupt_batch_is_refused_unless_the_log_is_known_to_end_there(tmp_path: Path) -> None:
     bad = bytearray(batch_at(1))
     bad[-1] ^= 1
     write(tmp_path, 0, batch_at(0), bytes(bad), batch_at(2))
@@ -105,7 +105,7 @@ def test_a_batch_below_its_segments_base_offset_is_invalid(tmp_path: Path) -> No
     assert segments_of(tmp_path).find_valid_prefix() == ValidPrefix(2, Corruption(2, 0, is_inside=False))
 
 
-def test_what_can_begin_no_batch_is_damage(tmp_path: Path) -> None:
+def test_bytes_that_cannot_begin_a_batch_are_corruption(tmp_path: Path) -> None:
     write(tmp_path, 0, batch_at(0), b"\0" * 100)
     with pytest.raises(KafkaStorageError, match="corrupt"):
         offsets(tmp_path)

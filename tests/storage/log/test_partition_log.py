@@ -300,7 +300,7 @@ def test_nothing_below_the_recovery_point_is_checked(tmp_path: Path) -> None:
     assert again.log_end_offset == 6
 
 
-def test_log_that_ends_before_its_start_begins_anew_there(tmp_path: Path) -> None:
+def test_a_log_that_ends_before_its_start_offset_restarts_there(tmp_path: Path) -> None:
     log = open_log(tmp_path)
     log.append(make_batch(), leader_epoch=0)
     log.close()
@@ -312,7 +312,7 @@ def test_log_that_ends_before_its_start_begins_anew_there(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("content", [b"nonsense\n", b"", b"0\n2\n3 0\n"])
-def test_damaged_leader_epochs_are_made_again_from_the_log(tmp_path: Path, content: bytes) -> None:
+def test_corrupt_leader_epochs_are_rebuilt_from_the_log(tmp_path: Path, content: bytes) -> None:
     log = open_log(tmp_path)
     log.append(make_batch(2), 3)
     log.append(make_batch(), 5)
@@ -496,7 +496,9 @@ def test_batches_of_an_idempotent_producer_go_together_in_its_order(tmp_path: Pa
         "first",
     ],
 )
-def test_what_needs_a_decision_for_itself_is_left(tmp_path: Path, run: list[bytearray], taken: int) -> None:
+def test_a_combined_append_stops_at_a_batch_that_needs_its_own_checks(
+    tmp_path: Path, run: list[bytearray], taken: int
+) -> None:
     log = open_log(tmp_path)
     log.append(sent(0), leader_epoch=0)
     assert len(together(log, *(bytearray(batch) for batch in run))) == taken

@@ -112,7 +112,7 @@ def test_a_wrong_base_offset_below_the_recovery_point_is_corruption(tmp_path: Pa
 
 
 @pytest.mark.parametrize("is_clean", [True, False], ids=["clean", "unclean"])
-def test_a_log_that_lost_what_was_on_the_disk_says_so(
+def test_a_log_that_lost_durable_records_reports_it(
     tmp_path: Path, is_clean: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     config = LogConfig(internal_segment_bytes=200)
@@ -146,7 +146,7 @@ def test_a_batch_that_reaches_into_the_next_segment_is_cut_off(tmp_path: Path) -
     assert open_log(tmp_path, config, point=UNCLEAN).log_end_offset == last
 
 
-def test_an_index_is_made_anew_of_a_log_whose_offsets_go_back(tmp_path: Path) -> None:
+def test_an_index_is_rebuilt_for_a_log_whose_offsets_go_back(tmp_path: Path) -> None:
     """Nothing is checked after a clean stop, and what lies behind such a batch can still be read."""
     config = LogConfig(index_interval_bytes=1, internal_segment_bytes=900)
     write_log(tmp_path, config, 24)
@@ -161,7 +161,7 @@ def test_an_index_is_made_anew_of_a_log_whose_offsets_go_back(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("damage", ["a stray file", "its end is missing", "a bit turned"])
-def test_a_damaged_segment_does_not_take_the_place_of_good_ones(tmp_path: Path, damage: str) -> None:
+def test_a_corrupt_segment_does_not_replace_valid_ones(tmp_path: Path, damage: str) -> None:
     """What a swap replaces is removed, and nobody could tell any more what was there."""
     write_log(tmp_path, LogConfig(), 6)
     log = tmp_path / f"{0:020d}.log"

@@ -175,7 +175,7 @@ def test_a_reader_keeps_what_it_was_given(tmp_path: Path) -> None:
     assert b"x" * 50_000 in take_bytes(result)
 
 
-def test_how_far_it_is_can_be_seen_and_it_may_turn_round(tmp_path: Path) -> None:
+def test_a_move_reports_its_lag_and_can_be_cancelled(tmp_path: Path) -> None:
     both = TwoDirectories(tmp_path, rate=200, log={"internal_segment_bytes": 40_000})
     both.append(1000)
     both.move()
@@ -339,7 +339,7 @@ def crash(both: TwoDirectories) -> TwoDirectories:
     return again
 
 
-def test_a_killed_broker_goes_on_with_what_it_had_begun(tmp_path: Path) -> None:
+def test_a_move_resumes_after_a_kill(tmp_path: Path) -> None:
     both = TwoDirectories(tmp_path, rate=20_000)
     both.append(200)
     expected = both.read()
@@ -353,7 +353,7 @@ def test_a_killed_broker_goes_on_with_what_it_had_begun(tmp_path: Path) -> None:
     assert again.read() == expected
 
 
-def test_a_copy_of_other_segments_is_made_anew(tmp_path: Path) -> None:
+def test_a_copy_of_other_segments_is_started_again(tmp_path: Path) -> None:
     """Kafka's copies begin their segments elsewhere."""
     both = TwoDirectories(tmp_path)
     both.append(40)
@@ -401,7 +401,7 @@ def test_a_longer_copy_with_a_hole_is_not_the_log(tmp_path: Path) -> None:
     assert again.read() == expected
 
 
-def test_a_log_that_is_almost_there_may_be_asked_back(tmp_path: Path) -> None:
+def test_a_move_can_be_reversed_just_before_it_ends(tmp_path: Path) -> None:
     both = TwoDirectories(tmp_path)
     both.append(3)
     expected = both.read()
