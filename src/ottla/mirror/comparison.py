@@ -20,8 +20,8 @@ from ottla.mirror.model import T, by_reason, some
 from ottla.mirror.resume import (
     DIVERGED,
     PARTITIONS_PER_CHECK,
+    CopyPosition,
     Pair,
-    ResumePoint,
     Stop,
     Verdict,
     find_obstacles,
@@ -53,7 +53,7 @@ ATTENDED_SECONDS: Final = 5.0
 
 
 @dataclass(slots=True)
-class Comparison:
+class MirrorComparison:
     """How the target differs from the source's selected topics.
 
     Attributes:
@@ -77,20 +77,20 @@ class Comparison:
         return {
             key: one.reason if isinstance(one, Stop) else f"the copy cannot be checked: {one}"
             for key, one in self.verdicts.items()
-            if not isinstance(one, ResumePoint)
+            if not isinstance(one, CopyPosition)
         }
 
 
 async def compare(
     source: Side, target: Side, survey: Survey, *, attempts: int, attended: Collection[str] = ()
-) -> Comparison:
+) -> MirrorComparison:
     """Compare the clusters, trying each partition up to `attempts` times.
 
     `attended` are the topics that a copier is working on. Their offsets are compared in any case, and their batches as
     far as time allows, since the copier checks those with every fetch.
     """
     promoting = survey.mirrors.keys() - survey.copying.keys()  # they were checked, and may have markers of their own
-    found = Comparison(survey)
+    found = MirrorComparison(survey)
     for name, text in survey.problems.items():
         (found.too_late if name in promoting else found.blocked)[name] = text
     for name, problem in (await judge_conflicts(source, target, survey.conflicts)).items():
@@ -150,12 +150,12 @@ async def _judge(
     return verdicts
 
 
-async def _look_ahead(source: Side, found: Comparison, pairs: Sequence[Pair]) -> None:
+async def _look_ahead(source: Side, found: MirrorComparison, pairs: Sequence[Pair]) -> None:
     """Stop the partitions whose next batch a copier would refuse."""
     behind = {
         pair: point
         for pair in pairs
-        if isinstance(point := found.verdicts[pair.key], ResumePoint) and point.next_offset < point.source_end
+        if isinstance(point := found.verdicts[pair.key], CopyPosition) and point.next_offset < point.source_end
     }
     found.verdicts |= await find_obstacles(source, found.survey, behind)
 

@@ -31,7 +31,15 @@ from ottla.mirror.groups import GroupCopier
 from ottla.mirror.lane import Lane, PartitionCopy
 from ottla.mirror.model import Messages, MirrorError, Selection, SourceUnreachable, some, wall_ms
 from ottla.mirror.producer_ids import TargetInUse, highest_id, separate_producer_ids
-from ottla.mirror.resume import DIVERGED, PARTITIONS_PER_CHECK, ResumePoint, Stop, Verdict, find_resume_points, pairs_of
+from ottla.mirror.resume import (
+    DIVERGED,
+    PARTITIONS_PER_CHECK,
+    CopyPosition,
+    Stop,
+    Verdict,
+    find_resume_points,
+    pairs_of,
+)
 from ottla.mirror.settings import copy_settings, failures_of, report_left_out
 from ottla.mirror.side import Copy, Side
 from ottla.mirror.survey import Mirror, Original, Survey, check_selection, check_target, read_mirrors, take_survey
@@ -356,9 +364,9 @@ class Copier:
             points = await find_resume_points(self._source, self._target, [copy.current_pair for copy in chunk])
             for copy in chunk:
                 point, leader = points[copy.pair.key], leader_of(copy.pair.key)
-                if isinstance(point, ResumePoint) and point.is_overtaken:
+                if isinstance(point, CopyPosition) and point.is_overtaken:
                     point = await self._skip_expired(copy, point)
-                if not isinstance(point, ResumePoint):
+                if not isinstance(point, CopyPosition):
                     self.on_released(copy, point, None)
                 elif leader is not None:
                     if copy.goal < 0:
@@ -369,9 +377,9 @@ class Copier:
                     copy.has_reached_goal |= copy.first_offset < copy.goal <= point.end  # by another copier
                     self._lane(leader).add(copy, point)
 
-    async def _skip_expired(self, copy: PartitionCopy, point: ResumePoint) -> Verdict:
+    async def _skip_expired(self, copy: PartitionCopy, point: CopyPosition) -> Verdict:
         verdict = await end_open_transactions(self._source, self._target, copy.pair, point)
-        if isinstance(verdict, ResumePoint):
+        if isinstance(verdict, CopyPosition):
             self._messages.warn(
                 f"{copy.pair.key}: the source deleted offsets {point.end} to {point.source_start - 1} during the first "
                 "copy, which now starts where the source does"

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from ottla.errors import KafkaError
 from ottla.mirror.model import wall_ms
-from ottla.mirror.resume import Pair, ResumePoint, Verdict, overtaken
+from ottla.mirror.resume import CopyPosition, Pair, Verdict, overtaken
 from ottla.mirror.side import Copy, Side
 from ottla.protocol.mirror import CopiedPartition
 from ottla.records.batch import stamp
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 
 
-async def end_open_transactions(source: Side, target: Side, pair: Pair, point: ResumePoint) -> Verdict:
+async def end_open_transactions(source: Side, target: Side, pair: Pair, point: CopyPosition) -> Verdict:
     """Abort the copy's open transactions in the offsets that it is about to skip, and return where it continues.
 
     Their real markers may have expired, and `read_committed` consumers would wait for them forever. The outcome does

@@ -29,7 +29,7 @@ from ottla.errors import (
     RequestTimedOut,
 )
 from ottla.mirror.model import wall_ms
-from ottla.mirror.resume import DIVERGED, Pair, ResumePoint, Stop, missed_deletions, old_format
+from ottla.mirror.resume import DIVERGED, CopyPosition, Pair, Stop, missed_deletions, old_format
 from ottla.mirror.side import Copy, Side, has_topic_ids_in_produce
 from ottla.model import FIRST_RESERVED_PRODUCER_ID, NO_OFFSET, TopicPartition
 from ottla.protocol.messages.fetch import PartitionData
@@ -153,7 +153,7 @@ class Lane:
     def __len__(self) -> int:
         return len(self._cursors)
 
-    def add(self, copy: PartitionCopy, point: ResumePoint) -> None:
+    def add(self, copy: PartitionCopy, point: CopyPosition) -> None:
         """Start copying a partition from its resume point."""
         key, offset = copy.pair.key, point.next_offset
         self._cursors[key] = _Cursor(copy, point.end, point.source_start, point.source_end, point.is_empty)

@@ -13,7 +13,7 @@ from ottla.mirror.groups import HIDDEN_GROUPS, is_share_group
 from ottla.mirror.hazards import future_timestamps, refused_groups, refused_topics, unreadable_records
 from ottla.mirror.model import ACLS, GROUPS, QUOTAS, Selection, by_reason, some
 from ottla.mirror.producer_ids import check_producers, highest_id
-from ottla.mirror.resume import ResumePoint
+from ottla.mirror.resume import CopyPosition
 from ottla.mirror.settings import left_out
 from ottla.mirror.side import TOPICS_PER_REQUEST, Side
 from ottla.mirror.status import CHECK_ATTEMPTS, attended_topics
@@ -86,7 +86,7 @@ async def _check_topics(source: Side, target: Side, survey: Survey) -> tuple[lis
     failures = [Omission("topic", name, problem) for name, problem in found.blocked.items()]
     omissions = [Omission("topic", name, UP_TO_DATE) for name in found.promoted]
     stops = found.problems()
-    copied = {key: one.end for key, one in found.verdicts.items() if isinstance(one, ResumePoint)}
+    copied = {key: one.end for key, one in found.verdicts.items() if isinstance(one, CopyPosition)}
     timestamps: dict[str, str] = {}
     for chunk in chunks(list(survey.originals), TOPICS_PER_REQUEST):
         described = (await source.topic_settings(chunk)).items()

@@ -18,23 +18,23 @@ from ottla.client.results import all_or_raise
 from ottla.config.mirror_mark import COPYING, PROMOTING
 from ottla.errors import InvalidTxnState, InvalidUpdateVersion, KafkaError, RequestTimedOut
 from ottla.mirror.access import AccessCopier
-from ottla.mirror.comparison import Comparison, compare, describe
+from ottla.mirror.comparison import MirrorComparison, compare, describe
 from ottla.mirror.groups import GroupCopier
 from ottla.mirror.model import Messages, MirrorError, Selection, some
-from ottla.mirror.resume import ResumePoint, Stop
+from ottla.mirror.resume import CopyPosition, Stop
 from ottla.mirror.settings import copy_settings, failures_of
 from ottla.mirror.side import PARTITIONS_PER_REQUEST, Side
 from ottla.mirror.status import PartitionStatus, read_status, selected_mirrors, source_ends
 from ottla.mirror.survey import Mirror, Survey, take_survey
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicId, TopicPartition
-from ottla.protocol.mirror import PartitionState
+from ottla.protocol.mirror import MirrorPartitionState
 
 QUIET_SECONDS: Final = 2.0
 """How long the source must receive no record."""
 CHECK_ATTEMPTS: Final = 20
 
 
-class AbortedTransaction(NamedTuple):
+class ForcedAbort(NamedTuple):
     topic: str
     partition: int
     producer_id: int
@@ -46,7 +46,7 @@ class Promoted(NamedTuple):
 
     topics: list[str]
     partitions: list[PartitionStatus]
-    aborted_transactions: list[AbortedTransaction]
+    aborted_transactions: list[ForcedAbort]
     problems: list[str]
 
 
@@ -135,7 +135,7 @@ class Promotion:
                 principals = some(sorted({acl.principal for acl in access.extra_acls}))
                 self._messages.warn(f"the target has ACLs that the source lacks or has revoked, for {principals}")
 
-    def _note_same_history(self, found: Comparison) -> None:
+    def _note_same_history(self, found: MirrorComparison) -> None:
         for name, mirror in found.survey.mirrors.items():
             if name not in found.survey.originals:
                 continue
@@ -169,7 +169,7 @@ class Promotion:
         await self._target.change_mirrors([mirror.change(None) for mirror in mirrors.values()])
 
     async def _wait_for_leaders(
-        self, partitions: Mapping[TopicPartition, TopicId], is_ready: Callable[[PartitionState], bool]
+        self, partitions: Mapping[TopicPartition, TopicId], is_ready: Callable[[MirrorPartitionState], bool]
     ) -> None:
         """In a cluster, each leader learns of a new mark in its own time."""
         cluster, attempt = self._target.cluster, 0
@@ -217,7 +217,7 @@ class Promotion:
         unknown = [key for key in self._same_history if key not in ends]
         return describe(problems) + describe(dict.fromkeys(unknown, "its last records on the source were not checked"))
 
-    async def _abort_transactions(self, partitions: list[TopicPartition]) -> list[AbortedTransaction]:
+    async def _abort_transactions(self, partitions: list[TopicPartition]) -> list[ForcedAbort]:
         """No coordinator of the target knows them, so they would block `read_committed` consumers for good."""
         admin, aborted = self._target.admin, []
         for chunk in chunks(partitions, PARTITIONS_PER_REQUEST):
@@ -227,7 +227,7 @@ class Promotion:
                         await admin.transactions.abort(key, one.txn_start_offset)
                     except InvalidTxnState:  # another promotion has aborted it
                         continue
-                    aborted.append(AbortedTransaction(*key, one.producer_id, one.txn_start_offset))
+                    aborted.append(ForcedAbort(*key, one.producer_id, one.txn_start_offset))
                     self._messages.warn(
                         f"aborted the open transaction of producer {one.producer_id} in {key} from offset "
                         f"{one.txn_start_offset}"
@@ -235,13 +235,13 @@ class Promotion:
         return aborted
 
 
-def _is_settled(state: PartitionState) -> bool:
+def _is_settled(state: MirrorPartitionState) -> bool:
     return not state.is_copying and state.high_watermark == state.log_end
 
 
-async def _unfinished(source: Side, found: Comparison, before: Mapping[TopicPartition, int]) -> list[str]:
+async def _unfinished(source: Side, found: MirrorComparison, before: Mapping[TopicPartition, int]) -> list[str]:
     """Describe the partitions that could continue, but are not at the end of a quiet source."""
-    points = {key: one for key, one in found.verdicts.items() if isinstance(one, ResumePoint)}
+    points = {key: one for key, one in found.verdicts.items() if isinstance(one, CopyPosition)}
     stable = await source.admin.list_offsets(dict.fromkeys(points, LATEST_TIMESTAMP), IsolationLevel.READ_COMMITTED)
     reasons = {}
     for key, point in points.items():
@@ -253,7 +253,7 @@ async def _unfinished(source: Side, found: Comparison, before: Mapping[TopicPart
     return describe(reasons)
 
 
-def _why_incomplete(point: ResumePoint, end_before: int | None, stable: int) -> str:
+def _why_incomplete(point: CopyPosition, end_before: int | None, stable: int) -> str:
     if max(point.source_end, stable) != end_before:
         return "producers still write to the source; stop them"
     if point.end < point.source_end:

@@ -16,7 +16,7 @@ from ottla.mirror.model import wall_ms
 from ottla.mirror.side import NO_RETRIES, Side
 from ottla.mirror.survey import COPY_AGAIN, Mirror, Original, Survey
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, NO_LEADER_EPOCH, TopicId, TopicPartition
-from ottla.protocol.mirror import FILLER_OFFSETS, PartitionState
+from ottla.protocol.mirror import FILLER_OFFSETS, MirrorPartitionState
 from ottla.records.batch import CURRENT_MAGIC, MAGIC_AT, RecordBatch
 from ottla.records.span import measure_batches
 
@@ -43,7 +43,7 @@ def pairs_of(original: Original, mirror: Mirror) -> list[Pair]:
     ]
 
 
-class ResumePoint(NamedTuple):
+class CopyPosition(NamedTuple):
     """The target's log end, the source's offsets, and the source's leader epoch just before that end, or -1."""
 
     end: int
@@ -67,7 +67,7 @@ class Stop(NamedTuple):
     has_diverged: bool = False
 
 
-Verdict: TypeAlias = ResumePoint | Stop | KafkaError
+Verdict: TypeAlias = CopyPosition | Stop | KafkaError
 
 DIVERGED: Final = Stop(
     "the source has lost or replaced records that were copied, as after an unclean election or a restore; the copy is "
@@ -83,7 +83,7 @@ def old_format(offset: int) -> Stop:
     )
 
 
-def overtaken(point: ResumePoint) -> Stop:
+def overtaken(point: CopyPosition) -> Stop:
     return Stop(
         f"the source deleted offsets {point.end} to {point.source_start - 1} before they were copied; the copy is "
         f"kept; {COPY_AGAIN}"
@@ -102,7 +102,7 @@ def missed_deletions(retention_ms: int | None, complete_ms: int) -> Stop | None:
 
 
 async def find_obstacles(
-    source: Side, survey: Survey, points: Mapping[Pair, ResumePoint]
+    source: Side, survey: Survey, points: Mapping[Pair, CopyPosition]
 ) -> dict[TopicPartition, Stop]:
     """Read the source's next batch for each resume point, and return the partitions that would stop at it."""
     stops = {}
@@ -141,7 +141,7 @@ async def find_resume_points(
     For an observer, the copy ends with what is durable. Without `reads_batches`, only offsets are compared.
     """
     results: dict[TopicPartition, Verdict] = {}
-    states: dict[TopicPartition, PartitionState] = {}
+    states: dict[TopicPartition, MirrorPartitionState] = {}
     for key, state in (await target.describe({one.key: one.target_id for one in pairs}, NO_RETRIES)).items():
         if isinstance(state, KafkaError):
             results[key] = state
@@ -162,10 +162,10 @@ async def find_resume_points(
         key = pair.key
         if key in states:
             try:
-                point = ResumePoint(states[key].log_end, or_raise(starts[key]), or_raise(ends[key]))
+                point = CopyPosition(states[key].log_end, or_raise(starts[key]), or_raise(ends[key]))
                 copy = _batch(copied.get(key))
                 results[key] = verdict = _judge_offsets(pair, states[key], point, copy)
-                if reads_batches and isinstance(verdict, ResumePoint) and verdict.end > verdict.source_start:
+                if reads_batches and isinstance(verdict, CopyPosition) and verdict.end > verdict.source_start:
                     results[key] = _judge_batches(pair, verdict, copy, originals.get(key))
             except KafkaError as error:
                 results[key] = error
@@ -179,8 +179,8 @@ def _batch(result: bytes | KafkaError | None) -> RecordBatch | None:
 
 
 def _judge_offsets(
-    pair: Pair, state: PartitionState, point: ResumePoint, copy: RecordBatch | None
-) -> ResumePoint | Stop:
+    pair: Pair, state: MirrorPartitionState, point: CopyPosition, copy: RecordBatch | None
+) -> CopyPosition | Stop:
     if point.source_end < point.end:
         return DIVERGED
     if not point.end or (not state.log_start and copy is not None and _is_leading_filler(copy)):
@@ -191,8 +191,8 @@ def _judge_offsets(
 
 
 def _judge_batches(
-    pair: Pair, point: ResumePoint, copy: RecordBatch | None, read: bytes | KafkaError | None
-) -> ResumePoint | Stop:
+    pair: Pair, point: CopyPosition, copy: RecordBatch | None, read: bytes | KafkaError | None
+) -> CopyPosition | Stop:
     if isinstance(read, bytes) and is_old_format(read):
         return old_format(point.end - 1)
     original = _batch(read)

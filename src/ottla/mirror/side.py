@@ -28,9 +28,9 @@ from ottla.protocol.mirror import (
     PRODUCE_VERSION,
     ChangedTopic,
     CopiedPartition,
+    MirrorPartitionState,
     MirrorRequest,
     MirrorResponse,
-    PartitionState,
     as_tags,
     from_payload,
 )
@@ -44,7 +44,7 @@ PARTITIONS_PER_REQUEST: Final = 2_000
 PROBE_BYTES: Final = 128 * 1024
 PROBE_WAIT_MS: Final = 1_000
 
-States = dict[TopicPartition, "PartitionState | KafkaError"]
+States = dict[TopicPartition, "MirrorPartitionState | KafkaError"]
 
 
 class NoMirrorSupport(UnsupportedVersion):

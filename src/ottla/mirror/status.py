@@ -9,9 +9,9 @@ from typing import Final, NamedTuple
 
 from ottla.config.mirror_mark import COPYING, PROMOTING
 from ottla.errors import KafkaError
-from ottla.mirror.comparison import RETRY_SECONDS, Comparison, compare
+from ottla.mirror.comparison import RETRY_SECONDS, MirrorComparison, compare
 from ottla.mirror.model import MirrorError, Selection, some
-from ottla.mirror.resume import ResumePoint, Stop
+from ottla.mirror.resume import CopyPosition, Stop
 from ottla.mirror.side import NO_RETRIES, Side
 from ottla.mirror.survey import Mirror, check_target, reach_source, read_mirrors, take_survey
 from ottla.model import LATEST_TIMESTAMP, TopicPartition, format_uuid
@@ -119,7 +119,7 @@ async def check_status(source: Side, target: Side, selection: Selection) -> list
     attended = await attended_topics(target, survey.copying.values())
     found = await compare(source, target, survey, attempts=CHECK_ATTEMPTS, attended=attended)
     ends = await source_ends(source, {name: one for name, one in survey.mirrors.items() if name not in survey.copying})
-    ends |= {key: one.source_end for key, one in found.verdicts.items() if isinstance(one, ResumePoint)}
+    ends |= {key: one.source_end for key, one in found.verdicts.items() if isinstance(one, CopyPosition)}
     deadline = time.monotonic() + CATCH_UP_SECONDS
     while True:
         rows = _judge_rows(await read_status(target, survey.mirrors.values(), ends), found, attended)
@@ -128,7 +128,9 @@ async def check_status(source: Side, target: Side, selection: Selection) -> list
         await asyncio.sleep(RETRY_SECONDS)
 
 
-def _judge_rows(reported: list[PartitionStatus], found: Comparison, attended: Collection[str]) -> list[PartitionStatus]:
+def _judge_rows(
+    reported: list[PartitionStatus], found: MirrorComparison, attended: Collection[str]
+) -> list[PartitionStatus]:
     problems, stopped = found.problems(), found.blocked | found.too_late
     rows = []
     for row in reported:
@@ -166,7 +168,7 @@ def _without_copier(row: PartitionStatus) -> PartitionStatus:
     return row._replace(state=IDLE) if row.lag_seconds is None or row.lag_seconds > IDLE_SECONDS else row
 
 
-def _missing(found: Comparison) -> list[PartitionStatus]:
+def _missing(found: MirrorComparison) -> list[PartitionStatus]:
     """Describe the source's partitions that the target has no mirror of."""
     rows = []
     for name, problem in (found.pending | found.blocked).items():

@@ -57,7 +57,7 @@ class MirrorRequest(Message, versions="0", flexible="0+"):
     producer_ids_above: int = int64(default=-1)
 
 
-class PartitionState(Struct):
+class MirrorPartitionState(Struct):
     """A partition as its leader sees it. `source_end` is -1 until a copier has reported to this leader.
 
     `is_blank` means that no batch lies between `probe_offset` and the high watermark. `is_unattended` means that no
@@ -87,7 +87,7 @@ class MirrorResponse(Message, versions="0", flexible="0+"):
     error_message: str | None = string(nullable="0+", default=None)
     next_producer_id: int = int64()
     mirror_count: int = int32()
-    partitions: list[PartitionState] = array(PartitionState)
+    partitions: list[MirrorPartitionState] = array(MirrorPartitionState)
 
 
 def as_tags(message: Message) -> Sequence[UnknownTag]:

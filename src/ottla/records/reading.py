@@ -57,7 +57,7 @@ class Damage(Enum):
 
 
 @dataclass(frozen=True)
-class Problem:
+class ReadProblem:
     """Why a read ended early. The consumer raises `error`; `base_offset` is -1 if unknown."""
 
     damage: Damage
@@ -73,7 +73,7 @@ class Problem:
 Batches = list[RecordBatch | LegacyBatch]
 
 
-def split_readable(buffer: bytes | bytearray | memoryview, *, with_legacy: bool) -> tuple[Batches, Problem | None]:
+def split_readable(buffer: bytes | bytearray | memoryview, *, with_legacy: bool) -> tuple[Batches, ReadProblem | None]:
     """Return the complete batches of `buffer`, and the problem that follows them, if any.
 
     Truncation is not a problem. Formats before magic 2 are, unless `with_legacy` is set.
@@ -103,8 +103,8 @@ def split_readable(buffer: bytes | bytearray | memoryview, *, with_legacy: bool)
     return batches, None
 
 
-def _unreadable(damage: Damage, text: str) -> Problem:
-    return Problem(damage, CorruptMessage(text))
+def _unreadable(damage: Damage, text: str) -> ReadProblem:
+    return ReadProblem(damage, CorruptMessage(text))
 
 
 @final
@@ -166,7 +166,7 @@ class RecordReader:
         batches: Sequence[RecordBatch | LegacyBatch],
         fetch_offset: int,
         *,
-        end: Problem | None = None,
+        end: ReadProblem | None = None,
         limit: int = NO_LIMIT,
         aborted: Aborted | None = None,
         check_crcs: bool = True,
@@ -191,7 +191,7 @@ class RecordReader:
         self.next_fetch_offset = fetch_offset
         self.leader_epoch = -1
         """The epoch of the last batch read, or -1."""
-        self.problem: Problem | None = None
+        self.problem: ReadProblem | None = None
         """Set when `next_records` reaches unreadable data; the offsets do not advance past it."""
 
     @property
@@ -230,7 +230,7 @@ class RecordReader:
         self.problem = self._end
         return []
 
-    def _problem_of(self, batch: RecordBatch | LegacyBatch, records: list[Record]) -> Problem | None:
+    def _problem_of(self, batch: RecordBatch | LegacyBatch, records: list[Record]) -> ReadProblem | None:
         """Decode a batch's visible records into `records`, ignoring offset bounds; return any problem."""
         if self._check_crcs and not batch.is_crc_valid():
             return _problem(Damage.CRC, CorruptMessage("the batch fails its checksum"), batch)
@@ -277,9 +277,9 @@ class RecordReader:
         return [record for record in records if first_wanted <= record.offset < limit]
 
 
-def _problem(damage: Damage, error: KafkaError, batch: RecordBatch | LegacyBatch) -> Problem:
+def _problem(damage: Damage, error: KafkaError, batch: RecordBatch | LegacyBatch) -> ReadProblem:
     base_offset = batch.base_offset if isinstance(batch, RecordBatch) else batch.last_offset
-    return Problem(damage, error, base_offset, batch.next_offset)
+    return ReadProblem(damage, error, base_offset, batch.next_offset)
 
 
 @dataclass(frozen=True)
@@ -292,7 +292,7 @@ class Decoded:
     lag: int
     next_fetch_offset: int
     """The offset to fetch next: `position`, or higher if only invisible records lie between."""
-    problem: Problem | None = None
+    problem: ReadProblem | None = None
     """Why the rest is unreadable, or None."""
 
     @property

@@ -39,7 +39,7 @@ class _Committed(Enum):
     OUT_OF_RANGE = auto()
 
 
-class _Tenure(NamedTuple):
+class _MemberTenure(NamedTuple):
     """A member's ownership of a partition, from the epoch or generation in which it was assigned."""
 
     member_id: str
@@ -48,7 +48,7 @@ class _Tenure(NamedTuple):
     is_retained: bool = False
     """Whether a classic member kept the partition, and so its position, through the last rebalance."""
 
-    def continues(self, earlier: _Tenure) -> bool:
+    def continues(self, earlier: _MemberTenure) -> bool:
         return self.member_id == earlier.member_id and (self.is_retained or self.epoch == earlier.epoch)
 
 
@@ -56,7 +56,7 @@ class _Tenure(NamedTuple):
 class _Lookup:
     """A member has requested its committed offset."""
 
-    tenure: _Tenure
+    tenure: _MemberTenure
     is_complete: bool
     connections: set[RequestContext] = field(default_factory=set)
     """Those on which its client id has since listed an offset."""
@@ -103,7 +103,7 @@ class Positions(Interceptor):
             mark = _Mark(broker.partition(*partition).offsets(), frozenset(group.members))
             self._marks.setdefault(partition, {})[group.group_id] = mark
 
-    def _is_settled(self, group: Group, partition: TopicPartition, tenure: _Tenure | None) -> bool:
+    def _is_settled(self, group: Group, partition: TopicPartition, tenure: _MemberTenure | None) -> bool:
         lookup = self._lookups.get(partition, {}).get(group.group_id)
         if tenure is not None and lookup is not None and lookup.is_complete and tenure.continues(lookup.tenure):
             return True
@@ -146,7 +146,7 @@ class Positions(Interceptor):
         if len(candidates) == 1 and _committed(broker, candidates[0][0], partition) is not _Committed.OUT_OF_RANGE:
             self._complete(partition, *candidates[0])
 
-    def _complete(self, partition: TopicPartition, group_id: str, tenure: _Tenure) -> None:
+    def _complete(self, partition: TopicPartition, group_id: str, tenure: _MemberTenure) -> None:
         self._lookups.setdefault(partition, {})[group_id] = _Lookup(tenure, is_complete=True)
         self._marks.get(partition, {}).pop(group_id, None)
 
@@ -181,7 +181,7 @@ class Positions(Interceptor):
         return list(filter(None, marks))
 
 
-def _is_from(exchange: Exchange, tenure: _Tenure) -> bool:
+def _is_from(exchange: Exchange, tenure: _MemberTenure) -> bool:
     return (exchange.header.client_id or "") == tenure.client_id
 
 
@@ -194,18 +194,20 @@ def _committed(broker: Broker, group_id: str, partition: TopicPartition) -> _Com
     return _Committed.USABLE if is_usable else _Committed.OUT_OF_RANGE
 
 
-def _tenures(broker: Broker, group: Group | None) -> dict[TopicPartition, _Tenure]:
+def _tenures(broker: Broker, group: Group | None) -> dict[TopicPartition, _MemberTenure]:
     """Return the owners of the existing partitions."""
     topics, by_id = GroupTopics(broker.image), {}
     if isinstance(group, ConsumerGroup):
         for member in group.members.values():
-            by_id |= {one: _Tenure(member.member_id, member.client_id, since) for one, since in member.assigned.items()}
+            by_id |= {
+                one: _MemberTenure(member.member_id, member.client_id, since) for one, since in member.assigned.items()
+            }
     elif isinstance(group, ClassicGroup) and group.uses_consumer_protocol:
         for classic in group.members.values():
             with suppress(DecodeError):  # it has no assignment yet
                 kept = owned_partitions(decode_subscription(classic.metadata(group.protocol_name)), topics)
                 for one in decode_assignment(classic.assignment, topics):
-                    by_id[one] = _Tenure(classic.member_id, classic.client_id, group.generation_id, one in kept)
+                    by_id[one] = _MemberTenure(classic.member_id, classic.client_id, group.generation_id, one in kept)
     return {
         TopicPartition(topic.name, number): tenure
         for (topic_id, number), tenure in by_id.items()

@@ -29,7 +29,7 @@ from ottla.cli.common.output import (
 from ottla.cli.common.pipes import read_fully
 from ottla.errors import CorruptMessage
 from ottla.records.batch import BATCH_LENGTH_AT, LOG_OVERHEAD_BYTES, RecordBatch
-from ottla.records.reading import NO_LIMIT, Aborted, Damage, Problem, RecordReader, split_readable
+from ottla.records.reading import NO_LIMIT, Aborted, Damage, ReadProblem, RecordReader, split_readable
 from ottla.records.record import Record
 
 MAX_BATCH_BYTES: Final = 128 * 1024 * 1024
@@ -108,7 +108,7 @@ class _StreamDecoder:
 
     def __init__(self, fetch_offset: int, limit: int, aborted: Aborted | None) -> None:
         self.position = self.next_fetch_offset = fetch_offset
-        self.problem: Problem | None = None
+        self.problem: ReadProblem | None = None
         self._limit = limit
         self._aborted = aborted
 
@@ -140,7 +140,7 @@ class _StreamDecoder:
         if length > MAX_BATCH_BYTES:
             reason = f"a batch of {length:,} bytes exceeds the limit of {MAX_BATCH_BYTES:,}; is this a log segment?"
             if all(read_fully(stream, _SKIP_BYTES) for _ in range(MAX_BATCH_BYTES // _SKIP_BYTES + 1)):
-                self.problem = Problem(Damage.BATCH, CorruptMessage(reason))
+                self.problem = ReadProblem(Damage.BATCH, CorruptMessage(reason))
             else:  # the input ends first, and a truncated last batch is not an error
                 warn(reason)
             return b""

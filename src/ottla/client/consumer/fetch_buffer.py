@@ -17,7 +17,7 @@ from ottla.errors import KafkaError
 from ottla.model import TopicPartition
 from ottla.records.batch import RecordBatch
 from ottla.records.legacy import LegacyBatch
-from ottla.records.reading import Aborted, Problem, RecordReader
+from ottla.records.reading import Aborted, ReadProblem, RecordReader
 from ottla.records.record import Record
 
 
@@ -79,7 +79,7 @@ class FetchedPartition:
         return []
 
 
-def describe_problem(partition: TopicPartition, problem: Problem) -> KafkaError:
+def describe_problem(partition: TopicPartition, problem: ReadProblem) -> KafkaError:
     """Return an error that names the corrupt batch and how to skip it."""
     where = f"the batch at offset {problem.base_offset}: " if problem.base_offset >= 0 else ""
     text = f"{partition}: {where}{problem.error}"

@@ -14,7 +14,7 @@ from ottla.console.problems import Rejected
 from ottla.console.queries.browsing import Search
 from ottla.console.queries.comparing import FieldCondition
 from ottla.console.queries.decoding import Decoder, decoder_for
-from ottla.console.queries.fetching import Ranges, Run, list_offsets, log_ranges, read_ranges
+from ottla.console.queries.fetching import Ranges, RecordRun, list_offsets, log_ranges, read_ranges
 from ottla.console.queries.fields import parse_columns
 from ottla.console.queries.partitions import Offsets, partitions_of
 from ottla.console.tables import PAGE_ROWS
@@ -121,7 +121,7 @@ def parse_cursor(visit: Visit, topic: TopicInfo) -> Offsets:
     }
 
 
-async def named_record(visit: Visit, topic: TopicInfo) -> Run:
+async def named_record(visit: Visit, topic: TopicInfo) -> RecordRun:
     """Return the record at the path's partition and offset. Raises `Rejected`."""
     path = visit.request.path_params
     partition = TopicPartition(topic.name, parse_integer("partition", path["partition"], 0, len(topic.partitions) - 1))
@@ -131,7 +131,7 @@ async def named_record(visit: Visit, topic: TopicInfo) -> Run:
     return run
 
 
-async def read_one(visit: Visit, partition: TopicPartition, offset: int) -> Run | None:
+async def read_one(visit: Visit, partition: TopicPartition, offset: int) -> RecordRun | None:
     with suppress(OffsetOutOfRange):
         if runs := [run async for run in read_ranges(visit.admin.cluster, {partition: range(offset, offset + 1)})]:
             return runs[0]

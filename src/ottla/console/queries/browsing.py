@@ -21,7 +21,7 @@ from ottla.client.cluster import Cluster
 from ottla.console.formats import ShownContent, preview, preview_part
 from ottla.console.queries.comparing import FieldCondition
 from ottla.console.queries.decoding import Decoder, lacks_schema
-from ottla.console.queries.fetching import PARTITION_BYTES, RESPONSE_BYTES, Ranges, Run, read_ranges
+from ottla.console.queries.fetching import PARTITION_BYTES, RESPONSE_BYTES, Ranges, RecordRun, read_ranges
 from ottla.console.queries.fields import FieldPath, Fields
 from ottla.console.queries.matching import TextFilter
 from ottla.console.queries.outcomes import Write
@@ -92,7 +92,7 @@ class RecordRow(NamedTuple):
     is_raw: bool
 
 
-def row_of(run: Run, record: Record, fields: Fields, columns: Sequence[FieldPath]) -> RecordRow:
+def row_of(run: RecordRun, record: Record, fields: Fields, columns: Sequence[FieldPath]) -> RecordRow:
     """Return the previews of a record of `run`."""
     cells = [column.cell(fields) for column in columns]
     return RecordRow(
@@ -157,7 +157,7 @@ class _PartitionScan:
         """Return the sort key of the next match or, if that is still to be found, of the last record examined."""
         return self.rows[0][:3] if self.rows else self._frontier
 
-    async def add(self, run: Run, decoder: Decoder, pacer: _Pacer) -> None:
+    async def add(self, run: RecordRun, decoder: Decoder, pacer: _Pacer) -> None:
         """Take the next records of the window."""
         is_newest_first, number = self._search.is_newest_first, self.partition.partition
         space = self._capacity - (0 if is_newest_first else len(self._matches))
@@ -228,7 +228,7 @@ async def browse(cluster: Cluster, ranges: Ranges, search: Search, decoder: Deco
 
 async def examine_all(
     cluster: Cluster, ranges: Ranges, search: Search, decoder: Decoder
-) -> AsyncIterator[tuple[Run, Record, Fields | None]]:
+) -> AsyncIterator[tuple[RecordRun, Record, Fields | None]]:
     """Yield every record within `ranges`, in each partition's order, with its fields if it matches."""
     pacer = _Pacer()
     async for run in read_ranges(cluster, ranges, search.isolation):
@@ -239,6 +239,6 @@ async def examine_all(
                 await pacer.pause()
 
 
-def write_of(run: Run, record: Record) -> Write | None:
+def write_of(run: RecordRun, record: Record) -> Write | None:
     """Identify a record of `run` that is part of a transaction."""
     return None if run.producer_id is None else Write(run.partition.partition, record.offset, run.producer_id)

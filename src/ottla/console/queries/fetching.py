@@ -19,7 +19,7 @@ from ottla.errors import KafkaError, RequestTimedOut, error_for_code
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ZERO_TOPIC_ID, IsolationLevel, TopicPartition
 from ottla.protocol.messages.fetch import PartitionData
 from ottla.records.batch import RecordBatch
-from ottla.records.reading import Aborted, Batches, Problem, RecordReader, split_readable
+from ottla.records.reading import Aborted, Batches, ReadProblem, RecordReader, split_readable
 from ottla.records.record import Record
 
 PARTITION_BYTES: Final = 256 * 1024
@@ -31,7 +31,7 @@ MAX_EMPTY_FETCHES: Final = 10
 Ranges = Mapping[TopicPartition, range]
 
 
-class Run(NamedTuple):
+class RecordRun(NamedTuple):
     """Records of one batch, in offset order. `producer_id` is set if they are part of a transaction."""
 
     partition: TopicPartition
@@ -64,7 +64,7 @@ async def read_ranges(
     isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
     *,
     first_only: bool = False,
-) -> AsyncIterator[Run]:
+) -> AsyncIterator[RecordRun]:
     """Yield each partition's non-empty runs in offset order, or only its first. Raises `KafkaError`."""
     pending = {partition: offsets for partition, offsets in ranges.items() if offsets}
     empty_fetches = 0
@@ -90,17 +90,17 @@ async def read_ranges(
             raise RequestTimedOut(f"the broker returned no data for {min(pending)}")
 
 
-def batches_in(row: PartitionData) -> tuple[Batches, Problem | None]:
+def batches_in(row: PartitionData) -> tuple[Batches, ReadProblem | None]:
     """Return a response's complete batches, and the problem that follows them."""
     return split_readable(records_of(row), with_legacy=True)
 
 
-def _runs(partition: TopicPartition, reader: RecordReader, batches: Batches, wanted: range) -> Iterator[Run]:
+def _runs(partition: TopicPartition, reader: RecordReader, batches: Batches, wanted: range) -> Iterator[RecordRun]:
     while reader.next_fetch_offset < wanted.stop and (records := reader.next_records()):
         if inside := [record for record in records if record.offset < wanted.stop]:
             batch = batches[reader.batches_passed - 1]
             producer_id = batch.producer_id if isinstance(batch, RecordBatch) and batch.is_transactional else None
-            yield Run(partition, inside, producer_id)
+            yield RecordRun(partition, inside, producer_id)
     if reader.problem is not None:
         raise describe_problem(partition, reader.problem)
 

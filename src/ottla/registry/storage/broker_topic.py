@@ -11,7 +11,7 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably, wait_for
 from ottla.errors import KafkaError, OffsetOutOfRange, UnknownTopicId, UnknownTopicOrPartition
 from ottla.model import IsolationLevel
-from ottla.registry.storage.topic import READ_BYTES, TOPIC, TOPIC_CONFIGS, Attempt, Chunk
+from ottla.registry.storage.topic import READ_BYTES, TOPIC, TOPIC_CONFIGS, Attempt, TopicChunk
 
 Run = Callable[[Callable[[Broker], Steps[Any]]], Awaitable[Any]]
 """Runs steps on the broker's event loop."""
@@ -30,8 +30,8 @@ class BrokerTopic:
         described: tuple[int, str] = await self._run(_describe)
         return described
 
-    async def read(self, offset: int) -> Chunk | None:
-        chunk: Chunk | None = await self._run(lambda broker: _read(broker, offset))
+    async def read(self, offset: int) -> TopicChunk | None:
+        chunk: TopicChunk | None = await self._run(lambda broker: _read(broker, offset))
         return chunk
 
     async def append(self, attempt: Attempt) -> None:
@@ -52,7 +52,7 @@ def _describe(broker: Broker) -> Steps[tuple[int, str]]:
     return len(topic.partitions), ",".join(sorted(broker.metadata.settings.log_config(topic.configs).cleanup_policy))
 
 
-def _read(broker: Broker, offset: int) -> Steps[Chunk | None]:
+def _read(broker: Broker, offset: int) -> Steps[TopicChunk | None]:
     yield from ()
     if (topic := broker.image.topic(TOPIC)) is None:
         return None
@@ -61,13 +61,13 @@ def _read(broker: Broker, offset: int) -> Steps[Chunk | None]:
     try:
         read = partition.read(offset, READ_BYTES, IsolationLevel.READ_COMMITTED, at_least_one_batch=True)
     except OffsetOutOfRange:
-        return Chunk(topic.topic_id, None, offsets.log_start_offset, offsets.high_watermark)
+        return TopicChunk(topic.topic_id, None, offsets.log_start_offset, offsets.high_watermark)
     try:
         data = b"".join(span if isinstance(span, bytes | memoryview) else span.read() for span in read.spans)
     finally:
         read.release()
     aborted = [(producer_id, first_offset) for producer_id, first_offset in read.aborted_transactions or ()]
-    return Chunk(topic.topic_id, data, offsets.log_start_offset, offsets.high_watermark, aborted)
+    return TopicChunk(topic.topic_id, data, offsets.log_start_offset, offsets.high_watermark, aborted)
 
 
 def _append(broker: Broker, attempt: Attempt) -> Steps[None]:

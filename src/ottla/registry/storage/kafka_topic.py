@@ -19,7 +19,7 @@ from ottla.errors import KafkaError, LeaderNotAvailable, OffsetOutOfRange, Unkno
 from ottla.model import EARLIEST_TIMESTAMP, IsolationLevel, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
-from ottla.registry.storage.topic import MAX_REPLICAS, READ_BYTES, TOPIC, TOPIC_CONFIGS, Attempt, Chunk
+from ottla.registry.storage.topic import MAX_REPLICAS, READ_BYTES, TOPIC, TOPIC_CONFIGS, Attempt, TopicChunk
 
 T = TypeVar("T")
 
@@ -43,7 +43,7 @@ class KafkaTopic:
         topic = await self._admin.describe_topic(TOPIC)  # cached metadata would miss new partitions
         return len(topic.partitions), configs["cleanup.policy"].value or ""
 
-    async def read(self, offset: int) -> Chunk | None:
+    async def read(self, offset: int) -> TopicChunk | None:
         await self._cluster.load_topics([TOPIC])
         if isinstance(self._cluster.topic_errors.get(TOPIC), UnknownTopicOrPartition):
             return None
@@ -54,7 +54,7 @@ class KafkaTopic:
                 raise
             return None
 
-    async def _fetch(self, connection: Connection, offset: int) -> Chunk:
+    async def _fetch(self, connection: Connection, offset: int) -> TopicChunk:
         if (topic := self._cluster.topics.get(TOPIC)) is None:
             raise UnknownTopicOrPartition
         plan = without_session(
@@ -73,10 +73,10 @@ class KafkaTopic:
         (found,) = fetched.partitions.values()
         if found.error_code == OffsetOutOfRange.code:  # such a response need not say where the log starts
             start = or_raise((await list_offsets(self._cluster, {_PARTITION: EARLIEST_TIMESTAMP}))[_PARTITION])
-            return Chunk(topic.topic_id, None, start.offset, start.offset)
+            return TopicChunk(topic.topic_id, None, start.offset, start.offset)
         raise_error(found.error_code)
         records = bytes(records_of(found))
-        return Chunk(topic.topic_id, records, found.log_start_offset, found.high_watermark, aborted_of(found))
+        return TopicChunk(topic.topic_id, records, found.log_start_offset, found.high_watermark, aborted_of(found))
 
     async def append(self, attempt: Attempt) -> None:
         data = PartitionProduceData(records=attempt.batch(SystemClock().wall_ms()))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ottla.errors import BrokerNotAvailable, KafkaError, error_for_code
-from ottla.registry.storage.topic import Attempt, Chunk, SchemasTopic
+from ottla.registry.storage.topic import Attempt, SchemasTopic, TopicChunk
 from ottla.web.link import BrokerLink, BrokerUnavailable
 
 
@@ -30,8 +30,8 @@ class LinkedTopic:
         described: tuple[int, str] = await self._call("describe")
         return described
 
-    async def read(self, offset: int) -> Chunk | None:
-        chunk: Chunk | None = await self._call("read", offset)
+    async def read(self, offset: int) -> TopicChunk | None:
+        chunk: TopicChunk | None = await self._call("read", offset)
         return chunk
 
     async def append(self, attempt: Attempt) -> None:

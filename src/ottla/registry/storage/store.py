@@ -22,7 +22,7 @@ from ottla.records.reading import decode
 from ottla.registry.errors import ApiError, Code, UnsuitableTopic
 from ottla.registry.storage.records import Change, retire_id
 from ottla.registry.storage.state import State
-from ottla.registry.storage.topic import ATTEMPT_HEADER, TOPIC, Attempt, Chunk, SchemasTopic
+from ottla.registry.storage.topic import ATTEMPT_HEADER, TOPIC, Attempt, SchemasTopic, TopicChunk
 
 POLL_SECONDS: Final = 0.01
 """How often to look for a record that is acknowledged but not readable yet."""
@@ -107,7 +107,7 @@ class RegistryStore:
                 )
         return state.topic_id is None
 
-    def _replay(self, state: State, data: bytes, chunk: Chunk, *, allows_gaps: bool) -> bool:
+    def _replay(self, state: State, data: bytes, chunk: TopicChunk, *, allows_gaps: bool) -> bool:
         decoded = decode(
             data,
             state.position,

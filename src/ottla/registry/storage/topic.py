@@ -21,7 +21,7 @@ TOPIC_CONFIGS: Final[Mapping[str, str]] = {
 ATTEMPT_HEADER: Final = "ottla.attempt"
 
 
-class Chunk(NamedTuple):
+class TopicChunk(NamedTuple):
     """The result of a read. `data` is None if the offset is outside the log."""
 
     topic_id: bytes
@@ -56,7 +56,7 @@ class SchemasTopic(Protocol):
     async def describe(self) -> tuple[int, str]:
         """Return the number of partitions and the cleanup policy."""
 
-    async def read(self, offset: int) -> Chunk | None:
+    async def read(self, offset: int) -> TopicChunk | None:
         """Return committed batches without waiting for any, or None if the topic does not exist."""
 
     async def append(self, attempt: Attempt) -> None:

@@ -38,9 +38,9 @@ from ottla.protocol.messages.produce import (
 from ottla.protocol.mirror import (
     PRODUCE_VERSION,
     CopiedPartition,
+    MirrorPartitionState,
     MirrorRequest,
     MirrorResponse,
-    PartitionState,
     as_tags,
     from_payload,
 )
@@ -145,7 +145,7 @@ class _MirrorEntry:
         self._copied = copied
         self._ticket: Ticket | None = None
         self.row = PartitionProduceResponse(index=data.index)
-        self.state = PartitionState()
+        self.state = MirrorPartitionState()
 
     def _partition(self) -> Partition:
         topic = self._context.broker.find_topic_by_id(self._topic_id)
