@@ -108,6 +108,21 @@ async def test_the_metadata_log_is_written_again(world, client):
 
 
 @simulated()
+async def test_the_metadata_log_is_written_again_before_a_power_cut_is_fully_recovered(world, client):
+    (partition,) = (await client.create("t", 1, {})).partitions
+    await client.append(partition)
+    world.machine.cut_power()
+    world.machine.disk.sync_fails = lambda path: "/t-0/" in path  # its recovery does not finish
+    assert await world.machine.start() is None
+    await asyncio.sleep(1)
+    world.machine.disk.sync_fails = lambda path: path.endswith(".log")
+    with pytest.raises(KafkaStorageError):
+        await client.create("unacknowledged", 1, {})
+    await restart(world)
+    await check_later_records_survive(world, client, partition)
+
+
+@simulated()
 async def test_the_snapshot_that_replaces_expired_segments_is_written_again(world, client):
     (partition,) = (await client.create("t", 1, {"retention.ms": 1})).partitions
     await client.append(partition)

@@ -27,14 +27,14 @@ VERDICTS = """
     ANY     *               False       True         *         *                 TORN
 """
 DAMAGE = """
-    shutdown                was_corrupt  had_failed_fsync  is_prechecked  result
-    *                       True         *                 *              NONE
-    CLEAN                   False        *                 *              NONE
-    KILL                    False        False             False          NONE
-    POWER_CUT               False        False             False          HOLES
-    KILL|POWER_CUT          False        False             True           ANY
-    KILL|POWER_CUT          False        True              *              ANY
-    UNKNOWN                 False        *                 *              ANY
+    shutdown                            was_corrupt  had_failed_fsync  is_prechecked  result
+    *                                   True         *                 *              NONE
+    CLEAN                               False        *                 *              NONE
+    KILL                                False        False             False          NONE
+    POWER_CUT|POWER_CUT_THEN_KILL       False        False             False          HOLES
+    KILL|POWER_CUT|POWER_CUT_THEN_KILL  False        False             True           ANY
+    KILL|POWER_CUT|POWER_CUT_THEN_KILL  False        True              *              ANY
+    UNKNOWN                             False        *                 *              ANY
 """
 
 

@@ -161,7 +161,7 @@ class JafkaTopicLog(JafkaLog):
         """Count and index a segment's records after `known`. Returns the segment's end."""
         time_ms = self._context.filesystem.modified_ms(segment.path)
         if self._needs_sync:
-            if not self._may_have_holes:  # the killed process may have had no time to record a failed fsync
+            if self._last_run.may_hide_failed_fsync:
                 write_again(segment.file.get(), max(known.position - segment.start, 0), segment.size)
             segment.file.sync(segment.file.get())
         position, kafka_offset = known.position, known.kafka_offset

@@ -23,6 +23,8 @@ class Shutdown(Enum):
     """Without a reboot, so the page cache has every completed write."""
     POWER_CUT = auto()
     """Any unclean shutdown after which the machine may have rebooted."""
+    POWER_CUT_THEN_KILL = auto()
+    """A kill before all logs were recovered after a reboot, so the effects of both are possible."""
     UNKNOWN = auto()
     """An unclean shutdown of Kafka, or one that the caller knows nothing about."""
 
@@ -33,6 +35,8 @@ def last_shutdown(directory: LogDirectory, *, is_clean: bool) -> Shutdown:
         return Shutdown.CLEAN
     if not directory.may_have_holes:
         return Shutdown.KILL
+    if directory.was_used_since_boot:
+        return Shutdown.POWER_CUT_THEN_KILL
     return Shutdown.POWER_CUT if directory.is_from_ottla else Shutdown.UNKNOWN
 
 
@@ -70,7 +74,7 @@ class LastRun(NamedTuple):
             return CrashDamage.NONE
         if self.shutdown is Shutdown.UNKNOWN or self.had_failed_fsync or self.is_prechecked:
             return CrashDamage.ANY
-        return CrashDamage.HOLES if self.shutdown is Shutdown.POWER_CUT else CrashDamage.NONE
+        return CrashDamage.NONE if self.shutdown is Shutdown.KILL else CrashDamage.HOLES
 
     @property
     def is_synced(self) -> bool:
@@ -80,7 +84,7 @@ class LastRun(NamedTuple):
     @property
     def may_hide_failed_fsync(self) -> bool:
         """True if the page cache may hold what a failed fsync did not write, with no flag file to say so."""
-        return self.shutdown in (Shutdown.KILL, Shutdown.CLEAN) and not self.had_failed_fsync
+        return self.shutdown not in (Shutdown.POWER_CUT, Shutdown.UNKNOWN) and not self.had_failed_fsync
 
 
 class Remains(Enum):

@@ -4,7 +4,8 @@
 * `meta.properties` (version 1): the cluster, node and directory id. Without it the directory is unformatted.
 * `.kafka_cleanshutdown`: written last at a clean shutdown and removed before the first change. It contains
   `{"version":0,"brokerEpoch":N}` or is empty.
-* `.ottla-boot-id`: the boot of the machine since which no unsynced write can have been lost.
+* `.ottla-boot-id`: the boot of the machine since which no unsynced write can have been lost. Until all logs are
+  recovered, a last line says that it is only the boot in which the broker started.
 * The offset checkpoints; see `checkpoint_files`.
 
 Partition directories are named `topic-partition`. The suffix `-delete` marks one for deletion and `-future` the target
@@ -96,6 +97,7 @@ class LogDirectory:
         "path",
         "removals",
         "was_clean",
+        "was_used_since_boot",
     )
 
     def __init__(self, filesystem: FileSystem, path: str) -> None:
@@ -106,6 +108,8 @@ class LogDirectory:
         """True if any release of Ottla had used the directory before this startup."""
         self.may_have_holes = True
         """False if the machine has not rebooted since all logs were last recovered."""
+        self.was_used_since_boot = False
+        """True if an earlier run may have left its writes in the page cache."""
         self.removals = 0
         """Counts removed partitions, so that offsets collected before a removal are not written after it."""
         self._checkpointed: dict[str, Mapping[TopicPartition, int]] = {}
@@ -217,9 +221,17 @@ class LogDirectory:
         if self.was_clean:
             self.broker_epoch = parse_clean_shutdown(self._filesystem.read(path))
         with suppress(FileNotFoundError):
-            self.may_have_holes = self._filesystem.read(self._file(BOOT_ID)) != self._boot_record()
+            recorded = self._filesystem.read(self._file(BOOT_ID))
+            self.may_have_holes = recorded != self._boot_record()
+            self.was_used_since_boot = recorded.startswith(self._boot_record())
         self.is_from_ottla = any(self._filesystem.exists(self._file(name)) for name in _OWN_FILES)
         return self.was_clean
+
+    def record_start(self) -> None:
+        """Record that the directory is used in this boot, although its logs may still have holes."""
+        if self.may_have_holes and self._filesystem.boot_id():
+            with suppress(OSError):  # a full disk must not prevent startup
+                self._filesystem.write(self._file(BOOT_ID), self._boot_record() + b"recovering=true\n")
 
     def record_boot(self) -> None:
         """Record that no log has holes now. Needs no sync: the file matters only until a reboot. Raises `OSError`."""
@@ -240,6 +252,7 @@ class LogDirectory:
         """Make startup recover the logs as after a power cut, until it has recorded otherwise. Raises `OSError`."""
         self.may_have_holes = True
         self._filesystem.remove(self._file(BOOT_ID))
+        self.record_start()
         self._filesystem.remove(self._file(CLEAN_SHUTDOWN))
         self._filesystem.sync_directory(self.path)
 

@@ -96,6 +96,7 @@ class PartitionRegistry:
         for directory in self.all_directories:
             directory.store_claim()
             directory.remove_clean_shutdown()
+            directory.record_start()
         if any(directory.futures() for directory in self.directories):
             try:
                 futures = recover_futures(self._filesystem, self.directories)
