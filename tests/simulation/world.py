@@ -75,7 +75,7 @@ class World:
         logger = logging.getLogger("ottla")
         replacements = {
             "ottla.server.LoopOffload": lambda _: self.threads,
-            "ottla.server.Listener": SimulatedListener,
+            "ottla.server.ProtocolListener": SimulatedListener,
             "ottla.metrics.broker.LOOP_PROBE_SECONDS": HOUR,
             "os.urandom": Random(self.random.random()).randbytes,
             "time.sleep": self.threads.sleep,
