@@ -67,6 +67,8 @@ class Tenure:
     in_hand: list = field(default_factory=list)
     """The offsets that were returned but are not processed yet."""
     is_rewound: bool = False
+    rewound_from: int = 0
+    """The highest position before a rewind. A commit up to it may be sent while its records are read again."""
     is_restarted: bool = False
     """Whether `seek_to_committed` began it, which returns to the first position if nothing is committed."""
     paused_until: float | None = None
@@ -116,7 +118,7 @@ class Member(Application, RebalanceListener):
         self.late_at = -1
         self._lost_at = self._polled_at = self._first_assigned_at = self.loop.now
         self._is_polling = False
-        self._busy_seconds = self._listener_seconds = 0
+        self._busy_seconds = self._listener_seconds = self._listener_until = 0
         self._warnings_at_poll = 0
         self._closing = None
         self._uses_pattern = self.world.chance(0.8)
@@ -223,6 +225,7 @@ class Member(Application, RebalanceListener):
 
     def rewind(self, partition):
         tenure = self.tenures[partition]
+        tenure.rewound_from = max(tenure.rewound_from, tenure.reached)
         tenure.reached, tenure.finished, tenure.is_rewound = max(0, tenure.reached - 3), None, True
         self.trace("rewinds", partition, "to", tenure.reached)
         self.consumer.seek(partition, tenure.reached)
@@ -257,7 +260,8 @@ class Member(Application, RebalanceListener):
         """Return a partition and its next records, which may be none."""
         self._resume_due()
         self._note_busy(self.loop.now - self._polled_at)
-        self._listener_seconds, self._is_polling, self._warnings_at_poll = 0, True, len(self.warnings)
+        self._listener_seconds = max(0, self._listener_until - self.loop.now)  # it outlasts a cancelled poll
+        self._is_polling, self._warnings_at_poll = True, len(self.warnings)
         try:
             async with asyncio.timeout(self.random.uniform(0, 0.01) if self.misbehaves(0.1) else None):
                 partition, records = await self._next()
@@ -402,6 +406,7 @@ class Member(Application, RebalanceListener):
         if self.misbehaves(0.15):
             seconds = self.random.choice((0.01, 2, SESSION_SECONDS + 3))
             self._listener_seconds += seconds
+            self._listener_until = self.loop.now + seconds
             self._note_busy(seconds)
             await asyncio.sleep(seconds)
         if self.misbehaves(0.05):
@@ -439,7 +444,8 @@ class Member(Application, RebalanceListener):
         if is_owned:  # otherwise a retry that the coordinator must reject, or an unheard-of topic
             tenure = self._advance(partition, log, offset)
             unfinished = [one for one in tenure.in_hand if self._reset_past(partition, tenure) <= one < offset]
-            require(not unfinished, "commit past unfinished work", self, partition, offset, unfinished)
+            is_finished = not unfinished or offset <= tenure.rewound_from
+            require(is_finished, "commit past unfinished work", self, partition, offset, unfinished)
             is_rewound = tenure.is_rewound
         if is_rewound:
             self.group.rewinds.setdefault(log, []).append(offset)
