@@ -40,6 +40,9 @@ FRANZ_TESTS := .cache/interop/franz-tests
 LIBRDKAFKA := .cache/interop/librdkafka
 FLINK := .cache/interop/flink
 SEAWEEDFS := .cache/seaweedfs/bin/weed
+WINDOWS := .cache/windows/.complete
+# These modules contain calls that Windows lacks and never reaches.
+POSIX_CALLS := ottla/(system|dialects/stream|storage/fs/files|storage/fs/links|storage/tools/ownership).py
 FUZZ_SECONDS ?= 5
 CRASH_SECONDS ?= 120
 SEED ?=
@@ -53,7 +56,7 @@ REGISTRY ?= 127.0.0.1:8081
 UPGRADE ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve cluster build test test-compiled test-pure test-install test-cluster clients interop suites fuzz simulate simulate-client lint docs bench groups gate crash soak lock clean
+.PHONY: help serve cluster build test test-compiled test-pure test-install test-cluster windows test-windows clients interop suites fuzz simulate simulate-client lint docs bench groups gate crash soak lock clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -99,6 +102,14 @@ test-pure: $(DEPENDENCIES) ## run the unit tests on the source, without building
 
 test-install: $(INSTALLED) ## install as users do (git URL, sdist, wheel, image, unit) and use each result; needs Python 3.14
 	@$(PYTEST) --timeout 900 tests/install
+
+$(WINDOWS): tools/windows-python $(DEPENDENCIES)
+	@tools/windows-python --install </dev/null && touch $@
+
+windows: $(WINDOWS)
+
+test-windows: $(WINDOWS) ## run a subset of the tests on Windows CPython under Wine; needs wine, micromamba and ld
+	@tools/windows-python -m pytest -q -n $(WORKERS) --dist worksteal --durations=10 -p no:cacheprovider </dev/null
 
 $(FRANZ): $(wildcard tests/interop/clients/go/*)
 	@mkdir -p $(@D) && cd tests/interop/clients/go && go build -mod=readonly -o $(CURDIR)/$@ .
@@ -211,6 +222,7 @@ lint: $(DEPENDENCIES) ## check style, types and import contracts
 	$(BIN)/ruff format --check
 	$(BIN)/mypy
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
+	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 --no-warn-unreachable --follow-imports silent --exclude '$(POSIX_CALLS)'
 	PYTHONPATH=src $(BIN)/lint-imports
 
 docs: $(DEPENDENCIES) ## generate docs/reference/ from the code

@@ -6,8 +6,11 @@ A shell lets its background jobs ignore SIGINT, and what ignores it here would b
 from __future__ import annotations
 
 import signal
+import sys
 
 import pytest
+
+pytest_plugins = ["tests.windows.subset"] if sys.platform == "win32" else []
 
 pytest.register_assert_rewrite(
     "tests.client.producer.send_conformance",

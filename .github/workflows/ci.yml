@@ -35,6 +35,39 @@ jobs:
       - run: git config --global --add safe.directory '*'
       - run: .ci/run
 
+  # These two jobs have not been run yet.
+  windows:
+    runs-on: windows-2025
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.14"]
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      - run: python -m pip install --require-hashes -r requirements-dev.lock
+      - run: python -m pip install --no-deps .
+      - run: python -m pytest -q -n 2 # the subset in tests/windows/subset.py
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.13"
+      - run: python -m pip install --require-hashes -r requirements-dev.lock
+      - run: python -m pip install --no-deps .
+      - run: python -m pytest -q -n 2 tests/storage tests/server tests/testing tests/cli tests/registry
+
   wheels:
     if: github.ref_type == 'tag' || github.event_name == 'workflow_dispatch'
     needs: checks

@@ -222,8 +222,8 @@ class WindowsProcess:
             reading, self._pipe = _winapi.CreatePipe(None, 0)
             handles.callback(_winapi.CloseHandle, reading)
             on_failure.callback(_winapi.CloseHandle, self._pipe)
-            null = nt.open("NUL", nt.O_RDWR)  # type: ignore[attr-defined]
-            handles.callback(nt.close, null)  # type: ignore[attr-defined]
+            null = nt.open("NUL", nt.O_RDWR)
+            handles.callback(nt.close, null)
             pipe = handles.enter_context(_inheritable(reading))
             output = errors = handles.enter_context(_inheritable(msvcrt.get_osfhandle(null)))
             if (own := _winapi.GetStdHandle(_winapi.STD_ERROR_HANDLE)) and _is_open(own):

@@ -10,6 +10,7 @@ The caller merges file, environment and flags into one mapping.
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Iterable, Mapping
 from typing import Final
 
@@ -338,6 +339,8 @@ class BrokerConfig:
             raise ConfigError(f"ottla.cluster.{missing}: required together with ottla.cluster.{present}")
         if not self.is_clustered:
             return
+        if sys.platform == "win32":
+            raise ConfigError("ottla.cluster.database: cluster mode does not run on Windows; use WSL or a container")
         if not self.flushes_before_ack:
             raise ConfigError(
                 "ottla.flush.policy: with os, every broker crash would lose a cluster's records; remove it"

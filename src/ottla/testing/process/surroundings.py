@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import NamedTuple, Self
 
 if sys.platform == "win32":
-    from nt import getcwd  # type: ignore[attr-defined]
+    from nt import getcwd
 
     _ENVIRONMENT = os.environ  # `nt.environ` does not follow changes
 else:
