@@ -22,7 +22,7 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.listeners import SECURITY_PROTOCOLS
 from ottla.config.values import ConfigError
 from ottla.dialects.choice import Dialects
-from ottla.dialects.connection_gate import ConnectionGate
+from ottla.dialects.connection_gate import ConnectionGate, check_descriptors
 from ottla.dialects.kafka.admission import Admission
 from ottla.dialects.listener import HostNames, IdleConnections, ProtocolListener, SocketSettings
 from ottla.dialects.request_memory import RequestMemory
@@ -32,7 +32,6 @@ from ottla.engines.local import METADATA_FORMAT_LEVEL, LocalEngine
 from ottla.errors import KafkaStorageError
 from ottla.health import Problem, ProblemKind
 from ottla.storage.fs.files import FileSystem
-from ottla.system import descriptor_limit, has_free_descriptor
 
 __all__ = ["DRAIN_SECONDS", "METADATA_FORMAT_LEVEL", "Server", "StartError"]
 
@@ -166,7 +165,7 @@ class Server:
             await self._prepare_credentials(self._broker)
         review_security(self._broker.metadata)
         parts.health.add_check(self._check_membership)
-        parts.health.add_check(_check_descriptors)
+        parts.health.add_check(check_descriptors)
         self._engine.start_background_tasks()
         if self._with_metrics:
             from ottla.metrics.broker import BrokerMetrics
@@ -282,16 +281,6 @@ class Server:
             self._broker.time_slices.close()
         self.timers.close()
         self._offload.close()
-
-
-def _check_descriptors() -> list[Problem]:
-    """The event loop drops new connections silently in this state."""
-    if has_free_descriptor():
-        return []
-    message = (
-        f"all {descriptor_limit()} file descriptors are in use; raise the limit (LimitNOFILE) or set max.connections"
-    )
-    return [Problem(ProblemKind.DESCRIPTORS, "process", message, is_outage=True)]
 
 
 def _cannot_listen(host: str, port: int, error: OSError) -> StartError:

@@ -19,14 +19,14 @@ Peer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 SETTINGS = ConnectionSettings(connect_timeout_ms=2000, request_timeout_ms=50)
 
 
-def against(peer: Peer, work: Callable[[Connection], Awaitable[None]] | None = None) -> None:
+def against(peer: Peer, work: Callable[[Connection], Awaitable[None]] | None = None, settings=SETTINGS) -> None:
     """Connect to a peer that behaves as scripted, and do some work."""
 
     async def main() -> None:
         server = await asyncio.start_server(peer, "127.0.0.1", 0)
         async with server:
             host, port = server.sockets[0].getsockname()
-            connection = await open_connection(host, port, SETTINGS)
+            connection = await open_connection(host, port, settings)
             if work is not None:
                 await work(connection)
             await connection.close()
@@ -116,3 +116,12 @@ def test_what_can_be_no_address_is_a_connection_that_cannot_be_made(host: str, p
             await open_connection(host, port, SETTINGS)
 
     asyncio.run(work())
+
+
+def test_a_connection_that_is_closed_at_once_may_have_met_a_limit() -> None:
+    async def full(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await read_request(reader)
+        writer.close()
+
+    with pytest.raises(ConnectionLost, match="require TLS, or have too many connections"):
+        against(full, settings=ConnectionSettings())

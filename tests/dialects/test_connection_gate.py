@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 from collections.abc import Callable, Sequence
 
 import pytest
@@ -83,6 +85,34 @@ def test_beyond_the_limit_callers_wait_in_order_for_somebody_to_leave() -> None:
     scene.gate.leave(fourth)
     scene.gate.leave(first)
     assert (fourth.fate, scene.gate.connection_count) == ("waits", 1)
+
+
+def test_reaching_the_limit_is_logged_once_a_minute(caplog) -> None:
+    scene = Scene(max_connections="2")
+    scene.call(*callers(2))
+    assert caplog.messages == []
+    scene.call(*callers(5))
+    assert caplog.messages == ["max.connections is reached: new connections to PLAINTEXT wait until others close"]
+    scene.advance(60)
+    scene.call(*callers(5))
+    assert len(caplog.messages) == 2
+
+
+def test_reaching_the_creation_rate_is_logged(caplog) -> None:
+    assert "waits" in Scene(max_connection_creation_rate="1").call(*callers(20))
+    assert caplog.messages == ["max.connection.creation.rate is reached: new connections to PLAINTEXT are delayed"]
+
+
+def test_the_connection_that_takes_the_last_descriptor_is_logged(caplog, monkeypatch) -> None:
+    def exhausted(*_):
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    scene = Scene()
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "open", exhausted)
+        assert scene.call(*callers(2)) == ["in", "in"]
+    (message,) = caplog.messages
+    assert "file descriptors are in use; raise the limit" in message
 
 
 def test_client_listeners_alternate_at_the_connection_limit() -> None:

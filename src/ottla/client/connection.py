@@ -287,9 +287,10 @@ class Connection(asyncio.BufferedProtocol):
             self._mute(throttle_time_ms / 1000)
 
     def _security_hint(self) -> str:
-        """Brokers disconnect silently if security.protocol is wrong. When they do so suggests what they expected."""
+        """Brokers disconnect silently at a limit or if security.protocol is wrong. When they do suggests the cause."""
         if self._last_response_key is None:
-            return f" (does it require {'TLS' if self._settings.ssl is None else 'a client certificate'}?)"
+            expected = "TLS" if self._settings.ssl is None else "a client certificate"
+            return f" (does it require {expected}, or have too many connections?)"
         if self._last_response_key == ApiKey.API_VERSIONS and self._settings.authenticate is None:
             return " (does it require SASL?)"
         return ""

@@ -10,6 +10,7 @@ Changed limits apply to new and waiting connections only. This module opens no s
 
 from __future__ import annotations
 
+import logging
 import socket
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
@@ -22,8 +23,13 @@ from ottla.broker.security.quotas import Buckets
 from ottla.clock import Clock, Timer, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.values import INT32_MAX
+from ottla.health import Problem, ProblemKind
+from ottla.system import descriptor_limit, has_free_descriptor
+
+_log = logging.getLogger(__name__)
 
 UNLIMITED: Final = INT32_MAX
+WARNING_INTERVAL_SECONDS: Final = 60.0
 
 IPV4_BYTES: Final = 4
 MAPPED_PREFIX: Final = bytes(10) + b"\xff\xff"
@@ -116,6 +122,7 @@ class ConnectionGate:
         self._host_rates: dict[str, int] = {}
         self._default_host_rate = UNLIMITED
         self._host_usage = Buckets(clock)
+        self._quiet_until: dict[str, float] = {}
         self.configure(config)
 
     @property
@@ -165,6 +172,8 @@ class ConnectionGate:
 
     def arrive(self, connection: GatedConnection) -> None:
         """Admit, queue or refuse a new connection."""
+        for problem in check_descriptors():  # this connection took the last one, and the next will never arrive
+            self._warn(problem.message)
         slots = self._slots[connection.listener_name]
         if len(slots.waiting) >= self._max_waiting or not self._charge_quota(connection.host):
             connection.refuse()
@@ -189,9 +198,11 @@ class ConnectionGate:
                 now = self._clock.monotonic()
                 free_at = max(self._rate.free_at(now), slots.rate.free_at(now))
                 if free_at > now:
+                    self._warn(f"max.connection.creation.rate is reached: new connections to {name} are delayed")
                     retry_at = min(retry_at, free_at)
                     break
                 if not self._has_capacity(name, slots):
+                    self._warn(f"max.connections is reached: new connections to {name} wait until others close")
                     break
                 if name != self._inter_broker_listener:  # the others come first for the next free slot
                     self._slots[name] = self._slots.pop(name)
@@ -237,6 +248,23 @@ class ConnectionGate:
             self._timer = None
         if deadline != float("inf"):
             self._timer = self._timers.call_at(deadline, self._admit_waiting)
+
+    def _warn(self, message: str) -> None:
+        """Log a message, unless it was logged recently: clients retry for as long as a limit is reached."""
+        now = self._clock.monotonic()
+        if now >= self._quiet_until.get(message, now):
+            self._quiet_until[message] = now + WARNING_INTERVAL_SECONDS
+            _log.warning("%s", message)
+
+
+def check_descriptors() -> list[Problem]:
+    """A check for `Health`. The event loop drops new connections silently in this state."""
+    if has_free_descriptor():
+        return []
+    message = (
+        f"all {descriptor_limit()} file descriptors are in use; raise the limit (LimitNOFILE) or set max.connections"
+    )
+    return [Problem(ProblemKind.DESCRIPTORS, "process", message, is_outage=True)]
 
 
 def _add_overrides(overrides: dict[str, int], limit: int, addresses: Sequence[str]) -> None:
