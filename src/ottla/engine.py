@@ -256,7 +256,10 @@ class ReadLimit:
 
 
 class RecordLog(Protocol):
-    """The logs of all partitions. Any method raises `KafkaStorageError` if a log is corrupt or its disk failed."""
+    """The logs of all partitions. Any method raises `KafkaStorageError` if a log is corrupt or its disk failed.
+
+    The engine itself reports and repeats a `create` or `delete` that fails in this way.
+    """
 
     def create(self, partition: TopicPartition, topic_id: TopicId, config: LogConfig) -> None:
         """Create an empty log, or use the existing one with the same topic id. Idempotent."""

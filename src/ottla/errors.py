@@ -141,7 +141,7 @@ class CoordinatorNotAvailable(RetriableError, code=15, name="COORDINATOR_NOT_AVA
 
 
 class NotCoordinator(RetriableError, code=16, name="NOT_COORDINATOR"):
-    sentence = "Another broker coordinates this group or transactional id."
+    sentence = "The coordinator of this group or transactional id has moved, or cannot access its log."
 
 
 class InvalidTopicException(KafkaError, code=17, name="INVALID_TOPIC_EXCEPTION"):

@@ -166,7 +166,7 @@ class Health:
 
     def outages(self) -> list[str]:
         """Return the first few reasons why the broker is not ready; none if it is ready."""
-        messages = [problem.message for problem in self.problems() if problem.is_outage]
+        messages = list(dict.fromkeys(problem.message for problem in self.problems() if problem.is_outage))
         more = len(messages) - MAX_LISTED
         return [*messages[:MAX_LISTED], f"{more} more in the broker's log"] if more > 0 else messages
 

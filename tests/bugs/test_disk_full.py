@@ -15,6 +15,7 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.errors import KafkaStorageError
 from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
 from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
+from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla.server import Server
 from tests.storage.disks import FaultyDisk
 from tests.support.batches import batch
@@ -222,3 +223,34 @@ def test_a_disk_is_filled_to_the_last_block_and_freed_by_deleting_topics(
             assert await room.append("more-0", b"its log is made when there is room") == 0
 
     asyncio.run(scenario())
+
+
+def test_the_first_group_on_a_full_disk_gives_only_the_cause(tmp_path, caplog):
+    disk = FaultyDisk()
+
+    async def scenario():
+        async with broker_on(disk, tmp_path, "fsync", offsets_topic_num_partitions="2") as (server, client):
+            disk.fill(*NEEDS_SPACE, path="__consumer_offsets")
+            await client.ask(FindCoordinatorRequest(key="readers"), 3)
+            return server.readiness_problems()
+
+    outages = asyncio.run(scenario())
+    assert any("cannot be loaded" in outage for outage in outages)
+    assert len(set(outages)) == len(outages)
+    assert all("No space left on device" in outage and "repair" not in outage for outage in outages)
+    assert [record.message for record in caplog.records if record.exc_info] == []
+
+
+def test_a_failed_deletion_is_logged_once_without_a_traceback(tmp_path, caplog):
+    disk = FaultyDisk()
+
+    async def scenario():
+        async with broker_on(disk, tmp_path, "fsync") as (_, client):
+            await client.create("old")
+            await client.append("old", b"record")
+            disk.fill("rename", path="old-0")
+            assert await delete_topics(client, "old") == [0]
+
+    asyncio.run(scenario())
+    assert len([message for message in caplog.messages if "old-0" in message and "No space" in message]) == 1
+    assert [record.message for record in caplog.records if record.exc_info] == []

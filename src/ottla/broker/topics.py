@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 
 from ottla.broker.fetch.plan import FetchEntry
 from ottla.broker.leadership import Leadership
@@ -110,10 +111,8 @@ class Topics:
             added = Partition(topic_partition, image.topic_id, log, config, partition.leader_epoch)
             self._leadership.adopt(added)
             topic.partitions.append(added)
-            try:
+            with suppress(KafkaStorageError):  # the engine reports the failure, and retries
                 self._log.create(topic_partition, image.topic_id, config)
-            except KafkaStorageError:
-                _log.exception("failed to create a log", extra={"partition": str(topic_partition)})
 
     def reconfigure(self, image: TopicImage) -> None:
         """Apply a topic's effective configuration to its partitions."""
@@ -134,7 +133,9 @@ class Topics:
             self._leadership.forget(partition)
             try:
                 self._log.delete(partition.topic_partition)
-            except (KafkaStorageError, UnknownTopicOrPartition):  # the topic is deleted regardless
+            except KafkaStorageError:
+                pass  # the engine reports the failure, and retries
+            except UnknownTopicOrPartition:  # the topic is deleted regardless
                 _log.exception("failed to delete a log", extra={"partition": str(partition.topic_partition)})
         return topic.partitions
 

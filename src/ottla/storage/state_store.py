@@ -71,10 +71,10 @@ class LocalStateStore:
         except _SegmentReplaced as error:
             raise KafkaStorageError(f"{partition} was compacted while it was being read") from error
         except (KafkaError, OSError) as error:
-            raise KafkaStorageError(
-                f"{partition} cannot be loaded: {reader.location}{error} (after a shutdown, `ottla storage verify` "
-                "shows what `ottla storage repair` would remove)"
-            ) from error
+            message = f"{partition} cannot be loaded: {reader.location}{error}"
+            if not isinstance(error, OSError) and not isinstance(error.__cause__, OSError):  # such as a full disk
+                message += " (after a shutdown, `ottla storage verify` shows what `ottla storage repair` would remove)"
+            raise KafkaStorageError(message) from error
 
     def append(self, shard: Shard, records: Sequence[StateRecord], epoch: int) -> Ticket:
         return self._append(shard, records, epoch, None)
