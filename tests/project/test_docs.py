@@ -135,8 +135,8 @@ def test_the_messages_in_the_troubleshooting_guide_are_in_the_source() -> None:
     page = (DOCS / "troubleshooting.md").read_text(encoding="utf-8")
     cells = re.findall(r"^\| (.+?) \|", page, re.MULTILINE)
     messages = {text for cell in cells for text in re.findall(r"`([^`]+)`", cell) if " " in text}
-    from_libraries = {"No space left on device", "certificate verify failed", "connection reset by peer"}
-    composed = {"no response to ApiVersions", "does it require TLS?"}
+    from_libraries = {"No space left on device", "certificate verify failed"}
+    composed = {"no response to ApiVersions", "does it require TLS"}
     source = "".join(file.read_text(encoding="utf-8") for file in (ROOT / "src/ottla").rglob("*.py"))
     source = re.sub(r'"\n +f?"', "", source)  # join the lines of a long string
     quoted = {text for text in messages - from_libraries - composed if not text.startswith("ottla ")}
