@@ -441,7 +441,8 @@ class Member(Application, RebalanceListener):
         """Return the log, the offset, and whether the application has asked to go back."""
         is_rewound = False
         is_owned = partition in self.tenures and epoch >= self.tenures[partition].epoch
-        if is_owned:  # otherwise a retry that the coordinator must reject, or an unheard-of topic
+        is_gone = log[0] in self.stage.deleted_ids and is_owned and self.tenures[partition].log != log
+        if is_owned and not is_gone:  # otherwise the coordinator must reject it, or the topic is unheard of
             tenure = self._advance(partition, log, offset)
             unfinished = [one for one in tenure.in_hand if self._reset_past(partition, tenure) <= one < offset]
             is_finished = not unfinished or offset <= tenure.rewound_from

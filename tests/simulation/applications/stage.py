@@ -40,6 +40,8 @@ class Stage:
         self.topics = []
         """Every topic that has existed."""
         self.writable = []
+        self.deleted_ids = set()
+        """Of the topics whose deletion the broker has confirmed."""
         self.requested_at = {}
         """When the operator first asked for each log. It may exist long before the operator learns that."""
         self.gaps = []

@@ -69,6 +69,7 @@ class Operator(Auditor):
         for partition in topic.partitions:
             await self.retry(self.read_stable, partition)
         await self.retry(self.delete, topic)
+        self.stage.deleted_ids.add(topic.topic_id)
 
     def _writers(self):
         return [one for one in self.stage.processes if isinstance(one, Writer) and one.is_alive]
