@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from crc32c import crc32c
+from fastcrc.crc32 import iscsi as crc32c
 
 GOLDEN = Path(__file__).parents[1] / "golden" / "behaviour"
 Json = Any

@@ -8,6 +8,7 @@ import random
 import struct
 
 import cramjam
+import lz4.block
 import lz4.frame
 import pytest
 import zstandard
@@ -15,6 +16,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from ottla.records.compression import Codec, deflate, inflate
+from ottla.records.lz4_frame import _decompress_with_cramjam
 from tests.support.process import started
 
 SIZE_PREFIX_LOOKALIKE = b"a" * 65526 + bytes.fromhex("000000770f00000000000085a80000000000010d800000000000")
@@ -66,6 +68,24 @@ def test_short_lz4_blocks_are_never_read_as_size_prefixed():
     for seed in range(20_000):
         data = bytes(3) + sample(seed, [0])
         assert inflate(Codec.LZ4, memoryview(compress(data))) == data, seed
+
+
+def test_lz4_blocks_are_read_alike_without_the_lz4_package():
+    """Whole, truncated, corrupt and oversized blocks."""
+
+    def read(decompress, block):
+        try:
+            return decompress(memoryview(block), 1 << 16)
+        except (lz4.block.LZ4BlockError, cramjam.DecompressionError):
+            return None
+
+    samples = [SIZE_PREFIX_LOOKALIKE[1 << 16 :], bytes(1 << 16), bytes((1 << 16) + 1)]
+    for seed, data in enumerate([*samples, *(bytes(3) + sample(seed, [0]) for seed in range(5000))]):
+        block = lz4.block.compress(data, store_size=False)
+        changed = bytearray(block)
+        changed[seed % len(block)] ^= 1 << seed % 8
+        for variant in (block, block[: 1 + seed % len(block)], changed, lz4.block.compress(data)):
+            assert read(_decompress_with_cramjam, variant) == read(lz4.block.decompress, variant), seed
 
 
 @pytest.fixture(scope="module")

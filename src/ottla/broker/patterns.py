@@ -6,6 +6,8 @@ from collections.abc import Callable
 from typing import Final
 
 from ottla.errors import InvalidRegularExpression
+from ottla.regexes.engines import compile_regex
+from ottla.regexes.translation import InvalidPattern
 
 MAX_PATTERN_LENGTH: Final = 16_384
 MAX_PATTERN_MEMORY_BYTES: Final = 256 * 1024
@@ -25,17 +27,7 @@ def compile_pattern(pattern: str) -> Callable[[str], bool]:
     classes = pattern.lower().count(r"\p")
     if classes > MAX_UNICODE_CLASSES:
         raise InvalidRegularExpression(f"the pattern has {classes} Unicode classes; the limit is {MAX_UNICODE_CLASSES}")
-    import re2  # most brokers never see a pattern
-
-    options = re2.Options()
-    options.log_errors = False
-    options.never_capture = True
-    options.max_mem = MAX_PATTERN_MEMORY_BYTES
     try:
-        compiled = re2.compile(pattern, options)
-    except re2.error as error:
-        reason = error.args[0]
-        text = reason.decode(errors="replace") if isinstance(reason, bytes) else str(reason)
-        raise InvalidRegularExpression(f"cannot compile the RE2 pattern {pattern[:200]!r}: {text[:200]}") from None
-    re2.purge()  # its cache would retain the last 128 programs
-    return lambda name: compiled.fullmatch(name) is not None
+        return compile_regex(pattern, MAX_PATTERN_MEMORY_BYTES, is_whole=True).matches
+    except InvalidPattern as error:
+        raise InvalidRegularExpression(f"cannot compile the RE2 pattern {pattern[:200]!r}: {error!s:.200}") from None

@@ -1,6 +1,6 @@
 """CRC-32C (Castagnoli), the checksum of v2 batches and producer snapshots.
 
-The `crc32c` package uses the CPU instruction and accepts any buffer without copying. Older formats use `zlib.crc32`.
+The `fastcrc` package uses CPU instructions and accepts any buffer without copying. Older formats use `zlib.crc32`.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ Checksum: TypeAlias = Callable[[bytes | bytearray | memoryview, int], int]
 
 def _load() -> Checksum:
     try:
-        checksum: Checksum = load_extension("crc32c", "_crc32c").crc32c
-    except ImportError:  # the package has a different layout
-        import crc32c as package
+        checksum: Checksum = load_extension("fastcrc", "fastcrc").crc32.iscsi
+    except (ImportError, AttributeError):  # the package has a different layout
+        from fastcrc import crc32
 
-        checksum = package.crc32c
+        checksum = crc32.iscsi
     return checksum
 
 

@@ -10,10 +10,10 @@ Decompressing block by block bounds memory: no block exceeds 4 MiB.
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 from typing import Final
 
 import cramjam
-from lz4.block import LZ4BlockError, decompress
 from xxhash import xxh32_intdigest
 
 from ottla.errors import DecompressionLimitExceeded, InvalidRecord
@@ -120,9 +120,27 @@ def _read_int(data: memoryview, position: int) -> int:
 
 
 def _inflate_block(block: memoryview, max_block_bytes: int) -> bytes:
-    # Not cramjam: it guesses whether a block starts with a size prefix, and returns wrong bytes if it guesses wrong.
     try:
-        inflated: bytes = decompress(block, max_block_bytes)
-    except LZ4BlockError as error:
+        return _decompress(block, max_block_bytes)
+    except _CORRUPT_BLOCK as error:
         raise InvalidRecord(f"LZ4 block is corrupt or exceeds {max_block_bytes} bytes decompressed") from error
-    return inflated
+
+
+def _decompress_with_cramjam(block: memoryview, max_block_bytes: int) -> bytes:
+    """cramjam tries a block with and without a size prefix, and returns wrong bytes if the wrong reading succeeds.
+
+    So the block gets a prefix. No maximum block size is a valid start of a block: it refers to earlier output.
+    """
+    return bytes(cramjam.lz4.decompress_block(_INT.pack(max_block_bytes) + bytes(block)))
+
+
+def _load_decompressor() -> tuple[Callable[[memoryview, int], bytes], type[Exception]]:
+    """Return the function and its exception. The lz4 package saves two copies, but has no wheel for Python 3.15."""
+    try:
+        from lz4.block import LZ4BlockError, decompress
+    except ImportError:
+        return _decompress_with_cramjam, cramjam.DecompressionError
+    return decompress, LZ4BlockError
+
+
+_decompress, _CORRUPT_BLOCK = _load_decompressor()

@@ -5,8 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Any, Final
+from typing import Final
 
+from ottla.regexes.engines import CompiledPattern, compile_regex
+from ottla.regexes.translation import InvalidPattern
 from ottla.schemas.json_text import shortened, shown
 
 _MAX_LENGTH: Final = 16_384
@@ -33,30 +35,25 @@ def is_balanced(pattern: str) -> bool:
 
 def matches(pattern: str, text: str, spend: Callable[[int], None]) -> bool:
     """Return whether `pattern` occurs in `text`, after charging its worst case to `spend`."""
-    data = text.encode(errors="replace")
+    size_bytes = len(text.encode(errors="replace"))
     for program, wanted in _compiled(pattern):
-        spend(1 + program.programsize * (len(data) + 10) // 2000)
-        if (program.search(data) is not None) != wanted:
+        spend(1 + program.size * (size_bytes + 10) // 2000)
+        if program.matches(text) != wanted:
             return False
     return True
 
 
 @lru_cache(maxsize=128)
-def _compiled(pattern: str) -> list[tuple[Any, bool]]:
-    import re2
-
+def _compiled(pattern: str) -> list[tuple[CompiledPattern, bool]]:
     if len(pattern) > _MAX_LENGTH or pattern.lower().count(r"\p") > _MAX_UNICODE_CLASSES:
         raise UnsupportedPattern(f"the pattern {shown(pattern)} is too large")
-    options = re2.Options()
-    options.log_errors = False
-    options.never_capture = True
-    options.max_mem = _MAX_MEMORY_BYTES
     translated = _ESCAPE.sub(lambda it: rf"\x{{{it[1] or it[2]}}}" if it.lastindex else it[0], pattern)
     try:
-        return [(re2.compile(part.encode(), options), wanted) for part, wanted in _conditions(translated)]
-    except (re2.error, UnicodeEncodeError) as error:
-        reason = error.args[0].decode(errors="replace") if isinstance(error.args[0], bytes) else str(error)
-        raise UnsupportedPattern(f"RE2 cannot match the pattern {shown(pattern)}: {shortened(reason)}") from None
+        return [
+            (compile_regex(part, _MAX_MEMORY_BYTES, is_whole=False), wanted) for part, wanted in _conditions(translated)
+        ]
+    except InvalidPattern as error:
+        raise UnsupportedPattern(f"RE2 cannot match the pattern {shown(pattern)}: {shortened(str(error))}") from None
 
 
 def _conditions(pattern: str) -> list[tuple[str, bool]]:

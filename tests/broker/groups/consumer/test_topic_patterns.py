@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+import sys
 import time
 
 import pytest
 
 from ottla.broker.groups.consumer.topic_patterns import check_pattern, match_topics
 from ottla.errors import InvalidRegularExpression
+
+
+@pytest.fixture(autouse=True, params=["re2", "without re2"])
+def engine(request, monkeypatch):
+    if request.param != "re2":
+        monkeypatch.setitem(sys.modules, "re2", None)
+    check_pattern("")  # imports the engine
 
 
 @pytest.mark.parametrize(

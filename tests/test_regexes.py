@@ -1,0 +1,76 @@
+"""The engine that is used without google-re2, compared with RE2."""
+
+import random
+import sys
+
+import pytest
+
+from ottla.regexes.engines import compile_regex
+from ottla.regexes.translation import InvalidPattern
+
+PIECES = (
+    *"aab1A-.é ]}{,&~#|()[^$*+?\\",
+    *("(a|b)", "(?:", "(?i)", "(?i:a)", "(?s)", "(?m)", "(?-i)", "(?x)", "(?=", "(?P<n>a)", "(?<m>b)", "()"),
+    *("{2}", "{1,2}", "{0,}", "{,2}", "{2,1}", "{01}", "{1001}", "(a{40})", "{30}", "*?"),
+    *("[a-b]", "[^a]", "[]a]", "[a-]", "[b-a]", "[a&&b]", "[[a]", "[[:alpha:]]", "[[:^digit:]]", "[[:no:]]", r"[\d-a]"),
+    *(r"\d", r"\W", r"\w", r"\s", r"\b", r"\A", r"\z", r"\Z", r"\pL", r"\P{^Lu}", r"\p{Latin}", r"\p{No_Such}"),
+    *(r"\.", r"\-", r"\n", r"\x61", r"\x{e9}", r"\141", r"\0", r"\1", r"\u0061", r"\Q.+\E", r"\Q(", r"\<"),
+)
+TEXTS = (
+    "",
+    "a",
+    "b",
+    "A",
+    "1",
+    "aa",
+    "ab",
+    "a1",
+    "a-",
+    "a.b",
+    "é",
+    "٣",
+    "a\n",
+    "\na",
+    " ",
+    "]",
+    "{",
+    ".+",
+    "&",
+    "\ud800",
+)
+MEMORY_BYTES = 1 << 20
+
+
+def outcome(pattern, is_whole):
+    try:
+        matches = compile_regex(pattern, MEMORY_BYTES, is_whole=is_whole).matches
+    except InvalidPattern:
+        return "invalid"
+    return [text for text in TEXTS if matches(text)]
+
+
+@pytest.mark.parametrize("count", [1500, pytest.param(100_000, marks=pytest.mark.soak)])
+def test_both_engines_accept_and_match_the_same(monkeypatch, count):
+    pytest.importorskip("re2")
+    rng = random.Random(1)
+    cases = [("".join(rng.choices(PIECES, k=rng.randint(1, 4))), rng.random() < 0.5) for _ in range(count)]
+    expected = {case: outcome(*case) for case in cases}
+    monkeypatch.setitem(sys.modules, "re2", None)
+    assert {case: (one, found) for case, one in expected.items() if (found := outcome(*case)) != one} == {}
+    assert sum(one not in ("invalid", []) for one in expected.values()) > count // 10
+
+
+@pytest.mark.parametrize("part", [r"[\0-\x{10ffff}]", r"[\Wa]", "[[:^alpha:]a]"])
+def test_the_cost_of_ignoring_case_is_bounded(monkeypatch, part):
+    monkeypatch.setitem(sys.modules, "re2", None)
+    assert compile_regex(part * 17, MEMORY_BYTES, is_whole=True).matches("-" * 17)
+    with pytest.raises(InvalidPattern, match="too large"):
+        compile_regex("(?i)" + part * 17, MEMORY_BYTES, is_whole=True)
+
+
+@pytest.mark.parametrize("pattern", ["(" * 300 + "a" + ")" * 300, r"[\x{d800}-\x{dfff}]"])
+def test_a_pattern_that_only_re2_supports_names_the_extra(monkeypatch, pattern):
+    compile_regex(pattern, MEMORY_BYTES, is_whole=True)
+    monkeypatch.setitem(sys.modules, "re2", None)
+    with pytest.raises(InvalidPattern, match=r"\.\[re2\]"):
+        compile_regex(pattern, MEMORY_BYTES, is_whole=True)
