@@ -44,6 +44,10 @@ def _run(words: list[str]) -> int:
         from ottla.cli.serve import main as serve
 
         return serve(words[1:])
+    if words[:1] == ["kafka-topics"]:  # it has Kafka's conventions instead of those of the other commands
+        from ottla.cli.kafka_topics.command import main as kafka_topics
+
+        return kafka_topics(words[1:])
     if words in (["--version"], ["-V"]):
         from ottla._build import version_line
 
