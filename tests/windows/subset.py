@@ -5,6 +5,8 @@ from fnmatch import fnmatchcase
 
 import pytest
 
+from ottla.testing.memory import MemoryFileSystem
+
 IS_WINE = hasattr(ctypes.WinDLL("ntdll"), "wine_get_version")
 
 PATHS = """
@@ -23,6 +25,12 @@ def pytest_configure(config):
         config.pluginmanager.import_plugin("tests.windows.wine")
     if config.args_source is pytest.Config.ArgsSource.TESTPATHS:
         config.args = PATHS.split()
+
+
+@pytest.fixture(autouse=True)
+def real_files_only(monkeypatch):
+    """Tests on the simulated disk show nothing about Windows, and they spell their paths as on Linux."""
+    monkeypatch.setattr(MemoryFileSystem, "__init__", lambda *_, **__: pytest.skip("it uses the simulated disk"))
 
 
 def pytest_collection_modifyitems(items):

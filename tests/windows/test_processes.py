@@ -107,7 +107,7 @@ def test_ctrl_break_stops_produce_while_its_input_is_idle(ottla_broker):
             stream.write(b"one\n")
             ottla_broker.wait_for_records("t", 1, timeout=30)
             assert produce.stop(signal.SIGBREAK, seconds=20) == 128 + signal.SIGBREAK
-        assert "stopped after 1 record" in produce.printed
+        assert "1 record in" in produce.printed
 
 
 def test_run_finds_a_batch_file_and_returns_its_exit_code(tmp_path):

@@ -66,7 +66,7 @@ def test_rebuilt_indexes_are_synced(tmp_path: Path, point: LoadPoint) -> None:
     files = FaultyDisk()
     open_log(tmp_path, config, host=make_host(filesystem=files)[0], point=point)
     assert index.exists()
-    assert str(index) in files.paths("sync_file")
+    assert index in map(Path, files.paths("sync_file"))
 
 
 def set_base_offset(path: Path, number: int, base_offset: int) -> None:

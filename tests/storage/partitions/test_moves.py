@@ -210,7 +210,7 @@ def test_a_topic_that_took_the_name_keeps_its_directory(tmp_path: Path) -> None:
     class Watched(LocalFileSystem):
         def remove_tree(self, path: str) -> None:
             super().remove_tree(path)
-            if path == str(both.here / f"t-0.{TOPIC_ID.hex()}-delete") and not recreated:
+            if path == f"{both.here}/t-0.{TOPIC_ID.hex()}-delete" and not recreated:
                 recreated.append(True)
                 both.manager.delete(TP)
                 both.manager.directory_admin.move_to_directory(TP, str(both.here))
@@ -373,7 +373,7 @@ def test_a_copy_in_which_the_log_went_on_is_the_log(tmp_path: Path) -> None:
     both.append(40)
     both.move()
     both.offload.run_work()
-    while both.manager.log(TP).directory == str(both.here / "t-0"):
+    while both.manager.log(TP).directory == f"{both.here}/t-0":
         both.offload.run_work()
     both.append(7)
     expected = both.read()
@@ -389,7 +389,7 @@ def test_a_longer_copy_with_a_hole_is_not_the_log(tmp_path: Path) -> None:
     both = TwoDirectories(tmp_path)
     both.append(40)
     both.move()
-    while both.manager.log(TP).directory == str(both.here / "t-0"):
+    while both.manager.log(TP).directory == f"{both.here}/t-0":
         both.offload.run_work()
     expected = both.read()
     both.append(20)

@@ -503,4 +503,4 @@ def list_partitions(partitions: Collection[TopicPartition]) -> str:
 
 
 def _parent(path: str) -> str:
-    return os.path.normpath(os.path.join(path, os.pardir))
+    return os.path.normpath(os.path.join(path, os.pardir)).replace(os.sep, "/")
