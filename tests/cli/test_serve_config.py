@@ -1,6 +1,5 @@
 """Precedence of configuration sources, and the conventions of the apache/kafka image."""
 
-import json
 import re
 
 import pytest
@@ -13,7 +12,7 @@ from tests.support.pages import ROOT
 from tests.support.process import command, refused, started
 
 CLUSTER_ID = "b3R0bGEtdGVzdC1jbHVzdA"
-ENTRYPOINT = json.loads(re.search(r"ENTRYPOINT (.*)", (ROOT / "contrib/Containerfile").read_text())[1])[2:]
+ENTRYPOINT = re.search(r'exec ottla serve (.*) "\$@"', (ROOT / "contrib/entrypoint").read_text())[1].split()
 
 
 @pytest.fixture
@@ -234,3 +233,64 @@ def test_a_variable_that_does_not_apply_is_named(configure, variable):
     config = configure(KAFKA_CFG_SSL_CLIENT_AUTH="required", OTTLA_BOOTSTRAP="a:1", **{variable: "no"})
     assert config.text("ssl.client.auth") == "required"
     assert variable in config.warnings[0]
+
+
+@pytest.mark.parametrize("words", [(), ENTRYPOINT])
+@pytest.mark.parametrize(
+    ("variable", "meant"),
+    [
+        ("KAFKA_RETENTION_MS", "log.retention.ms"),
+        ("KAFKA_CFG_RETENTION_BYTES", "log.retention.bytes"),
+        ("KAFKA_RETENTION_HOURS", "log.retention.hours"),
+        ("KAFKA_LOG_RETENTION_HOUR", "log.retention.hours"),
+        ("KAFKA_LOG_RETENTION_DAYS", "log.retention."),
+        ("KAFKA_MAX_MESSAGE_BYTES", "message.max.bytes"),
+        ("KAFKA_AUTO_CREATE_TOPICS", "auto.create.topics.enable"),
+        ("KAFKA_CLEANUP_POLICY", "log.cleanup.policy"),
+        ("KAFKA_REPLICATION_FACTOR", "default.replication.factor"),
+    ],
+)
+def test_an_ignored_variable_is_reported_with_the_nearest_setting(configure, words, variable, meant):
+    (warning,) = configure(*words, **{variable: "1"}).warnings
+    assert warning.startswith(f"{variable} names no setting and has no effect; did you mean {meant}")
+
+
+@pytest.mark.parametrize(
+    "variable", ["KAFKA_BOOTSTRAP_SERVERS", "KAFKA_BROKER", "KAFKA_PARTITIONS", "LOG_RETENTION_MS"]
+)
+def test_a_variable_that_may_belong_to_an_application_is_reported_only_in_the_image(configure, variable):
+    assert configure(**{variable: "1"}).warnings == []
+    assert variable in configure(*ENTRYPOINT, **{variable: "1"}).warnings[0]
+
+
+def test_variables_of_kubernetes_and_the_jvm_are_not_reported(configure):
+    environment = dict.fromkeys(("KAFKA_HEAP_OPTS", "KAFKA_JMX_PORT", "KAFKA_LOG4J_ROOT_LOGLEVEL", "LOG_DIR"), "1")
+    for service in ("KAFKA", "KAFKA_0_EXTERNAL", "KAFKA_TLS_LISTENER", "KAFKA_CFG", "OTTLA"):
+        links = ("SERVICE_HOST", "SERVICE_PORT", "SERVICE_PORT_TCP_SASL", "PORT_9092_TCP_PROTO", "PORT_9092_TCP_ADDR")
+        environment |= {f"{service}_{link}": "1" for link in (*links, "PORT_9092_TCP_PORT")}
+        environment |= dict.fromkeys((f"{service}_PORT", f"{service}_PORT_9092_TCP"), "tcp://10.0.0.1:9092")
+    assert configure(*ENTRYPOINT, **environment).warnings == []
+    assert "KAFKA_PORT names no setting" in configure(*ENTRYPOINT, KAFKA_PORT="9094").warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("volume", "directory"),
+    [
+        ("/var/lib/kafka/data", "/var/lib/kafka/data"),
+        ("/var/lib/kafka", "/var/lib/kafka/data"),
+        ("/tmp/kraft-combined-logs", "/tmp/kraft-combined-logs"),
+        ("/bitnami", "/bitnami/kafka/data"),
+    ],
+)
+def test_an_unused_volume_on_kafkas_data_path_is_reported(configure, monkeypatch, volume, directory):
+    monkeypatch.setattr("os.path.ismount", {"/", "/tmp", "/var/lib", volume}.__contains__)
+    assert configure(*ENTRYPOINT).warnings == [
+        f"the volume in {volume} is not used: data is written to /var/lib/ottla; set KAFKA_LOG_DIRS={directory}"
+    ]
+    assert configure(*ENTRYPOINT, KAFKA_LOG_DIRS=f"{volume}-other").warnings != []
+    assert configure(*ENTRYPOINT, KAFKA_LOG_DIRS=directory).warnings == configure().warnings == []
+
+
+def test_a_broker_without_a_console_says_how_to_get_one(tmp_path):
+    with started(tmp_path) as broker:
+        assert "for the web console and metrics, add --http" in broker.printed

@@ -28,7 +28,8 @@ from tests.support.ports import find_free_port
 from tests.support.registry import Api, protobuf
 
 MOVED: Final = re.compile(
-    r"(?<![\w./-])/(?=(?:(?:opt|var/lib)/(?:ottla|kafka)|etc/(?:ottla|systemd)|dev/shm|wheels|source)\b)"
+    r"(?<![\w./-])/(?=(?:(?:opt|var/lib)/(?:ottla|kafka|bitnami)|etc/(?:ottla|systemd|kafka|confluent)"
+    r"|dev/shm|usr/bin|wheels|source)\b)"
 )
 NAME: Final = "tests/install/test_deployment.py::"
 
@@ -119,7 +120,7 @@ class Build:
     @property
     def environment(self) -> dict[str, str]:
         """The build is a pure one: compiling is what `make build` has done, and takes minutes."""
-        return {**environment(self._shims, self._root / "usr/local/bin"), "OTTLA_PURE": "1"}
+        return {**environment(self._shims, self._root / "usr/local/bin", self._root / "usr/bin"), "OTTLA_PURE": "1"}
 
     @property
     def root(self) -> Path:
@@ -200,12 +201,14 @@ def test_the_steps_of_the_image_make_one_that_serves(tmp_path_factory):
     for word, rest in instructions((ROOT / "contrib/Containerfile").read_text(encoding="utf-8")):
         build.take(word, rest)
     (build.root / "dev/shm").mkdir(parents=True)
+    entrypoint = build.root / "opt/ottla/entrypoint"
+    entrypoint.write_text(moved(entrypoint.read_text(), build.root))
     assert (build.settings["VOLUME"], build.settings["STOPSIGNAL"]) == ("/var/lib/ottla", "SIGTERM")
 
     def execute(script):
         return shell(moved(script, build.root), build.root, build.environment)
 
-    execute("python -c 'import asyncpg, obstore'")
+    execute("python -c 'import asyncpg, obstore, re2'")
     compose = {
         "CLUSTER_ID": "b3R0bGEtdGVzdC1jbHVzdA",
         "KAFKA_NODE_ID": "7",
@@ -219,6 +222,7 @@ def test_the_steps_of_the_image_make_one_that_serves(tmp_path_factory):
         "KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR": "1",
         "KAFKA_TRANSACTION_STATE_LOG_MIN_ISR": "1",
         "KAFKA_HEAP_OPTS": "-Xmx512m",
+        "KAFKA_CREATE_TOPICS": "declared:2:1",
         "KAFKA_LOG_DIRS": moved("/var/lib/kafka/data", build.root),
     }
     words = [moved(word, build.root) for name in ("ENTRYPOINT", "CMD") for word in json.loads(build.settings[name])]
@@ -236,5 +240,11 @@ def test_the_steps_of_the_image_make_one_that_serves(tmp_path_factory):
         ]
         for check in checks:
             execute(f"/opt/kafka/bin/kafka-{check} --bootstrap-server {address}")
-        assert execute(f"/opt/kafka/bin/kafka-topics.sh --create --bootstrap-server {address} || echo $?") == "2\n"
+        scripts = ("/opt/kafka/bin/kafka-topics.sh", "/opt/bitnami/kafka/bin/kafka-topics.sh", "/usr/bin/kafka-topics")
+        for number, script in enumerate((*scripts, "kafka-topics", "kafka-topics.sh")):
+            created = execute(f"/opt/ottla/entrypoint {script} --create --topic t{number} --bootstrap-server {address}")
+            assert created == f"Created topic t{number}.\n"
+        assert execute(f"kafka-topics --list --topic 'd.*' --bootstrap-server {address}") == "declared\n"
+        assert "use ottla acls" in execute("! kafka-acls --list 2>&1")
+        assert "usage: ottla serve" in execute("/etc/kafka/docker/run --help")
     assert (build.root / "var/lib/kafka/data/.kafka_cleanshutdown").is_file()

@@ -195,6 +195,8 @@ async def _report_ready_until(
     retain_freed_memory()
     if options.read_only is not None:
         _log.info("serving read-only; any recovery was done in memory", extra={"log.dirs": options.read_only})
+    if options.http is None and options.container is None and options.console != "off":
+        _log.info("for the web console and metrics, add --http 127.0.0.1:9080")
     health = (
         await open_health_socket(options.health_socket, server.readiness_problems) if options.health_socket else None
     )

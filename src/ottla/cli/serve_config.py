@@ -42,6 +42,8 @@ def read_config(options: argparse.Namespace) -> BrokerConfig:
         warnings.append(f"the data in {options.container} is not served: log.dirs is {','.join(config.log_dirs)}")
     if bitnami_properties(os.environ):
         warnings += _missing_bitnami_defaults(config)
+    if options.container is not None and not config.is_clustered:
+        warnings += _volume_warnings(config)
     if options.read_only is None and not config.is_clustered:
         _check_single_node(config, warnings.append)
     config.warnings[:0] = [*warnings, *syntax_warnings(properties)]
@@ -106,6 +108,15 @@ def _missing_bitnami_defaults(config: BrokerConfig) -> Iterator[str]:
     volume = container.BITNAMI_VOLUME
     if os.path.isdir(volume) and not config.log_dirs[0].startswith(volume):
         yield f"the volume in {volume} is not used; set KAFKA_CFG_LOG_DIRS={volume}/kafka/data"
+
+
+def _volume_warnings(config: BrokerConfig) -> Iterator[str]:
+    for volume, directory in container.unused_volumes(config.log_dirs):
+        if not (volume.startswith(container.BITNAMI_VOLUME) and bitnami_properties(os.environ)):  # reported above
+            yield (
+                f"the volume in {volume} is not used: data is written to {','.join(config.log_dirs)}; "
+                f"set KAFKA_LOG_DIRS={directory}"
+            )
 
 
 def _check_single_node(config: BrokerConfig, warn: Warn) -> None:

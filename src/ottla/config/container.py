@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from ottla.config.values import ConfigError
@@ -13,6 +13,14 @@ from ottla.model import parse_uuid
 MOUNTED_PROPERTIES: Final = "/mnt/shared/config/server.properties"
 SECRETS: Final = "/etc/kafka/secrets"
 BITNAMI_VOLUME: Final = "/bitnami"
+KAFKA_LOG_DIRS: Final = (
+    "/var/lib/kafka/data",
+    "/tmp/kraft-combined-logs",
+    "/tmp/kafka-logs",
+    "/bitnami/kafka/data",
+    "/kafka/kafka-logs",
+)
+"""Where the images of Apache, Confluent, Bitnami and wurstmeister store data."""
 
 
 def cluster_id_properties(environment: Mapping[str, str], *, is_container: bool) -> dict[str, str]:
@@ -50,6 +58,19 @@ def _read_password(path: str) -> str:
             return file.read().rstrip("\n")
     except UnicodeDecodeError:
         raise ConfigError(f"the password file {path} is not valid UTF-8") from None
+
+
+def unused_volumes(log_dirs: Sequence[str]) -> Iterator[tuple[str, str]]:
+    """Yield each volume on one of `KAFKA_LOG_DIRS` that has none of `log_dirs`, and that log directory."""
+    used = [os.path.join(os.path.realpath(path), "") for path in log_dirs]
+    for directory in KAFKA_LOG_DIRS:
+        volume = directory
+        while "kafka" in volume or "kraft" in volume or volume == BITNAMI_VOLUME:  # not /tmp or /var/lib
+            if os.path.ismount(volume):
+                if not any(path.startswith(os.path.join(volume, "")) for path in used):
+                    yield volume, directory
+                break
+            volume = os.path.dirname(volume)
 
 
 def container_defaults(configured: Mapping[str, str], environment: Mapping[str, str], log_dir: str) -> dict[str, str]:

@@ -16,6 +16,7 @@ from ottla.config.java_classes import is_custom_class
 from ottla.config.listeners import JAFKA, Listener
 from ottla.config.redaction import STRAY_LINE, may_be_secret
 from ottla.config.setting import Scope
+from ottla.config.topic_settings import TOPIC_SETTINGS
 
 REFUSED: Final = {
     "client.quota.callback.class": "quota callbacks are Java classes, which cannot run here",
@@ -35,11 +36,13 @@ def is_known_setting(name: str) -> bool:
     return name in REFUSED or name.startswith("config.providers.") or broker_setting(name) is not None
 
 
-def similar_setting(name: str) -> str | None:
-    """Return the setting of which `name` may be a misspelling."""
+def similar_setting(name: str, min_similarity: float = 0.85) -> str | None:
+    """Return the broker setting of which `name` may be a misspelling, or the name at the level of a topic."""
     import difflib  # slow to import, and only needed for a typo
 
-    return next(iter(difflib.get_close_matches(name.lower(), BROKER_SETTINGS, n=1, cutoff=0.85)), None)
+    meant = {setting.name: setting.synonyms[0].name for setting in TOPIC_SETTINGS.values() if setting.synonyms}
+    meant |= {setting: setting for setting in BROKER_SETTINGS}
+    return next(map(meant.get, difflib.get_close_matches(name.lower(), meant, n=1, cutoff=min_similarity)), None)
 
 
 def unknown_setting(name: str) -> str:

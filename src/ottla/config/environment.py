@@ -17,7 +17,18 @@ _SECURITY_WORDS: Final = (
     r"SSL|TLS|SASL|SCRAM|JAAS|SECUR|AUTH|_ACL|USER|PASSWORD|SECRET|TOKEN|CERT|STORE|LISTENER|PRINCIPAL|ALLOW"
 )
 _SECRET_FILES: Final = r"KAFKA_SSL_((KEY|TRUST)STORE_(FILENAME|CREDENTIALS)|KEY_CREDENTIALS)"
+_KUBERNETES_LINK: Final = r"\w+_(SERVICE_(HOST|PORT(_\w+)?)|PORT_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)"
+"""Kubernetes injects these for every service of the namespace, and `NAME_PORT=tcp://...`."""
+_NOT_SETTINGS: Final = (
+    r"KAFKA_((\w+_)?OPTS|(JMX|LOG4J|TOOLS_LOG4J)_\w+|HOME|VERSION|DEBUG|ENABLE_KRAFT|ZOOKEEPER_CONNECT"
+    r"|CREATE_TOPICS(_SEPARATOR)?)"
+)
+"""Variables of the JVM and of the images' scripts, and those that are read elsewhere."""
+_EVIDENT_SIMILARITY: Final = 0.8
+_NEAREST_SIMILARITY: Final = 0.65
 _REMEDIES: Final = {
+    "KAFKA_ADVERTISED_HOST_NAME": "set KAFKA_ADVERTISED_LISTENERS",
+    "KAFKA_ADVERTISED_PORT": "set KAFKA_ADVERTISED_LISTENERS",
     "KAFKA_CLIENT_USERS": "create users with ottla.scram.initial.users or sasl.jaas.config",
     "KAFKA_CERTIFICATE_PASSWORD": "set ssl.keystore.password or ssl.key.password",
     "KAFKA_KRAFT_CLUSTER_ID": "set CLUSTER_ID",
@@ -67,10 +78,10 @@ def environment_warnings(environment: Mapping[str, str], *, is_container: bool) 
     for variable, text in environment.items():
         if variable != "KAFKA_OPTS" and JAAS_OPTION in text:
             yield f"the JAAS file in {variable} is not read; use KAFKA_OPTS or ottla.jaas.file"
-        if not text:
+        if not text or _is_from_kubernetes(variable, text):
             continue
         if not variable.startswith(APACHE_PREFIX):
-            yield from _misnamed_variable(variable)
+            yield from _misnamed_variable(variable, is_container=is_container)
             continue
         if (name := _bitnami_name(variable)) and bitnami_properties(environment)[name] != text:
             yield f"{variable} has no effect, because another variable sets {name}"
@@ -80,10 +91,17 @@ def environment_warnings(environment: Mapping[str, str], *, is_container: bool) 
             yield from _unused_variable(variable, is_container=is_container)
 
 
-def _misnamed_variable(variable: str) -> Iterator[str]:
-    """Recognize a setting that is written with dots, in lower case or with the command line's prefix."""
+def _is_from_kubernetes(variable: str, text: str) -> bool:
+    if variable.endswith("_PORT") and text.startswith(("tcp://", "udp://", "sctp://")):
+        return True
+    return re.fullmatch(_KUBERNETES_LINK, variable) is not None
+
+
+def _misnamed_variable(variable: str, *, is_container: bool) -> Iterator[str]:
+    """Recognize a setting that is written with dots, in lower case, with our prefix or, in the image, without any."""
     spelled = variable.upper().replace(".", "_")
-    if "." in variable or spelled.startswith(("OTTLA_", APACHE_PREFIX)):
+    lacks_prefix = is_container and variable != "LOG_DIR"  # that is where Kafka's scripts write their logs
+    if lacks_prefix or "." in variable or spelled.startswith(("OTTLA_", APACHE_PREFIX)):
         candidates = {spelled, APACHE_PREFIX + spelled, APACHE_PREFIX + spelled.removeprefix("OTTLA_")}
         for meant in filter(_apache_name, candidates):
             yield f"the variable {variable} is not read as a setting; did you mean {meant}?"
@@ -95,9 +113,13 @@ def _unused_variable(variable: str, *, is_container: bool) -> Iterator[str]:
             yield f"{variable} has no effect without --container"
     elif variable in _REMEDIES:
         yield f"{variable} has no effect; {_REMEDIES[variable]}"
-    elif variable.startswith(BITNAMI_PREFIX) or re.search(_SECURITY_WORDS, variable):
-        similar = similar_setting(_dotted(variable).removeprefix("cfg."))
-        yield f"{variable} names no setting and has no effect" + (f"; did you mean {similar}?" if similar else "")
+    elif not re.fullmatch(_NOT_SETTINGS, variable):
+        name = _dotted(variable).removeprefix("cfg.")
+        # Outside the image, applications have such variables too: KAFKA_BROKER, KAFKA_BOOTSTRAP_SERVERS.
+        is_for_broker = is_container or variable.startswith(BITNAMI_PREFIX) or re.search(_SECURITY_WORDS, variable)
+        if is_for_broker or ("." in name and similar_setting(name, _EVIDENT_SIMILARITY)):
+            similar = similar_setting(name, _NEAREST_SIMILARITY)
+            yield f"{variable} names no setting and has no effect" + (f"; did you mean {similar}?" if similar else "")
 
 
 def _dotted(variable: str) -> str:

@@ -1,0 +1,95 @@
+"""The image's entry point and its versions of Kafka's scripts. tests/interop compares kafka-topics with Kafka's."""
+
+import os
+import re
+import shlex
+import subprocess
+
+import pytest
+
+from ottla.cli.main import main
+from ottla.cli.registry import COMMANDS
+from ottla.client.admin.admin import Admin
+from ottla.client.errors import ClusterUnreachable
+from ottla.testing import broker_in_thread
+from tests.support.pages import ROOT
+from tests.support.ports import find_free_port
+from tests.support.process import OTTLA
+
+
+@pytest.fixture
+def run(tmp_path):
+    """Run a script under a name. `ottla` only prints its arguments, unless another `program` is given."""
+
+    def run(script, line, program="echo ottla"):
+        name, *words = shlex.split(line)
+        (tmp_path / name).symlink_to(ROOT / "contrib" / script)
+        (tmp_path / "ottla").write_text(f'#!/bin/sh\nexec {program} "$@"\n')
+        (tmp_path / "ottla").chmod(0o755)
+        environment = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+        done = subprocess.run(
+            [name, *words], env=environment, cwd=tmp_path, capture_output=True, text=True, check=False
+        )
+        (tmp_path / name).unlink()
+        return done.returncode, done.stdout + done.stderr
+
+    return run
+
+
+@pytest.mark.parametrize("words", ["", "--topic a", "server.properties", "./settings", "/missing"])
+def test_the_entry_point_passes_options_and_files_to_the_broker(run, tmp_path, words):
+    (tmp_path / "settings").write_text("num.partitions=2\n")
+    (tmp_path / "settings").chmod(0o777)
+    assert re.fullmatch(rf"ottla serve --container .*sock ?{words}\n", run("entrypoint", f"entrypoint {words}")[1])
+
+
+@pytest.mark.parametrize("shell", ["sh", "/bin/sh"])
+def test_a_command_replaces_the_broker(run, shell):
+    assert run("entrypoint", f"entrypoint {shell} -c 'echo init; exit 7'") == (7, "init\n")
+
+
+@pytest.mark.parametrize("name", ["kafka-topics", "kafka-topics.sh"])
+def test_kafka_topics_gets_its_arguments_unchanged(run, name):
+    assert run("kafka-script", f"{name} --create --config a=b") == (0, "ottla kafka-topics --create --config a=b\n")
+
+
+def test_every_other_script_fails_and_names_a_command(run):
+    names = re.search(r"for name in (.*?);", (ROOT / "contrib/Containerfile").read_text(), re.DOTALL)[1]
+    for name in set(names.split()) - {"\\", "topics"}:
+        code, printed = run("kafka-script", f"kafka-{name}.sh --list --bootstrap-server")
+        assert code == 2
+        assert set(re.findall(r"ottla ([\w-]+)", printed)) <= {*COMMANDS, "--help"}
+        assert "; use ottla " in printed
+
+
+def test_the_cluster_id_has_kafkas_format(run):
+    with broker_in_thread({"ottla.cluster.id": "b3R0bGEtdGVzdC1jbHVzdA"}) as broker:
+        result = run("kafka-script", f"kafka-cluster cluster-id --bootstrap-server {broker.address}", shlex.join(OTTLA))
+    assert result == (0, "Cluster ID: b3R0bGEtdGVzdC1jbHVzdA\n")
+    assert run("kafka-script", "kafka-cluster cluster-id", "false") == (1, "")
+
+
+def kafka_topics(*words):
+    with pytest.raises(SystemExit) as ended:
+        main(["kafka-topics", *map(str, words)])
+    return ended.value.code
+
+
+def test_kafka_topics_waits_for_a_broker_that_is_starting(monkeypatch, capsys):
+    failures, start = [ClusterUnreachable({})], Admin.start
+
+    async def start_later(admin):
+        if failures:
+            raise failures.pop()
+        await start(admin)
+
+    monkeypatch.setattr(Admin, "start", start_later)
+    with broker_in_thread() as broker:
+        assert kafka_topics("--create", "--topic", "a", "--bootstrap-server", broker.address) == 0
+    assert (capsys.readouterr().out, failures) == ("Created topic a.\n", [])
+
+
+def test_kafka_topics_gives_up_after_the_api_timeout(tmp_path, capsys):
+    (file := tmp_path / "client.properties").write_text("default.api.timeout.ms=1\n")
+    assert kafka_topics("--list", "--bootstrap-server", f"127.0.0.1:{find_free_port()}", "--command-config", file) == 1
+    assert capsys.readouterr().out.startswith("Error while executing topic command : ")
