@@ -30,7 +30,7 @@ class Flushed(NamedTuple):
     time_ms: int
 
 
-class Positions:
+class PositionIndex:
     """The entries of one log. They stay encoded in memory, because retention rewrites millions. Raises `OSError`."""
 
     __slots__ = ("_entries", "_file", "_filesystem", "_forgotten", "_open_files", "_path")

@@ -21,7 +21,7 @@ from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.flush.flusher import Flushable, FlushWork
 from ottla.storage.fs.file_cache import SegmentFile
-from ottla.storage.jafka.index import Flushed, Positions
+from ottla.storage.jafka.index import Flushed, PositionIndex
 from ottla.storage.jafka.segment import JafkaSegment, find_starts, segment_path
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import CorruptLog
@@ -69,7 +69,7 @@ class JafkaLog(ABC):
         self._settings = settings
         self._unflushed_messages = 0
         self._has_torn_end = False
-        self._positions = Positions(context.filesystem, context.open_files, directory)
+        self._positions = PositionIndex(context.filesystem, context.open_files, directory)
         self._segments: list[JafkaSegment] = []
         try:
             self._find_segments()

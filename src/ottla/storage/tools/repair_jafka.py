@@ -16,7 +16,7 @@ from ottla.errors import KafkaStorageError
 from ottla.records.jafka import CODEC_BITS, ENTRY_BYTES, GZIP, SIZE_BYTES, build_set
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import File, FileSystem
-from ottla.storage.jafka.index import Positions
+from ottla.storage.jafka.index import PositionIndex
 from ottla.storage.jafka.scan import InvalidRange, invalid_ranges, walk_valid
 from ottla.storage.jafka.segment import READ_BYTES, find_starts, segment_path
 from ottla.storage.log.corruption import save_removed
@@ -28,7 +28,7 @@ _ATTRIBUTES_AT: Final = SIZE_BYTES + 1
 def repair_jafka_segments(filesystem: FileSystem, directory: str) -> Iterator[Finding]:
     """Repair every segment and yield what was lost. Raises `KafkaStorageError`, `OSError`."""
     starts = find_starts(filesystem, directory)
-    with closing(Positions(filesystem, OpenFiles(filesystem), directory)) as positions:
+    with closing(PositionIndex(filesystem, OpenFiles(filesystem), directory)) as positions:
         for start, following in pairwise([*starts, positions.last.position if positions else 0]):
             path = segment_path(directory, start)
             with closing(filesystem.open(path)) as file:
@@ -42,7 +42,7 @@ def repair_jafka_segments(filesystem: FileSystem, directory: str) -> Iterator[Fi
                     yield Finding(path, f"byte {invalid.position}: {outcome}", invalid.end - invalid.position, saved)
 
 
-def _replace(file: File, start: int, invalid: InvalidRange, positions: Positions, *, is_tail: bool) -> str:
+def _replace(file: File, start: int, invalid: InvalidRange, positions: PositionIndex, *, is_tail: bool) -> str:
     size_bytes = invalid.end - invalid.position
     count = _indexed_count(file, start, invalid, positions)
     if count is None and is_tail:
@@ -64,7 +64,7 @@ def _replace(file: File, start: int, invalid: InvalidRange, positions: Positions
     return f"corrupt messages are replaced by {count} placeholder(s){note}"
 
 
-def _indexed_count(file: File, start: int, invalid: InvalidRange, positions: Positions) -> int | None:
+def _indexed_count(file: File, start: int, invalid: InvalidRange, positions: PositionIndex) -> int | None:
     """Return the number of lost records, if the index entries around them tell it."""
     after = positions.reaching(start + invalid.end)
     if after is None or after.position > start + file.size():
