@@ -225,6 +225,22 @@ def test_a_disk_is_filled_to_the_last_block_and_freed_by_deleting_topics(
     asyncio.run(scenario())
 
 
+def test_a_broker_starts_on_a_disk_without_a_free_block(tmp_path):
+    disk = SmallDisk(DISK_BLOCKS)
+
+    async def scenario():
+        async with broker_on(disk, tmp_path, "fsync") as (_, broker):
+            await broker.create("t")
+            await broker.append("t", b"0")
+        (tmp_path / ".kafka_cleanshutdown").unlink()  # as after a crash, removing it frees nothing
+        disk.take(str(tmp_path / "ballast"), disk.room_for(str(tmp_path / "ballast")))
+        async with broker_on(disk, tmp_path, "fsync") as (_, broker):
+            assert await broker.read_all("t") == [(0, b"0")]
+            assert await delete_topics(broker, "t") == [0]
+
+    asyncio.run(scenario())
+
+
 def test_the_first_group_on_a_full_disk_gives_only_the_cause(tmp_path, caplog):
     disk = FaultyDisk()
 

@@ -86,3 +86,8 @@ def test_only_a_clean_shutdown_without_known_corruption_avoids_validation():
 def test_a_sync_of_the_volume_does_not_count_for_a_log_with_a_flag_file():
     synced = {(run.is_volume_synced, run.was_corrupt, run.had_failed_fsync) for run in ALL_RUNS if run.is_synced}
     assert synced == {(True, False, False)}
+
+
+def test_a_failed_fsync_may_be_hidden_only_without_a_reboot_and_without_its_flag_file():
+    in_doubt = {(run.shutdown, run.had_failed_fsync) for run in ALL_RUNS if run.may_hide_failed_fsync}
+    assert in_doubt == {(Shutdown.CLEAN, False), (Shutdown.KILL, False), (Shutdown.POWER_CUT_THEN_KILL, False)}
