@@ -49,6 +49,18 @@ def test_clients_survive_restarts_and_jumps(broker, new_producer, new_consumer, 
     assert values(broker) == [b"3"]
 
 
+def test_a_producer_that_outlives_a_reset_shares_no_id_with_a_new_one(broker, new_producer):
+    old = new_producer({"enable.idempotence": True})
+    broker.create_topic("before")
+    old.produce("before", b"x")
+    old.flush(60)
+    broker.reset()
+    broker.create_topic("t")
+    send(new_producer({"enable.idempotence": True}), b"new")
+    send(old, b"old")
+    assert values(broker) == [b"new", b"old"]
+
+
 def test_records_written_after_a_jump_age_from_then(broker, new_producer):
     broker.advance(30 * DAY)
     producer = new_producer({"compression.type": "gzip"})

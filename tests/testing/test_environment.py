@@ -98,6 +98,11 @@ def test_a_broker_that_cannot_start_is_a_usage_error(run_pytest):
     assert output.startswith("ERROR: cannot start the broker for ottla_env") and "'orders:many'" in output, output
 
 
+def test_a_misspelt_option_is_named_when_an_import_fails(run_pytest, tmp_path):
+    (tmp_path / "conftest.py").write_text("import os; os.environ['BROKERS']")
+    assert "did you mean 'ottla_env'" in run_pytest("", ini="[pytest]\nottla_envs = BROKERS")
+
+
 @pytest.mark.parametrize(
     ("line", "message"),
     [

@@ -150,7 +150,9 @@ def test_a_slow_member_has_its_positions(broker, join, no_marks, client):
     ("reset", "committed"),
     [("latest", None), ("latest", 0), ("latest", 99), ("earliest", None), ("earliest", 0), ("none", 0)],
 )
-def test_members_have_positions_after_each_rebalance(broker, join, no_marks, client, reset, committed):
+def test_members_have_positions_after_each_rebalance(broker, join, request, client, reset, committed):
+    if client != "kafka-python":  # it keeps positions through a rebalance, and no request shows that
+        request.getfixturevalue("no_marks")
     if committed is not None:
         commit(broker, committed)
     broker.faults.delay("OffsetFetch", 0.2)

@@ -215,7 +215,7 @@ class EmbeddedBroker:
         return Snapshot(paths, seconds, self._options.brokers, skews_ms)
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace all state with a snapshot and remove all faults. Create new clients afterwards.
+        """Replace all state with a snapshot and remove all faults. Create new consumers afterwards.
 
         Args:
             snapshot: A snapshot of this or another broker.
@@ -231,7 +231,7 @@ class EmbeddedBroker:
         self._service.restore(files, snapshot.advanced_seconds, snapshot.skews_ms)
 
     def reset(self) -> None:
-        """Delete all state, remove all faults and return to the real time. Create new clients afterwards.
+        """Delete all state, remove all faults and return to the real time. Create new consumers afterwards.
 
         Raises:
             RuntimeError: The broker uses a directory given in its settings, which is never deleted.

@@ -58,6 +58,7 @@ class BrokerHost:
         self.positions = Positions()
         self.addresses: dict[int, str] = {}
         self.directory = ""
+        self._next_producer_id = 0
         self.clock_skew = ClockSkew(read_test_time or self.clock.wall_ms)
         self._serves_test = read_test_time is not None
         self._is_secure = options.password is not None
@@ -110,6 +111,11 @@ class BrokerHost:
         for interceptor in self._interceptors:
             server.admission.attach(interceptor)
         await server.start()
+        if server.broker.image.next_producer_id < self._next_producer_id:
+            # A producer may outlive a reset. If a new one got its id, records would be dropped as duplicates.
+            await run_steps(
+                server.broker.time_slices, server.broker.metadata.raise_producer_ids(self._next_producer_id)
+            )
         self.clock_skew.reapply(server.broker)
         disk.full = self.disk_faults
         ports = {listener.name: listener.port for listener in server.listeners[: len(config.listeners)]}
@@ -135,6 +141,7 @@ class BrokerHost:
             logging.root.removeHandler(self.warning_log)
             with closing(run.disk), closing(run.thread):
                 run.thread.run(run.server.shut_down(crash=crash))
+            self._next_producer_id = max(self._next_producer_id, run.server.broker.image.next_producer_id)
             for listener in run.server.listeners:
                 family = socket.AF_INET6 if ":" in listener.host else socket.AF_INET
                 placeholder = self._reserved_ports.enter_context(socket.socket(family))

@@ -67,6 +67,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 @pytest.hookimpl(tryfirst=True)  # pytest-django imports the settings in this hook
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     _export_broker(early_config)
+    if _EXPORTED not in early_config.stash:
+        _suggest_ottla_env(early_config)
+
+
+def _suggest_ottla_env(config: pytest.Config) -> None:
+    """If a conftest.py fails to import, pytest shows this output, but never its warning about unknown options."""
+    for name in vars(config).get("_inicfg") or vars(config).get("inicfg") or ():  # pytest 9 has no public list
+        if name != "ottla_env" and re.match(r"(?i)ot+la[_.-]?env", name):
+            sys.stderr.write(f"unknown ini option {name!r}; did you mean 'ottla_env'?\n")
 
 
 def pytest_configure(config: pytest.Config) -> None:
