@@ -18,6 +18,7 @@ from ottla.testing import embedded
 QUICK = {"retry.backoff.ms": 5, "log_level": 0}
 PARTITIONS = 2
 TIMEOUT = 30
+HEARTBEAT = "ConsumerGroupHeartbeat"
 
 
 @contextmanager
@@ -151,7 +152,8 @@ def test_a_slow_member_has_its_positions(broker, join, no_marks, client):
     [("latest", None), ("latest", 0), ("latest", 99), ("earliest", None), ("earliest", 0), ("none", 0)],
 )
 def test_members_have_positions_after_each_rebalance(broker, join, request, client, reset, committed):
-    if client != "kafka-python":  # it keeps positions through a rebalance, and no request shows that
+    # No request shows that kafka-python keeps its positions, or that librdkafka reuses the log start of a fetch.
+    if client != "kafka-python" and (client, reset, committed) != ("confluent-classic", "earliest", None):
         request.getfixturevalue("no_marks")
     if committed is not None:
         commit(broker, committed)
@@ -196,6 +198,20 @@ def test_a_member_that_polls_only_afterwards_gets_the_record(broker, new_consume
     assert consumer.get_watermark_offsets(partition, 30) == (0, 1)
     assert consumer.poll(30).value() == b"new"
     assert consumer.get_watermark_offsets(partition, 30) == (0, 1)
+
+
+def test_a_topic_that_the_group_has_not_noticed_is_covered(broker, new_consumer, monkeypatch):
+    monkeypatch.setattr(embedded, "POSITION_SECONDS", 0)
+    consumer = new_consumer({"auto.offset.reset": "latest", "group.protocol": "consumer"})
+    consumer.subscribe(["t", "late"])
+    while not any("late" in (one.fields["subscribed_topic_names"] or ()) for one in broker.requests(HEARTBEAT)):
+        consumer.poll(0.01)
+    broker.create_topic("late")
+    wait(broker, 1)
+    broker.produce("late", "new")
+    while (message := consumer.poll(TIMEOUT)).error():
+        pass
+    assert message.value() == b"new"
 
 
 def test_a_member_that_seeks_later_sees_the_true_end(broker, new_consumer, monkeypatch):

@@ -12,6 +12,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from ottla.broker.broker import Broker
+from ottla.broker.groups.assignors import TopicIdPartition
 from ottla.broker.groups.classic.group import ClassicGroup
 from ottla.broker.groups.consumer.classic_codec import decode_assignment, decode_subscription, owned_partitions
 from ottla.broker.groups.consumer.group import ConsumerGroup
@@ -196,7 +197,8 @@ def _committed(broker: Broker, group_id: str, partition: TopicPartition) -> _Com
 
 def _tenures(broker: Broker, group: Group | None) -> dict[TopicPartition, _MemberTenure]:
     """Return the owners of the existing partitions."""
-    topics, by_id = GroupTopics(broker.image), {}
+    topics = GroupTopics(broker.image)
+    by_id: dict[TopicIdPartition, _Tenure] = {}
     if isinstance(group, ConsumerGroup):
         for member in group.members.values():
             by_id |= {
