@@ -35,7 +35,13 @@ def confluent(broker, group, reset, **settings):
 def kafka_python(broker, group, reset):
     config = {"group_id": group, "auto_offset_reset": reset, "fetch_max_wait_ms": 50, "heartbeat_interval_ms": 50}
     with closing(kafka.KafkaConsumer("t", **config, **broker.client_config("kafka-python"))) as consumer:
-        yield lambda: [one.value for records in consumer.poll(50).values() for one in records]
+
+        def poll():
+            consumer._coordinator.poll()  # without a timeout: it loses a join that completes between two polls
+            return [one.value for records in consumer.poll(300).values() for one in records]
+
+        consumer.partitions_for_topic("t")  # otherwise its first assignment may be empty
+        yield poll
 
 
 @contextmanager
