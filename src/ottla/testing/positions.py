@@ -198,7 +198,7 @@ def _committed(broker: Broker, group_id: str, partition: TopicPartition) -> _Com
 def _tenures(broker: Broker, group: Group | None) -> dict[TopicPartition, _MemberTenure]:
     """Return the owners of the existing partitions."""
     topics = GroupTopics(broker.image)
-    by_id: dict[TopicIdPartition, _Tenure] = {}
+    by_id: dict[TopicIdPartition, _MemberTenure] = {}
     if isinstance(group, ConsumerGroup):
         for member in group.members.values():
             by_id |= {
