@@ -100,7 +100,7 @@ test-compiled: $(INSTALLED) ## the same, but fail if that build is not compiled
 test-pure: $(DEPENDENCIES) ## run the unit tests on the source, without building
 	@PYTHONPATH=$(CURDIR)/src $(PYTEST)
 
-test-install: $(INSTALLED) ## install as users do (git URL, sdist, wheel, image, unit) and use each result; needs Python 3.14
+test-install: $(INSTALLED) ## install as users do (git URL, sdist, wheel, image, unit) and use each result; needs Python 3.15
 	@$(PYTEST) --timeout 900 tests/install
 
 $(WINDOWS): tools/windows-python $(DEPENDENCIES)

@@ -208,7 +208,7 @@ def test_the_steps_of_the_image_make_one_that_serves(tmp_path_factory):
     def execute(script):
         return shell(moved(script, build.root), build.root, build.environment)
 
-    execute("python -c 'import asyncpg, obstore, re2'")
+    execute("python -c 'import asyncpg, lz4, obstore, re2'")
     compose = {
         "CLUSTER_ID": "b3R0bGEtdGVzdC1jbHVzdA",
         "KAFKA_NODE_ID": "7",

@@ -82,11 +82,11 @@ def test_pip_installs_the_compiled_build_from_a_git_url(run, tmp_path):
 
 
 def test_uv_installs_the_sdist_on_the_newest_python(run, tmp_path):
-    python = shutil.which("python3.14")
-    assert python, "python3.14 must be on PATH"
+    python = shutil.which("python3.15")
+    assert python, "python3.15 must be on PATH"
     run(f"{UV} build --python {python} --sdist --out-dir dist source && {UV} venv --python {python} venv")
     run(f"OTTLA_OPT_LEVEL=0 {UV} pip install --python venv dist/*.tar.gz")
-    assert_works(run, tmp_path, "compiled build, Python 3.14")
+    assert_works(run, tmp_path, "compiled build, Python 3.15")
 
 
 def test_the_wheel_works_with_the_lowest_allowed_dependencies(run, tmp_path):

@@ -86,6 +86,8 @@ def test_lz4_blocks_are_read_alike_without_the_lz4_package():
         changed[seed % len(block)] ^= 1 << seed % 8
         for variant in (block, block[: 1 + seed % len(block)], changed, lz4.block.compress(data)):
             assert read(_decompress_with_cramjam, variant) == read(lz4.block.decompress, variant), seed
+    large = memoryview(lz4.block.compress(bytes(300_000), store_size=False))
+    assert _decompress_with_cramjam(large, 4 << 20) == bytes(300_000)
 
 
 @pytest.fixture(scope="module")

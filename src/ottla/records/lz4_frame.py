@@ -129,13 +129,21 @@ def _inflate_block(block: memoryview, max_block_bytes: int) -> bytes:
 def _decompress_with_cramjam(block: memoryview, max_block_bytes: int) -> bytes:
     """cramjam tries a block with and without a size prefix, and returns wrong bytes if the wrong reading succeeds.
 
-    So the block gets a prefix. No maximum block size is a valid start of a block: it refers to earlier output.
+    So the block gets a prefix. No maximum block size is a valid start of a block: it refers to earlier output. The
+    smaller sizes are tried first, because cramjam clears that much memory.
     """
-    return bytes(cramjam.lz4.decompress_block(_INT.pack(max_block_bytes) + bytes(block)))
+    size_bytes = _BLOCK_BYTES
+    while True:
+        try:
+            return bytes(cramjam.lz4.decompress_block(b"".join((_INT.pack(size_bytes), block))))
+        except cramjam.DecompressionError:
+            if size_bytes >= max_block_bytes:
+                raise
+            size_bytes *= 4
 
 
 def _load_decompressor() -> tuple[Callable[[memoryview, int], bytes], type[Exception]]:
-    """Return the function and its exception. The lz4 package saves two copies, but has no wheel for Python 3.15."""
+    """Return the function and its exception. The lz4 package saves two copies, but lacks wheels for some platforms."""
     try:
         from lz4.block import LZ4BlockError, decompress
     except ImportError:
