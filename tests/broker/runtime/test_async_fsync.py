@@ -8,6 +8,7 @@ import os
 import resource
 import sys
 from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -108,6 +109,25 @@ def test_the_kernel_syncs_all_files_of_a_turn(files: list[Opened]) -> None:
 
     asyncio.run(run())
     assert not any(file.synced for file in files)
+
+
+def test_a_callback_that_raises_does_not_strand_the_others(files: list[Opened]) -> None:
+    async def run() -> list[str]:
+        loop, reported, ends = asyncio.get_running_loop(), [], Ends()
+        loop.set_exception_handler(lambda _, context: reported.append(type(context["exception"]).__name__))
+        syncs = AsyncFsync(loop)
+        assert syncs.open()
+
+        def fail(number: int, error: BaseException | None) -> None:
+            ends.note(number)(error)
+            raise LookupError
+
+        syncs.begin([(file, partial(fail, number)) for number, file in enumerate(files)])
+        syncs.close()
+        await ends.wait(3)
+        return reported
+
+    assert asyncio.run(run()) == ["LookupError"] * 3
 
 
 def test_a_sync_that_fails_is_told_with_its_number(files: list[Opened]) -> None:

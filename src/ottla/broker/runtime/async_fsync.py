@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
@@ -22,12 +23,13 @@ QUEUE_DEPTH: Final = 256
 """The maximum number of fsyncs in flight."""
 _NEGATIVE: Final = 1 << 63
 """Unsigned results from this value up are negated error numbers."""
+Done = Callable[[BaseException | None], None]
 
 
 class AsyncFsync:
     """The kernel's queue of files to sync. All methods run on the loop."""
 
-    __slots__ = ("_context", "_is_unavailable", "_load", "_loop", "_new_sync", "_running")
+    __slots__ = ("_completed", "_context", "_is_unavailable", "_load", "_loop", "_new_sync", "_running")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, load: Callable[[str, str], Any] = load_extension) -> None:
         """`load` returns the `caio` module with the system calls, or raises `ImportError`."""
@@ -37,6 +39,7 @@ class AsyncFsync:
         self._new_sync: Any = None
         self._is_unavailable = not HAS_KERNEL_AIO
         self._running = 0
+        self._completed: deque[tuple[Done, OSError | None]] = deque()
 
     @property
     def is_open(self) -> bool:
@@ -86,6 +89,8 @@ class AsyncFsync:
             self._process_completions(1, -1)
         self._loop.remove_reader(self._context.fileno)
         self._context = None
+        if self._completed:
+            self._loop.call_soon(self._call_back)
 
     def _drain_completions(self) -> None:
         try:
@@ -94,6 +99,17 @@ class AsyncFsync:
             return
         while self._running and self._process_completions(0, 0):
             pass
+        self._call_back()
+
+    def _call_back(self) -> None:
+        completed = self._completed
+        try:
+            while completed:
+                done, error = completed.popleft()
+                done(error)
+        finally:  # a callback that raises must not strand the others
+            if completed:
+                self._loop.call_soon(self._call_back)
 
     def _process_completions(self, least: int, timeout_seconds: int) -> int:
         """Process at least `least` completions, retrying after signals, and return their number."""
@@ -106,11 +122,11 @@ class AsyncFsync:
             else:
                 return ended
 
-    def _on_completion(self, done: Callable[[BaseException | None], None], result: int) -> None:
-        """Schedule the callback. This runs inside `process_events`, which would swallow its exceptions."""
+    def _on_completion(self, done: Done, result: int) -> None:
+        """Queue the callback. This runs inside `process_events`, which would swallow its exceptions."""
         self._running -= 1
         error = None
         if result >= _NEGATIVE:
             number = 2 * _NEGATIVE - result
             error = OSError(number, os.strerror(number))
-        self._loop.call_soon(done, error)
+        self._completed.append((done, error))
