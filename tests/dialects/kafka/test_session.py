@@ -414,6 +414,22 @@ def test_what_came_before_a_request_that_ends_the_connection_is_answered(tmp_pat
     assert bench.broker.partition(TOPIC, 0).offsets().log_end_offset == 1
 
 
+def test_the_responses_of_one_sync_share_a_write(tmp_path: Path) -> None:
+    disk = ManualOffload()
+    harness = HandlerHarness(tmp_path, disk)
+    harness.controller.create_topics([TopicSpec(TOPIC, 1, 1)])
+    disk.run_all()
+    conversation, writes = Conversation(harness), []
+    conversation.channel.write = lambda data: writes.append([data])
+    conversation.channel.write_parts = writes.append
+    for _ in range(3):
+        conversation.send(conversation.frame(ApiKey.PRODUCE, 9, produce()))
+
+    disk.run_all()
+
+    assert [len(parts) for parts in writes] == [3]
+
+
 def test_what_was_read_before_a_request_that_ends_the_connection_is_not_held(tmp_path: Path) -> None:
     """The disk may take its time, and files that were read from stay open until they were sent from."""
     disk = ManualOffload()

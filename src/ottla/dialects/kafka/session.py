@@ -93,6 +93,7 @@ class KafkaSession:
         "_is_closed",
         "_is_exclusive",
         "_is_finishing",
+        "_is_gathering",
         "_is_waiting",
         "_is_yielding",
         "_mute",
@@ -135,6 +136,7 @@ class KafkaSession:
         self._is_exclusive = False  # the request in progress is not pipelined
         self._is_authenticating = False  # the authenticator is working on a frame
         self._is_advancing = False
+        self._is_gathering = False  # responses wait for the end of this event-loop iteration
         self._is_finishing = False
         self._is_closed = False
         self._admission.on_connect(context)
@@ -561,7 +563,17 @@ class KafkaSession:
         except Exception as error:
             self._close_because(error)
             return
-        if not self._is_advancing:
+        if self._is_advancing or self._is_gathering:
+            return
+        if self._out and self._slots:  # the same sync may complete more, and each write wakes the client
+            self._is_gathering = True
+            self._context.broker.offload.call_soon(self._continue)
+        else:
+            self._continue()
+
+    def _continue(self) -> None:
+        self._is_gathering = False
+        if not self._is_closed:
             self._flush()
             self._advance()
             self._maybe_close()
