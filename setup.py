@@ -42,6 +42,7 @@ COMPILED: Final = (
     "storage/flush/flusher.py",
     "storage/fs/file_cache.py",
     "storage/fs/files.py",
+    "storage/journal/gathering.py",
     "storage/journal/layout.py",
     "storage/journal/writer.py",
     "storage/loader.py",

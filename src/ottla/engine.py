@@ -509,3 +509,6 @@ class Offload(Protocol):
 
     def call_soon(self, callback: Callable[[], None]) -> None:
         """Run `callback` on the loop after the current callbacks."""
+
+    def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
+        """Run `callback` on the loop after a short delay, which does not depend on the broker's clock."""

@@ -155,7 +155,7 @@ def preallocate(descriptor: int, size_bytes: int) -> None:
             raise
 
 
-def write_at(descriptor: int, data: bytes, position: int) -> None:
+def write_at(descriptor: int, data: bytes | bytearray, position: int) -> None:
     """Write all of `data` at `position` of a file that is open for appending. Raises `OSError`."""
     fcntl.fcntl(descriptor, fcntl.F_SETFL, 0)  # with O_APPEND, Linux ignores the position
     try:

@@ -133,6 +133,9 @@ class SimulatedThreads:
     def call_soon(self, callback):
         self._loop.call_soon(callback)
 
+    def call_later(self, seconds, callback):
+        self._loop.call_later(seconds, callback)
+
     def close(self):
         """Unfinished jobs end with their process."""
 

@@ -22,7 +22,7 @@ THRESHOLDS = {
     "storage.jafka.segment.READ_BYTES": (64,),
     "storage.jafka.topic_log.ENTRY_EVERY_BYTES": (30,),
     "storage.jafka.topic_log.READ_BYTES": (100,),
-    "storage.journal.writer.LONE_COMMITS": (1, 2),
+    "storage.journal.writer.MAX_COPIED_BYTES": (0, 200),
     "storage.journal.writer.MAX_ENTRY_BYTES": (85, 150),
     "storage.kraft.recovery_point._MAX_ENTRIES": (3,),
     "storage.kraft.segments._READ_BYTES": (200,),

@@ -59,6 +59,9 @@ class ManualOffload:
     def call_soon(self, callback: Callable[[], None]) -> None:
         self.callbacks.append(callback)
 
+    def call_later(self, _seconds: float, callback: Callable[[], None]) -> None:
+        self.submit(lambda: None, lambda _: callback())
+
     def run_loop(self) -> None:
         while self.callbacks:
             self.callbacks.popleft()()

@@ -157,7 +157,7 @@ class MemoryFile:
         for part in parts:
             self.append(part)
 
-    def pwrite(self, data: bytes, position: int) -> None:
+    def pwrite(self, data: bytes | bytearray, position: int) -> None:
         self._inode.overwrite(data, position)
         self._inode.modified_ms = self._clock.wall_ms()
 

@@ -26,7 +26,7 @@ PLANTED = {
     # The journal
     "frame_is_not_synced": Planted(WRITER, "self._context.offload.sync([(file.frames, done)])", "done(None)"),
     "frame_acknowledges_later_appends": Planted(
-        WRITER, "mark_durable(link.journaled_offset)", "mark_durable(link.log.log_end_offset)"
+        WRITER, "mark_durable(end_offset)", "mark_durable(link.log.log_end_offset)"
     ),
     "earlier_flush_ends_checkpoint": Planted(
         WRITER, "if offset is not None and link.is_synced_to(offset):", "if offset is not None:", 14

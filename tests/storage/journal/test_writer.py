@@ -4,7 +4,8 @@ import pytest
 
 from ottla.model import TopicId, TopicPartition
 from ottla.storage.flush.flusher import MAX_CONCURRENT_FLUSHES
-from ottla.storage.journal.writer import LONE_COMMITS, MAX_ENTRY_BYTES
+from ottla.storage.journal import writer
+from ottla.storage.journal.writer import MAX_ENTRY_BYTES
 from ottla.testing.clock import ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.journal.harness import JOURNAL, JOURNAL_BYTES, PARTITIONS, A, B, Storage, journaling, segment
@@ -47,13 +48,38 @@ def test_a_large_append_is_written_once():
     storage.check_durable()
 
 
-def test_an_append_is_written_twice_only_if_other_logs_may_share_its_sync():
+@pytest.mark.parametrize(("limit", "reads"), [(1 << 20, []), (200, [segment(A)]), (0, [segment(A), segment(B)])])
+def test_appends_are_read_back_only_beyond_the_limit_on_copies(monkeypatch, limit, reads):
+    monkeypatch.setattr(writer, "MAX_COPIED_BYTES", limit)
     storage = journaling()
-    for _ in range(LONE_COMMITS):
-        storage.append(A)
-    storage.advance(60)
-    assert storage.append(A) == [segment(A)]
-    assert storage.append(B, A) == [JOURNAL]
+    assert storage.append(B, A, A) == [JOURNAL]
+    assert sorted(storage.files.paths("pread")) == reads
+    storage.check_durable()
+
+
+def test_an_entry_includes_the_appends_of_a_flush_that_has_not_ended():
+    storage = journaling()
+    storage.failing.add(("pwrite", JOURNAL))
+    storage.begin(A, b"flushed")
+    storage.offload.run_loop()
+    storage.failing.clear()
+    storage.offload.run_all()
+    storage.begin(A, b"awaits its flush")
+    storage.offload.run_loop()
+    storage.offload.work.clear()  # that flush never ends
+    storage.manager.loader.journals.maintain()
+    assert storage.append(A, value=b"journaled") == [JOURNAL]
+    storage.check_durable()
+
+
+def test_the_next_frame_is_written_before_the_last_is_acknowledged():
+    storage = journaling()
+    pending_syncs = []
+    storage.begin(A).on_done(lambda: pending_syncs.append(len(storage.offload.work)))
+    storage.offload.run_loop()
+    second = storage.begin(B)
+    storage.offload.run_work()
+    assert (pending_syncs, second.is_durable) == ([1], False)
 
 
 def test_the_file_is_reused_without_growing():

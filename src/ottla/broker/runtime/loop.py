@@ -60,6 +60,9 @@ class LoopOffload:
         """Run `callback` on the loop after the current callbacks."""
         self._loop.call_soon(callback)
 
+    def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
+        self._loop.call_later(seconds, callback)
+
     def close(self) -> None:
         """Wait for submitted work; its callbacks still run on the loop."""
         self._is_closed = True

@@ -64,7 +64,7 @@ class File(Protocol):
     def append_all(self, parts: Sequence[memoryview | bytearray]) -> None:
         """Append several buffers with one vectored write. Raises `OSError`, possibly after a partial write."""
 
-    def pwrite(self, data: bytes, position: int) -> None:
+    def pwrite(self, data: bytes | bytearray, position: int) -> None:
         """Write `data` at `position`, which is at most the size. Raises `OSError`, possibly after a partial write."""
 
     def pread(self, size_bytes: int, position: int) -> bytes:
@@ -194,7 +194,7 @@ class LocalFile:
             written = os.write(self.descriptor, rest)  # not within the slice: mypyc 2.4.1 would call it twice
             rest = rest[written:]
 
-    def pwrite(self, data: bytes, position: int) -> None:
+    def pwrite(self, data: bytes | bytearray, position: int) -> None:
         write_at(self.descriptor, data, position)
 
     def pread(self, size_bytes: int, position: int) -> bytes:
@@ -249,7 +249,7 @@ class _HardLinkedFile(LocalFile):
         self._unshare()
         super().append_all(parts)
 
-    def pwrite(self, data: bytes, position: int) -> None:
+    def pwrite(self, data: bytes | bytearray, position: int) -> None:
         self._unshare()
         super().pwrite(data, position)
 

@@ -169,7 +169,7 @@ class OverlayFile:
         for part in parts:
             self.append(part)
 
-    def pwrite(self, data: bytes, position: int) -> None:
+    def pwrite(self, data: bytes | bytearray, position: int) -> None:
         entry = self._entry
         if entry.below is None:
             entry.data[position : position + len(data)] = data

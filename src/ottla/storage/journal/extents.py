@@ -66,7 +66,7 @@ def encode_journal(journal_id: bytes, quorum_epoch: int, segments: Iterable[Jour
     for segment in segments:
         key = encode_key(segment.partition, segment.topic_id)
         for extent in segment.extents:
-            frame.add(key, segment.base_offset, extent.position, extent.end_offset, bytes(extent.data))
+            frame.add(key, segment.base_offset, extent.position, extent.end_offset, [bytes(extent.data)])
     return encode_header(Header(journal_id, quorum_epoch, 0)) + frame.build(journal_id, 0)
 
 

@@ -30,7 +30,8 @@ _MAGIC: Final = b"OTTLAJNL"
 _CRC: Final = struct.Struct(">I")
 _HEADER: Final = struct.Struct(">8sH16siq")
 _FRAME: Final = struct.Struct(">16sIqI")
-_CHECKED: Final = struct.Struct(">qI")
+_CRC_AT: Final = 16
+_CHECKED_AT: Final = 20
 _ENTRY: Final = struct.Struct(">qqqHI")
 _KEY: Final = struct.Struct(">16si")
 _FRAME_BYTES: Final[int] = _FRAME.size
@@ -99,24 +100,30 @@ def decode_key(key: bytes) -> tuple[TopicPartition, TopicId]:
 class FrameBuilder:
     """Collects the entries of one frame of at most `max_bytes`, a multiple of the block size."""
 
-    __slots__ = ("_free_bytes", "_parts")
+    __slots__ = ("_entry_bytes", "_max_bytes", "_parts")
 
     def __init__(self, max_bytes: int) -> None:
-        self._free_bytes = max_bytes - _FRAME_BYTES
+        self._max_bytes = max_bytes
+        self._entry_bytes = 0
         self._parts: list[bytes] = []
 
     def fits(self, key: bytes, size_bytes: int) -> bool:
-        return _ENTRY_BYTES + len(key) + size_bytes <= self._free_bytes
+        return _FRAME_BYTES + self._entry_bytes + _ENTRY_BYTES + len(key) + size_bytes <= self._max_bytes
 
-    def add(self, key: bytes, base_offset: int, position: int, end_offset: int, data: bytes) -> None:
-        self._parts.append(_ENTRY.pack(base_offset, position, end_offset, len(key), len(data)) + key)
-        self._parts.append(data)
-        self._free_bytes -= _ENTRY_BYTES + len(key) + len(data)
+    def add(self, key: bytes, base_offset: int, position: int, end_offset: int, data: list[bytes]) -> None:
+        size_bytes = 0
+        for part in data:
+            size_bytes += len(part)
+        self._parts.append(_ENTRY.pack(base_offset, position, end_offset, len(key), size_bytes) + key)
+        self._parts += data
+        self._entry_bytes += _ENTRY_BYTES + len(key) + size_bytes
 
-    def build(self, journal_id: bytes, generation: int) -> bytes:
-        size_bytes = sum(len(part) for part in self._parts)
-        head = _FRAME.pack(journal_id, _checksum(generation, size_bytes, self._parts), generation, size_bytes)
-        return b"".join([head, *self._parts, bytes(self._free_bytes % BLOCK_BYTES)])
+    def build(self, journal_id: bytes, generation: int) -> bytearray:
+        end = _FRAME_BYTES + self._entry_bytes
+        head = _FRAME.pack(journal_id, 0, generation, self._entry_bytes)
+        frame = bytearray().join([head, *self._parts, bytes(-end % BLOCK_BYTES)])
+        _CRC.pack_into(frame, _CRC_AT, crc32c(memoryview(frame)[_CHECKED_AT:end]))
+        return frame
 
 
 def read_frames(file: File, header: Header) -> list[Frame]:
@@ -124,11 +131,12 @@ def read_frames(file: File, header: Header) -> list[Frame]:
     frames: list[Frame] = []
     position, file_bytes = HEADER_BYTES, file.size()
     while position + _FRAME_BYTES <= file_bytes:
-        journal_id, crc, generation, size_bytes = _FRAME.unpack(file.pread(_FRAME_BYTES, position))
+        head = file.pread(_FRAME_BYTES, position)
+        journal_id, crc, generation, size_bytes = _FRAME.unpack(head)
         end = position + BLOCK_BYTES
         if journal_id == header.journal_id and generation >= header.first_live and size_bytes < file_bytes:
             entries = file.pread(size_bytes, position + _FRAME_BYTES)
-            if crc == _checksum(generation, size_bytes, [entries]):
+            if crc == crc32c(entries, crc32c(head[_CHECKED_AT:])):
                 end = position + _FRAME_BYTES + size_bytes
                 end += -end % BLOCK_BYTES
                 frames.append(Frame(generation, position, end, entries))
@@ -137,7 +145,7 @@ def read_frames(file: File, header: Header) -> list[Frame]:
 
 
 def decode_entries(entries: bytes) -> Iterator[tuple[bytes, int, int, int, bytes]]:
-    """Yield the arguments of each `FrameBuilder.add`."""
+    """Yield the key, base offset, position, end offset and data of each entry."""
     at = 0
     while at < len(entries):
         fields: tuple[int, int, int, int, int] = _ENTRY.unpack_from(entries, at)
@@ -145,10 +153,3 @@ def decode_entries(entries: bytes) -> Iterator[tuple[bytes, int, int, int, bytes
         data_at = at + _ENTRY_BYTES + key_bytes
         at = data_at + size_bytes
         yield entries[data_at - key_bytes : data_at], base_offset, position, end_offset, entries[data_at:at]
-
-
-def _checksum(generation: int, size_bytes: int, parts: list[bytes]) -> int:
-    crc = crc32c(_CHECKED.pack(generation, size_bytes))
-    for part in parts:
-        crc = crc32c(part, crc)
-    return crc

@@ -18,6 +18,7 @@ from ottla.model import TopicId
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.fs.files import may_exist
 from ottla.storage.journal.file import JournalFile, affordable_bytes, partition_paths, remove_journal, sync_deleted
+from ottla.storage.journal.gathering import MAX_WAIT_SECONDS, Gathering
 from ottla.storage.journal.layout import FILE_NAME, FrameBuilder, encode_key, half_of
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.journal_link import JournalLink
@@ -27,10 +28,10 @@ from ottla.storage.logdir.directory import LogDirectory
 
 _log = logging.getLogger(__name__)
 
-MAX_ENTRY_BYTES = 64 * 1024  # not `Final`: the simulation lowers it
-"""Writing more than this twice costs more than syncing the segment."""
-LONE_COMMITS = 64  # not `Final`: the simulation lowers it
-"""After this many commits in a row, a log is flushed: it shares no sync, so a second write would only cost CPU."""
+MAX_ENTRY_BYTES = 128 * 1024  # not `Final`: the simulation lowers it
+"""Writing more than this twice costs more than syncing the segment. Five batches of the default size fit."""
+MAX_COPIED_BYTES = 4 * 1024 * 1024  # not `Final`: the simulation lowers it
+"""Limits the memory that appends take until their frame is written. Beyond it, they are read back from the segment."""
 BYTES_PER_FLUSH: Final = 256 * 1024
 """Filling this much of a new journal costs about one flush. It is created once flushes have cost as much as it will."""
 
@@ -42,6 +43,8 @@ class JournaledLog(JournalLink):
         "_flushing",
         "_flushing_position",
         "_journal",
+        "copied_bytes",
+        "copies",
         "is_discarded",
         "is_queued",
         "journaled_offset",
@@ -64,6 +67,9 @@ class JournaledLog(JournalLink):
         self.journaled_offset = 0
         self.synced_offset = 0
         self.is_queued = False
+        self.copies: list[bytes] = []
+        """The latest appends, while the log is queued."""
+        self.copied_bytes = 0
         self.is_discarded = False
         self._journal = journal
         self._flushing: Segment | None = None
@@ -81,9 +87,12 @@ class JournaledLog(JournalLink):
     def is_synced_to(self, offset: int) -> bool:
         return self.synced_offset >= offset or self.is_discarded
 
-    def commit(self) -> None:
-        if not self.is_queued:
-            self._journal.commit(self)
+    def commit(self, batches: list[memoryview | bytearray]) -> None:
+        self._journal.commit(self, batches)
+
+    def drop_copies(self) -> None:
+        self.copies = []
+        self.copied_bytes = 0
 
     def begin_flush(self) -> None:
         self._flushing = self.log.active
@@ -109,6 +118,10 @@ class JournaledLog(JournalLink):
         generations = self._journal.generations
         if generations and self in generations[-1].segments:
             self._journal.checkpoint()
+
+
+Written = deque[tuple[JournaledLog, int]]
+"""The logs that have an entry in a frame, each with the offset where that ends."""
 
 
 class Generation:
@@ -146,9 +159,6 @@ class Journal:
         self.observer: Callable[[float], None] | None = None
         self.generations: list[Generation] = []
         """The live generations: the current one, preceded by the one that is being checkpointed."""
-        self._commits_in_a_row = 0
-        """How many of the latest commits came from one log."""
-        self._last_key = b""
         self._directory = directory
         self._path = f"{directory.path}/{FILE_NAME}"
         self._max_bytes = max_bytes
@@ -158,9 +168,12 @@ class Journal:
         self._file: JournalFile | None = None
         self._avoidable_flushes = 0
         self._queue: list[JournaledLog] = []
+        self._copied_bytes = 0
+        self._gathering = Gathering()
         self._unsynced: dict[JournaledLog, int] = {}
         """The logs that the checkpoint waits for, with the offset that their flush must reach."""
         self._is_writing = False
+        """True while a frame is scheduled, waits for more appends or is being synced."""
         self._is_busy = False
         """True while a thread creates the file or releases a generation."""
         self._is_suspended = False
@@ -169,11 +182,18 @@ class Journal:
 
     # ---- commits
 
-    def commit(self, link: JournaledLog) -> None:
+    def commit(self, link: JournaledLog, batches: list[memoryview | bytearray]) -> None:
         """Make a log's appends durable, together with the others of this event-loop iteration."""
-        self._commits_in_a_row = self._commits_in_a_row + 1 if link.key is self._last_key else 1
-        self._last_key = link.key
-        if self._commits_in_a_row > LONE_COMMITS or not link.is_eligible or self._is_suspended:
+        if not (link.is_queued or self._enqueue(link)):
+            return
+        for batch in batches:
+            self._copy(link, batch)
+            if self._gathering.note_append():
+                self._context.offload.call_soon(self._write_frame)
+
+    def _enqueue(self, link: JournaledLog) -> bool:
+        """Queue a log for the next frame, or else flush it and return False."""
+        if not link.is_eligible or self._is_suspended:
             self._context.schedule_flush(link.log)
         elif self._file is None:
             self._context.schedule_flush(link.log)
@@ -185,11 +205,21 @@ class Journal:
                 self._is_writing = True
                 self._background.begin()
                 self._context.offload.call_soon(self._write_frame)
+        return link.is_queued
+
+    def _copy(self, link: JournaledLog, batch: memoryview | bytearray) -> None:
+        self._copied_bytes += len(batch)
+        if self._copied_bytes <= MAX_COPIED_BYTES:
+            link.copies.append(bytes(batch))
+            link.copied_bytes += len(batch)
+        else:
+            link.drop_copies()
 
     def _write_frame(self) -> None:
         file, generation = self._file, self.generations[-1]
         assert file is not None
         frame = FrameBuilder(0 if generation.is_closed else generation.end - generation.position)
+        self._gathering.note_frame()
         written = self._take_entries(generation, frame)
         if not written:
             self._end_frame()
@@ -204,19 +234,20 @@ class Journal:
         generation.position += len(data)
         self._context.offload.sync([(file.frames, done)])
 
-    def _take_entries(self, generation: Generation, frame: FrameBuilder) -> deque[JournaledLog]:
+    def _take_entries(self, generation: Generation, frame: FrameBuilder) -> Written:
         """Add an entry for each queued log, or else flush it. Returns the logs that got one."""
         queue, self._queue = self._queue, []
-        written: deque[JournaledLog] = deque()
+        self._copied_bytes = 0
+        written: Written = deque()
         for link in queue:
             link.is_queued = False
             log = link.log
-            if log.failure is not None or log.high_watermark == log.log_end_offset:
-                continue
-            if link.is_eligible and not self._is_suspended and self._add_entry(generation, frame, link):
-                written.append(link)
-            else:
-                self._context.schedule_flush(log)
+            if log.failure is None and log.high_watermark < log.log_end_offset:
+                if link.is_eligible and not self._is_suspended and self._add_entry(generation, frame, link):
+                    written.append((link, link.journaled_offset))
+                else:
+                    self._context.schedule_flush(log)
+            link.drop_copies()
         return written
 
     def _add_entry(self, generation: Generation, frame: FrameBuilder, link: JournaledLog) -> bool:
@@ -225,45 +256,61 @@ class Journal:
         if not frame.fits(link.key, size_bytes):
             self._is_checkpoint_requested = True
             return False
-        try:
-            data = active.file.get().pread(size_bytes, link.position)
-        except OSError:  # the flush retries or reports it
-            return False
+        parts = link.copies
+        if link.copied_bytes != size_bytes:  # both end with the log, so equal sizes mean equal bytes
+            try:
+                parts = [active.file.get().pread(size_bytes, link.position)]
+            except OSError:  # the flush retries or reports it
+                return False
         link.journaled_offset = link.log.log_end_offset
-        frame.add(link.key, active.base_offset, link.position, link.journaled_offset, data)
+        frame.add(link.key, active.base_offset, link.position, link.journaled_offset, parts)
         link.position = active.size_bytes
         generation.note_entry(link, active.base_offset)
         return True
 
-    def _on_frame_synced(self, written: deque[JournaledLog], started_at: float, error: BaseException | None) -> None:
+    def _on_frame_synced(self, written: Written, started_at: float, error: BaseException | None) -> None:
         if self.observer is not None:
             self.observer(time.perf_counter() - started_at)
-        if error is None:
-            self._acknowledge(written)
+        if error is not None:
+            self._fail_frame(written, error)
             return
+        self._background.begin()  # until the acknowledgements are done
+        is_one_log = len(written) == 1 and len(self._queue) == int(written[0][0].is_queued)
+        if self._gathering.begin_wait(is_one_log):
+            self._begin_checkpoint()
+            self._context.offload.call_later(MAX_WAIT_SECONDS, partial(self._end_wait, self._gathering.waits))
+        else:
+            self._end_frame()  # first, so that the disk works while the responses are sent
+        self._acknowledge(written)
+
+    def _fail_frame(self, written: Written, error: BaseException) -> None:
         self._suspend(error)
         self.generations[-1].is_closed = self._is_checkpoint_requested = True  # no frame may follow a torn one
-        for link in written:
+        for link, _ in written:
             link.segment = None
             self._context.schedule_flush(link.log)
         self._end_frame()
 
-    def _acknowledge(self, written: deque[JournaledLog]) -> None:
+    def _end_wait(self, wait: int) -> None:
+        if self._gathering.give_up(wait):
+            self._write_frame()
+
+    def _acknowledge(self, written: Written) -> None:
         try:
             while written:
-                link = written.popleft()
+                link, end_offset = written.popleft()
                 if link.log.failure is None:
-                    link.log.mark_durable(link.journaled_offset)
+                    link.log.mark_durable(end_offset)
         finally:  # a callback that raises must not strand the other logs
             if written:
                 self._context.offload.call_soon(partial(self._acknowledge, written))
             else:
-                self._end_frame()
+                self._background.end()
 
     def _end_frame(self) -> None:
         self._begin_checkpoint()
         if self._queue:
-            self._context.offload.call_soon(self._write_frame)
+            self._write_frame()
         else:
             self._is_writing = False
             self._background.end()

@@ -11,8 +11,8 @@ class JournalLink(ABC):
     __slots__ = ()
 
     @abstractmethod
-    def commit(self) -> None:
-        """Make everything appended so far durable, through the journal or a flush."""
+    def commit(self, batches: list[memoryview | bytearray]) -> None:
+        """Make everything appended so far durable, through the journal or a flush. Every append passes its batches."""
 
     @abstractmethod
     def begin_flush(self) -> None:

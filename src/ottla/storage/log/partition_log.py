@@ -232,7 +232,7 @@ class PartitionLog:
         if produced is not None:
             produced.apply(self.producers, active)
         ticket = self._new_ticket(base_offset, last_offset, log_append_time_ms)
-        self._publish()
+        self._publish([batch])
         return ticket
 
     def append_together(self, batches: Sequence[ValidatedBatch], leader_epoch: int) -> Sequence[Ticket]:
@@ -269,7 +269,7 @@ class PartitionLog:
                 self.producers.update(entry)
             tickets.append(self._new_ticket(entry.base_offset, entry.last_offset, int(batches[at].log_append_time_ms)))
         self.log_end_offset = metadata[-1].last_offset + 1
-        self._publish()
+        self._publish(written)
         return tickets
 
     def _appendable_prefix(self, batches: Sequence[ValidatedBatch]) -> list[BatchMetadata]:
@@ -322,13 +322,13 @@ class PartitionLog:
             self._guard.hold(ticket)
         return ticket
 
-    def _publish(self) -> None:
+    def _publish(self, batches: list[memoryview | bytearray]) -> None:
         """Make the appended batches readable: after a flush under `fsync`, at once under `os`."""
         context = self._context
         if self._guard.is_append_failing:
             self._guard.note_append()
         if self.journal is not None:
-            self.journal.commit()
+            self.journal.commit(batches)
         elif self._syncs_appends or self._flush_messages <= self.log_end_offset - self.flushed_offset:
             context.schedule_flush(self)
         if not self._syncs_appends:

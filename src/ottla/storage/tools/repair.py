@@ -55,6 +55,9 @@ class InlineOffload:
     def call_soon(self, callback: Callable[[], None]) -> None:
         callback()
 
+    def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
+        callback()
+
 
 def repair_partition(
     filesystem: FileSystem,

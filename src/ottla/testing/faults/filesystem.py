@@ -116,7 +116,7 @@ class FaultyFile:
         for part in parts:
             self.append(part)
 
-    def pwrite(self, data: bytes, position: int) -> None:
+    def pwrite(self, data: bytes | bytearray, position: int) -> None:
         try:
             is_last = self._faults.meet("pwrite", self._path, position)
         except OSError:
