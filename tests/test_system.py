@@ -58,6 +58,30 @@ def test_only_an_unsupported_full_sync_falls_back(full_sync):
     os.fsync.assert_called_once_with(7)
 
 
+@pytest.mark.parametrize(
+    ("limits", "raised"),
+    [((256, 4096), (4096, 4096)), ((4096, 4096), None), ((1024, resource.RLIM_INFINITY), (1 << 20, -1))],
+)
+def test_the_limit_of_open_files_is_raised_as_far_as_it_may(
+    limits: tuple[int, int], raised: tuple[int, int] | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked: list[tuple[int, int]] = []
+    monkeypatch.setattr(resource, "getrlimit", lambda _: limits)
+    monkeypatch.setattr(resource, "setrlimit", lambda _, wanted: asked.append(wanted))
+    limit = system.raise_descriptor_limit()
+    assert limit == (raised or limits)[0]
+    assert asked == ([] if raised is None else [raised])
+
+
+def test_a_limit_of_open_files_that_cannot_be_raised_stays(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(_: int, wanted: tuple[int, int]) -> None:
+        raise ValueError("not allowed to raise maximum limit")
+
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (256, 4096))
+    monkeypatch.setattr(resource, "setrlimit", refuse)
+    assert system.raise_descriptor_limit() == 256
+
+
 def test_the_descriptor_limit_falls_back_to_open_max(monkeypatch):
     monkeypatch.setattr(resource, "getrlimit", lambda _: (256, resource.RLIM_INFINITY))
     monkeypatch.setattr(resource, "setrlimit", Mock(side_effect=[ValueError, None]))

@@ -1,7 +1,6 @@
 """A pytest plugin that selects the tests for Windows. tests/conftest.py loads it there."""
 
 import ctypes
-from fnmatch import fnmatchcase
 
 import pytest
 
@@ -10,14 +9,36 @@ from ottla.testing.memory import MemoryFileSystem
 IS_WINE = hasattr(ctypes.WinDLL("ntdll"), "wine_get_version")
 
 PATHS = """
+    tests/storage/cleanup/test_cleaner.py
+    tests/storage/cleanup/test_retention.py
+    tests/storage/fs
+    tests/storage/log/test_partition_log.py
+    tests/storage/log/test_recovery.py
+    tests/storage/partitions/test_moves.py
+    tests/storage/tools
+    tests/test_commitlog.py
+    tests/schemas/protobuf/test_compiler.py
+    tests/cli/commands/test_commands.py
+    tests/cli/commands/test_input.py
+    tests/cli/commands/test_storage.py
     tests/windows
-    tests/testing/test_clients.py
     tests/testing/test_embedded.py
+    tests/testing/test_clients.py
 """
 """What `pytest` runs without arguments."""
 
-LEFT_OUT = {}
-"""Patterns of test ids, by the reason why they cannot run."""
+LEFT_OUT = {
+    "it uses descriptors as on Linux": [
+        "test_leased_bytes_outlive_the_log",
+        "test_pieces_are_written_whole",
+        "test_nothing_leaks",
+    ],
+    "it sends POSIX signals; see test_processes.py": ["test_an_interrupt_says_where_it_was"],
+}
+"""Parts of test ids, by the reason why they cannot run."""
+
+if IS_WINE:
+    LEFT_OUT["Wine keeps the name of a deleted file while it is open"] = ["test_a_log_that_lost_durable_records"]
 
 
 def pytest_configure(config):
@@ -34,7 +55,7 @@ def real_files_only(monkeypatch):
 
 
 def pytest_collection_modifyitems(items):
-    for reason, patterns in LEFT_OUT.items():
+    for reason, parts in LEFT_OUT.items():
         for item in items:
-            if any(fnmatchcase(item.nodeid, f"*{pattern}*") for pattern in patterns):
+            if any(part in item.nodeid for part in parts):
                 item.add_marker(pytest.mark.skip(reason=reason))

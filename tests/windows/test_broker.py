@@ -10,7 +10,7 @@ from ottla import client
 from ottla.client.sync import Admin, Producer
 from ottla.errors import InvalidTopicException
 from ottla.testing import EmbeddedBroker
-from ottla.testing.cluster import broker_in_thread
+from ottla.testing.cluster import broker_in_thread, running_broker
 from tests.support.polling import wait_until
 
 AWKWARD_TOPICS = ["CON", "nul.events", "aux.", "COM1.x", "..a", "t" * 249]
@@ -45,6 +45,14 @@ def test_a_topic_with_open_segments_is_deleted_and_created_again(tmp_path):
         wait_until(lambda: not list(tmp_path.glob("t-0*")))
 
 
+def test_a_closed_broker_does_not_hold_the_working_directory(tmp_path, monkeypatch):
+    (tmp_path / "work").mkdir()
+    monkeypatch.chdir(tmp_path / "work")
+    with EmbeddedBroker():
+        monkeypatch.chdir(tmp_path)
+    (tmp_path / "work").rmdir()
+
+
 def test_more_connections_than_select_supports(ottla_broker):
     host, port = ottla_broker.address.split(":")
     with ExitStack() as stack:
@@ -52,6 +60,14 @@ def test_more_connections_than_select_supports(ottla_broker):
             stack.enter_context(socket.create_connection((host, int(port))))
         with Producer(ottla_broker.address) as producer:
             assert producer.send("t", b"value").offset == 0
+
+
+def test_a_broker_runs_on_the_default_loop():
+    async def round_trip():
+        async with running_broker() as broker, client.Producer(broker.address) as producer:
+            return await producer.send("t", bytes(900_000))
+
+    assert asyncio.run(round_trip()).offset == 0
 
 
 def test_the_asyncio_client_and_waits_work_on_the_default_loop(ottla_broker):

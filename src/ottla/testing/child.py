@@ -45,7 +45,10 @@ class Brokers:
         return number
 
     def call(self, number: int, method: str, *arguments: object) -> object:
-        return getattr(self._services[number], method)(*arguments)
+        result = getattr(self._services[number], method)(*arguments)
+        if sys.platform == "win32" and method == "close" and not self.is_in_use():
+            os.chdir(os.sep)  # the test could not delete this process's working directory
+        return result
 
     def sleep(self, seconds: float) -> None:
         time.sleep(seconds)

@@ -61,7 +61,7 @@ def test_a_wrong_producer_in_the_transaction_index_is_found(data):
     assert run("repair", data)[0] == run("verify", data)[0] == 0
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change owners")
+@pytest.mark.skipif(os.name == "nt" or os.geteuid() != 0, reason="only root can change owners")
 def test_a_repair_by_root_leaves_the_files_to_their_owner(data):
     flip(data / f"{SEGMENT}.log", 70)
     for path in (data, *data.rglob("*")):

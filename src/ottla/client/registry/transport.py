@@ -151,6 +151,8 @@ def _describe_failure(error: BaseException) -> str:
         from ottla.security.tls.contexts import describe_error
 
         return f"TLS failed: {describe_error(error)}"
+    if isinstance(error, ConnectionRefusedError):  # `os.strerror` does not know Windows's socket errors
+        return "connection refused"
     if isinstance(error, OSError) and error.errno:
         return (os.strerror(error.errno) if error.errno > 0 else str(error.strerror)).lower()
     return str(error) or type(error).__name__
