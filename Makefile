@@ -109,7 +109,7 @@ $(WINDOWS): tools/windows-python $(DEPENDENCIES)
 windows: $(WINDOWS)
 
 test-windows: $(WINDOWS) ## run a subset of the tests on Windows CPython under Wine; needs wine, micromamba and ld
-	@tools/windows-python -m pytest -q -n $(WORKERS) --dist worksteal --durations=10 -p no:cacheprovider </dev/null
+	@tools/windows-python -m pytest -q -n $(WORKERS) --dist worksteal --timeout 300 --durations=10 -p no:cacheprovider </dev/null
 
 $(FRANZ): $(wildcard tests/interop/clients/go/*)
 	@mkdir -p $(@D) && cd tests/interop/clients/go && go build -mod=readonly -o $(CURDIR)/$@ .

@@ -17,7 +17,6 @@ PATHS = """
     tests/storage/partitions/test_moves.py
     tests/storage/tools
     tests/test_commitlog.py
-    tests/schemas/protobuf/test_compiler.py
     tests/cli/commands/test_commands.py
     tests/cli/commands/test_input.py
     tests/cli/commands/test_storage.py
@@ -32,12 +31,21 @@ LEFT_OUT = {
         "test_leased_bytes_outlive_the_log",
         "test_pieces_are_written_whole",
         "test_nothing_leaks",
+        "test_the_lock_is_the_one_that_kafka_takes",
     ],
+    "it injects errors by a path's POSIX form": [
+        "test_a_forbidden_log_directory_is_named",
+        "test_a_forbidden_partition_is_not_skipped",
+        "test_a_linked_log_is_kept_while_another_link_may_use_it",
+        "test_startup_does_not_skip_the_journal",
+    ],
+    "Windows does not preallocate": ["test_preallocated_blocks_are_released_on_close"],
     "it sends POSIX signals; see test_processes.py": ["test_an_interrupt_says_where_it_was"],
 }
 """Parts of test ids, by the reason why they cannot run."""
 
 if IS_WINE:
+    LEFT_OUT["Wine creates no symbolic links"] = ["test_the_files_of_a_linked_partition_are_not_left_behind"]
     LEFT_OUT["Wine keeps the name of a deleted file while it is open"] = ["test_a_log_that_lost_durable_records"]
 
 

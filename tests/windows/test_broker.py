@@ -9,6 +9,8 @@ import pytest
 from ottla import client
 from ottla.client.sync import Admin, Producer
 from ottla.errors import InvalidTopicException
+from ottla.schemas.model import InvalidSchema
+from ottla.schemas.protobuf.protoc import Protoc
 from ottla.testing import EmbeddedBroker
 from ottla.testing.cluster import broker_in_thread, running_broker
 from tests.support.polling import wait_until
@@ -53,6 +55,12 @@ def test_a_closed_broker_does_not_hold_the_working_directory(tmp_path, monkeypat
     (tmp_path / "work").rmdir()
 
 
+def test_a_slow_protobuf_compilation_is_ended():
+    schema = 'syntax = "proto3";' + "".join(f"message M{number} {{}}" for number in range(50_000))
+    with pytest.raises(InvalidSchema, match="too complex"):
+        Protoc(max_cpu_seconds=0.001).compile(schema, {})
+
+
 def test_more_connections_than_select_supports(ottla_broker):
     host, port = ottla_broker.address.split(":")
     with ExitStack() as stack:
@@ -65,7 +73,7 @@ def test_more_connections_than_select_supports(ottla_broker):
 def test_a_broker_runs_on_the_default_loop():
     async def round_trip():
         async with running_broker() as broker, client.Producer(broker.address) as producer:
-            return await producer.send("t", bytes(900_000))
+            return await (await producer.send("t", bytes(900_000)))
 
     assert asyncio.run(round_trip()).offset == 0
 

@@ -13,7 +13,7 @@ import pytest
 from ottla.client.sync import Consumer
 from tests.support.polling import wait_until
 from tests.support.ports import is_open
-from tests.support.process import OTTLA, command, launched, refused, started
+from tests.support.process import OTTLA, command, launched, refused, serving, started
 from tests.support.registry import FREE, WEIGHT, avro, json_schema, protobuf, wait_for_api
 from tests.support.web import request, serve_with_http
 from tests.support.windows import is_running, press
@@ -42,12 +42,14 @@ def test_acknowledged_records_survive_a_kill_and_ctrl_c_stops_cleanly(tmp_path):
                 producer.flush(30)
         assert errors == [None] * len(values)
         del producer
-    with started(data) as broker:
-        with Consumer(broker.address) as consumer:
-            consumer.assign_topics("t")
-            consumer.seek_to_beginning()
-            assert {consumer.next_record(30_000).value for _ in values} == set(values)
-        assert broker.stop(signal.SIGINT) == 0
+    for arguments in ([*OTTLA, "serve", "--read-only", data, "--listen", FREE], command(data)):
+        assert not (data / ".kafka_cleanshutdown").exists()
+        with serving(arguments) as broker:
+            with Consumer(broker.address) as consumer:
+                consumer.assign_topics("t")
+                consumer.seek_to_beginning()
+                assert {consumer.next_record(30_000).value for _ in values} == set(values)
+            assert broker.stop(signal.SIGINT) == 0
     assert (data / ".kafka_cleanshutdown").exists()
     ottla("storage", "verify", data)
     assert b"offset" in ottla("dump-log", data / "t-0").lower()
@@ -127,6 +129,31 @@ def test_run_waits_for_its_command_after_ctrl_c_and_takes_it_along_when_killed()
         assert is_running(int(pid))
         run.kill()
         wait_until(lambda: not is_running(int(pid)))
+
+
+PATCHED_TEST = """
+import os
+from unittest import mock
+
+import freezegun
+from pyfakefs.fake_filesystem_unittest import Patcher
+
+from ottla.testing import EmbeddedBroker
+
+def test_it():
+    with freezegun.freeze_time("2020-01-01"), Patcher(), mock.patch.dict(os.environ, clear=True):
+        with mock.patch("subprocess.Popen"), mock.patch("socket.socket"), EmbeddedBroker() as broker:
+            broker.produce("t", b"value")
+            assert broker.wait_for_records("t", 1)[0].value == b"value"
+"""
+
+
+def test_the_first_broker_starts_although_everything_is_patched(tmp_path):
+    (tmp_path / "test_it.py").write_text(PATCHED_TEST)
+    environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    arguments = [sys.executable, "-m", "pytest", "--tb=short", "-pottla.testing.plugin"]
+    done = subprocess.run(arguments, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
 
 
 HANGING_TEST = """

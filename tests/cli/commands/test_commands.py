@@ -382,7 +382,7 @@ def test_reading_to_the_end_ends_where_only_the_ends_of_transactions_are_left(
     """Nothing that a consumer gets stands between the last records and the end of these partitions."""
     with tarfile.open(DIRECTORIES / "transactions.tar.gz") as archive:
         archive.extractall(tmp_path, filter="fully_trusted")
-    with gzip.open(DIRECTORIES / "transactions.json.gz", "rt") as file:
+    with gzip.open(DIRECTORIES / "transactions.json.gz", "rt", encoding="utf-8") as file:
         partitions = json.load(file)["topics"]["pay"]["partitions"]
     seen = "read_committed_offsets" if isolation else "records"
     expected = sum(len(partition[seen]) for partition in partitions.values())
