@@ -55,6 +55,7 @@ class PartitionRegistry:
         "_filesystem",
         "_metadata_path",
         "_preferred",
+        "_unsynced_removals",
         "all_directories",
         "directories",
     )
@@ -70,6 +71,8 @@ class PartitionRegistry:
         self._by_partition: dict[TopicPartition, PartitionLocation] = {}
         self._preferred: dict[TopicPartition, LogDirectory] = {}
         """Requested directories of partitions that do not exist yet."""
+        self._unsynced_removals: list[LogDirectory] = []
+        """The directories in which a power cut could undo the renaming of a removed partition."""
 
     # ---- startup
 
@@ -239,8 +242,16 @@ class PartitionRegistry:
             location.directory.drop_stale_offsets(partition, self._has_log)
             for directory in self.directories:  # the deleted topic may have been in another one
                 self._try_drop_offsets(directory, partition)
+            self._sync_removals(location.directory)
             self.make_directory(path, location.topic_id)
             location.creation = Creation.UNSYNCED
+
+    def _sync_removals(self, chosen: LogDirectory) -> None:
+        """Keep a deleted topic's log from returning beside its successor in `chosen`, which would fail startup."""
+        for directory in [one for one in self._unsynced_removals if one is not chosen]:
+            with suppress(OSError):  # a failed disk must not prevent creations on the others
+                self._filesystem.sync_directory(directory.path)
+                self._unsynced_removals.remove(directory)
 
     def _try_drop_offsets(self, directory: LogDirectory, partition: TopicPartition) -> None:
         """Keep `report_missing` from taking a deleted topic's rows for those of a later one."""
@@ -309,6 +320,8 @@ class PartitionRegistry:
         except OSError as error:
             raise KafkaStorageError(f"{partition} cannot be removed: {error}") from error
         self.forget(partition)
+        if location.directory not in self._unsynced_removals:
+            self._unsynced_removals.append(location.directory)
         return target
 
     def _is_half_created(self, path: str) -> bool:
