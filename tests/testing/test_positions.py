@@ -10,6 +10,7 @@ import aiokafka
 import confluent_kafka
 import kafka
 import pytest
+from confluent_kafka.admin import AdminClient, OffsetSpec
 
 from ottla.client import GroupSettings, sync
 from ottla.errors import KafkaError
@@ -204,6 +205,18 @@ def test_a_member_that_polls_only_afterwards_gets_the_record(broker, new_consume
     assert consumer.get_watermark_offsets(partition, 30) == (0, 1)
     assert consumer.poll(30).value() == b"new"
     assert consumer.get_watermark_offsets(partition, 30) == (0, 1)
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_a_lag_monitor_with_the_same_client_id_sees_the_true_end(broker, new_consumer, monkeypatch, protocol):
+    monkeypatch.setattr(embedded, "POSITION_SECONDS", 0)
+    consumer = new_consumer({"auto.offset.reset": "latest", "group.protocol": protocol})
+    wait(broker, 1)
+    broker.produce("t", "new", partition=0)
+    monitor, partition = AdminClient(broker.client_config() | QUICK), confluent_kafka.TopicPartition("t", 0)
+    monitor.list_consumer_group_offsets([confluent_kafka.ConsumerGroupTopicPartitions("g", [partition])])["g"].result()
+    assert monitor.list_offsets({partition: OffsetSpec.latest()})[partition].result().offset == 1
+    assert consumer.poll(TIMEOUT).value() == b"new"
 
 
 def test_a_topic_that_the_group_has_not_noticed_is_covered(broker, new_consumer, monkeypatch):

@@ -1,7 +1,8 @@
 """Follows how members find their positions, so that none misses a record produced after `wait_for_stable_group`.
 
 A member that is assigned a partition sends OffsetFetch and, without a usable committed offset, ListOffsets. Only the
-first names the group, so the two are related by client id.
+first names the group, so the two are related by client id. Under a library's default id, which a lag monitor
+would share, an OffsetFetch counts only on a member's own connection.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from ottla.broker.broker import Broker
 from ottla.broker.groups.assignors import TopicIdPartition
@@ -23,6 +24,7 @@ from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.engine import LogOffsets
 from ottla.model import LATEST_TIMESTAMP, TopicPartition
+from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.fetch import FetchRequest
 from ottla.protocol.messages.list_offsets import ListOffsetsRequest, ListOffsetsResponse
 from ottla.protocol.messages.offset_fetch import OffsetFetchRequest
@@ -32,6 +34,10 @@ from ottla.testing.coordinators import share_state
 from ottla.testing.faults.groups import part_for_group, request_groups
 from ottla.testing.faults.targets import request_targets
 from ottla.testing.topics import get_partitions, user_topics
+
+_MEMBER_APIS: Final = (ApiKey.SYNC_GROUP, ApiKey.HEARTBEAT, ApiKey.CONSUMER_GROUP_HEARTBEAT)
+_DEFAULT_CLIENT_IDS: Final = ("rdkafka", "aiokafka-", "kafka-python-")
+"""Prefixes. Ottla's client is absent: it heartbeats on a separate connection, and its `Admin` names no partitions."""
 
 
 class _Committed(Enum):
@@ -77,10 +83,13 @@ class Positions(Interceptor):
         self._lookups: dict[TopicPartition, dict[str, _Lookup]] = {}
         self._marks: dict[TopicPartition, dict[str, _Mark]] = {}
         """Both are by partition and group id."""
+        self._memberships: dict[RequestContext, set[str]] = {}
+        """The groups of which each connection has acted as a member."""
 
     def clear(self) -> None:
         self._lookups.clear()
         self._marks.clear()
+        self._memberships.clear()
 
     def missing(self, broker: Broker, group: Group) -> list[TopicPartition]:
         """Return the subscribed partitions on which a stable group could still miss a new record."""
@@ -119,13 +128,20 @@ class Positions(Interceptor):
 
     def on_request(self, exchange: Exchange) -> None:
         request, broker = exchange.request, exchange.context.broker
-        if isinstance(request, OffsetFetchRequest):
+        if request is not None and exchange.header.api_key in _MEMBER_APIS:
+            self._memberships.setdefault(exchange.context, set()).update(request_groups(request))
+        elif isinstance(request, OffsetFetchRequest):
+            group_ids = request_groups(request)
+            if (exchange.header.client_id or "").startswith(_DEFAULT_CLIENT_IDS):
+                group_ids &= self._memberships.get(exchange.context, set())
             for group in broker.groups.groups():
-                if group.group_id in request_groups(request):
+                if group.group_id in group_ids:
                     self._on_offset_fetch(exchange, part_for_group(request, group.group_id), group)
         elif isinstance(request, FetchRequest) and any(self._marks.values()):
-            for partition in self._marks.keys() & request_targets(request, broker):
-                self._on_fetch(exchange, partition)
+            self._on_fetch(exchange, request)
+
+    def on_disconnect(self, context: RequestContext) -> None:
+        self._memberships.pop(context, None)
 
     def _on_offset_fetch(self, exchange: Exchange, request: Message, group: Group) -> None:
         broker = exchange.context.broker
@@ -137,15 +153,18 @@ class Positions(Interceptor):
                 is_complete = _committed(broker, group.group_id, partition) is _Committed.USABLE
                 lookups[group.group_id] = _Lookup(tenure, is_complete)
 
-    def _on_fetch(self, exchange: Exchange, partition: TopicPartition) -> None:
+    def _on_fetch(self, exchange: Exchange, request: Message) -> None:
         """A member that fetches has a position, perhaps from a seek. Its later ListOffsets must get the true end."""
         broker = exchange.context.broker
-        if not self._marks[partition]:
+        marked = [one for one in self._marks.keys() & request_targets(request, broker) if self._marks[one]]
+        if not marked:
             return
-        tenures = {group.group_id: _tenures(broker, group).get(partition) for group in broker.groups.groups()}
-        candidates = [(group_id, one) for group_id, one in tenures.items() if one and _is_from(exchange, one)]
-        if len(candidates) == 1 and _committed(broker, candidates[0][0], partition) is not _Committed.OUT_OF_RANGE:
-            self._complete(partition, *candidates[0])
+        by_group = {group.group_id: _tenures(broker, group) for group in broker.groups.groups()}
+        for partition in marked:
+            owners = {group_id: tenures.get(partition) for group_id, tenures in by_group.items()}
+            candidates = [(group_id, one) for group_id, one in owners.items() if one and _is_from(exchange, one)]
+            if len(candidates) == 1 and _committed(broker, candidates[0][0], partition) is not _Committed.OUT_OF_RANGE:
+                self._complete(partition, *candidates[0])
 
     def _complete(self, partition: TopicPartition, group_id: str, tenure: _MemberTenure) -> None:
         self._lookups.setdefault(partition, {})[group_id] = _Lookup(tenure, is_complete=True)
@@ -170,11 +189,10 @@ class Positions(Interceptor):
         """Return the marks that apply. Groups that share a client id are complete only once all can have listed."""
         broker, waiting = exchange.context.broker, {}
         for group_id, lookup in self._lookups.get(partition, {}).items():
-            if not lookup.is_complete and _is_from(exchange, lookup.tenure):
-                tenure = _tenures(broker, broker.groups.find(group_id)).get(partition)
-                if tenure is not None and tenure.continues(lookup.tenure):
-                    lookup.connections.add(exchange.context)
-                    waiting[group_id] = lookup
+            is_expected = not lookup.is_complete and _is_from(exchange, lookup.tenure)
+            if is_expected and _still_holds(broker, broker.groups.find(group_id), partition, lookup.tenure):
+                lookup.connections.add(exchange.context)
+                waiting[group_id] = lookup
         marks = [self._mark_of(group_id, partition, lookup.tenure.member_id) for group_id, lookup in waiting.items()]
         if len(set().union(*(lookup.connections for lookup in waiting.values()))) >= len(waiting):
             for group_id, lookup in waiting.items():
@@ -195,7 +213,20 @@ def _committed(broker: Broker, group_id: str, partition: TopicPartition) -> _Com
     return _Committed.USABLE if is_usable else _Committed.OUT_OF_RANGE
 
 
-def _tenures(broker: Broker, group: Group | None) -> dict[TopicPartition, _MemberTenure]:
+def _still_holds(broker: Broker, group: Group | None, partition: TopicPartition, tenure: _MemberTenure) -> bool:
+    """Avoids `_tenures` where it can, because librdkafka sends one ListOffsets request per partition."""
+    if group is None or tenure.member_id not in group.members:
+        return False
+    if isinstance(group, ConsumerGroup):
+        topic, assigned = broker.image.topic(partition.topic), group.members[tenure.member_id].assigned
+        return topic is not None and assigned.get(TopicIdPartition(topic.topic_id, partition.partition)) == tenure.epoch
+    if isinstance(group, ClassicGroup) and group.generation_id == tenure.epoch:
+        return True
+    current = _tenures(broker, group).get(partition)
+    return current is not None and current.continues(tenure)
+
+
+def _tenures(broker: Broker, group: Group) -> dict[TopicPartition, _MemberTenure]:
     """Return the owners of the existing partitions."""
     topics = GroupTopics(broker.image)
     by_id: dict[TopicIdPartition, _MemberTenure] = {}
