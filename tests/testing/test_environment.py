@@ -103,6 +103,11 @@ def test_a_misspelt_option_is_named_when_an_import_fails(run_pytest, tmp_path):
     assert "did you mean 'ottla_env'" in run_pytest("", ini="[pytest]\nottla_envs = BROKERS")
 
 
+def test_a_misspelt_option_of_the_exported_broker_fails_the_tests(run_pytest):
+    output = run_pytest("def test_it(): ...", ini="[pytest]\nottla_env = BROKERS\nottla_secur = true")
+    assert "1 error" in output and "did you mean 'ottla_secure'" in output, output
+
+
 @pytest.mark.parametrize(
     ("line", "message"),
     [

@@ -168,11 +168,15 @@ def _new_broker(config: pytest.Config, markers: list[pytest.Mark]) -> EmbeddedBr
     return EmbeddedBroker(settings, **options)
 
 
-def _read_ini(config: pytest.Config) -> tuple[dict[str, object], dict[str, Any]]:
+def _check_ini_names(config: pytest.Config) -> None:
     from ottla.client.validation import unknown
 
     for name in config.stash.get(_UNKNOWN_INI_OPTIONS, []):
         pytest.fail(unknown("ini option", name, _INI_OPTIONS), pytrace=False)
+
+
+def _read_ini(config: pytest.Config) -> tuple[dict[str, object], dict[str, Any]]:
+    _check_ini_names(config)
     settings: dict[str, object] = {}
     lines, topics = config.getini("ottla_settings"), config.getini("ottla_topics")
     if lines or topics:
@@ -202,6 +206,8 @@ def _check_marker(marker: pytest.Mark) -> None:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
+    if _EXPORTED in item.config.stash:  # it started before pytest reported unknown options
+        _check_ini_names(item.config)
     fixtures = getattr(item, "fixturenames", ())
     if any(name in fixtures for name in __all__):  # before other fixtures patch the modules that it imports
         import_module("ottla.testing.embedded")
