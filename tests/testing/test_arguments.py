@@ -89,7 +89,6 @@ def test_an_async_wait_suggests_the_nearest_keyword(ottla_broker):
         {"listeners": "OPEN://127.0.0.1:0", "listener.security.protocol.map": "OPEN:SSL"},
         {"listener.security.protocol.map": "SASL_SSL:PLAINTEXT,SSL:SSL"},
         {"listener.name.ssl.ssl.client.auth": "requested"},
-        {"authorizer.class.name": None},
     ],
     ids=str,
 )
@@ -98,8 +97,11 @@ def test_a_setting_that_undoes_secure_is_refused(settings):
         EmbeddedBroker(settings, secure=True).start()
 
 
-def test_a_secure_broker_accepts_its_own_secure_listener():
-    with EmbeddedBroker({"listeners": "SASL_SSL://127.0.0.1:0"}, secure=True) as broker:
+@pytest.mark.parametrize(
+    "settings", [{"listeners": "SASL_SSL://127.0.0.1:0"}, {"authorizer.class.name": None}], ids=str
+)
+def test_a_secure_broker_accepts_settings_that_keep_tls_and_logins(settings):
+    with EmbeddedBroker(settings, secure=True) as broker:
         with sync.Producer(**broker.client_config("ottla")) as producer:
             producer.send("t", b"x")
         assert len(broker.records("t")) == 1

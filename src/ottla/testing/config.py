@@ -26,7 +26,7 @@ def parse_config(properties: Mapping[str, str], *, allows_foreign: bool = False)
 
 
 def check_secure(config: BrokerConfig) -> None:
-    """Raise `ConfigError` if the settings of a secure broker let a client in without TLS, a login or ACLs."""
+    """Raise `ConfigError` if the settings of a secure broker let a client in without TLS or a login."""
     remedy = "remove this setting, or do not ask for a secure broker"
     for listener in config.listeners:
         client_auth = config.for_listener(listener.name).text("ssl.client.auth")
@@ -34,5 +34,3 @@ def check_secure(config: BrokerConfig) -> None:
             raise ConfigError(f"listeners: {listener} is {listener.security_protocol}, which has no TLS; {remedy}")
         if not listener.uses_sasl and client_auth != "required":
             raise ConfigError(f"ssl.client.auth: {client_auth!r} lets anonymous clients use {listener}; {remedy}")
-    if not config.text("authorizer.class.name"):
-        raise ConfigError(f"authorizer.class.name: without an authorizer, no ACL is enforced; {remedy}")
