@@ -93,6 +93,11 @@ def test_it(ottla_session_broker):
     assert "1 passed" in output and "has changed OVERWRITTEN" in output, output
 
 
+def test_an_overwritten_variable_is_a_usage_error_if_warnings_are_errors(run_pytest):
+    output = run_pytest("import os; os.environ['BROKERS'] = ''", "-Werror", ini="[pytest]\nottla_env = BROKERS")
+    assert "ERROR: a plugin or module has changed BROKERS" in output and "INTERNALERROR" not in output, output
+
+
 def test_a_broker_that_cannot_start_is_a_usage_error(run_pytest):
     output = run_pytest("", ini="[pytest]\nottla_env = BROKERS\nottla_topics = orders:many")
     assert output.startswith("ERROR: cannot start the broker for ottla_env") and "'orders:many'" in output, output

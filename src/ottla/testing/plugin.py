@@ -121,7 +121,10 @@ def pytest_collection_finish(session: pytest.Session) -> None:
         for name, value in exported.variables.items():
             if os.environ.get(name) != value:
                 message = f"a plugin or module has changed {name}, which no longer has the value from ottla_env"
-                warnings.warn(pytest.PytestWarning(message), stacklevel=1)
+                try:
+                    warnings.warn(pytest.PytestWarning(message), stacklevel=1)
+                except pytest.PytestWarning:  # under `filterwarnings = error`, pytest would report an internal error
+                    raise pytest.UsageError(message) from None
     # pyfakefs unloads the modules that were first imported under it, which would leave two copies of our classes.
     fixtures = {name for item in session.items for name in getattr(item, "fixturenames", ())}
     if fixtures.intersection(__all__) and fixtures.intersection(_PYFAKEFS_FIXTURES):
