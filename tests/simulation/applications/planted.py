@@ -7,7 +7,7 @@ GROUP, CONSUMER = "client/consumer/group_consumer.py", "client/consumer/consumer
 PLANTED_IN_CLIENT = {
     # Membership
     "no_heartbeats_in_a_rebalance": Planted(
-        CLASSIC, "if identity is not None:", "if identity is not None and not self._must_rejoin.is_set():", 7
+        CLASSIC, "if identity is not None:", "if identity is not None and not self._must_rejoin.is_set():", 24
     ),
     "stalled_member_returns_its_buffer": Planted(
         MEMBERSHIP,
@@ -41,5 +41,5 @@ PLANTED_IN_CLIENT = {
     "failed_job_is_accepted": Planted(
         "client/share/consumer.py", "outcome = AcknowledgeType.RELEASE", "outcome = AcknowledgeType.ACCEPT"
     ),
-    "lock_is_not_renewed": Planted("client/share/locks.py", ">= lock.seconds / 3", ">= lock.seconds * 3", 43),
+    "lock_is_not_renewed": Planted("client/share/locks.py", ">= lock.seconds / 3", ">= lock.seconds * 3", 5),
 }
