@@ -174,7 +174,7 @@ class OverlayFile:
         if entry.below is None:
             entry.data[position : position + len(data)] = data
         elif self.pread(len(data), position) != data:
-            entry.patches.append((position, data))
+            entry.patches.append((position, bytes(data)))
             entry.size_bytes = max(entry.size_bytes, position + len(data))
 
     def pread(self, size_bytes: int, position: int) -> bytes:
