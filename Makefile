@@ -42,7 +42,7 @@ FLINK := .cache/interop/flink
 SEAWEEDFS := .cache/seaweedfs/bin/weed
 WINDOWS := .cache/windows/.complete
 # These modules contain calls that Windows lacks and never reaches.
-POSIX_CALLS := ottla/(system|dialects/stream|storage/fs/files|storage/fs/links|storage/tools/ownership).py
+POSIX_CALLS := ottla/(clock|system|dialects/stream|storage/fs/files|storage/fs/links|storage/tools/ownership).py
 FUZZ_SECONDS ?= 5
 CRASH_SECONDS ?= 120
 SEED ?=

@@ -7,7 +7,6 @@ Tests substitute `ottla.testing.clock.ManualClock`. `Timers` only orders deadlin
 from __future__ import annotations
 
 import heapq
-import sys
 import time
 from collections import deque
 from collections.abc import Callable
@@ -19,7 +18,7 @@ from mypy_extensions import mypyc_attr
 _monotonic: Final = time.monotonic
 _time_ns: Final = time.time_ns
 _real_monotonic: Final[Callable[[], float]] = (
-    partial(time.clock_gettime, time.CLOCK_MONOTONIC) if sys.platform != "win32" else partial(time.monotonic)
+    partial(time.clock_gettime, time.CLOCK_MONOTONIC) if hasattr(time, "clock_gettime") else partial(time.monotonic)
 )
 """Windows lacks `clock_gettime`. `partial` hides a function from freezegun, which searches modules' attributes."""
 

@@ -1,4 +1,4 @@
-"""A pytest plugin for the ways in which Wine 8 is not Windows."""
+"""A pytest plugin for the ways in which Wine 8 is not Windows. subset.py loads it."""
 
 import _winapi
 import os

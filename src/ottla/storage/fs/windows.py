@@ -63,7 +63,7 @@ class WindowsFile:
     def append_all(self, parts: Sequence[memoryview | bytearray]) -> None:
         self.append(b"".join(parts))
 
-    def pwrite(self, data: bytes, position: int) -> None:
+    def pwrite(self, data: bytes | bytearray, position: int) -> None:
         self._write(data, position, os.SEEK_SET)
 
     def _write(self, data: bytes | bytearray | memoryview, position: int, whence: int) -> None:
