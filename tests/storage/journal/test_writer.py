@@ -194,6 +194,25 @@ def test_a_moved_log_leaves_no_entries_behind_and_uses_its_new_journal():
     storage.check_durable()
 
 
+def test_a_log_that_moves_while_it_is_queued_leaves_its_old_journal():
+    storage = journaling()
+    storage.begin(B)
+    storage.offload.run_loop()
+    slow_sync = storage.offload.work.pop()
+    storage.begin(A, b"before")
+    storage.manager.directory_admin.move_to_directory(A, "/more")
+    storage.offload.run_all()
+    storage.advance(1)
+    assert storage.manager.log(A).directory == f"/more/{A}"
+    ticket = storage.begin(A, b"after!")
+    storage.files.history.clear()
+    storage.offload.work.appendleft(slow_sync)
+    storage.offload.run_work()
+    storage.offload.run_all()
+    assert ticket.is_durable and JOURNAL not in storage.files.paths("pwrite")
+    storage.check_durable()
+
+
 def test_entries_of_a_deleted_topic_do_not_reach_its_successor():
     storage = journaling()
     partition = TopicPartition("recreated", 0)

@@ -82,6 +82,8 @@ class JournaledLog(JournalLink):
         active = log.active
         if active is not self.segment or log.is_moving or active.file.close_error is not None:
             return False
+        if log.journal is not self:  # it moved to another directory while it was queued
+            return False
         return active.size_bytes - self.position <= MAX_ENTRY_BYTES
 
     def is_synced_to(self, offset: int) -> bool:
