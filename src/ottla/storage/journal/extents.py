@@ -62,7 +62,7 @@ def merge_entries(frames: Sequence[Frame]) -> list[JournaledSegment]:
 
 def encode_journal(journal_id: bytes, quorum_epoch: int, segments: Iterable[JournaledSegment]) -> bytes:
     """Return a journal file with these segments' extents in a single frame."""
-    frame = FrameBuilder(BLOCK_BYTES)  # the size only determines the padding
+    frame = FrameBuilder(BLOCK_BYTES)  # only `fits` heeds the limit
     for segment in segments:
         key = encode_key(segment.partition, segment.topic_id)
         for extent in segment.extents:
