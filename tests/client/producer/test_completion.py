@@ -106,6 +106,31 @@ def test_a_batch_in_doubt_is_renumbered_only_if_the_broker_recognizes_no_later_o
     assert b"".join(cluster.logs[0].values) == expected[last_error]
 
 
+def test_a_batch_behind_a_failed_one_is_not_confirmed_by_a_broker_that_has_lost_the_producer() -> None:
+    cluster = ScriptedCluster()
+
+    def accept_any_sequence(broker: ScriptedBroker, request: ProduceRequest) -> Message:
+        (batch,) = batches_of(request)
+        cluster.logs[0].next_sequences[batch.producer_id] = (batch.producer_epoch, batch.base_sequence)
+        return broker.usual(request)
+
+    async def work() -> None:
+        async with a_producer() as producer:
+            await producer.send_and_wait(TOPIC, b"a")
+            cluster.reply(ApiKey.PRODUCE, silence, silence, hang_up)
+            cluster.reply(ApiKey.PRODUCE, refuse(InvalidRecord), ScriptedBroker.usual, accept_any_sequence)
+            rejected, behind, last = await send_each(producer, b"b", b"c", b"d")
+            with pytest.raises(InvalidRecord):
+                await rejected
+            assert (await last).offset == 1
+            with pytest.raises(OutOfOrderSequenceNumber, match="may or may not"):
+                await behind
+
+    cluster.run(work)
+
+    assert cluster.logs[0].values == [b"a", b"d"]
+
+
 def test_an_epoch_that_stays_fenced_is_given_up_while_a_gap_is_tried_until_the_delivery_timeout() -> None:
     cluster = ScriptedCluster()
     cluster.reply(ApiKey.PRODUCE, *[refuse(InvalidProducerEpoch)] * 4, *[refuse(UnknownProducerId)] * 10)

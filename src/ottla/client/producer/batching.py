@@ -157,6 +157,7 @@ class PartitionQueue:
     """
 
     __slots__ = (
+        "confirmed_sequence",
         "confirmed_until",
         "failed",
         "has_sequence_gap",
@@ -183,7 +184,7 @@ class PartitionQueue:
         self.in_flight: list[ProducerBatch] = []
         self.failed: list[ProducerBatch] = []
         self.unresolved: list[ProducerBatch] = []
-        """Batches that are in the log if, and only if, the broker accepts a later one."""
+        """Batches that may be in the log. The response to a later one decides."""
         self.is_due = False
         """The open batch has lingered long enough, or is being flushed."""
         self.is_draining = False
@@ -199,6 +200,8 @@ class PartitionQueue:
         self.producer_id = NO_PRODUCER_ID
         self.producer_epoch = NO_PRODUCER_EPOCH
         self.next_sequence = 0
+        self.confirmed_sequence = 0
+        """The sequence number after the last batch that is known to be written."""
         self.sent_count = 0
 
     @property

@@ -68,7 +68,8 @@ class BatchCompletion:
         batch.queue.last_error = None
         batch.queue.confirmed_until = asyncio.get_running_loop().time() + CONFIRMED_SECONDS
         if batch.queue.unresolved:
-            self._resolve(batch.queue, is_written=True)
+            self._resolve(batch.queue, is_later_accepted=True)
+        batch.queue.confirmed_sequence = add_sequence(batch.base_sequence, batch.count)
         if not batch.done.done():  # it may have expired in flight
             self._settle(batch, base_offset)
         self._maybe_drained(batch.queue)
@@ -125,11 +126,16 @@ class BatchCompletion:
             and add_sequence(batch.base_sequence, batch.count) != batch.queue.next_sequence
         )
 
-    def _resolve(self, queue: PartitionQueue, *, is_written: bool) -> None:
-        """Complete the unresolved batches. One without a sequence number was sent to a cluster that is gone."""
+    def _resolve(self, queue: PartitionQueue, *, is_later_accepted: bool) -> None:
+        """Complete the unresolved batches.
+
+        Only one that follows a written batch counts as written. Behind a failed batch there may be a real gap, and a
+        broker that has since lost the producer's state accepts the later batch regardless.
+        """
         batches, queue.unresolved = queue.unresolved, []
         for batch in batches:
-            if is_written and batch.base_sequence != NO_SEQUENCE:
+            if is_later_accepted and batch.base_sequence == queue.confirmed_sequence:
+                queue.confirmed_sequence = add_sequence(batch.base_sequence, batch.count)
                 self._settle(batch, NO_OFFSET)
             else:
                 self._settle(
@@ -137,7 +143,7 @@ class BatchCompletion:
                 )
 
     def _renew_epoch(self, queue: PartitionQueue) -> None:
-        self._resolve(queue, is_written=False)  # no batch of the new epoch says anything about them
+        self._resolve(queue, is_later_accepted=False)  # no batch of the new epoch says anything about them
         self._sequencing.renew_epoch(queue)
 
     def _can_retry(self, batch: ProducerBatch, error: KafkaError) -> bool:
