@@ -76,3 +76,6 @@ async def test_a_commit_that_reaches_the_new_cluster_is_never_confirmed(script):
         for _ in range(2):
             with pytest.raises(CommitOutcomeUnknown, match="the cluster was replaced"):
                 await producer.commit_transaction()
+        for call in (producer.abort_transaction, producer.begin_transaction):
+            with pytest.raises(CommitOutcomeUnknown, match="the cluster was replaced"):
+                await call()

@@ -333,7 +333,7 @@ class Member(Application, RebalanceListener):
                 tenure.reached = offset
             else:
                 tenure.reached = 0
-            tenure.log, tenure.cleared, tenure.finished = log, tenure.reached, None
+            tenure.log, tenure.cleared, tenure.finished, tenure.rewound_from = log, tenure.reached, None, 0
         if offset > tenure.cleared:
             is_reported = any(str(partition) in warning for warning in self.warnings[tenure.warnings :])
             is_start |= tenure.is_restarted
