@@ -757,6 +757,27 @@ def test_a_disconnect_during_a_wait_releases_the_files_of_the_response(talk, tmp
     assert not [path for path in open_files() if str(tmp_path) in path and f"/{TOPIC}-0" in path]
 
 
+def test_a_disconnect_releases_the_files_of_a_response_that_awaits_its_write(tmp_path):
+    disk = ManualOffload()
+    harness = HandlerHarness(tmp_path, disk)
+    harness.controller.create_topics([TopicSpec(TOPIC, 1, 1)])
+    disk.run_all()
+    talk, waiting = Conversation(harness), fetch()
+    waiting.min_bytes = 1 << 20
+    for _ in range(2):
+        talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(bytes(SPAN_FROM_BYTES))))
+    while not harness.broker.partition(TOPIC, 0).offsets().high_watermark:
+        disk.run_loop()
+        disk.run_work()
+    talk.send(talk.frame(ApiKey.FETCH, 12, waiting))
+    talk.session.give_up_memory()
+    talk.session.lost()
+    disk.run_all()
+    harness.controller.delete_topics([TopicReference(name=TOPIC)])
+    disk.run_all()
+    assert not [path for path in open_files() if str(tmp_path) in path and f"/{TOPIC}-0" in path]
+
+
 def test_large_requests_that_arrive_one_per_read_end_the_time_slice(begin):
     busy, request = begin(), produce_to(1, acks=1, records=batch(bytes(600_000)))
     sent = 0

@@ -177,6 +177,8 @@ class KafkaSession:
         slots, self._slots = self._slots, deque()
         for slot in slots:
             _discard(slot.exchange, slot.deferred)
+        gathered, self._out = self._out, []
+        _release(gathered)
         for timer in (self._mute, self._delay):
             if timer is not None:
                 timer.cancel()
