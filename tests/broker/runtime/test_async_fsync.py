@@ -6,11 +6,13 @@ import asyncio
 import errno
 import os
 import resource
+import selectors
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -109,6 +111,20 @@ def test_the_kernel_syncs_all_files_of_a_turn(files: list[Opened]) -> None:
 
     asyncio.run(run())
     assert not any(file.synced for file in files)
+
+
+def test_a_callback_does_not_wait_for_another_iteration(files: list[Opened]) -> None:
+    loop, errors = Mock(), []
+    syncs = AsyncFsync(loop)
+    assert syncs.open()
+    descriptor, on_readable = loop.add_reader.call_args.args
+    syncs.begin([(files[0], errors.append)])
+    with selectors.DefaultSelector() as selector:
+        selector.register(descriptor, selectors.EVENT_READ)
+        assert selector.select(30)
+    on_readable()
+    syncs.close()
+    assert errors == [None]
 
 
 def test_a_callback_that_raises_does_not_strand_the_others(files: list[Opened]) -> None:

@@ -43,8 +43,9 @@ def test_a_wait_ends_without_further_appends():
 def test_several_logs_or_many_requests_do_not_wait():
     for later in ([B], [A, B], [A] * MAX_WINDOW):
         storage = journaling()
-        split(storage, later)
+        tickets = split(storage, later)
         assert storage.files.paths("pwrite") == [JOURNAL]
+        assert not any(ticket.is_durable for ticket in tickets)  # their frame is written, but not yet synced
 
 
 def test_traffic_that_only_looks_saturated_rarely_waits():
