@@ -23,7 +23,6 @@ TWINS = {
     "ScramMechanism": WIRE_CODES,
     "UpgradeType": WIRE_CODES,
     "Decoded": "both are released, in `ottla` and `ottla.client.registry`",
-    "LogDirectory": "the admin client's released description of the broker's class, under Kafka's term",
 }
 
 

@@ -14,13 +14,13 @@ from ottla.records.batch import RecordBatch
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.kraft.segments import MetadataSegments
 from ottla.storage.kraft.snapshots import check_batches, parse_snapshot_name
-from ottla.storage.logdir.directory import DirectoryError, LogDirectory
+from ottla.storage.logdir.directory import DirectoryError, LocalLogDirectory
 from ottla.storage.tools.completeness import ExpectedLogs
 
 
 def read_expected_logs(filesystem: FileSystem, path: str) -> ExpectedLogs | None:
     """Replay a log directory's metadata offline. Returns None if it is absent or unreadable."""
-    directory = LogDirectory(filesystem, path)
+    directory = LocalLogDirectory(filesystem, path)
     try:
         meta = directory.read_meta()
         if meta is None:

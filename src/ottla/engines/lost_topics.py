@@ -14,7 +14,7 @@ from ottla.protocol.primitives import DecodeError
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.kraft.segments import CUT_MARKER
 from ottla.storage.logdir.checkpoint_files import read_topic_id
-from ottla.storage.logdir.directory import LogDirectory
+from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.storage.logdir.metadata_progress import MetadataProgress, read_progress
 from ottla.storage.tools.finding import Finding
 from ottla.storage.tools.repair_metadata import MetadataRepair, plan_metadata_repair
@@ -31,7 +31,7 @@ def find_lost_topics(filesystem: FileSystem, path: str, plan: MetadataRepair) ->
 
 
 def _logs_without_topic(filesystem: FileSystem, path: str, state: MetadataState) -> Iterator[Finding]:
-    directory = LogDirectory(filesystem, path)
+    directory = LocalLogDirectory(filesystem, path)
     for partition in sorted(directory.partitions()):
         topic, log_path = state.topic(partition.topic), directory.partition_path(partition)
         if topic is None:

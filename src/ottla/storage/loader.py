@@ -36,7 +36,7 @@ from ottla.storage.logdir.checkpoint_files import (
     PARTITION_METADATA,
 )
 from ottla.storage.logdir.directory import (
-    LogDirectory,
+    LocalLogDirectory,
 )
 from ottla.storage.partitions.location import Creation, PartitionLocation
 from ottla.storage.partitions.registry import PartitionRegistry
@@ -100,7 +100,7 @@ class LogLoader:
             if unclean:
                 self._recover_directory(directory, unclean)
 
-    def _defer_small_logs(self, directory: LogDirectory, unclean: list[TopicPartition]) -> list[TopicPartition]:
+    def _defer_small_logs(self, directory: LocalLogDirectory, unclean: list[TopicPartition]) -> list[TopicPartition]:
         """Queue the small logs for `recover_deferred` and return the others."""
         large: list[TopicPartition] = []
         for partition in unclean:
@@ -147,7 +147,7 @@ class LogLoader:
         """Leave the remaining logs to the next startup. Their directories get no clean-shutdown file."""
         self._deferred.clear()
 
-    def _recover_directory(self, directory: LogDirectory, unclean: list[TopicPartition]) -> None:
+    def _recover_directory(self, directory: LocalLogDirectory, unclean: list[TopicPartition]) -> None:
         started = self._context.clock.monotonic()
         with ThreadPoolExecutor(self._recovery_threads, thread_name_prefix="ottla-recovery") as pool:
             logs = [log for log in pool.map(self._recover_log, unclean) if log is not None]
@@ -217,7 +217,7 @@ class LogLoader:
         self.journals.attach(log)
         return log
 
-    def open_metadata_log(self, directory: LogDirectory, config: LogConfig, log_start_offset: int) -> PartitionLog:
+    def open_metadata_log(self, directory: LocalLogDirectory, config: LogConfig, log_start_offset: int) -> PartitionLog:
         """Open or create `__cluster_metadata-0`, which `MetadataLog.check` has passed. Raises `KafkaStorageError`.
 
         No checkpoint lists it, so recovery validates all of it. If it ends before `log_start_offset`, it is reset.

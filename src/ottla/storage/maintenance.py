@@ -39,7 +39,7 @@ from ottla.storage.log.roll_limits import is_old_without_timestamps
 from ottla.storage.log.segment import LOG_SUFFIX
 from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
 from ottla.storage.logdir.checkpointer import Checkpointer
-from ottla.storage.logdir.directory import LogDirectory
+from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.storage.partitions.location import Ownership, PartitionLocation
 from ottla.storage.scheduler import Scheduler
 
@@ -309,7 +309,7 @@ class LogMaintenance:
         """Return the log, opening it if necessary. Raises `KafkaError`."""
         return self._logs.log(partition)
 
-    def directory_of(self, partition: TopicPartition) -> LogDirectory:
+    def directory_of(self, partition: TopicPartition) -> LocalLogDirectory:
         """Return a partition's log directory. Raises `KafkaError`."""
         return self._registry.location(partition).directory
 

@@ -64,7 +64,7 @@ from ottla.storage.logdir.directory import (
     DELETE_SUFFIX,
     NO_BROKER_EPOCH,
     STRAY_SUFFIX,
-    LogDirectory,
+    LocalLogDirectory,
 )
 from ottla.storage.logdir.metadata_progress import MetadataProgress
 from ottla.storage.maintenance import LogMaintenance
@@ -150,11 +150,11 @@ class LogManager:
         )
 
     @property
-    def directories(self) -> Sequence[LogDirectory]:
+    def directories(self) -> Sequence[LocalLogDirectory]:
         return self._registry.directories
 
     @property
-    def all_directories(self) -> Sequence[LogDirectory]:
+    def all_directories(self) -> Sequence[LocalLogDirectory]:
         """`directories`, plus a separate `metadata.log.dir`."""
         return self._registry.all_directories
 
@@ -369,7 +369,7 @@ class LogManager:
         """Return the number of logs that must have a topic in the metadata."""
         return len(self._registry.by_partition) - len(self.foreign_logs())
 
-    def directory_of(self, partition: TopicPartition) -> LogDirectory:
+    def directory_of(self, partition: TopicPartition) -> LocalLogDirectory:
         """Return a partition's log directory."""
         return self._registry.location(partition).directory
 
@@ -377,7 +377,7 @@ class LogManager:
         """Return the id in a partition's `partition.metadata`."""
         return self._registry.location(partition).topic_id
 
-    def note_moved(self, partition: TopicPartition, directory: LogDirectory) -> None:
+    def note_moved(self, partition: TopicPartition, directory: LocalLogDirectory) -> None:
         self._registry.note_moved(partition, directory)
         self.loader.journals.attach(self.log(partition))
         for log_format in self.formats.loaded():

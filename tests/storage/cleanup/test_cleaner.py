@@ -23,7 +23,7 @@ from ottla.records.compression import Codec
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.storage.cleanup.offset_map import OffsetMap
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.logdir.directory import LogDirectory
+from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.testing.faults.disk import ScratchDisk
 from tests.storage.disks import FaultyDisk, SimulatedPartition
 from tests.storage.harness import (
@@ -504,10 +504,10 @@ def test_a_checkpoint_that_a_deletion_overtakes_is_repeated(monkeypatch):
             directory.removals += 1
         write(directory, name, *arguments)
 
-    log, write = with_failing_checkpoint(), LogDirectory.write_checkpoint
+    log, write = with_failing_checkpoint(), LocalLogDirectory.write_checkpoint
     log.heal()
     with monkeypatch.context() as patch:
-        patch.setattr(LogDirectory, "write_checkpoint", overtaken)
+        patch.setattr(LocalLogDirectory, "write_checkpoint", overtaken)
         log.advance(61)
     assert log.problems() == {"checkpoint"}
     log.advance(61)

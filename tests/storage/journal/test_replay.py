@@ -9,7 +9,7 @@ import pytest
 
 from ottla.storage.journal.replay import replay_journal
 from ottla.storage.log.corruption import CorruptLog
-from ottla.storage.logdir.directory import DirectoryError, LogDirectory
+from ottla.storage.logdir.directory import DirectoryError, LocalLogDirectory
 from ottla.testing.faults import PowerCut
 from tests.storage.journal.harness import (
     JOURNAL,
@@ -153,7 +153,7 @@ def test_a_volume_sync_does_not_count_for_a_linked_partition(crashed, monkeypatc
     monkeypatch.setattr("ottla.storage.journal.replay._MANY_SEGMENTS", 1)
     monkeypatch.setattr(type(disk), "volume_id", lambda _, path: int(f"/{A}" in path))
     monkeypatch.setattr(type(disk), "sync_volume", sync_volume)
-    directory = LogDirectory(disk, "/data")
+    directory = LocalLogDirectory(disk, "/data")
     replay_journal(disk, directory, [directory])
     for seed in range(6):
         assert Storage(disk.cut_power(Random(seed))).contents() == expected

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from ottla.storage.journal.replay import replay_journal
-from ottla.storage.logdir.directory import LogDirectory
+from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.testing.faults import PowerCut
 from tests.storage.journal.harness import JOURNAL, A, Storage, elect, flip, lose_last_records, segment, set_aside
 from tests.support.batches import writable_batch
@@ -40,7 +40,7 @@ def problems(storage):
 
 
 def apply(disk):
-    directory = LogDirectory(disk, "/data")
+    directory = LocalLogDirectory(disk, "/data")
     return replay_journal(disk, directory, [directory], exists, *set_aside(disk))
 
 

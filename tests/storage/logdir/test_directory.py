@@ -10,7 +10,7 @@ from ottla.model import TopicPartition, parse_uuid
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.logdir.directory import (
     DirectoryError,
-    LogDirectory,
+    LocalLogDirectory,
     MetaProperties,
     format_meta_properties,
     open_directories,
@@ -29,7 +29,7 @@ cluster.id=k5RKJbOto3WZGHZ0ccWj8w
 """
 
 
-def open_directory(path: Path) -> LogDirectory:
+def open_directory(path: Path) -> LocalLogDirectory:
     (directory,) = open_directories(FILES, [str(path)])
     return directory
 

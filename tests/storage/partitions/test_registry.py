@@ -14,7 +14,7 @@ from ottla.health import Health
 from ottla.model import TopicId, TopicPartition
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.logdir.checkpoint_files import RECOVERY_POINTS, format_partition_metadata
-from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, DELETE_SUFFIX, STRAY_SUFFIX, LogDirectory
+from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, DELETE_SUFFIX, STRAY_SUFFIX, LocalLogDirectory
 from ottla.storage.partitions.registry import PartitionRegistry
 from ottla.storage.tools.completeness import find_missing
 from tests.support.batches import writable_batch
@@ -91,7 +91,7 @@ def test_what_is_moved_away_is_unknown_and_another_may_come_in_its_place(tmp_pat
 
 def leave_deleted_log(tmp_path, *, end, recovery_point, name="topic", suffix=DELETE_SUFFIX):
     """Leave a removed log that ends at `end` in the second directory, whose checkpoint has a row of that name."""
-    directory = LogDirectory(LocalFileSystem(), str(tmp_path / "two"))
+    directory = LocalLogDirectory(LocalFileSystem(), str(tmp_path / "two"))
     path = Path(directory.discarded_path(TopicPartition(name, 0), b"\x07" * 16, suffix))
     path.mkdir(parents=True)
     (path / "partition.metadata").write_text(format_partition_metadata(b"\x07" * 16))

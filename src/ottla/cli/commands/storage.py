@@ -20,7 +20,7 @@ from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.journal.file import unapplied_names
 from ottla.storage.journal.layout import FILE_NAME as JOURNAL
 from ottla.storage.journal.replay import replay_journal
-from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, META_PROPERTIES, DirectoryError, LogDirectory
+from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, META_PROPERTIES, DirectoryError, LocalLogDirectory
 from ottla.storage.partitions.location import read_recovery_points
 from ottla.storage.tools.completeness import find_missing
 from ottla.storage.tools.dump import Row
@@ -116,7 +116,7 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
         missing = _find_missing(filesystem, directory)
         errors = [f"{finding.path}: {finding.problem}; only a backup can restore this" for finding in missing]
         errors += [f"{finding.path} was not fully applied" for finding in journals.remaining]
-        log_directory = LogDirectory(filesystem, str(directory))
+        log_directory = LocalLogDirectory(filesystem, str(directory))
         was_clean, durable_offsets = log_directory.read_clean_shutdown(), read_recovery_points(log_directory)
         for path in paths:
             partition = partition_of(path)
@@ -163,7 +163,7 @@ def _replay_journals(filesystem: FileSystem, directory: Path) -> _Journals:
     """Replay the journal and then the `.unapplied` files, among which it is now if it was stale."""
     from ottla.engines.expected_logs import read_expected_logs  # imports much of the broker
 
-    log_directory, found = LogDirectory(filesystem, str(directory)), _Journals([], [], {})
+    log_directory, found = LocalLogDirectory(filesystem, str(directory)), _Journals([], [], {})
     if not filesystem.exists(f"{directory}/{JOURNAL}") and not unapplied_names(filesystem, str(directory)):
         return found
     expected = read_expected_logs(filesystem, str(directory))

@@ -27,7 +27,7 @@ from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import SWAP_SUFFIX
 from ottla.storage.log.swap import SwapCompletion, abort_swap, commit_swap
 from ottla.storage.logdir.checkpoint_files import CLEANER_OFFSETS
-from ottla.storage.logdir.directory import LogDirectory
+from ottla.storage.logdir.directory import LocalLogDirectory
 
 _log = logging.getLogger(__name__)
 
@@ -43,7 +43,7 @@ class CompactedLogs(Protocol):
 
     def find_opened(self, partition: TopicPartition) -> PartitionLog | None: ...
 
-    def directory_of(self, partition: TopicPartition) -> LogDirectory: ...
+    def directory_of(self, partition: TopicPartition) -> LocalLogDirectory: ...
 
     def compacted_logs(self) -> list[PartitionLog]:
         """Return the logs with `compact` in their `cleanup.policy` that have something to compact."""
@@ -108,7 +108,7 @@ class Cleaner:
         """When each log whose compaction failed may be tried again."""
         self._leftovers: dict[PartitionLog, None] = {}
         """An ordered set of the logs whose `.cleaned` files could not be deleted."""
-        self._unsaved: dict[LogDirectory, None] = {}
+        self._unsaved: dict[LocalLogDirectory, None] = {}
         """An ordered set of the directories whose checkpoint is out of date."""
         self._memory_bytes = 0
         self._bytes_per_second = 0.0
@@ -324,7 +324,7 @@ class Cleaner:
         self._unsaved[self._logs.directory_of(partition)] = None
         self._save_and_continue(list(self._unsaved))
 
-    def _save_and_continue(self, directories: list[LogDirectory]) -> None:
+    def _save_and_continue(self, directories: list[LocalLogDirectory]) -> None:
         """Try each directory's checkpoint once, then start the next pass."""
         if not directories:
             self._set_idle()
@@ -346,7 +346,7 @@ class Cleaner:
         offsets = {one: offset for one, offset in self._clean_offsets.items() if self._is_stored_in(directory, one)}
         self._background.submit(partial(directory.write_checkpoint, CLEANER_OFFSETS, offsets, removals), done)
 
-    def _is_stored_in(self, directory: LogDirectory, partition: TopicPartition) -> bool:
+    def _is_stored_in(self, directory: LocalLogDirectory, partition: TopicPartition) -> bool:
         try:
             return self._logs.directory_of(partition) is directory
         except KafkaError:  # deleted since

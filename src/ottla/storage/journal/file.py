@@ -11,7 +11,7 @@ from ottla.random_ids import random_uuid
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.journal.layout import FILE_NAME, HEADER_BYTES, Header, encode_header
 from ottla.storage.logdir import quorum_state
-from ottla.storage.logdir.directory import DELETE_SUFFIX, LogDirectory
+from ottla.storage.logdir.directory import DELETE_SUFFIX, LocalLogDirectory
 
 MIN_BYTES: Final = 32 * 1024
 NO_EPOCH: Final = -1
@@ -76,7 +76,7 @@ def unapplied_names(filesystem: FileSystem, directory: str) -> list[str]:
     return sorted(name for name in names if name.startswith(FILE_NAME) and name.endswith(UNAPPLIED_SUFFIX))
 
 
-def read_quorum_epoch(filesystem: FileSystem, directories: Sequence[LogDirectory]) -> int:
+def read_quorum_epoch(filesystem: FileSystem, directories: Sequence[LocalLogDirectory]) -> int:
     """Return the metadata log's epoch, or `NO_EPOCH` if it is unknown. Raises `OSError`.
 
     Kafka and every release of Ottla raise it at startup, before they modify a partition.
@@ -89,7 +89,7 @@ def read_quorum_epoch(filesystem: FileSystem, directories: Sequence[LogDirectory
     return NO_EPOCH
 
 
-def partition_paths(directory: LogDirectory, partition: TopicPartition, topic_id: TopicId) -> list[str]:
+def partition_paths(directory: LocalLogDirectory, partition: TopicPartition, topic_id: TopicId) -> list[str]:
     """Return a partition's path before and after its deletion, which a power cut can undo."""
     return [directory.partition_path(partition), directory.discarded_path(partition, topic_id, DELETE_SUFFIX)]
 

@@ -16,7 +16,7 @@ from ottla.storage.journal.writer import Journal, JournaledLog
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA
-from ottla.storage.logdir.directory import LogDirectory
+from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.storage.partitions.registry import PartitionRegistry
 
 _log = logging.getLogger(__name__)
@@ -32,7 +32,7 @@ class Journals:
         self._context = context
         self._background = background
         self._max_bytes = config.integer("ottla.journal.bytes") if context.syncs_appends else 0
-        self._by_directory: dict[LogDirectory, Journal] = {}
+        self._by_directory: dict[LocalLogDirectory, Journal] = {}
         self._end_offsets: dict[TopicPartition, int] = {}
 
     def open(self) -> None:
@@ -52,7 +52,7 @@ class Journals:
             if filesystem.exists(f"{directory.path}/{FILE_NAME}"):
                 self._replay(directory, FILE_NAME, has_topic)
 
-    def _replay(self, directory: LogDirectory, name: str, has_topic: Callable[[TopicId], bool] | None) -> None:
+    def _replay(self, directory: LocalLogDirectory, name: str, has_topic: Callable[[TopicId], bool] | None) -> None:
         from ottla.storage.journal.replay import is_waiting, replay_journal  # not needed after a clean shutdown
 
         filesystem, path = self._context.filesystem, f"{directory.path}/{name}"
@@ -90,6 +90,6 @@ class Journals:
         for journal in self._by_directory.values():
             journal.maintain()
 
-    def close(self) -> set[LogDirectory]:
+    def close(self) -> set[LocalLogDirectory]:
         """Remove the journals after the final flushes. Returns the directories that keep theirs. Raises `OSError`."""
         return {directory for directory, journal in self._by_directory.items() if not journal.close()}

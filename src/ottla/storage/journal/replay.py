@@ -29,7 +29,7 @@ from ottla.storage.journal.layout import FILE_NAME, Frame, Header, UnreadableJou
 from ottla.storage.log.loading import LEADER_EPOCHS
 from ottla.storage.log.segment import DELETED_SUFFIX
 from ottla.storage.logdir.checkpoint_files import read_topic_id
-from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, DirectoryError, LogDirectory
+from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, DirectoryError, LocalLogDirectory
 from ottla.storage.logdir.metadata_progress import CUT_MARKER
 from ottla.storage.partitions.future_log import segment_bases
 from ottla.system import SyncNotStarted
@@ -56,7 +56,7 @@ class _Target(NamedTuple):
     """A segment that exists in `directory`, a partition directory of `log_directory`."""
 
     segment: JournaledSegment
-    log_directory: LogDirectory
+    log_directory: LocalLogDirectory
     directory: str
 
     @property
@@ -66,8 +66,8 @@ class _Target(NamedTuple):
 
 def replay_journal(
     filesystem: FileSystem,
-    directory: LogDirectory,
-    directories: Sequence[LogDirectory],
+    directory: LocalLogDirectory,
+    directories: Sequence[LocalLogDirectory],
     has_topic: Callable[[TopicId], bool] | None = None,
     name: str = FILE_NAME,
 ) -> Replayed:
@@ -108,8 +108,8 @@ class _Replay:
     def __init__(
         self,
         filesystem: FileSystem,
-        directory: LogDirectory,
-        directories: Sequence[LogDirectory],
+        directory: LocalLogDirectory,
+        directories: Sequence[LocalLogDirectory],
         has_topic: Callable[[TopicId], bool] | None,
         path: str,
         header: Header,
@@ -129,7 +129,7 @@ class _Replay:
         """The reasons to keep the whole file."""
         self._missing: list[JournaledSegment] = []
         self._deleted_paths: list[str] = []
-        self._reopened: set[LogDirectory] = set()
+        self._reopened: set[LocalLogDirectory] = set()
 
     def run(self, frames: Sequence[Frame], file_bytes: int) -> Replayed:
         self._problems += _find_gaps(frames, file_bytes)

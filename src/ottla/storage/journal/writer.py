@@ -24,7 +24,7 @@ from ottla.storage.log.context import LogContext
 from ottla.storage.log.journal_link import JournalLink
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import DELETED_SUFFIX, LOG_SUFFIX, Segment, format_offset
-from ottla.storage.logdir.directory import LogDirectory
+from ottla.storage.logdir.directory import LocalLogDirectory
 
 _log = logging.getLogger(__name__)
 
@@ -152,7 +152,7 @@ class Journal:
 
     def __init__(
         self,
-        directory: LogDirectory,
+        directory: LocalLogDirectory,
         max_bytes: int,
         context: LogContext,
         background: BackgroundTasks,

@@ -44,7 +44,7 @@ from ottla.storage.kraft.snapshots import (
 from ottla.storage.log.crash import CrashDamage, LastRun, Remains, TailFacts, TailVerdict, judge_tail, last_shutdown
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import Segment
-from ottla.storage.logdir.directory import DirectoryError, LogDirectory
+from ottla.storage.logdir.directory import DirectoryError, LocalLogDirectory
 from ottla.storage.logdir.quorum_state import FILE_NAME, QuorumState, read_quorum_state, write_quorum_state
 from ottla.storage.manager import LogManager
 
@@ -69,8 +69,8 @@ def metadata_log_config(
 
 
 def find_metadata_directory(
-    directories: Sequence[LogDirectory], filesystem: FileSystem, wanted: str | None = None
-) -> LogDirectory:
+    directories: Sequence[LocalLogDirectory], filesystem: FileSystem, wanted: str | None = None
+) -> LocalLogDirectory:
     """Return the directory with the metadata log or, for a new cluster, `wanted` or else the first.
 
     Raises `DirectoryError` if several have one, or if it is not in `wanted`.
@@ -119,7 +119,7 @@ class MetadataLog:
     def __init__(
         self,
         manager: LogManager,
-        directory: LogDirectory,
+        directory: LocalLogDirectory,
         filesystem: FileSystem,
         clock: Clock,
         *,

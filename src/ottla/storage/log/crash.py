@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from ottla.storage.flush.failure_marker import MARK
 from ottla.storage.log.corruption import CORRUPT_MARKER
-from ottla.storage.logdir.directory import LogDirectory
+from ottla.storage.logdir.directory import LocalLogDirectory
 
 
 class Shutdown(Enum):
@@ -29,7 +29,7 @@ class Shutdown(Enum):
     """An unclean shutdown of Kafka, or one that the caller knows nothing about."""
 
 
-def last_shutdown(directory: LogDirectory, *, is_clean: bool) -> Shutdown:
+def last_shutdown(directory: LocalLogDirectory, *, is_clean: bool) -> Shutdown:
     """Return how the last run ended for a log in `directory`."""
     if is_clean:
         return Shutdown.CLEAN

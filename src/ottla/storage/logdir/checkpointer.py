@@ -15,7 +15,7 @@ from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.retries import Retries
 from ottla.storage.background_tasks import BackgroundTasks
-from ottla.storage.logdir.directory import LogDirectory
+from ottla.storage.logdir.directory import LocalLogDirectory
 
 _log = logging.getLogger(__name__)
 
@@ -23,11 +23,11 @@ _log = logging.getLogger(__name__)
 class Checkpoint(NamedTuple):
     """The desired content of one checkpoint file."""
 
-    directory: LogDirectory
+    directory: LocalLogDirectory
     name: str
     offsets: dict[TopicPartition, int]
     removals: int
-    """`LogDirectory.removals` when the offsets were collected."""
+    """`LocalLogDirectory.removals` when the offsets were collected."""
 
 
 class Checkpointer:

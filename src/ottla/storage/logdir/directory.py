@@ -79,7 +79,7 @@ class MetaProperties(NamedTuple):
     directory_id: bytes | None
 
 
-class LogDirectory:
+class LocalLogDirectory:
     """One log directory. `was_clean` is True if the last shutdown was clean."""
 
     __slots__ = (
@@ -441,15 +441,15 @@ def parse_clean_shutdown(data: bytes) -> int:
         return NO_BROKER_EPOCH
 
 
-def open_directories(filesystem: FileSystem, paths: Iterable[str]) -> list[LogDirectory]:
+def open_directories(filesystem: FileSystem, paths: Iterable[str]) -> list[LocalLogDirectory]:
     """Open all log directories or none. Raises `DirectoryError`."""
-    opened: list[LogDirectory] = []
+    opened: list[LocalLogDirectory] = []
     try:
         for path in paths:
             for other in opened:
                 if other.has_path(os.path.realpath(path)):
                     raise DirectoryError(f"{other.path} and {path} are the same directory; list it once in log.dirs")
-            directory = LogDirectory(filesystem, path)
+            directory = LocalLogDirectory(filesystem, path)
             directory.open()
             opened.append(directory)
         _check_one_owner(opened)
@@ -460,7 +460,7 @@ def open_directories(filesystem: FileSystem, paths: Iterable[str]) -> list[LogDi
     return opened
 
 
-def check_known(directories: Iterable[LogDirectory], known: Collection[bytes]) -> None:
+def check_known(directories: Iterable[LocalLogDirectory], known: Collection[bytes]) -> None:
     """Raise `DirectoryError` for a directory with partitions whose id is not registered. Kafka hangs in this case."""
     for directory in directories:
         if not known or not directory.partition_count or (directory.meta and directory.meta.directory_id in known):
@@ -472,7 +472,7 @@ def check_known(directories: Iterable[LogDirectory], known: Collection[bytes]) -
 
 
 def check_none_lost(
-    directories: Iterable[LogDirectory], known: Collection[bytes], without_log: Iterable[TopicPartition]
+    directories: Iterable[LocalLogDirectory], known: Collection[bytes], without_log: Iterable[TopicPartition]
 ) -> None:
     """Raise `DirectoryError` if a registered directory is missing and so are partition logs.
 
@@ -490,7 +490,7 @@ def check_none_lost(
         )
 
 
-def _check_one_owner(directories: list[LogDirectory]) -> None:
+def _check_one_owner(directories: list[LocalLogDirectory]) -> None:
     owners = {(found.meta.cluster_id, found.meta.node_id) for found in directories if found.meta is not None}
     if len(owners) > 1:
         paths = ", ".join(directory.path for directory in directories)

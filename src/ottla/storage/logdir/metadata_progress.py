@@ -13,7 +13,7 @@ from ottla.model import TopicPartition
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint, read_offsets
 from ottla.storage.logdir.checkpointer import Checkpoint
-from ottla.storage.logdir.directory import LogDirectory
+from ottla.storage.logdir.directory import LocalLogDirectory
 
 FILE_NAME: Final = ".ottla-metadata-checkpoint"
 CUT_MARKER: Final = "cut"
@@ -29,7 +29,7 @@ class MetadataProgress(NamedTuple):
     def is_behind(self, other: MetadataProgress) -> bool:
         return self.end_offset < other.end_offset or self.next_producer_id < other.next_producer_id
 
-    def checkpoint(self, directory: LogDirectory) -> Checkpoint:
+    def checkpoint(self, directory: LocalLogDirectory) -> Checkpoint:
         rows = {_END_OFFSET: self.end_offset, _NEXT_PRODUCER_ID: self.next_producer_id}
         return Checkpoint(directory, FILE_NAME, rows, directory.removals)
 

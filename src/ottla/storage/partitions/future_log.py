@@ -37,7 +37,7 @@ from ottla.storage.log.segment import (
 from ottla.storage.logdir.checkpoint_files import (
     read_topic_id,
 )
-from ottla.storage.logdir.directory import DELETE_SUFFIX, FUTURE_SUFFIX, LogDirectory
+from ottla.storage.logdir.directory import DELETE_SUFFIX, FUTURE_SUFFIX, LocalLogDirectory
 
 _log = logging.getLogger(__name__)
 
@@ -195,11 +195,11 @@ class FoundFuture(NamedTuple):
     """A future log found at startup."""
 
     partition: TopicPartition
-    directory: LogDirectory
+    directory: LocalLogDirectory
     path: str
 
 
-def recover_futures(filesystem: FileSystem, directories: Sequence[LogDirectory]) -> list[FoundFuture]:
+def recover_futures(filesystem: FileSystem, directories: Sequence[LocalLogDirectory]) -> list[FoundFuture]:
     """Promote future logs that are ahead of their originals, discard obsolete ones, and return those to resume.
 
     An incomplete one without an original is left alone, as the original may be on an unmounted disk. Raises `OSError`,
@@ -216,7 +216,9 @@ def recover_futures(filesystem: FileSystem, directories: Sequence[LogDirectory])
     return [future for future in recovered if future is not None]
 
 
-def _recover(filesystem: FileSystem, futures: list[FoundFuture], source: LogDirectory | None) -> FoundFuture | None:
+def _recover(
+    filesystem: FileSystem, futures: list[FoundFuture], source: LocalLogDirectory | None
+) -> FoundFuture | None:
     """Resolve one partition's future logs. Returns the one to resume, if any."""
 
     def rank(future: FoundFuture) -> tuple[bool, int]:
@@ -244,7 +246,7 @@ def _recover(filesystem: FileSystem, futures: list[FoundFuture], source: LogDire
     return None
 
 
-def _rename_for_deletion(filesystem: FileSystem, directory: LogDirectory, path: str, target: str) -> None:
+def _rename_for_deletion(filesystem: FileSystem, directory: LocalLogDirectory, path: str, target: str) -> None:
     filesystem.remove_tree(target)
     filesystem.rename(path, target)
     filesystem.sync_directory(directory.path)

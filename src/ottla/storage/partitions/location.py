@@ -24,7 +24,7 @@ from ottla.storage.logdir.checkpoint_files import (
     read_topic_id,
 )
 from ottla.storage.logdir.checkpointer import Checkpoint
-from ottla.storage.logdir.directory import DELETE_SUFFIX, LogDirectory
+from ottla.storage.logdir.directory import DELETE_SUFFIX, LocalLogDirectory
 
 _NAME: Final = rf".*-(?P<partition>[0-9]+)\.(?P<id>[0-9a-f]{{32}}){DELETE_SUFFIX}"
 
@@ -77,7 +77,7 @@ class PartitionLocation:
         "topic_id",
     )
 
-    def __init__(self, directory: LogDirectory, topic_id: TopicId, config: LogConfig) -> None:
+    def __init__(self, directory: LocalLogDirectory, topic_id: TopicId, config: LogConfig) -> None:
         self.directory = directory
         self.topic_id = topic_id
         self.config = config
@@ -119,10 +119,10 @@ class PartitionLocation:
 
 
 def collect_checkpoints(
-    directories: Sequence[LogDirectory],
+    directories: Sequence[LocalLogDirectory],
     locations: Mapping[TopicPartition, PartitionLocation],
     logs: Mapping[TopicPartition, PartitionLog],
-    destination_of: Callable[[TopicPartition], LogDirectory | None],
+    destination_of: Callable[[TopicPartition], LocalLogDirectory | None],
 ) -> list[Checkpoint]:
     """Return the current checkpoints. A moving log's start offset is also stored at its destination."""
     checkpoints: list[Checkpoint] = []
@@ -177,7 +177,7 @@ class PartitionScanner:
 
     __slots__ = ("_config", "_directory", "_filesystem", "_log_start_offsets", "_recovery_points")
 
-    def __init__(self, filesystem: FileSystem, directory: LogDirectory, config: LogConfig) -> None:
+    def __init__(self, filesystem: FileSystem, directory: LocalLogDirectory, config: LogConfig) -> None:
         """Read the checkpoints. Raises `CorruptCheckpoint`."""
         self._filesystem = filesystem
         self._directory = directory
@@ -207,7 +207,7 @@ class PartitionScanner:
         return location
 
 
-def read_recovery_points(directory: LogDirectory) -> Mapping[TopicPartition, int]:
+def read_recovery_points(directory: LocalLogDirectory) -> Mapping[TopicPartition, int]:
     """Return a directory's recovery points, or none if their checkpoint is corrupt."""
     try:
         return directory.read_recovery_points()

@@ -34,7 +34,7 @@ from ottla.storage.log.context import LogContext
 from ottla.storage.log.loading import LEADER_EPOCHS
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA, format_partition_metadata
-from ottla.storage.logdir.directory import DELETE_SUFFIX, FUTURE_SUFFIX, LogDirectory
+from ottla.storage.logdir.directory import DELETE_SUFFIX, FUTURE_SUFFIX, LocalLogDirectory
 from ottla.storage.partitions.future_log import CHUNK_BYTES, COMPLETE_MARKER, Chunk, FoundFuture, FutureLog
 
 _log = logging.getLogger(__name__)
@@ -53,11 +53,11 @@ class MovedLogs(Protocol):
 
     def log(self, partition: TopicPartition) -> PartitionLog: ...
 
-    def directory_of(self, partition: TopicPartition) -> LogDirectory: ...
+    def directory_of(self, partition: TopicPartition) -> LocalLogDirectory: ...
 
     def topic_id_of(self, partition: TopicPartition) -> TopicId: ...
 
-    def note_moved(self, partition: TopicPartition, directory: LogDirectory) -> None:
+    def note_moved(self, partition: TopicPartition, directory: LocalLogDirectory) -> None:
         """Record a partition's new log directory."""
 
 
@@ -79,13 +79,15 @@ class Move:
         "topic_id",
     )
 
-    def __init__(self, log: PartitionLog, topic_id: TopicId, source: LogDirectory, destination: LogDirectory) -> None:
+    def __init__(
+        self, log: PartitionLog, topic_id: TopicId, source: LocalLogDirectory, destination: LocalLogDirectory
+    ) -> None:
         self.partition = log.partition
         self.log = log
         self.topic_id = topic_id
         self.source = source
         self.destination = destination
-        self.next_destination: LogDirectory | None = None
+        self.next_destination: LocalLogDirectory | None = None
         """A new destination, requested after the switch."""
         self.rename_lock = RenameLock()
         """Guards the rename of the original, whose name a recreated topic may have taken."""
@@ -160,12 +162,12 @@ class LogMoves:
 
     # ---- requests
 
-    def destination_of(self, partition: TopicPartition) -> LogDirectory | None:
+    def destination_of(self, partition: TopicPartition) -> LocalLogDirectory | None:
         """Return the destination of a moving log, or None."""
         move = self._moves.get(partition)
         return None if move is None else move.destination
 
-    def futures_in(self, directory: LogDirectory) -> list[FutureLogInfo]:
+    def futures_in(self, directory: LocalLogDirectory) -> list[FutureLogInfo]:
         """Describe the future logs in a directory."""
         return [
             FutureLogInfo(move.partition, move.future.size_bytes, 0 if move.is_switched else move.future.lag(move.log))
@@ -173,7 +175,7 @@ class LogMoves:
             if move.destination is directory
         ]
 
-    def begin(self, partition: TopicPartition, destination: LogDirectory) -> None:
+    def begin(self, partition: TopicPartition, destination: LocalLogDirectory) -> None:
         """Start or redirect a move. Raises `KafkaStorageError`, `InvalidTopicException`."""
         move = self._moves.get(partition)
         if move is not None:
@@ -209,7 +211,7 @@ class LogMoves:
 
     # ---- copying
 
-    def _new_move(self, partition: TopicPartition, destination: LogDirectory) -> Move:
+    def _new_move(self, partition: TopicPartition, destination: LocalLogDirectory) -> Move:
         log = self._logs.log(partition)
         if log.failure is not None:
             raise log.failure.with_traceback(None)
@@ -369,13 +371,13 @@ class LogMoves:
         self._cancel(move)
         self._start_over(move.partition, move.destination, error)
 
-    def _start_over(self, partition: TopicPartition, destination: LogDirectory, error: BaseException) -> None:
+    def _start_over(self, partition: TopicPartition, destination: LocalLogDirectory, error: BaseException) -> None:
         problem = Problem(ProblemKind.MOVE, partition, f"cannot move {partition} to {destination.path}: {error}")
         self._context.retries.report(
             problem, _log, partial(self._begin_if_it_fits, partition, destination), RESTART_SECONDS
         )
 
-    def _begin_if_it_fits(self, partition: TopicPartition, destination: LogDirectory) -> None:
+    def _begin_if_it_fits(self, partition: TopicPartition, destination: LocalLogDirectory) -> None:
         """Another attempt must not fill the destination again, where other logs need the space."""
         _, free_bytes = self._context.filesystem.volume_bytes(destination.path)
         if 0 <= free_bytes < self._logs.log(partition).size_bytes:

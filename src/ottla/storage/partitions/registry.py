@@ -25,7 +25,7 @@ from ottla.storage.logdir.directory import (
     DELETE_SUFFIX,
     STRAY_SUFFIX,
     DirectoryError,
-    LogDirectory,
+    LocalLogDirectory,
     list_partitions,
     open_directories,
 )
@@ -61,17 +61,17 @@ class PartitionRegistry:
     )
 
     def __init__(self, config: BrokerConfig, filesystem: FileSystem) -> None:
-        self.directories: Sequence[LogDirectory] = ()
-        self.all_directories: Sequence[LogDirectory] = ()
+        self.directories: Sequence[LocalLogDirectory] = ()
+        self.all_directories: Sequence[LocalLogDirectory] = ()
         """`directories`, plus a separate `metadata.log.dir`."""
         self._directory_paths = config.log_dirs
         self._metadata_path = config.text("metadata.log.dir")
         self._default_config = LogConfig.resolve(config, {}, {})
         self._filesystem = filesystem
         self._by_partition: dict[TopicPartition, PartitionLocation] = {}
-        self._preferred: dict[TopicPartition, LogDirectory] = {}
+        self._preferred: dict[TopicPartition, LocalLogDirectory] = {}
         """Requested directories of partitions that do not exist yet."""
-        self._unsynced_removals: list[LogDirectory] = []
+        self._unsynced_removals: list[LocalLogDirectory] = []
         """The directories in which a power cut could undo the renaming of a removed partition."""
 
     # ---- startup
@@ -143,7 +143,7 @@ class PartitionRegistry:
                 if found is None or topic is None or not self._restore(directory, path, topic, found):
                     yield path
 
-    def _restore(self, directory: LogDirectory, path: str, topic: str, found: DiscardedPartition) -> bool:
+    def _restore(self, directory: LocalLogDirectory, path: str, topic: str, found: DiscardedPartition) -> bool:
         """Restore a `-delete` directory. Returns False if the partition already has a directory."""
         partition = TopicPartition(topic, found.partition)
         location = self._by_partition.get(partition)
@@ -247,14 +247,14 @@ class PartitionRegistry:
             self.make_directory(path, location.topic_id)
             location.creation = Creation.UNSYNCED
 
-    def _sync_removals(self, chosen: LogDirectory) -> None:
+    def _sync_removals(self, chosen: LocalLogDirectory) -> None:
         """Keep a deleted topic's log from returning beside its successor in `chosen`, which would fail startup."""
         for directory in [one for one in self._unsynced_removals if one is not chosen]:
             with suppress(OSError):  # a failed disk must not prevent creations on the others
                 self._filesystem.sync_directory(directory.path)
                 self._unsynced_removals.remove(directory)
 
-    def _try_drop_offsets(self, directory: LogDirectory, partition: TopicPartition) -> None:
+    def _try_drop_offsets(self, directory: LocalLogDirectory, partition: TopicPartition) -> None:
         """Keep `report_missing` from taking a deleted topic's rows for those of a later one."""
         with suppress(OSError):  # the next periodic checkpoint does the same, and reports its errors
             directory.drop_stale_offsets(partition, self._has_log)
@@ -324,7 +324,7 @@ class PartitionRegistry:
         self._note_removal(location.directory)
         return target
 
-    def _note_removal(self, directory: LogDirectory) -> None:
+    def _note_removal(self, directory: LocalLogDirectory) -> None:
         if directory not in self._unsynced_removals:
             self._unsynced_removals.append(directory)
 
@@ -352,14 +352,14 @@ class PartitionRegistry:
         self._filesystem.sync_directory(path)
         self._filesystem.remove(f"{path}/{PARTITION_METADATA}")
 
-    def note_moved(self, partition: TopicPartition, directory: LogDirectory) -> None:
+    def note_moved(self, partition: TopicPartition, directory: LocalLogDirectory) -> None:
         """Record a partition's new log directory."""
         location = self.location(partition)
         location.directory.partition_count -= 1
         directory.partition_count += 1
         location.directory = directory
 
-    def directory_at(self, path: str) -> LogDirectory:
+    def directory_at(self, path: str) -> LocalLogDirectory:
         """Return a directory that accepts partitions. Raises `LogDirNotFound`, `InvalidReplicaAssignment`."""
         for directory in self.directories:
             if directory.has_path(path):
@@ -368,6 +368,6 @@ class PartitionRegistry:
                 return directory
         raise LogDirNotFound(f"{path} is not a log directory of this broker.")
 
-    def prefer(self, partition: TopicPartition, directory: LogDirectory) -> None:
+    def prefer(self, partition: TopicPartition, directory: LocalLogDirectory) -> None:
         """Choose the directory of a partition that does not exist yet."""
         self._preferred[partition] = directory

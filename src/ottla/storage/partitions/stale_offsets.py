@@ -16,13 +16,13 @@ from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.scan import intact_prefix
 from ottla.storage.log.segment import LOG_SUFFIX
 from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA
-from ottla.storage.logdir.directory import DELETE_SUFFIX, STRAY_SUFFIX, LogDirectory
+from ottla.storage.logdir.directory import DELETE_SUFFIX, STRAY_SUFFIX, LocalLogDirectory
 
 
 class RemovedLogs:
     """The `-delete` and `-stray` directories of one log directory. All methods raise `OSError`."""
 
-    def __init__(self, filesystem: FileSystem, directory: LogDirectory) -> None:
+    def __init__(self, filesystem: FileSystem, directory: LocalLogDirectory) -> None:
         self._filesystem = filesystem
         self._directory = directory
         self._paths: dict[str, list[str]] = {}

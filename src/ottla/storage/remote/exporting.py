@@ -22,7 +22,7 @@ from ottla.storage.logdir.checkpoint_files import (
 from ottla.storage.logdir.directory import (
     META_PROPERTIES,
     NO_BROKER_EPOCH,
-    LogDirectory,
+    LocalLogDirectory,
     MetaProperties,
     format_meta_properties,
 )
@@ -57,7 +57,7 @@ def finish_exported_directory(
 ) -> None:
     """Write all but the partitions' files. Raises `OSError`."""
     filesystem = LocalFileSystem()
-    directory = LogDirectory(filesystem, path)
+    directory = LocalLogDirectory(filesystem, path)
     _write_metadata(directory.partition_path(METADATA_PARTITION), metadata)
     directory.write_checkpoint(LOG_START_OFFSETS, {partition: one.start for partition, one in offsets.items()})
     for name in (RECOVERY_POINTS, HIGH_WATERMARKS):

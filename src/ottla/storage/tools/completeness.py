@@ -14,7 +14,7 @@ from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.segment import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, format_offset
 from ottla.storage.logdir.checkpoint_files import RECOVERY_POINTS, CorruptCheckpoint
-from ottla.storage.logdir.directory import META_PROPERTIES, LogDirectory
+from ottla.storage.logdir.directory import META_PROPERTIES, LocalLogDirectory
 from ottla.storage.partitions.location import read_recovery_points
 from ottla.storage.partitions.stale_offsets import RemovedLogs, end_of_log, end_of_segment
 from ottla.storage.tools.finding import Finding
@@ -32,7 +32,7 @@ class ExpectedLogs(NamedTuple):
 
 def find_missing(filesystem: FileSystem, path: str, expected: ExpectedLogs | None) -> Iterator[Finding]:
     """Yield the data that a log directory lacks. `expected` is None without metadata. Raises `OSError`."""
-    directory = LogDirectory(filesystem, path)
+    directory = LocalLogDirectory(filesystem, path)
     directory.read_clean_shutdown()
     if not filesystem.exists(f"{path}/{META_PROPERTIES}") and filesystem.exists(f"{path}/{RECOVERY_POINTS}"):
         yield Finding(f"{path}/{META_PROPERTIES}", "is missing")
@@ -51,7 +51,7 @@ def find_missing(filesystem: FileSystem, path: str, expected: ExpectedLogs | Non
 
 def _required(
     filesystem: FileSystem,
-    directory: LogDirectory,
+    directory: LocalLogDirectory,
     recovery_points: Mapping[TopicPartition, int],
     expected: ExpectedLogs | None,
 ) -> set[TopicPartition]:
@@ -66,7 +66,7 @@ def _required(
     }
 
 
-def _never_compacted(directory: LogDirectory, expected: ExpectedLogs | None) -> set[TopicPartition]:
+def _never_compacted(directory: LocalLogDirectory, expected: ExpectedLogs | None) -> set[TopicPartition]:
     if expected is None:
         return set()
     try:

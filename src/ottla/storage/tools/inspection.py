@@ -20,14 +20,14 @@ from ottla.storage.logdir.directory import (
     JAFKA_SUFFIX,
     META_PROPERTIES,
     DirectoryError,
-    LogDirectory,
+    LocalLogDirectory,
     parse_meta_properties,
 )
 
 
 def partition_directories(filesystem: FileSystem, directory: str) -> list[str]:
     """Return the paths of all partitions by topic and number, the metadata log's too. Raises `DirectoryError`."""
-    found = LogDirectory(filesystem, directory)
+    found = LocalLogDirectory(filesystem, directory)
     partitions = found.partitions()
     metadata = METADATA_PARTITION
     if filesystem.exists(found.partition_path(metadata)):
