@@ -4,6 +4,7 @@ import os
 import re
 import shlex
 import subprocess
+import sys
 
 import pytest
 
@@ -11,10 +12,13 @@ from ottla.cli.main import main
 from ottla.cli.registry import COMMANDS
 from ottla.client.admin.admin import Admin
 from ottla.client.errors import ClusterUnreachable
+from ottla.client.profiles import write_profile
 from ottla.testing import broker_in_thread
 from tests.support.pages import ROOT
 from tests.support.ports import find_free_port
 from tests.support.process import OTTLA
+
+PLAIN_MODULE = "org.apache.kafka.common.security.plain.PlainLoginModule"
 
 
 @pytest.fixture
@@ -43,6 +47,14 @@ def test_the_entry_point_passes_options_and_files_to_the_broker(run, tmp_path, w
     assert re.fullmatch(rf"ottla serve --container .*sock ?{words}\n", run("entrypoint", f"entrypoint {words}")[1])
 
 
+def test_the_broker_gets_variables_that_are_not_shell_names(tmp_path):
+    (tmp_path / "ottla").write_text(f"#!{sys.executable}\nimport os; print(*os.environ)")
+    (tmp_path / "ottla").chmod(0o755)
+    names = {"KAFKA_LISTENER_NAME_A_SCRAM-SHA-256_SASL_JAAS_CONFIG", "log.retention.ms"}
+    environment = dict.fromkeys(names, "1") | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    assert names <= set(subprocess.check_output([ROOT / "contrib/entrypoint"], env=environment, text=True).split())
+
+
 @pytest.mark.parametrize("shell", ["sh", "/bin/sh"])
 def test_a_command_replaces_the_broker(run, shell):
     assert run("entrypoint", f"entrypoint {shell} -c 'echo init; exit 7'") == (7, "init\n")
@@ -51,6 +63,23 @@ def test_a_command_replaces_the_broker(run, shell):
 @pytest.mark.parametrize("name", ["kafka-topics", "kafka-topics.sh"])
 def test_kafka_topics_gets_its_arguments_unchanged(run, name):
     assert run("kafka-script", f"{name} --create --config a=b") == (0, "ottla kafka-topics --create --config a=b\n")
+
+
+@pytest.mark.parametrize("script", ["kafka-script", "kafka-health-check"])
+@pytest.mark.parametrize(
+    ("words", "command"),
+    [
+        ("--list", "topics list -b localhost:9092"),
+        ("-b k:1 --list", "topics list -b k:1"),
+        ("--list --command-config f", "topics list -b localhost:9092 --command-config f"),
+        ("--list --bootstrap-server k:1 --config f", "topics list -b k:1 --command-config f"),
+        ("--list --bootstrap-server=k:1 --config=f", "topics list -b k:1 --command-config f"),
+        ("--list --bootstrap-server=k:1", "kafka-topics --list --bootstrap-server=k:1"),
+        ("--list --topic t", "kafka-topics --list --topic t"),
+    ],
+)
+def test_released_health_checks_that_kafka_rejects_still_list_topics(run, script, words, command):
+    assert run(script, f"kafka-topics.sh {words}") == (0, f"ottla {command}\n")
 
 
 def test_every_other_script_fails_and_names_a_command(run):
@@ -87,6 +116,22 @@ def test_kafka_topics_waits_for_a_broker_that_is_starting(monkeypatch, capsys):
     with broker_in_thread() as broker:
         assert kafka_topics("--create", "--topic", "a", "--bootstrap-server", broker.address) == 0
     assert (capsys.readouterr().out, failures) == ("Created topic a.\n", [])
+
+
+@pytest.mark.parametrize("prefix", ["", "SASL_PLAINTEXT://"])
+def test_kafka_topics_logs_in_with_the_profile(monkeypatch, tmp_path, prefix):
+    settings = {
+        "listeners": "SASL_PLAINTEXT://127.0.0.1:0",
+        "sasl.enabled.mechanisms": "PLAIN",
+        "listener.name.sasl_plaintext.plain.sasl.jaas.config": f'{PLAIN_MODULE} required user_ann="secret";',
+    }
+    login = {"sasl.mechanism": "PLAIN", "sasl.username": "ann", "sasl.password": "secret"}
+    protocol = {} if prefix else {"security.protocol": "SASL_PLAINTEXT"}
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setenv("OTTLA_PROFILE", "health")
+    write_profile("health", login | protocol | {"default.api.timeout.ms": "10000"})
+    with broker_in_thread(settings) as broker:
+        assert kafka_topics("--list", "--bootstrap-server", prefix + broker.address) == 0
 
 
 def test_kafka_topics_gives_up_after_the_api_timeout(tmp_path, capsys):

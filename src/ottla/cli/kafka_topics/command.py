@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import re
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -29,6 +30,7 @@ from ottla.client.cluster import ClusterSettings
 from ottla.client.connection import ConnectionSettings
 from ottla.client.errors import ClusterUnreachable, ConnectionLost, raise_error
 from ottla.client.metadata import TopicInfo
+from ottla.client.profiles import read_profile
 from ottla.client.properties import ClientProperties
 from ottla.config.properties import read_properties
 from ottla.config.topic_settings import validate_topic_configs
@@ -72,7 +74,12 @@ def main(words: Sequence[str]) -> int:
 
 def _new_admin(arguments: Arguments) -> Admin:
     file, bootstrap = arguments.text("command-config"), arguments.text("bootstrap-server") or ""
-    properties = ClientProperties({} if file is None else read_properties(file, warn))
+    profile = os.environ.get("OTTLA_PROFILE")
+    properties = ClientProperties(
+        read_profile(profile) if profile else {},
+        {} if file is None else read_properties(file, warn),
+        {"bootstrap.servers": bootstrap},  # SSL:// selects the protocol, as in the other commands
+    )
     warn_ignored(properties)
     defaults = ClusterSettings(connection=ConnectionSettings(client_id=CLIENT_ID), api_timeout_ms=API_TIMEOUT_MS)
     return Admin(bootstrap, cluster=properties.cluster_settings(defaults))
