@@ -7,6 +7,7 @@ import pytest
 from ottla.cli.serve import serve_parser
 from ottla.cli.serve_config import read_config
 from ottla.config import container
+from ottla.config.declared_topics import parse_declared_topics
 from ottla.config.values import ConfigError
 from tests.support.pages import ROOT
 from tests.support.process import command, refused, started
@@ -261,6 +262,20 @@ def test_an_ignored_variable_is_reported_with_the_nearest_setting(configure, wor
 def test_a_variable_that_may_belong_to_an_application_is_reported_only_in_the_image(configure, variable):
     assert configure(**{variable: "1"}).warnings == []
     assert variable in configure(*ENTRYPOINT, **{variable: "1"}).warnings[0]
+
+
+def test_an_invalid_entry_of_the_topics_variable_is_reported_and_skipped(configure):
+    config = configure(*ENTRYPOINT, KAFKA_CREATE_TOPICS="a:2:1,b:many:1,c:1:1:compact,delete")
+    assert [topic.name for topic in parse_declared_topics(config.text("ottla.topics"))] == ["a", "c"]
+    (warning,) = config.warnings
+    assert warning.startswith("an entry of KAFKA_CREATE_TOPICS is ignored: invalid topic declaration 'b:many:1'")
+    with pytest.raises(ConfigError, match="b:many:1"):
+        configure("--topic", "b:many:1")
+
+
+def test_a_declaration_that_ends_with_an_empty_field_does_not_take_in_the_next(configure):
+    config = configure("-o", "ottla.topics=b:1:", "--topic", "c:", "--topic", "5", KAFKA_CREATE_TOPICS="a:1:1:")
+    assert [topic.name for topic in parse_declared_topics(config.text("ottla.topics"))] == ["a", "b", "c", "5"]
 
 
 def test_variables_of_kubernetes_and_the_jvm_are_not_reported(configure):

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import argparse
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
 from ottla.config import container
 from ottla.config.broker_config import BrokerConfig, parse_overrides
+from ottla.config.declared_topics import DECLARED_TOPICS, valid_declarations, with_declared_topics
 from ottla.config.environment import apache_properties, bitnami_properties, environment_topics, environment_warnings
 from ottla.config.listen_flag import listen_properties
 from ottla.config.properties import read_properties, syntax_warnings
@@ -31,8 +32,7 @@ def read_config(options: argparse.Namespace) -> BrokerConfig:
     warnings = list(environment_warnings(os.environ, is_container=options.container is not None))
     properties, overridden = merge_sources(_sources(options, warnings.append))
     warnings += overridden
-    if topics := [*filter(None, (environment_topics(os.environ), properties.get("ottla.topics"), *options.topic))]:
-        properties["ottla.topics"] = " ".join(topics)
+    properties = _with_topics(properties, options.topic, warnings.append)
     if options.read_only is not None and not {"node.id", "broker.id"} & properties.keys():
         properties["node.id"] = stored_node_id(options.read_only)
     if options.container is not None:
@@ -48,6 +48,15 @@ def read_config(options: argparse.Namespace) -> BrokerConfig:
         _check_single_node(config, warnings.append)
     config.warnings[:0] = [*warnings, *syntax_warnings(properties)]
     return config
+
+
+def _with_topics(properties: Mapping[str, str], flags: Iterable[str], warn: Warn) -> dict[str, str]:
+    """An invalid entry of the variable does not fail startup, as in wurstmeister's image and in Ottla 0.3."""
+    entries = valid_declarations(
+        environment_topics(os.environ), lambda error: warn(f"an entry of KAFKA_CREATE_TOPICS is ignored: {error}")
+    )
+    others = dict(properties)
+    return with_declared_topics(others, [*entries, others.pop(DECLARED_TOPICS, ""), *flags])
 
 
 def _sources(options: argparse.Namespace, warn: Warn) -> list[SettingsSource]:

@@ -6,7 +6,7 @@ orders:3, prices:1:1:compact, audit:retention.ms=-1
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from ottla.config.topic_settings import validate_topic_configs
@@ -32,14 +32,28 @@ class DeclaredTopic(NamedTuple):
 
 def parse_declared_topics(text: str) -> list[DeclaredTopic]:
     """Parse entries separated by commas or whitespace. The last one for a name counts. Raises `ConfigError`."""
-    entries = re.findall(_ENTRY, re.sub(r"[ \t]*([:=])[ \t]*", r"\1", text))
-    return list({topic.name: topic for topic in map(_parse_entry, entries)}.values())
+    return list({topic.name: topic for topic in map(_parse_entry, _split(text))}.values())
+
+
+def valid_declarations(text: str, reject: Callable[[ConfigError], None]) -> Iterator[str]:
+    """Yield the valid entries, and pass the error of each other one to `reject`."""
+    for entry in _split(text):
+        try:
+            _parse_entry(entry)
+        except ConfigError as error:
+            reject(error)
+        else:
+            yield entry
 
 
 def with_declared_topics(properties: Mapping[str, str], entries: Iterable[str]) -> dict[str, str]:
     """Return the settings with further entries, which take precedence, in `ottla.topics`."""
-    text = " ".join(filter(None, (properties.get(DECLARED_TOPICS), *entries)))
+    text = ", ".join(filter(None, (properties.get(DECLARED_TOPICS), *entries)))
     return {**properties, DECLARED_TOPICS: text} if text else dict(properties)
+
+
+def _split(text: str) -> list[str]:
+    return re.findall(_ENTRY, re.sub(r"[ \t]*([:=])[ \t]*", r"\1", text))
 
 
 def _parse_entry(entry: str) -> DeclaredTopic:
