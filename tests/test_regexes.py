@@ -60,6 +60,24 @@ def test_both_engines_accept_and_match_the_same(monkeypatch, count):
     assert sum(one not in ("invalid", []) for one in expected.values()) > count // 10
 
 
+@pytest.mark.parametrize(
+    "pattern",
+    [
+        r"[^\x{d800}-\x{dfff}]*",
+        r"(?:[\x{d800}-\x{dbff}][\x{dc00}-\x{dfff}]|\x{d800}|a)+",
+        r"(?i)[ -\x{d900}]|[\x{dc00}-\x{e000}]",
+        r"[^\p{Cc}\p{Cs}]\P{Cs}",
+        r"[\pL\pN\pZ_.]{1,50}",
+        r"\p{Latin}{1,255}|\p{Yi}|\p{Any}",
+        r"\pN{1,100}",
+    ],
+)
+def test_patterns_that_are_common_in_json_schemas_need_no_re2(monkeypatch, pattern):
+    expected = outcome(pattern, True)
+    monkeypatch.setitem(sys.modules, "re2", None)
+    assert outcome(pattern, True) == expected != "invalid"
+
+
 @pytest.mark.parametrize("part", [r"[\0-\x{10ffff}]", r"[\Wa]", "[[:^alpha:]a]"])
 def test_the_cost_of_ignoring_case_is_bounded(monkeypatch, part):
     monkeypatch.setitem(sys.modules, "re2", None)
@@ -68,9 +86,9 @@ def test_the_cost_of_ignoring_case_is_bounded(monkeypatch, part):
         compile_regex("(?i)" + part * 17, MEMORY_BYTES, is_whole=True)
 
 
-@pytest.mark.parametrize("pattern", ["(" * 300 + "a" + ")" * 300, r"[\x{d800}-\x{dfff}]"])
+@pytest.mark.parametrize("pattern", ["(" * 300 + "a" + ")" * 300, r"a\C", "(?i)" + r"[\Wa]" * 17])
 def test_a_pattern_that_only_re2_supports_names_the_extra(monkeypatch, pattern):
     compile_regex(pattern, MEMORY_BYTES, is_whole=True)
     monkeypatch.setitem(sys.modules, "re2", None)
-    with pytest.raises(InvalidPattern, match=r"\.\[re2\]"):
+    with pytest.raises(InvalidPattern, match="re2 extra"):
         compile_regex(pattern, MEMORY_BYTES, is_whole=True)

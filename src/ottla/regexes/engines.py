@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from ottla.regexes.translation import InvalidPattern, translate
+from ottla.regexes.translation import InvalidPattern, NeedsRe2, translate
 
 
 class CompiledPattern(NamedTuple):
@@ -53,11 +53,10 @@ def _compile_with_rust(pattern: str, max_memory_bytes: int, is_whole: bool) -> C
 
     translated, size = translate(pattern)
     if size > max_memory_bytes // 12:  # RE2 gives a program two thirds of its memory, at 8 bytes an instruction
-        raise InvalidPattern("pattern too large")
+        raise NeedsRe2("pattern too large")
     anchored = rf"\A(?:{translated})\z" if is_whole else translated
     try:
         validator = SchemaValidator(core_schema.str_schema(pattern=anchored, regex_engine="rust-regex"))
     except SchemaError as error:
-        reason = str(error).rpartition("error: ")[2]
-        raise InvalidPattern(f'{reason} (without google-re2, which pip install ".[re2]" adds)') from None
+        raise NeedsRe2(str(error).rpartition("error: ")[2]) from None
     return CompiledPattern(lambda text: validator.isinstance_python(text.encode(errors="replace")), size)

@@ -12,8 +12,13 @@ from typing import Final, NamedTuple
 _MAX_REPEAT: Final = 1000
 """RE2's limit for a count, and for the product of nested counts."""
 _ANY_SIZE: Final = 8
-_UNICODE_CLASS_SIZE: Final = 1200
-"""Roughly the instructions that RE2 needs for `.` and for `\\pL`."""
+_LETTERS_SIZE: Final = 1200
+_CATEGORY_SIZE: Final = 600
+_SCRIPT_SIZE: Final = 200
+"""Roughly the instructions that RE2 needs for `.`, for `\\pL`, for a smaller category and for a script."""
+_SURROGATES: Final = range(0xD800, 0xE000)
+_NOTHING: Final = "[a&&b]"
+"""Stands for surrogates, which the crate rejects and no text contains."""
 _MAX_FOLDED_RANGES: Final = 16
 """The crate folds case one code point at a time, which takes milliseconds for a wide range."""
 _WIDE_RANGE: Final = r"\[\^0|\[\^\\t|\[:\^|-\\x\{[0-9a-f]{4}"
@@ -40,6 +45,13 @@ _CONTROLS: Final = {"a": 7, "f": 12, "n": 10, "r": 13, "t": 9, "v": 11}
 
 class InvalidPattern(ValueError):
     """A pattern is not valid RE2 or is too large. The message gives the reason."""
+
+
+class NeedsRe2(InvalidPattern):
+    """RE2 may accept this pattern, but the crate does not."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(f"without the re2 extra: {reason}")
 
 
 class _Term(NamedTuple):
@@ -80,7 +92,7 @@ def translate(pattern: str) -> tuple[str, int]:
         raise InvalidPattern("missing )")
     whole = _joined(groups[0])
     if re.search(r"\(\?[msU]*i", whole.text) and len(re.findall(_WIDE_RANGE, whole.text)) > _MAX_FOLDED_RANGES:
-        raise InvalidPattern(f"pattern too large: more than {_MAX_FOLDED_RANGES} wide ranges ignore case")
+        raise NeedsRe2(f"pattern too large: more than {_MAX_FOLDED_RANGES} wide ranges ignore case")
     return whole.text, whole.size
 
 
@@ -109,6 +121,8 @@ def _single(kind: str | None, text: str) -> _Term:
         return _Term(f"(?-u:{text})" if text in (r"\b", r"\B") else f"(?:{text})", 1)
     if kind == "named":
         return _named_class(text)
+    if text == r"\C":
+        raise NeedsRe2(r"\C is not supported")
     if text in ("(", ")"):
         raise InvalidPattern("unexpected )" if text == ")" else "invalid or unsupported Perl syntax after (?")
     return _Term(text, _ANY_SIZE) if text == "." else _literal(_code_point(text))
@@ -129,9 +143,18 @@ def _read_class(pattern: str, position: int) -> tuple[_Term, int]:
         low, high = _code_point(item[2]), _code_point(item[3] or item[2])
         if high < low:
             raise InvalidPattern(f"invalid character class range: {item[0]}")
-        span = _Term(f"{_literal(low).text}-{_literal(high).text}", 1 if high < 0x80 else _ANY_SIZE)
-        terms.append(span if low < high else _literal(low))
-    return _joined([*terms, _Term("]")]), position + 1
+        terms.append(_span(low, high))
+    whole = _joined([*terms, _Term("]")])
+    large = sorted(term.size for term in terms if term.size >= _SCRIPT_SIZE)
+    return whole._replace(size=whole.size - sum(large[:-1])), position + 1  # a union shares most instructions
+
+
+def _span(low: int, high: int) -> _Term:
+    low = _SURROGATES.stop if low in _SURROGATES else low
+    high = _SURROGATES.start - 1 if high in _SURROGATES else high
+    if low >= high:
+        return _literal(low) if low == high else _Term(_NOTHING, 1)
+    return _Term(f"{_literal(low).text}-{_literal(high).text}", 1 if high < 0x80 else _ANY_SIZE)
 
 
 def _named_class(text: str) -> _Term:
@@ -141,8 +164,16 @@ def _named_class(text: str) -> _Term:
         return _Term(text, _ANY_SIZE)
     if found := re.fullmatch(r"\\([pP])(?:([A-Z])|\{(\^?)([A-Z]\w*)\})", text):
         letter = found[1].swapcase() if found[3] else found[1]
-        return _Term(rf"\{letter}{{{found[2] or found[4]}}}", _UNICODE_CLASS_SIZE)
+        return _unicode_class(letter, found[2] or found[4])
     raise InvalidPattern(f"invalid character class: {text}")
+
+
+def _unicode_class(letter: str, name: str) -> _Term:
+    if name == "Cs":
+        return _Term(_NOTHING if letter == "p" else f"[^{_NOTHING}]", _ANY_SIZE)
+    if re.fullmatch(r"[CLMNPSZ][a-z]?|Any", name):
+        return _Term(rf"\{letter}{{{name}}}", _LETTERS_SIZE if name in ("C", "Cn", "L", "Lo") else _CATEGORY_SIZE)
+    return _Term(rf"\{letter}{{sc={name}}}", _SCRIPT_SIZE)  # RE2 lacks the crate's other properties
 
 
 def _code_point(text: str) -> int:
@@ -162,4 +193,6 @@ def _code_point(text: str) -> int:
 
 
 def _literal(code_point: int) -> _Term:
+    if code_point in _SURROGATES:
+        return _Term(_NOTHING, 1)
     return _Term(rf"\x{{{code_point:x}}}", 1 if code_point < 0x80 else 3)
