@@ -1,5 +1,6 @@
 """The image's entry point and its versions of Kafka's scripts. tests/interop compares kafka-topics with Kafka's."""
 
+import asyncio
 import os
 import re
 import shlex
@@ -138,3 +139,17 @@ def test_kafka_topics_gives_up_after_the_api_timeout(tmp_path, capsys):
     (file := tmp_path / "client.properties").write_text("default.api.timeout.ms=1\n")
     assert kafka_topics("--list", "--bootstrap-server", f"127.0.0.1:{find_free_port()}", "--command-config", file) == 1
     assert capsys.readouterr().out.startswith("Error while executing topic command : ")
+
+
+def test_a_later_attempt_to_connect_does_not_outlast_the_api_timeout(monkeypatch, tmp_path, capsys):
+    failures = [ClusterUnreachable({})]
+
+    async def start(admin):
+        if failures:
+            raise failures.pop()
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(Admin, "start", start)
+    (file := tmp_path / "client.properties").write_text("default.api.timeout.ms=300\n")
+    assert kafka_topics("--list", "--bootstrap-server", f"127.0.0.1:{find_free_port()}", "--command-config", file) == 1
+    assert capsys.readouterr().out == f"Error while executing topic command : {ClusterUnreachable({})}\n"

@@ -100,14 +100,18 @@ async def _execute(admin: Admin, action: str, arguments: Arguments) -> int:
 
 
 async def _connect(admin: Admin) -> None:
+    """Retry until the API timeout. An attempt has its own retries, so later ones are cut off there."""
     deadline = admin.cluster.deadline()
+    failure: KafkaError | None = None
     while True:
         try:
-            return await admin.start()
-        except (ClusterUnreachable, ConnectionLost):
-            if asyncio.get_running_loop().time() >= deadline:
-                raise
-        await asyncio.sleep(RETRY_SECONDS)
+            async with asyncio.timeout_at(None if failure is None else deadline):
+                await asyncio.sleep(0 if failure is None else RETRY_SECONDS)
+                return await admin.start()
+        except (ClusterUnreachable, ConnectionLost) as error:
+            failure = error
+        except TimeoutError as error:
+            raise failure or error from None
 
 
 async def _create(admin: Admin, arguments: Arguments) -> None:
