@@ -158,7 +158,7 @@ class MemoryFile:
             self.append(part)
 
     def pwrite(self, data: bytes | bytearray, position: int) -> None:
-        self._inode.overwrite(data, position)
+        self._inode.overwrite(bytes(data), position)
         self._inode.modified_ms = self._clock.wall_ms()
 
     def pread(self, size_bytes: int, position: int) -> bytes:
