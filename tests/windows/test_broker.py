@@ -7,6 +7,8 @@ from contextlib import ExitStack
 import pytest
 
 from ottla import client
+from ottla.broker.metadata.controller import MANY_PARTITIONS
+from ottla.client.admin import NewTopic
 from ottla.client.sync import Admin, Producer
 from ottla.errors import InvalidTopicException
 from ottla.schemas.model import InvalidSchema
@@ -34,6 +36,20 @@ def test_a_topic_that_differs_only_in_case_is_refused(ottla_broker):
     ottla_broker.create_topic("orders")
     with pytest.raises(InvalidTopicException, match="collides with existing topic: orders"):
         ottla_broker.create_topic("Orders")
+
+
+@pytest.mark.parametrize("others", [0, MANY_PARTITIONS], ids=["one batch", "several batches"])
+def test_names_of_one_request_must_differ_in_more_than_case(ottla_broker, others):
+    names = ["orders", *(f"other-{number}" for number in range(others)), "Orders", "__CONSUMER_OFFSETS", "a.b", "a_b"]
+    with Admin(ottla_broker.address) as admin:
+        results = admin.create_topics([NewTopic(name) for name in names], validate_only=True)
+    refused = [name for name, result in results.items() if isinstance(result, InvalidTopicException)]
+    assert refused == ["Orders", "__CONSUMER_OFFSETS"]
+
+
+def test_a_topic_cannot_share_the_directory_of_the_metadata(ottla_broker):
+    with pytest.raises(InvalidTopicException, match="only in case from __cluster_metadata"):
+        ottla_broker.create_topic("__Cluster_Metadata")
 
 
 def test_a_topic_with_open_segments_is_deleted_and_created_again(tmp_path):

@@ -16,7 +16,7 @@ from ottla.broker.metadata.image import MetadataView, PartitionImage, TopicImage
 from ottla.broker.metadata.partition_records import partition_record
 from ottla.broker.metadata.placement import Candidates, check_assignment, new_partition, place_replicas
 from ottla.broker.metadata.records import ClearElrRecord, ConfigRecord, MetadataRecord, TopicRecord
-from ottla.broker.metadata.topic_names import check_topic_name
+from ottla.broker.metadata.topic_names import DirectoryNames, check_topic_name
 from ottla.broker.runtime.time_slices import Steps
 from ottla.config.resource_type import ResourceType
 from ottla.errors import (
@@ -92,6 +92,7 @@ def decide_create_topics(
     results: dict[str, TopicCreation | KafkaError] = {}
     records: list[MetadataRecord] = []
     candidates = Candidates.of(view, is_closed=placement.is_closed)
+    directories = DirectoryNames()
     for topic in topics:
         if topic.name in results:
             continue
@@ -99,6 +100,7 @@ def decide_create_topics(
             if counts[topic.name] > 1:
                 raise _duplicate_error(topic.name)
             _check_name(view, topic.name, companions)
+            directories.take(topic.name)
             topic_id = new_topic_id()
             configs = _new_configs(topic, check_configs)
             partitions = _new_partitions(topic, placement, candidates)
@@ -116,11 +118,13 @@ def name_errors(view: MetadataView, topics: Sequence[TopicSpec]) -> Steps[dict[s
     """Validate the topic names of a request, in order."""
     counts = Counter(topic.name for topic in topics)
     errors: dict[str, KafkaError | None] = {}
+    directories = DirectoryNames()
     for name, count in counts.items():
         try:
             if count > 1:
                 raise _duplicate_error(name)
             _check_name(view, name)
+            directories.take(name)
         except KafkaError as error:
             errors[name] = error
         else:

@@ -10,7 +10,7 @@ import re
 from typing import Final
 
 from ottla.errors import InvalidTopicException
-from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
+from ottla.model import METADATA_TOPIC, OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
 from ottla.system import IS_WINDOWS
 
 INTERNAL_TOPICS: Final = frozenset({OFFSETS_TOPIC, TRANSACTION_TOPIC, SHARE_GROUP_STATE_TOPIC})
@@ -51,6 +51,18 @@ def check_not_internal(name: str) -> None:
     """Raise `InvalidTopicException` for a topic whose records only the broker may write and remove."""
     if name in INTERNAL_TOPICS:
         raise InvalidTopicException(f"{name} is an internal topic; clients cannot change its records")
+
+
+class DirectoryNames:
+    """The names in one request and the internal ones, which on Windows must differ in more than case."""
+
+    def __init__(self) -> None:
+        self._by_lower_case = {name: name for name in (*INTERNAL_TOPICS, METADATA_TOPIC)}
+
+    def take(self, name: str) -> None:
+        """Raise `InvalidTopicException` if `name` would share its directories."""
+        if IS_WINDOWS and (other := self._by_lower_case.setdefault(name.lower(), name)) != name:
+            raise InvalidTopicException(f"Topic '{name}' differs only in case from {other}, which Windows ignores")
 
 
 def may_collide(name: str) -> bool:
