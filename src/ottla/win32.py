@@ -30,6 +30,8 @@ from typing import Any, Final
 ERROR_ACCESS_DENIED: Final = 5
 ERROR_SHARING_VIOLATION: Final = 32
 ERROR_DIR_NOT_EMPTY: Final = 145
+ERRORS_UNSUPPORTED: Final = (1, 6, 50, 87)
+"""Invalid function, invalid handle, not supported and invalid parameter: how drivers refuse a call that they lack."""
 _ERROR_LOCK_VIOLATION: Final = 33
 
 _SHARE_ALL: Final = 7
@@ -172,7 +174,7 @@ class WindowsSelector(SelectSelector):
         seconds = limit if timeout is None else min(timeout, limit)
         # An `fd_set` is a count and that many sockets. A failed connect is reported in the third set.
         sets = [(ctypes.c_size_t * (len(one) + 1))(len(one), *one) for one in (readers, writers, writers)]
-        if _select(0, *sets, (ctypes.c_long * 2)(0, int(seconds * 1_000_000))) < 0:
+        if _select(0, *sets, (ctypes.c_long * 2)(*divmod(int(seconds * 1_000_000), 1_000_000))) < 0:
             raise _last_error()
         readable, writable, failed = (one[1 : one[0] + 1] for one in sets)
         return readable, writable + failed, []

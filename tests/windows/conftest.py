@@ -1,4 +1,4 @@
-"""Tests of what differs on Windows. `make test-windows` runs them under Wine, with the others in subset.txt."""
+"""Tests of what differs on Windows. `make test-windows` runs them under Wine, with the others in subset.py."""
 
 import sys
 

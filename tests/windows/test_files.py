@@ -4,6 +4,7 @@ import os
 import stat
 import threading
 from contextlib import ExitStack, closing
+from unittest.mock import Mock
 
 import pytest
 
@@ -120,6 +121,14 @@ def test_a_lock_excludes_other_locks_but_not_reads(tmp_path):
     for reader in readers:
         reader.release()
     FILES.lock(path).release()
+
+
+def test_a_directory_flush_may_be_unsupported_but_must_not_fail(tmp_path, monkeypatch):
+    invalid_function, io_device = (OSError(0, "", None, code) for code in (1, 1117))
+    monkeypatch.setattr(windows.win32, "flush", Mock(side_effect=[invalid_function, io_device]))
+    FILES.sync_directory(str(tmp_path))
+    with pytest.raises(OSError, match="1117"):
+        FILES.sync_directory(str(tmp_path))
 
 
 def test_the_boot_id_is_known():

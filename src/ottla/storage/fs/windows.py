@@ -12,7 +12,6 @@ import sys
 assert sys.platform == "win32"  # type checkers for other systems stop here
 # ruff: noqa: E402
 
-import errno
 import os
 import shutil
 import stat
@@ -333,7 +332,8 @@ def _sync_directory(path: str) -> None:
     try:
         win32.flush(descriptor)
     except OSError as error:
-        if error.errno not in (errno.EINVAL, errno.EACCES):
+        # `errno` cannot tell: Python maps most device errors to EINVAL or EACCES too.
+        if error.winerror not in (win32.ERROR_ACCESS_DENIED, *win32.ERRORS_UNSUPPORTED):
             raise
     finally:
         os.close(descriptor)
