@@ -15,6 +15,7 @@ from ottla.protocol.apis import ApiKey
 from ottla.records.record import Record
 from ottla.schemas.extra import require_extra
 from ottla.storage.fs.files import LocalFileSystem
+from ottla.system import IS_WINDOWS
 from ottla.testing import conditions, coordinators, topics
 from ottla.testing.api_names import find_selectable_api
 from ottla.testing.arguments import to_properties
@@ -113,7 +114,8 @@ class BrokerService:
             finally:
                 self._host.release_ports()
                 if self._scratch is not None:
-                    LocalFileSystem().remove_tree(self._scratch.name)  # on Windows, `cleanup` misses long paths
+                    if IS_WINDOWS:  # where `cleanup` misses long paths. Elsewhere it also removes read-only ones
+                        LocalFileSystem().remove_tree(self._scratch.name)
                     self._scratch.cleanup()
                     self._scratch = None
 
