@@ -42,7 +42,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.15"]
+        python: ["3.11", "3.14"] # the Kafka clients have no Windows wheels for 3.15
     steps:
       - uses: actions/checkout@v4
         with:
