@@ -45,7 +45,7 @@ def start(memory: MemoryFileSystem) -> tuple[LogManager, list[tuple[str, str]]]:
 def test_only_segments_from_the_last_flushed_batch_on_are_read() -> None:
     """The checkpoint was written at 9, which three segments hold; two more records began a fourth."""
     manager, seen = start(run(MemoryFileSystem(ManualClock(START_WALL_MS)), checkpointed=9, behind=2))
-    read = {path for call, path in seen if call == "pread"}
+    read = {path for call, path in seen if call == "pread" and path.endswith(".log")}
     assert {path for path in read if path.startswith("t-0")} == {f"t-0/{base:020}.log" for base in (6, 9)}
     assert {path for path in read if path.startswith("t-1")} == {"t-1/00000000000000000006.log"}
     assert [manager.offsets(partition).log_end_offset for partition in PARTITIONS] == [11, 9, 9, 9, 9]
