@@ -72,7 +72,8 @@ class LocalStateStore:
             raise KafkaStorageError(f"{partition} was compacted while it was being read") from error
         except (KafkaError, OSError) as error:
             message = f"{partition} cannot be loaded: {reader.location}{error}"
-            if not isinstance(error, OSError) and not isinstance(error.__cause__, OSError):  # such as a full disk
+            cause = error.__cause__ or error.__context__  # compiled code sets only the latter
+            if not isinstance(error, OSError) and not isinstance(cause, OSError):  # such as a full disk
                 message += " (after a shutdown, `ottla storage verify` shows what `ottla storage repair` would remove)"
             raise KafkaStorageError(message) from error
 
