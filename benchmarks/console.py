@@ -22,7 +22,7 @@ from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Final
-from urllib.parse import urlencode
+from urllib.parse import urlencode, urljoin
 
 from benchmarks.processes import Running, running
 from benchmarks.report import Sheet, describe_machine, progress, write_into
@@ -35,6 +35,7 @@ OTTLA: Final = [sys.executable, "-m", "ottla.cli.main"]
 TOPICS: Final = 1000
 PARTITIONS: Final = 10
 ROUNDS: Final = 3
+TAIL: Final = "/topics/t0/tail"
 TAIL_RECORDS: Final = 1_000_000
 SEARCH_RECORDS: Final = 1_000_000
 SEARCHES: Final = ({"q": "Müller"}, {"where": "customer.name = Müller"})
@@ -111,9 +112,9 @@ def memory_mb(server: Running) -> float:
 
 def measure_tail(server: Running, address: str, port: int) -> str:
     def poll(path: str) -> dict[str, str]:
-        return dict(re.findall(r'data-(\w+)="(.*?)"', get(port, html.unescape(path)).decode()))
+        return dict(re.findall(r'data-(\w+)="(.*?)"', get(port, urljoin(TAIL, html.unescape(path))).decode()))
 
-    polls, memory, is_done = [poll("/topics/t0/tail")], [memory_mb(server)], False
+    polls, memory, is_done = [poll(TAIL)], [memory_mb(server)], False
     with ThreadPoolExecutor(1) as pool:
         producing = pool.submit(asyncio.run, flood(address))
         while not is_done:
@@ -149,7 +150,7 @@ def measure_search(server: Running, port: int, query: dict[str, str]) -> str:
             found += page.count('<tr class="record">')
             if not (link := re.search(r'id="next".*?href="(.*?)"', page)):
                 return found
-            path = html.unescape(link[1])
+            path = urljoin(path, html.unescape(link[1]))
 
     waits, memory, started = [], [], time.perf_counter()
     with ThreadPoolExecutor(1) as pool:

@@ -56,7 +56,7 @@ def produce_batches(kilobytes: int, conns: int) -> Load:
 
 
 def produce_records(conns: int, partitions: int) -> Load:
-    """Single records of 100 bytes; each connection waits for its response."""
+    """Single records of 100 bytes; each connection waits for its response, so with many, latency follows from the rate."""
 
     @contextmanager
     def open_load(target: Target) -> Iterator[Run]:
@@ -66,7 +66,7 @@ def produce_records(conns: int, partitions: int) -> Load:
             result = target.call(
                 "produce", topic=topic, conns=conns, partitions=partitions, size=100, requests=10**6, maxseconds=seconds
             )
-            return Sample(result["requests"], result["seconds"], _latencies(result))
+            return Sample(result["requests"], result["seconds"], _latencies(result) if conns == 1 else {})
 
         yield run
 

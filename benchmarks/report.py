@@ -104,6 +104,8 @@ def write_into(page: Path, text: str, mark: str) -> None:
     old, found, after = rest.partition(end)
     if not found:
         raise ValueError(f"{page} has no {begin} followed by {end}")
+    if describe_machine() in before.partition("<!--")[0]:  # the introduction names it once
+        text = text.replace(f" on {describe_machine()}", "")
     page.write_text(f"{before}{begin}\n{_select_rows(text, old)}\n{end}{after}")
 
 

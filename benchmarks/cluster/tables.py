@@ -64,11 +64,14 @@ def targets(ours: Figures) -> str:
 
 def hundred_brokers(ours: Figures) -> str:
     inline_mb = INLINE_BYTES_PER_SECOND / 1e6 * ours["wal_per_inline_byte"]
-    busy = f"Database cores, {ours['commit_rate']:,.0f} small commits/s per broker"
     demands = (
         ("Database connections", ours["connections"], 1000),
         ("Database cores, idle", ours["idle_cores"], DATABASE_CORES),
-        (busy, ours["commit_rate"] * ours["commit_cpu"] / 1000, DATABASE_CORES),
+        (
+            "Database cores at the highest rate of small commits",
+            ours["commit_rate"] * ours["commit_cpu"] / 1000,
+            DATABASE_CORES,
+        ),
         ("Database WAL at that commit rate, MB/s", ours["small_wal_mb"], DATABASE_WAL_MB),
         ("PUTs/s for small batches beyond the inline budget", 1 / BUSY_LINGER_SECONDS, STORE_PUTS),
         ("PUTs/s for large batches at 100 MB/s per broker", ours["bulk_puts"] / 10, STORE_PUTS),
