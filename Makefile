@@ -232,7 +232,7 @@ docs: $(DEPENDENCIES) ## generate docs/reference/ from the code
 	$(BIN)/python -m tools.python_reference docs/reference
 	$(BIN)/python -m tools.problem_reference docs/reference
 
-bench: $(INSTALLED) ## compare with Apache Kafka and the C baselines (15 minutes, or SECTIONS=defaults); writes docs/performance.md
+bench: $(INSTALLED) ## compare with Apache Kafka and the C baselines (10 to 20 minutes, or SECTIONS=defaults); writes docs/performance.md
 	$(BIN)/python -m benchmarks.bench $(SECTIONS) --write docs/performance.md
 
 groups: $(INSTALLED) ## compare consumer groups with Apache Kafka (3 minutes); writes docs/performance.md

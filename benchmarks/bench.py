@@ -2,7 +2,7 @@
 
     python -m benchmarks.bench [SECTION ...] [--rounds 3] [--seconds 0.3] [--only REGEX] [--write docs/performance.md]
 
-All sections take about 15 minutes. `--write` replaces each section's tables as it finishes, and redraws the chart.
+All sections take 10 to 20 minutes. `--write` replaces each section's tables as it finishes, and redraws the chart.
 docs/performance.md describes the method. Exits with 1 if a load failed.
 """
 
@@ -158,7 +158,8 @@ def _run_section(bench: Bench, name: str, page: Path | None) -> bool:
         progress(f"section {name} failed: {failure}")
         return False
     rounds = max((len(values) for cells in sheets[0].cells.values() for values in cells.values()), default=0)
-    text = "\n\n".join([*(sheet.format() for sheet in sheets), f"Medians of {rounds} rounds on {describe_machine()}."])
+    method = f"Medians of {rounds} rounds" if rounds > 1 else "One run"
+    text = "\n\n".join([*(sheet.format() for sheet in sheets), f"{method} on {describe_machine()}."])
     print(f"## {name}\n\n{text}\n", flush=True)
     if page is not None:
         write_into(page, text, name)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import html
-import os
 import re
 import statistics
 import sys
@@ -193,7 +192,7 @@ def main() -> None:
         for query in SEARCHES:
             sheet.note(measure_search(server, port, query))
         server.kill()
-    text = f"{sheet.format()}\n* Measured on {describe_machine()}, at load average {os.getloadavg()[0]:.1f}."
+    text = f"{sheet.format()}\n\nMedians of {ROUNDS} rounds on {describe_machine()}."
     print(text)
     if page is not None:
         write_into(page, text, "console")

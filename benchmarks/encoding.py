@@ -135,7 +135,7 @@ def main() -> None:
                 sheet.put("Ottla", label, our_rate)
                 sheet.put("confluent-kafka", label, their_rate)
                 sheet.put("Ratio", label, our_rate / their_rate)
-    text = f"{sheet.format()}\n\n* Measured on {describe_machine()}."
+    text = f"{sheet.format()}\n\nMedians of {ROUNDS} rounds on {describe_machine()}."
     print(text)
     if page is not None:
         write_into(page, text, "encoding")

@@ -56,7 +56,7 @@ def produce_batches(kilobytes: int, conns: int) -> Load:
 
 
 def produce_records(conns: int, partitions: int) -> Load:
-    """Single records of 100 bytes; each connection waits for its response, so with many, latency follows from the rate."""
+    """Single records of 100 bytes; each connection waits for its response, so latency follows from the rate."""
 
     @contextmanager
     def open_load(target: Target) -> Iterator[Run]:

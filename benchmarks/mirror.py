@@ -232,7 +232,7 @@ def main() -> None:
     alone, in_all = (ours[row] / theirs[row] for row in (COPIER_CPU, TOTAL_CPU))
     text = (
         f"{sheet.format()}\n\nOttla ÷ MirrorMaker in CPU per GB: {alone:.2f} for the copier, {in_all:.2f} with both "
-        f"brokers.\nMedians of {options.rounds} rounds, and {options.seconds} s of lag, on {describe_machine()}."
+        f"brokers.\nMedians of {options.rounds} rounds and {options.seconds} s of lag on {describe_machine()}."
     )
     print(text)
     if options.write:

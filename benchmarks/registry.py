@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import random
 import tempfile
 import time
@@ -136,7 +135,7 @@ def main() -> None:
             for row, (request, times) in requests.items():
                 for size, target in targets.items():
                     measure(sheet, size, row, target, request, times)
-    text = f"{sheet.format()}\n\n* Measured on {describe_machine()}, at load average {os.getloadavg()[0]:.1f}."
+    text = f"{sheet.format()}\n\nMedians of {ROUNDS} rounds on {describe_machine()}."
     print(text)
     if page is not None:
         write_into(page, text, "registry")

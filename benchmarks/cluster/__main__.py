@@ -20,7 +20,6 @@ from benchmarks.cluster.brokers import NODES, Brokers
 from benchmarks.cluster.services import Services
 from benchmarks.report import describe_machine, progress, write_into
 from benchmarks.systems import available
-from ottla._build import version_line
 from tests.cluster.services import Postgres, isolated_seaweedfs
 
 Results = Iterator[tuple[str, float]]
@@ -134,13 +133,13 @@ def main() -> None:
     parser.add_argument("--without-kafka", action="store_true")
     parser.add_argument("--write", type=Path, metavar="PAGE")
     arguments = parser.parse_args()
-    machine = f"{version_line()}; {describe_machine()}; load average {os.getloadavg()[0]:.1f} before the run."
+    machine = f"One run on {describe_machine()}."
     with Postgres(fsync=True) as postgres, isolated_seaweedfs() as seaweedfs:
         systems = {"Ottla": measure(Services(postgres, seaweedfs), arguments.seconds, arguments.megabytes)}
     if not arguments.without_kafka and available(["kafka"]):
         systems["Kafka"] = measure(None, arguments.seconds, arguments.megabytes)
     sections = {
-        "cluster": "\n\n".join([machine, tables.measurements(systems), tables.targets(systems["Ottla"])]),
+        "cluster": "\n\n".join([tables.measurements(systems), tables.targets(systems["Ottla"]), machine]),
         "hundred brokers": tables.hundred_brokers(systems["Ottla"]),
     }
     for mark, text in sections.items():

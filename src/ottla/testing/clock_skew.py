@@ -1,4 +1,11 @@
-"""Judges records by the test's clock if the test has changed it, for example with freezegun."""
+"""Judges records by the test's clock if the test has changed it, for example with freezegun.
+
+A timestamp far from the present comes either from a patched clock or from the application, and Kafka's limits must
+apply to the second. To tell them apart, the child asks a thread in the parent for `time.time()`. If that differs from
+the real time by more than five minutes too, the partition's timestamp limits and retention are extended by the
+difference, until a write in real time. The topic's settings are unchanged. A `Mock` is never called, since the test may
+count on its results; the record's timestamp stands in for it.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,9 @@
 A member that is assigned a partition sends OffsetFetch and, without a usable committed offset, ListOffsets. Only the
 first names the group, so the two are related by client id. Under a library's default id, which a lag monitor
 would share, an OffsetFetch counts only on a member's own connection.
+
+A member that does not poll, or reuses a position, sends neither. After two seconds, the ends of its partitions are
+therefore marked, and its later ListOffsets gets those.
 """
 
 from __future__ import annotations

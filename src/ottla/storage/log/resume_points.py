@@ -4,6 +4,9 @@ A point holds what recovery would have computed up to some batch: the indexes, t
 state. It is written after a flush has covered that batch, and is itself never synced: without it, recovery just starts
 earlier. The file holds the points of one segment, each with the index entries that are new since the previous one.
 Kafka ignores it.
+
+A point has a version, a checksum and the header of its last batch, and is ignored unless the segment still has that
+header at that position. A flush stores one after each 1 MiB, or after 16 KiB per producer if that is more.
 """
 
 from __future__ import annotations
