@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterable
 from typing import Final
+
+from ottla.model import METADATA_TOPIC
 
 OFFSET_DIGITS: Final = 20
 """Digits of an offset in a file name."""
@@ -29,3 +32,8 @@ def file_offsets(names: Iterable[str], suffix: str) -> list[int]:
 def is_log_file(name: str) -> bool:
     """True for a name that a broker creates in a partition directory."""
     return re.fullmatch(_LOG_FILE, name) is not None
+
+
+def directory_mode(path: str) -> int:
+    """Return the mode of a new directory. The metadata log's is private, because it holds credentials."""
+    return 0o700 if os.path.basename(path) == f"{METADATA_TOPIC}-0" else 0o777

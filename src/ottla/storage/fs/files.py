@@ -16,7 +16,7 @@ from typing import Final, Protocol
 
 from mypy_extensions import mypyc_attr
 
-from ottla.model import METADATA_TOPIC
+from ottla.storage.fs.file_names import directory_mode
 from ottla.storage.fs.links import break_hard_link, is_file_at, remove_linked_directory, stat_target
 from ottla.system import (
     anonymous_file,
@@ -338,8 +338,7 @@ class LocalFileSystem:
         return os.stat(path).st_mtime_ns // 1_000_000
 
     def make_directory(self, path: str) -> None:
-        holds_credentials = os.path.basename(path) == f"{METADATA_TOPIC}-0"
-        os.makedirs(path, 0o700 if holds_credentials else 0o777, exist_ok=True)
+        os.makedirs(path, directory_mode(path), exist_ok=True)
 
     def rename(self, source: str, target: str) -> None:
         os.rename(source, target)

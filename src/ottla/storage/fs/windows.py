@@ -22,7 +22,7 @@ from threading import RLock
 from typing import Final, TypeVar
 
 from ottla import win32
-from ottla.model import METADATA_TOPIC
+from ottla.storage.fs.file_names import directory_mode
 from ottla.storage.fs.links import remove_linked_directory, stat_target
 from ottla.system import SyncNotStarted, anonymous_file, boot_id, descriptor_limit
 from ottla.win32 import extended_path
@@ -209,8 +209,7 @@ class WindowsFileSystem:
         return os.stat(extended_path(path)).st_mtime_ns // 1_000_000
 
     def make_directory(self, path: str) -> None:
-        holds_credentials = os.path.basename(path) == f"{METADATA_TOPIC}-0"
-        os.makedirs(extended_path(path), 0o700 if holds_credentials else 0o777, exist_ok=True)
+        os.makedirs(extended_path(path), directory_mode(path), exist_ok=True)
 
     def rename(self, source: str, target: str) -> None:
         _rename(extended_path(source), extended_path(target))
