@@ -14,7 +14,7 @@ import socket
 import struct
 import sys
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
@@ -218,14 +218,13 @@ def new_event_loop() -> AbstractEventLoop:
     return uvloop.new_event_loop()
 
 
-def connect_options(loop: AbstractEventLoop) -> dict[str, Any]:
-    """Return further arguments for `create_connection`.
+def hosts_to_try(host: str) -> tuple[str, ...]:
+    """Return the names to connect to, in order.
 
     Windows takes two seconds to report a refused connection, so `localhost` must not wait for ::1 before 127.0.0.1.
+    Trying both at once (`happy_eyeballs_delay`) leaks the socket if the caller is cancelled.
     """
-    from asyncio import BaseEventLoop  # other loops lack the argument
-
-    return {"happy_eyeballs_delay": 0.05} if IS_WINDOWS and isinstance(loop, BaseEventLoop) else {}
+    return ("127.0.0.1", "::1") if IS_WINDOWS and host.lower() == "localhost" else (host,)
 
 
 def send_file(socket_descriptor: int, descriptor: int, position: int, size_bytes: int) -> int:

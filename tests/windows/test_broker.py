@@ -1,14 +1,17 @@
 """A broker and its clients on Windows."""
 
 import asyncio
+import gc
 import socket
-from contextlib import ExitStack
+import warnings
+from contextlib import ExitStack, suppress
 
 import pytest
 
 from ottla import client
 from ottla.broker.metadata.controller import MANY_PARTITIONS
 from ottla.client.admin import NewTopic
+from ottla.client.connection import ConnectionSettings, open_connection
 from ottla.client.sync import Admin, Producer
 from ottla.errors import InvalidTopicException
 from ottla.schemas.model import InvalidSchema
@@ -110,3 +113,23 @@ def test_the_asyncio_client_and_waits_work_on_the_default_loop(ottla_broker):
 
     ottla_broker.create_topic("t")
     assert asyncio.run(round_trip()).value == value
+
+
+@pytest.mark.parametrize("new_loop", [asyncio.ProactorEventLoop, asyncio.SelectorEventLoop])
+def test_a_cancelled_connection_attempt_closes_its_socket(ottla_broker, new_loop):
+    port = int(ottla_broker.address.rpartition(":")[2])
+
+    async def cancel_at_each_step():
+        for iterations in range(30):
+            attempt = asyncio.create_task(open_connection("127.0.0.1", port, ConnectionSettings()))
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+            attempt.cancel()
+            with suppress(asyncio.CancelledError):
+                await (await attempt).close()
+
+    with warnings.catch_warnings(record=True, action="always") as caught:
+        with asyncio.Runner(loop_factory=new_loop) as runner:
+            runner.run(cancel_at_each_step())
+        gc.collect()
+    assert [str(warning.message) for warning in caught] == []

@@ -29,7 +29,7 @@ from ottla.protocol.codec import DecodeError, Message
 from ottla.protocol.connection import ClientConnection, InvalidFrame, ReceivedResponse
 from ottla.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
-from ottla.system import connect_options
+from ottla.system import hosts_to_try
 
 SOFTWARE_NAME: Final = "ottla-python"
 API_VERSIONS_AT_MOST: Final = 4
@@ -425,17 +425,9 @@ async def open_connection(
     Raises `ConnectionLost`, also if the broker does not have this `identity`, and what `authenticate` raises.
     """
     address = format_address(host, port)
-    loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(settings.connect_timeout_ms / 1000):
-            target = (host, port) if settings.resolve is None else await settings.resolve(host, port)
-            _, connection = await loop.create_connection(
-                lambda: Connection(address, settings),
-                *target,
-                ssl=settings.ssl,
-                server_hostname=host if settings.ssl is not None else None,
-                **connect_options(loop),
-            )
+            connection = await _connect(host, port, settings)
     except TimeoutError:
         raise ConnectionLost(address, f"no connection within {settings.connect_timeout_ms / 1000:g} s") from None
     except OSError as error:
@@ -456,6 +448,26 @@ async def open_connection(
         await connection.close()
         raise
     return connection
+
+
+async def _connect(host: str, port: int, settings: ConnectionSettings) -> Connection:
+    """Open the socket and complete the TLS handshake. Raises the error of the first address if none can be reached."""
+    target_host, target_port = (host, port) if settings.resolve is None else await settings.resolve(host, port)
+    errors: list[OSError] = []
+    for candidate in hosts_to_try(target_host):
+        try:
+            _, connection = await asyncio.get_running_loop().create_connection(
+                lambda: Connection(format_address(host, port), settings),
+                candidate,
+                target_port,
+                ssl=settings.ssl,
+                server_hostname=host if settings.ssl is not None else None,
+            )
+        except OSError as error:
+            errors.append(error)
+        else:
+            return connection
+    raise errors[0]
 
 
 def format_address(host: str, port: int) -> str:
