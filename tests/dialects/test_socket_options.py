@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+from contextlib import suppress
 
 import pytest
 import uvloop
@@ -42,5 +43,23 @@ def test_accepted_sockets_have_nodelay_and_keepalive(run, monkeypatch):
         async with running_broker() as running:
             with socket.create_connection(running.address.split(":")):
                 assert all(await options)
+
+    run(main())
+
+
+@pytest.mark.parametrize("iterations", range(5))
+@pytest.mark.parametrize("is_drained", [False, True])
+def test_a_connection_that_arrives_at_shutdown_is_closed(run, iterations, is_drained):
+    async def main():
+        async with running_broker() as running:
+            listener = running.server.listeners[0]
+            with socket.create_connection(running.address.split(":"), timeout=10) as client:
+                for _ in range(iterations):
+                    await asyncio.sleep(0)
+                listener.stop_accepting()
+                await (listener.drain(10) if is_drained else listener.abort())
+                await asyncio.sleep(0)  # uvloop closes a socket at the end of the iteration
+                with suppress(ConnectionResetError):
+                    assert client.recv(1) == b""
 
     run(main())

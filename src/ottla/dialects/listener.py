@@ -217,12 +217,22 @@ class ProtocolListener:
         await self._server.start_serving()
 
     def stop_accepting(self) -> None:
-        """Close the listening sockets. Open connections are unaffected."""
-        if self._server is not None:
-            self._server.close()
+        """Accept no further connections. The listening sockets are closed when `drain` or `abort` returns."""
+        server = self._server
+        if server is None:
+            return
+        loop = server.get_loop()
+        if isinstance(loop, asyncio.SelectorEventLoop):
+            # This loop sets up an accepted socket in its next iteration, and leaks it if the server is closed by then.
+            for bound in server.sockets:
+                loop.remove_reader(bound.fileno())
+            loop.call_soon(server.close)
+        else:
+            server.close()
 
     async def drain(self, seconds: float) -> None:
         """Let sessions finish their pending requests, and abort those that take longer than `seconds`."""
+        await _let_connections_register()
         for stream in list(self._connections):
             if stream.session is None:
                 stream.abort()
@@ -236,6 +246,7 @@ class ProtocolListener:
 
     async def abort(self) -> None:
         """Close all connections without sending their pending responses."""
+        await _let_connections_register()
         for stream in list(self._connections):
             stream.abort()
         await self._all_closed.wait()
@@ -262,6 +273,12 @@ class ProtocolListener:
         self._gate.leave(connection)
         if not self._connections:
             self._all_closed.set()
+
+
+async def _let_connections_register() -> None:
+    """The loop creates the transport of an accepted socket in one iteration, and reports it in the next."""
+    await asyncio.sleep(0)
+    await asyncio.sleep(0)
 
 
 def _set_options(bound: socket.socket, settings: SocketSettings) -> None:

@@ -76,7 +76,6 @@ class ControlledServer(Server):
     async def shut_down(self, *, crash: bool) -> None:
         for listener in self.listeners:
             listener.stop_accepting()
-        await asyncio.sleep(0)  # connections that were just accepted register with their listener
         if crash:
             await asyncio.gather(*(listener.abort() for listener in self.listeners))
             self._local_engine.abandon()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import defaultdict
 
 from ottla.dialects.kafka.router import Router
@@ -60,7 +59,6 @@ class NodeSet:
         topology.stopped.add(node_id)
         for listener in self._listeners[node_id]:
             listener.stop_accepting()
-            await asyncio.sleep(0)  # connections that were just accepted register with their listener
             await listener.abort()
             await listener.bind(listener.host, listener.port)  # keeps the port, but refuses connections
         elect_leaders(self._server.broker, topology.live, {})
