@@ -31,7 +31,7 @@ COMPILED: Final = (
     "protocol/plans.py",
     "protocol/codec.py",
     "protocol/headers.py",
-    "protocol/one_batch.py",
+    "protocol/produce_frame.py",
     "protocol/connection.py",
     "protocol/flat/*.py",
     "protocol/internal/stored_offset.py",

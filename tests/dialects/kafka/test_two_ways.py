@@ -14,7 +14,7 @@ import pytest
 
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.dialects.kafka.admission import Interceptor
-from ottla.errors import KafkaStorageError
+from ottla.errors import CorruptMessage, KafkaStorageError
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.connection import SCRATCH_BYTES
 from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
@@ -23,13 +23,14 @@ from ottla.records.compression import Codec
 from tests.dialects.kafka.conversation import Conversation
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.storage.harness import ManualOffload
+from tests.support.batches import writable_batch
 
 TOPICS = (
     ("plain", ()),
     ("timed", (("message.timestamp.type", "LogAppendTime"),)),
     ("keyed", (("cleanup.policy", "compact"),)),
 )
-PARTITIONS = 2
+PARTITIONS = 4
 UNKNOWN_TAG = b"\x01\x63\x00"
 """One tagged field, number 99, without bytes; in place of the byte that says that there is none."""
 TOPIC_ID_FROM = 13
@@ -46,8 +47,9 @@ class Side:
         self.talk = Conversation(bench)
         self.topic_ids = {topic: known.topic_id for topic, _ in TOPICS if (known := bench.broker.find_topic(topic))}
 
-    def frame(self, version: int, acks: int, topic: str, partition: int, records: bytes) -> bytes:
-        data = [PartitionProduceData(index=partition, records=records)]
+    def frame(self, version: int, acks: int, topic: str, partition: int, *batches: bytes) -> bytes:
+        """Further batches go to the following partitions."""
+        data = [PartitionProduceData(index=partition + at, records=records) for at, records in enumerate(batches)]
         if version >= TOPIC_ID_FROM:
             named = TopicProduceData(topic_id=self.topic_ids.get(topic, b"id of no topic.."), partition_data=data)
         else:
@@ -98,7 +100,7 @@ def random_batch(random: Random, next_sequence: dict[int, int], *, is_sound: boo
     return bytes(records)
 
 
-def choose_request(random: Random, next_sequence: dict[int, int]) -> tuple[int, int, str, int, bytes]:
+def choose_request(random: Random, next_sequence: dict[int, int]) -> tuple[Any, ...]:
     is_odd = random.random() < 0.1
     version = random.choice((9, 10, 13))
     if random.random() < 0.05:  # what goes wrong with acks=0 ends the connection
@@ -106,7 +108,8 @@ def choose_request(random: Random, next_sequence: dict[int, int]) -> tuple[int, 
     acks = random.choice((1, 5)) if is_odd else random.choice((1, 1, -1))
     topic = random.choice(("nowhere", "timed", "keyed") if is_odd else ("plain", "plain", "plain", "timed", "keyed"))
     partition = random.choice((0, 1, PARTITIONS, -1)) if is_odd else random.choice((0, 0, 0, 1))
-    return version, acks, topic, partition, random_batch(random, next_sequence)
+    count = random.choice((1, 1, 1, 2, 3))
+    return version, acks, topic, partition, *(random_batch(random, next_sequence) for _ in range(count))
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -165,6 +168,30 @@ def test_the_fast_path_responds_after_the_flush_and_reports_its_failure(tmp_path
 
     assert results[0] == results[1]
     assert [f"error_code={KafkaStorageError.code}" in row for _, _, row in results[0]] == [flush_fails] * 4
+
+
+@pytest.mark.parametrize("policy", ["os", "fsync"])
+@pytest.mark.parametrize("corrupt", [None, 0, 1, 2])
+def test_a_request_for_several_partitions_appends_each_batch_once(tmp_path, policy, corrupt):
+    side, counter = Side(tmp_path, policy), PathCounter()
+    side.talk.session._admission.attach(counter)
+    batches = [bytes(writable_batch(b"value"))] * 3
+    side.talk.send(side.frame(13, -1, "plain", 0, *batches))  # first appends take the general path
+    side.rows()
+    counter.fast_requests = 0
+    mixed = [records[:-1] + b"!" if at == corrupt else records for at, records in enumerate(batches)]
+
+    side.talk.send(side.frame(13, -1, "plain", 0, *mixed) + side.frame(13, -1, "plain", 0, *batches))
+
+    assert policy == "os" or side.talk.answers() == []
+    side.disk.run_all()
+    results = [
+        [(row.error_code, row.base_offset) for row in answer.message.responses[0].partition_responses]
+        for answer in side.talk.answers()
+    ]
+    assert results[0] == [(CorruptMessage.code, -1) if at == corrupt else (0, 1) for at in range(3)]
+    assert results[1] == [(0, 1 if at == corrupt else 2) for at in range(3)]
+    assert counter.fast_requests == (2 if corrupt is None else 1)
 
 
 @pytest.mark.parametrize("codec", [Codec.GZIP, Codec.SNAPPY, Codec.LZ4, Codec.ZSTD])

@@ -32,6 +32,17 @@ def topics_field(partition, **fields):
     return [{**names, "partitions": entries, "partition_data": entries, "partition_indexes": [index]}]
 
 
+def encode_writes(writes, sequence, is_transactional):
+    return batch(
+        *(None if write.is_tombstone else b"%d" % write.serial for write in writes),
+        headers=(("serial", b"%d" % writes[0].serial),) if writes[0].is_tombstone else (),
+        keys=[write.key for write in writes],
+        timestamp_ms=writes[0].timestamp_ms,
+        producer=writes[0].producer and (*writes[0].producer, sequence),
+        is_transactional=is_transactional,
+    )
+
+
 class Client:
     """Repeats `step` until it is killed. Subclasses keep what a process would forget in `reset`."""
 
@@ -138,26 +149,29 @@ class Client:
         writes[0].is_tombstone = partition.topic.is_compacted and self.world.chance(0.2)
         return writes
 
-    async def produce(self, partition, writes, *, sequence=-1, version=13, transactional_id=None):
-        records = batch(
-            *(None if write.is_tombstone else b"%d" % write.serial for write in writes),
-            headers=(("serial", b"%d" % writes[0].serial),) if writes[0].is_tombstone else (),
-            keys=[write.key for write in writes],
-            timestamp_ms=writes[0].timestamp_ms,
-            producer=writes[0].producer and (*writes[0].producer, sequence),
-            is_transactional=transactional_id is not None,
-        )
-        topics = topics_field(partition, records=records)
+    async def produce(self, partition, writes, **options):
+        await self.produce_to_several({partition: writes}, **options)
+
+    async def produce_to_several(self, writes_by_partition, *, sequence=-1, version=13, transactional_id=None):
+        """Send one request for partitions of one topic, and raise the first error after noting all successes."""
+        topics = [
+            topics_field(partition, records=encode_writes(writes, sequence, transactional_id is not None))[0]
+            for partition, writes in writes_by_partition.items()
+        ]
+        topic = topics[0] | {"partition_data": [one["partition_data"][0] for one in topics]}
         response = await self.call(
-            "PRODUCE", version, transactional_id=transactional_id, acks=-1, timeout_ms=30_000, topic_data=topics
+            "PRODUCE", version, transactional_id=transactional_id, acks=-1, timeout_ms=30_000, topic_data=[topic]
         )
-        check_exists(partition)
-        (result,) = response.responses[0].partition_responses
-        check(result.error_code)
-        for offset, write in enumerate(writes, result.base_offset):
-            partition.observe_offset(write, offset)
-            write.is_acknowledged = True
-        self.world.durability.check_records(partition, [write.offset for write in writes])
+        results = response.responses[0].partition_responses
+        for (partition, writes), result in zip(writes_by_partition.items(), results, strict=True):
+            check_exists(partition)
+            if not result.error_code:
+                for offset, write in enumerate(writes, result.base_offset):
+                    partition.observe_offset(write, offset)
+                    write.is_acknowledged = True
+                self.world.durability.check_records(partition, [write.offset for write in writes])
+        for result in results:
+            check(result.error_code)
 
     async def append(self, partition, count=1):
         """Produce new records without a producer id."""

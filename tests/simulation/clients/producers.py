@@ -23,7 +23,11 @@ class PlainProducer(Client):
 
     async def step(self):
         partitions = self.model.partitions(JAFKA_TOPIC) or [self.choose_partition()]
-        await self.append(self.random.choice(partitions), self.random.randint(1, 3))
+        first = self.random.choice(partitions)
+        others = [one for one in self.model.partitions() if one.topic is first.topic and self.world.chance(0.4)]
+        await self.produce_to_several(
+            {one: self.new_writes(one, self.random.randint(1, 3)) for one in dict.fromkeys([first, *others])}
+        )
 
 
 class Producer(Client):

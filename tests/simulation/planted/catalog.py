@@ -38,6 +38,7 @@ PLANTED = {
         REPLAY, "if self._problems or self._missing:", "if self._problems:", 3
     ),
     "volume_sync_ignores_links": Planted("storage/fs/volumes.py", "filesystem.volume_id(path)", "0", 83),
+    "interrupted_request_is_appended_again": Planted("dialects/kafka/session.py", "appended = run.tickets", "pass", 4),
     # Flushes
     "new_partition_parent_is_not_synced": Planted(
         "storage/flush/flusher.py",

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from typing import Final, cast, final
 
@@ -28,6 +28,7 @@ from ottla.dialects.kafka.responses import Authenticator, DeferredResponse, Hand
 from ottla.dialects.kafka.router import Route, Router
 from ottla.dialects.request_memory import LARGE_REQUEST_BYTES
 from ottla.dialects.session import Channel, Part
+from ottla.engine import Ticket
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import DecodeError, Message, TooManyElements, decode, decode_in_steps
 from ottla.protocol.connection import FrameReader, InvalidFrame
@@ -43,7 +44,7 @@ MAX_IN_FLIGHT: Final = 1000
 """Produce requests that may wait for a flush before the connection stops processing more."""
 FLUSH_PARTS: Final = 16
 GENERAL_COST: Final = 8
-"""The approximate cost of a request on the general path, in fast-path requests."""
+"""The approximate cost of a request on the general path, in batches on the fast path."""
 CHECK_SLICE_AFTER: Final = 2 * GENERAL_COST
 """Work done before the time slice is checked. A client that sends one request at a time never reaches it."""
 CHECK_SLICE_AFTER_BYTES: Final = 512 * 1024
@@ -286,17 +287,20 @@ class KafkaSession:
         authenticator = self._context.authenticator
         if authenticator is not None and not authenticator.is_authenticated():
             return self._authenticate(authenticator, self._reader.next_frame() if frame is None else frame)
+        appended: Sequence[Ticket] = ()
         if frame is None:
             run = self._try_fast_path()
-            if run is not None:
+            if run is not None and not run.count:
+                appended = run.tickets
+            elif run is not None:
                 self._api_key = _PRODUCE
                 self._respond_to_run(run)
                 if not run.was_interrupted:
-                    return run.count
+                    return len(run.tickets)
             frame = self._reader.next_frame()
             if frame is None:
                 return 0
-        self._handle_general(frame)
+        self._handle_general(frame, appended)
         return GENERAL_COST
 
     def _authenticate(self, authenticator: Authenticator, frame: memoryview | None) -> int:
@@ -327,7 +331,7 @@ class KafkaSession:
         clock = context.broker.clock
         started_at = clock.monotonic()
         run = append_run(reader, context, max_requests)
-        if run is not None:
+        if run is not None and run.count:
             seconds = clock.monotonic() - started_at
             admission.on_fast_path(context, run.count, pending_bytes - reader.pending_bytes, seconds)
         return run
@@ -340,8 +344,10 @@ class KafkaSession:
         deferred.listen(self._settle)
         self._slots.append(Slot(self._fast_exchange, deferred, run.count - 1))
         self._extra_requests += run.count - 1
+        self._hold(deferred.held_bytes)
 
-    def _handle_general(self, frame: memoryview) -> None:
+    def _handle_general(self, frame: memoryview, appended: Sequence[Ticket]) -> None:
+        """`appended` has the tickets of a Produce request's first batches, if the fast path got only that far."""
         header, body_at = decode_request_header(frame)
         route = self._routes.get(header.api_key) or self._router.find(header.api_key)
         if route is None:
@@ -352,6 +358,10 @@ class KafkaSession:
         if not route.min_version <= header.api_version <= route.max_version:
             self._respond_unsupported(header)
             return
+        if appended:
+            route = route._replace(
+                handle=partial(cast("Callable[..., HandlerResult]", route.handle), appended=appended)
+            )
         context = self._context
         context.api_key = self._api_key = header.api_key
         context.api_version = header.api_version

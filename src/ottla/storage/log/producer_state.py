@@ -170,8 +170,14 @@ class ProducerState:
 
     def add_batch(self, last_sequence: int, last_offset: int, offset_delta: int, timestamp_ms: int) -> None:
         """Retain a batch, dropping the oldest if there are too many."""
-        kept = self.packed_batches[: (RETAINED_BATCHES - 1) * _BATCH_BYTES]
-        self.packed_batches = _BATCH.pack(last_sequence, last_offset, offset_delta, timestamp_ms) + kept
+        out = BytesWriter()  # the fields of `_BATCH`
+        write_i32_be(out, last_sequence)
+        write_i64_be(out, last_offset)
+        write_i32_be(out, offset_delta)
+        write_i64_be(out, timestamp_ms)
+        out.write(self.packed_batches)
+        out.truncate(min(len(out), RETAINED_BATCHES * _BATCH_BYTES))
+        self.packed_batches = out.getvalue()
 
     def find_duplicate(self, producer_epoch: int, base_sequence: int, last_sequence: int) -> ProducedBatch | None:
         if producer_epoch != self.producer_epoch:

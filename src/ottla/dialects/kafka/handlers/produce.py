@@ -103,14 +103,17 @@ VERIFICATION_ERRORS: Final = (InvalidTxnState, NotEnoughReplicas)
 """Errors that stand in for a failed verification, so Kafka explains them."""
 
 
-def handle(request: ProduceRequest, context: RequestContext) -> Settled | Steps[Settled]:
+def handle(
+    request: ProduceRequest, context: RequestContext, appended: Sequence[Ticket] = ()
+) -> Settled | Steps[Settled]:
+    """`appended` has the tickets of the first batches, if the fast path has begun the request."""
     if request.unknown_tags and (payload := find_payload(request.unknown_tags)) is not None:
         from ottla.dialects.kafka.handlers.produce_mirror import handle_copy
 
         if not context.is_long:
             copy_records(request.topic_data)
         return handle_copy(request, payload, context)
-    produce = _Produce(request, context)
+    produce = _Produce(request, context, appended)
     if context.is_long:
         return produce.run_in_steps(request)
     topics = request.topic_data
@@ -155,6 +158,7 @@ class _Produce:
 
     __slots__ = (
         "_acks",
+        "_appended",
         "_context",
         "_is_due",
         "_merger",
@@ -168,8 +172,9 @@ class _Produce:
         "transaction",
     )
 
-    def __init__(self, request: ProduceRequest, context: RequestContext) -> None:
+    def __init__(self, request: ProduceRequest, context: RequestContext, appended: Sequence[Ticket]) -> None:
         self._acks = request.acks
+        self._appended = appended
         self._timeout_ms = request.timeout_ms
         self._context = context
         self._transactional_id = request.transactional_id
@@ -247,6 +252,8 @@ class _Produce:
         return result if malformed is None else self._append(topic, malformed)
 
     def _append(self, topic: TopicProduceData, data: PartitionProduceData) -> PartitionProduceResponse:
+        if len(self._partitions) < len(self._appended):  # such a request has one topic
+            return _success(data.index, self._appended[len(self._partitions)], self._acks, self._unflushed)
         if self._refusal is not None:
             return _request_error(data.index, self._refusal)
         return _append(topic, data, self._acks, self._context, self._unflushed, transaction=self.transaction)
@@ -349,8 +356,14 @@ def _append(
     except KafkaError as error:
         has_reached_log = records is not None and refusal is None and is_well_formed(records, is_zstd_allowed)
         return _partition_error(data.index, error, partition if has_reached_log else None)
+    return _success(data.index, ticket, acks, unflushed)
+
+
+def _success(
+    index: int, ticket: Ticket, acks: int, unflushed: list[tuple[PartitionProduceResponse, Ticket]]
+) -> PartitionProduceResponse:
     result = new_partition_produce_response(
-        index=data.index,
+        index=index,
         base_offset=ticket.base_offset,
         log_append_time_ms=ticket.log_append_time_ms,
         log_start_offset=ticket.log_start_offset,

@@ -1,6 +1,8 @@
-"""The short way for usual Produce requests reads and answers what the general codec reads and answers."""
+"""The Produce fast path parses requests and encodes responses exactly as the general codec does."""
 
 from __future__ import annotations
+
+from random import Random
 
 import pytest
 from librt.strings import BytesWriter
@@ -17,7 +19,16 @@ from ottla.protocol.messages.produce import (
     TopicProduceData,
     TopicProduceResponse,
 )
-from ottla.protocol.one_batch import FLEXIBLE_FROM, MAX_VERSION, MIN_VERSION, TOPIC_ID_FROM, OneBatch, read_one_batch
+from ottla.protocol.produce_frame import (
+    FLEXIBLE_FROM,
+    MAX_PARTITIONS,
+    MAX_SHARED_BYTES,
+    MAX_VERSION,
+    MIN_VERSION,
+    TOPIC_ID_FROM,
+    ProduceFrame,
+    read_produce_frame,
+)
 from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from tests.protocol.kafka_data import golden_cases
@@ -34,6 +45,12 @@ def batch(*, value: bytes = b"v", codec: Codec = Codec.NONE, is_transactional: b
 def usual(*, records: bytes | None = None, topic: str = "orders", partition: int = 3, acks: int = -1) -> ProduceRequest:
     data = PartitionProduceData(index=partition, records=batch() if records is None else records)
     return ProduceRequest(acks=acks, timeout_ms=5, topic_data=[TopicProduceData(name=topic, partition_data=[data])])
+
+
+def several(*batches):
+    """A request with these batches for the partitions 0, 1 and so on."""
+    data = [PartitionProduceData(index=index, records=records) for index, records in enumerate(batches)]
+    return ProduceRequest(acks=-1, timeout_ms=5, topic_data=[TopicProduceData(name="orders", partition_data=data)])
 
 
 def topic_id_of(name: str) -> bytes:
@@ -67,12 +84,13 @@ def reader_of(*frames: bytes) -> FrameReader:
     return reader
 
 
-def read(frame: bytes) -> OneBatch | None:
-    return read_one_batch(reader_of(frame))
+def read(frame: bytes) -> ProduceFrame | None:
+    return read_produce_frame(reader_of(frame))
 
 
-def records_of(asked: OneBatch, *frames: bytes) -> bytes:
-    return bytes(reader_of(*frames).view(asked.records_at, asked.records_end))
+def batches_of(parsed, frame):
+    reader = reader_of(frame)
+    return [(one.partition, bytes(reader.view(one.start, one.end))) for one in parsed.batches]
 
 
 @pytest.mark.parametrize("version", VERSIONS)
@@ -85,27 +103,42 @@ def test_a_usual_request_is_read_as_the_codec_reads_it(version: int, size: int) 
 
     assert asked is not None
     assert asked.frame_bytes == 4 + len(frame)
-    assert (asked.api_version, asked.acks, asked.partition) == (version, -1, 3)
+    assert (asked.api_version, asked.acks) == (version, -1)
     is_by_id = version >= TOPIC_ID_FROM
     assert asked.topic == (None if is_by_id else "naïve-тема")
     assert asked.topic_id == (topic_id_of("naïve-тема") if is_by_id else None)
-    assert records_of(asked, frame) == records
+    assert batches_of(asked, frame) == [(3, records)]
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_the_answer_is_the_codecs_byte_for_byte(version: int) -> None:
-    asked = read(frame_of(usual(), version))
-    row = PartitionProduceResponse(
-        index=3, base_offset=1 << 40, log_append_time_ms=1_750_000_000_000, log_start_offset=9
-    )
-    topic = TopicProduceResponse(name="orders", partition_responses=[row])
+@pytest.mark.parametrize("count", [2, 126, 127, MAX_PARTITIONS])
+def test_the_batches_of_several_partitions_are_found(version, count):
+    batches = [batch(value=bytes(20_000 if index == 1 else index)) for index in range(count)]
+    frame = frame_of(several(*batches), version)
+    assert batches_of(read(frame), frame) == list(enumerate(batches))
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("count", [1, 2, 126, 127, MAX_PARTITIONS])
+def test_the_response_equals_the_codecs(version: int, count: int) -> None:
+    asked = read(frame_of(several(*[batch()] * count), version))
+    rows = [
+        PartitionProduceResponse(
+            index=index, error_code=56, base_offset=1 << 40, log_append_time_ms=1_750_000_000_000, log_start_offset=9
+        )
+        for index in range(count)
+    ]
+    topic = TopicProduceResponse(name="orders", partition_responses=rows)
     if version >= TOPIC_ID_FROM:
-        topic = TopicProduceResponse(topic_id=topic_id_of("orders"), partition_responses=[row])
+        topic = TopicProduceResponse(topic_id=topic_id_of("orders"), partition_responses=rows)
     parts = encode_response_frame(ApiKey.PRODUCE, version, 77, ProduceResponse(responses=[topic]))
 
     assert asked is not None
     out = BytesWriter()
-    asked.write_response(out, 1 << 40, 1_750_000_000_000, 9)
+    asked.begin_response(out)
+    for index in range(count):
+        asked.write_partition(out, index, 56, 1 << 40, 1_750_000_000_000, 9)
+    asked.end_response(out)
     assert out.getvalue() == b"".join(bytes(part) for part in parts if isinstance(part, bytes))
 
 
@@ -115,7 +148,7 @@ def test_the_answer_is_the_codecs_byte_for_byte(version: int) -> None:
     [
         usual(acks=0),
         usual(acks=2),
-        usual(records=batch(codec=Codec.GZIP) + bytes(64 * 1024)),
+        usual(records=batch(value=Random(0).randbytes(64 * 1024), codec=Codec.GZIP)),
         usual(records=batch(is_transactional=True)),
         usual(records=b"short"),
         usual(records=b""),
@@ -125,8 +158,16 @@ def test_the_answer_is_the_codecs_byte_for_byte(version: int) -> None:
             acks=-1, topic_data=[TopicProduceData(name="t", partition_data=usual().topic_data[0].partition_data * 2)]
         ),
         ProduceRequest(acks=-1),
+        several(),
+        several(batch(), None),
+        several(batch(), batch(codec=Codec.GZIP)),
+        several(batch(), batch(is_transactional=True)),
+        several(batch(), batch() * 2),
+        several(batch(), batch()[:-1]),
+        several(batch(), batch()[:16] + b"\3" + batch()[17:]),
+        several(*[batch()] * (MAX_PARTITIONS + 1)),
+        several(*[batch(value=bytes(MAX_SHARED_BYTES // 2))] * 2),
     ],
-    ids=repr,
 )
 def test_what_is_not_usual_goes_the_general_way(version: int, request_: ProduceRequest) -> None:
     assert read(frame_of(request_, version)) is None
@@ -139,18 +180,20 @@ def test_names_that_no_topic_has_go_the_general_way(version: int, topic: str) ->
 
 
 @pytest.mark.parametrize("version", [MIN_VERSION, FLEXIBLE_FROM, MAX_VERSION])
-def test_a_frame_that_ends_anywhere_or_goes_on_is_not_usual(version: int) -> None:
-    frame = frame_of(usual(), version)
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_frame_that_ends_anywhere_or_goes_on_is_not_usual(version: int, count: int) -> None:
+    frame = frame_of(several(*[batch()] * count), version)
 
     assert all(read(frame[:end]) is None for end in range(8, len(frame)))
     assert read(frame + b"\0") is None
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_whatever_byte_is_changed_both_ways_read_the_same(version: int) -> None:
+@pytest.mark.parametrize("count", [1, 2])
+def test_whatever_byte_is_changed_both_ways_read_the_same(version: int, count: int) -> None:
     """No damage makes the short way see another request than the codec, or fail."""
-    frame = frame_of(usual(), version)
-    for at in range(len(frame) - len(batch()) + 23):
+    frame = frame_of(several(*[batch()] * count), version)
+    for at in range(len(frame)):
         for value in (0, 1, 2, 0x7F, 0x80, 0xFF):
             damaged = frame[:at] + bytes([value]) + frame[at + 1 :]
             asked = read(damaged)
@@ -158,12 +201,11 @@ def test_whatever_byte_is_changed_both_ways_read_the_same(version: int) -> None:
                 continue
             header, body_at = decode_request_header(memoryview(damaged))
             request = decode(ProduceRequest, header.api_version, memoryview(damaged), body_at)
-            data = request.topic_data[0].partition_data[0]
             assert (header.api_version, request.acks) == (asked.api_version, asked.acks)
             topic = request.topic_data[0]
-            assert (topic.name, data.index) == (asked.topic or "", asked.partition)
+            assert topic.name == (asked.topic or "")
             assert asked.topic_id is None or asked.topic_id == topic.topic_id
-            assert data.records == records_of(asked, damaged)
+            assert [(data.index, data.records) for data in topic.partition_data] == batches_of(asked, damaged)
 
 
 def test_kafkas_own_requests_are_read_alike_or_left() -> None:
@@ -189,7 +231,7 @@ def test_other_apis_are_not_looked_at() -> None:
 
 def plain(
     *, producer_id: int = -1, acks: int = 1, topic: str = "orders", partition: int = 3, version: int = 9
-) -> OneBatch:
+) -> ProduceFrame:
     builder = BatchBuilder(producer_id=producer_id, producer_epoch=min(producer_id, 0), base_sequence=producer_id)
     builder.append(1_750_000_000_000, b"k", b"v")
     request = usual(records=bytes(builder.build()), acks=acks, topic=topic, partition=partition)
@@ -204,6 +246,7 @@ def test_requests_are_alike_for_one_partition_under_one_promise() -> None:
     assert not plain(acks=-1).is_like(plain())
     assert not plain(topic="order").is_like(plain())
     assert not plain(partition=4).is_like(plain())
+    assert not read(frame_of(several(batch(), batch()), 9)).is_like(plain(acks=-1, partition=0))
     assert not plain(version=10).is_like(plain()), "they are answered in one form"
 
 
@@ -212,10 +255,10 @@ def test_a_request_is_read_behind_others_without_taking_them() -> None:
     reader = reader_of(*frames)
     behind_bytes = 0
     for number in range(3):
-        asked = read_one_batch(reader, behind_bytes)
+        asked = read_produce_frame(reader, behind_bytes)
         assert asked is not None
-        assert bytes(reader.view(asked.records_at, asked.records_end)) == batch(value=b"%d" % number)
+        assert bytes(reader.view(asked.batches[0].start, asked.batches[0].end)) == batch(value=b"%d" % number)
         behind_bytes += asked.frame_bytes
-    assert read_one_batch(reader, behind_bytes) is None, "it is not all there"
+    assert read_produce_frame(reader, behind_bytes) is None, "it is not all there"
     reader.skip(4 + len(frames[0]))
     assert bytes(reader.next_frame() or b"") == frames[1]
