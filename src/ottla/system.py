@@ -155,15 +155,9 @@ def preallocate(descriptor: int, size_bytes: int) -> None:
             raise
 
 
-def write_at(descriptor: int, data: bytes | bytearray, position: int) -> None:
-    """Write all of `data` at `position` of a file that is open for appending. Raises `OSError`."""
-    fcntl.fcntl(descriptor, fcntl.F_SETFL, 0)  # with O_APPEND, Linux ignores the position
-    try:
-        written = os.pwrite(descriptor, data, position)
-        while written < len(data):
-            written += os.pwrite(descriptor, data[written:], position + written)
-    finally:
-        fcntl.fcntl(descriptor, fcntl.F_SETFL, os.O_APPEND)
+def set_appending(descriptor: int, is_appending: bool) -> None:
+    """Set or clear `O_APPEND`, with which Linux ignores the position of a write. Raises `OSError`."""
+    fcntl.fcntl(descriptor, fcntl.F_SETFL, os.O_APPEND if is_appending else 0)
 
 
 def is_cached(descriptor: int, position: int, size_bytes: int) -> bool:

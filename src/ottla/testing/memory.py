@@ -161,6 +161,9 @@ class MemoryFile:
         self._inode.overwrite(bytes(data), position)
         self._inode.modified_ms = self._clock.wall_ms()
 
+    def pwrite_all(self, parts: list[bytes], position: int) -> None:
+        self.pwrite(b"".join(parts), position)
+
     def pread(self, size_bytes: int, position: int) -> bytes:
         return bytes(self._inode.data[position : position + size_bytes])
 

@@ -45,6 +45,20 @@ def test_pieces_are_written_whole_where_the_system_writes_less_at_a_time(
     file.close()
 
 
+@pytest.mark.parametrize("count", [3, 3000])
+def test_positioned_writes_and_appends_alternate(tmp_path: Path, count: int) -> None:
+    """The system writes at most 1,024 parts at a time."""
+    parts = [b"%04d" % number for number in range(count)]
+    file = FILES.open(str(tmp_path / "f"), create=True)
+    file.append(b"head" + bytes(4 * count))
+    file.pwrite_all(parts, 4)
+    file.append(b"one")
+    file.pwrite(b"H", 0)
+    file.append_all([bytearray(b"two")])
+    assert file.pread(20_000, 0) == b"Head" + b"".join(parts) + b"onetwo"
+    file.close()
+
+
 def test_written_bytes_are_resident(tmp_path: Path) -> None:
     file = FILES.open(str(tmp_path / "f"), create=True)
     file.append(bytes(10_000))

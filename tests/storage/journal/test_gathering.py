@@ -35,6 +35,7 @@ def test_a_split_window_is_joined_and_stays_so():
 def test_a_wait_ends_without_further_appends():
     storage = journaling()
     (ticket,) = split(storage, [A])
+    storage.offload.run_loop()
     assert not storage.files.paths("pwrite")
     storage.offload.run_all()
     assert ticket.is_durable
@@ -44,6 +45,7 @@ def test_several_logs_or_many_requests_do_not_wait():
     for later in ([B], [A, B], [A] * MAX_WINDOW):
         storage = journaling()
         tickets = split(storage, later)
+        storage.offload.run_loop()
         assert storage.files.paths("pwrite") == [JOURNAL]
         assert not any(ticket.is_durable for ticket in tickets)  # their frame is written, but not yet synced
 

@@ -3,6 +3,7 @@
 import pytest
 
 from ottla.model import TopicId, TopicPartition
+from ottla.storage.flush import flusher
 from ottla.storage.flush.flusher import MAX_CONCURRENT_FLUSHES
 from ottla.storage.journal import writer
 from ottla.storage.journal.writer import MAX_ENTRY_BYTES
@@ -72,14 +73,50 @@ def test_an_entry_includes_the_appends_of_a_flush_that_has_not_ended():
     storage.check_durable()
 
 
-def test_the_next_frame_is_written_before_the_last_is_acknowledged():
+def test_the_next_frame_follows_the_responses_to_the_last():
     storage = journaling()
     pending_syncs = []
-    storage.begin(A).on_done(lambda: pending_syncs.append(len(storage.offload.work)))
+    storage.begin(A).on_done(lambda: storage.offload.call_soon(lambda: pending_syncs.append(len(storage.offload.work))))
     storage.offload.run_loop()
     second = storage.begin(B)
     storage.offload.run_work()
-    assert (pending_syncs, second.is_durable) == ([1], False)
+    storage.offload.run_loop()
+    assert (pending_syncs, len(storage.offload.work), second.is_durable) == ([0], 1, False)
+
+
+def test_a_callback_that_raises_strands_neither_other_logs_nor_the_next_frame():
+    storage = journaling()
+    storage.begin(A).on_done(lambda: 1 / 0)
+    tickets = [storage.begin(B)]
+    storage.offload.run_loop()
+    tickets.append(storage.begin(A))
+    with pytest.raises(ZeroDivisionError):
+        storage.offload.run_work()
+    storage.offload.run_all()
+    assert [ticket.is_durable for ticket in tickets] == [True, True]
+
+
+def test_logs_with_much_in_the_journal_are_flushed_early_and_in_turn(monkeypatch):
+    monkeypatch.setattr(writer, "MAX_UNFLUSHED_BYTES", 1500)
+    monkeypatch.setattr(flusher, "MAX_DEFERRED_BYTES", 1000)
+    storage = journaling()
+    assert storage.append(A, B, value=bytes(1000)) == [JOURNAL]
+    tickets = [storage.begin(partition, bytes(1000)) for partition in (A, B)]
+    storage.offload.run_loop()
+    assert len(storage.offload.work) == 2  # the frame and the flush of A
+    storage.offload.run_work()
+    assert all(ticket.is_durable for ticket in tickets)
+    storage.offload.run_all()
+    assert storage.files.paths("sync") == [JOURNAL, JOURNAL, segment(A), segment(B)]
+    assert storage.append(A, B, value=bytes(1000)) == [JOURNAL]
+    storage.check_durable()
+
+
+@pytest.mark.parametrize("value_bytes", [1, 5000])
+def test_a_frame_is_replayed_whether_or_not_its_parts_are_joined(value_bytes):
+    storage = journaling()
+    assert storage.append(A, A, B, value=bytes(value_bytes)) == [JOURNAL]
+    storage.check_durable()
 
 
 def test_the_file_is_reused_without_growing():

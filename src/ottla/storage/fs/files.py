@@ -25,15 +25,17 @@ from ottla.system import (
     is_cached,
     open_for_sync,
     preallocate,
+    set_appending,
     sync_all,
     sync_data,
     sync_volume,
     try_lock,
-    write_at,
 )
 
 _NEW_FILE_MODE: Final = 0o644
 _READ_ONLY_MODE: Final = 0o400
+_MAX_VECTOR: Final = 1024
+"""`IOV_MAX` of Linux and macOS."""
 _NO_DESCRIPTORS: Final = frozenset({errno.EMFILE, errno.ENFILE})
 _NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 
@@ -66,6 +68,9 @@ class File(Protocol):
 
     def pwrite(self, data: bytes | bytearray, position: int) -> None:
         """Write `data` at `position`, which is at most the size. Raises `OSError`, possibly after a partial write."""
+
+    def pwrite_all(self, parts: list[bytes], position: int) -> None:
+        """Like `pwrite` for several buffers, with one vectored write."""
 
     def pread(self, size_bytes: int, position: int) -> bytes:
         """Return up to `size_bytes` from `position`; fewer only at the end of the file."""
@@ -165,21 +170,24 @@ class FileSystem(Protocol):
 class LocalFile:
     """A `File` on the local file system."""
 
-    __slots__ = ("descriptor",)
+    __slots__ = ("_is_appending", "descriptor")
 
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
+        self._is_appending = True
 
     @property
     def sync_descriptor(self) -> int:
         return self.descriptor
 
     def append(self, data: bytes | bytearray | memoryview) -> None:
+        self._set_appending(True)
         written = os.write(self.descriptor, data)
         if written != len(data):
             self._append_rest(memoryview(data)[written:])
 
     def append_all(self, parts: Sequence[memoryview | bytearray]) -> None:
+        self._set_appending(True)
         written = os.writev(self.descriptor, parts)
         for part in parts:
             size_bytes = len(part)
@@ -195,7 +203,21 @@ class LocalFile:
             rest = rest[written:]
 
     def pwrite(self, data: bytes | bytearray, position: int) -> None:
-        write_at(self.descriptor, data, position)
+        self._set_appending(False)
+        written = os.pwrite(self.descriptor, data, position)
+        while written < len(data):
+            written += os.pwrite(self.descriptor, data[written:], position + written)
+
+    def pwrite_all(self, parts: list[bytes], position: int) -> None:
+        self._set_appending(False)
+        written = os.pwritev(self.descriptor, parts[:_MAX_VECTOR], position)
+        if written < sum(map(len, parts)):
+            self.pwrite(b"".join(parts)[written:], position + written)
+
+    def _set_appending(self, is_appending: bool) -> None:
+        if is_appending != self._is_appending:
+            set_appending(self.descriptor, is_appending)
+            self._is_appending = is_appending
 
     def pread(self, size_bytes: int, position: int) -> bytes:
         data = os.pread(self.descriptor, size_bytes, position)
@@ -252,6 +274,10 @@ class _HardLinkedFile(LocalFile):
     def pwrite(self, data: bytes | bytearray, position: int) -> None:
         self._unshare()
         super().pwrite(data, position)
+
+    def pwrite_all(self, parts: list[bytes], position: int) -> None:
+        self._unshare()
+        super().pwrite_all(parts, position)
 
     def truncate(self, size_bytes: int) -> None:
         if self._shared_path is None or size_bytes != self.size():

@@ -177,6 +177,9 @@ class OverlayFile:
             entry.patches.append((position, bytes(data)))
             entry.size_bytes = max(entry.size_bytes, position + len(data))
 
+    def pwrite_all(self, parts: list[bytes], position: int) -> None:
+        self.pwrite(b"".join(parts), position)
+
     def pread(self, size_bytes: int, position: int) -> bytes:
         entry = self._entry
         if entry.below is None or self._file is None:

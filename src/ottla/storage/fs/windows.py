@@ -65,6 +65,9 @@ class WindowsFile:
     def pwrite(self, data: bytes | bytearray, position: int) -> None:
         self._write(data, position, os.SEEK_SET)
 
+    def pwrite_all(self, parts: list[bytes], position: int) -> None:
+        self.pwrite(b"".join(parts), position)
+
     def _write(self, data: bytes | bytearray | memoryview, position: int, whence: int) -> None:
         self._unshare()
         with self.lock:

@@ -67,7 +67,7 @@ def encode_journal(journal_id: bytes, quorum_epoch: int, segments: Iterable[Jour
         key = encode_key(segment.partition, segment.topic_id)
         for extent in segment.extents:
             frame.add(key, segment.base_offset, extent.position, extent.end_offset, [bytes(extent.data)])
-    return encode_header(Header(journal_id, quorum_epoch, 0)) + frame.build(journal_id, 0)
+    return b"".join([encode_header(Header(journal_id, quorum_epoch, 0)), *frame.build(journal_id, 0)])
 
 
 def is_replaced(filesystem: FileSystem, directory: str, base_offset: int, extent: Extent, found: bytes) -> bool:

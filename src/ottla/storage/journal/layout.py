@@ -30,12 +30,15 @@ _MAGIC: Final = b"OTTLAJNL"
 _CRC: Final = struct.Struct(">I")
 _HEADER: Final = struct.Struct(">8sH16siq")
 _FRAME: Final = struct.Struct(">16sIqI")
-_CRC_AT: Final = 16
 _CHECKED_AT: Final = 20
 _ENTRY: Final = struct.Struct(">qqqHI")
 _KEY: Final = struct.Struct(">16si")
 _FRAME_BYTES: Final[int] = _FRAME.size
 _ENTRY_BYTES: Final[int] = _ENTRY.size
+_pack_frame: Final = _FRAME.pack
+_pack_entry: Final = _ENTRY.pack
+_MIN_PART_BYTES: Final = 2048
+"""Parts that are smaller on average are cheaper to join than to checksum and write one by one."""
 
 
 class UnreadableJournal(ValueError):
@@ -114,16 +117,26 @@ class FrameBuilder:
         size_bytes = 0
         for part in data:
             size_bytes += len(part)
-        self._parts.append(_ENTRY.pack(base_offset, position, end_offset, len(key), size_bytes) + key)
+        self._parts.append(_pack_entry(base_offset, position, end_offset, len(key), size_bytes) + key)
         self._parts += data
         self._entry_bytes += _ENTRY_BYTES + len(key) + size_bytes
 
-    def build(self, journal_id: bytes, generation: int) -> bytearray:
+    @property
+    def size_bytes(self) -> int:
+        """The size of the frame with its padding."""
         end = _FRAME_BYTES + self._entry_bytes
-        head = _FRAME.pack(journal_id, 0, generation, self._entry_bytes)
-        frame = bytearray().join([head, *self._parts, bytes(-end % BLOCK_BYTES)])
-        _CRC.pack_into(frame, _CRC_AT, crc32c(memoryview(frame)[_CHECKED_AT:end]))
-        return frame
+        return end + -end % BLOCK_BYTES
+
+    def build(self, journal_id: bytes, generation: int) -> list[bytes]:
+        """Return the frame in parts, for a vectored write."""
+        parts = self._parts
+        if self._entry_bytes < len(parts) * _MIN_PART_BYTES:
+            parts = [b"".join(parts)]
+        crc = crc32c(_pack_frame(journal_id, 0, generation, self._entry_bytes)[_CHECKED_AT:])
+        for part in parts:
+            crc = crc32c(part, crc)
+        padding = bytes(self.size_bytes - _FRAME_BYTES - self._entry_bytes)
+        return [_pack_frame(journal_id, crc, generation, self._entry_bytes), *parts, padding]
 
 
 def read_frames(file: File, header: Header) -> list[Frame]:

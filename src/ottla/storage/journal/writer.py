@@ -16,6 +16,7 @@ from typing import Final
 from ottla.health import Problem, ProblemKind
 from ottla.model import TopicId
 from ottla.storage.background_tasks import BackgroundTasks
+from ottla.storage.flush.flusher import IDLE
 from ottla.storage.fs.files import may_exist
 from ottla.storage.journal.file import JournalFile, affordable_bytes, partition_paths, remove_journal, sync_deleted
 from ottla.storage.journal.gathering import MAX_WAIT_SECONDS, Gathering
@@ -32,6 +33,8 @@ MAX_ENTRY_BYTES = 128 * 1024  # not `Final`: the simulation lowers it
 """Writing more than this twice costs more than syncing the segment. Five batches of the default size fit."""
 MAX_COPIED_BYTES = 4 * 1024 * 1024  # not `Final`: the simulation lowers it
 """Limits the memory that appends take until their frame is written. Beyond it, they are read back from the segment."""
+MAX_UNFLUSHED_BYTES = 1024 * 1024  # not `Final`: the simulation lowers it
+"""A log with more in entries is flushed in the background, so that no checkpoint blocks the disk for long."""
 BYTES_PER_FLUSH: Final = 256 * 1024
 """Filling this much of a new journal costs about one flush. It is created once flushes have cost as much as it will."""
 
@@ -54,6 +57,7 @@ class JournaledLog(JournalLink):
         "segment",
         "synced_offset",
         "topic_id",
+        "unflushed_bytes",
     )
 
     def __init__(self, journal: Journal, log: PartitionLog, topic_id: TopicId) -> None:
@@ -66,6 +70,8 @@ class JournaledLog(JournalLink):
         """Where the next entry for `segment` starts."""
         self.journaled_offset = 0
         self.synced_offset = 0
+        self.unflushed_bytes = 0
+        """The size of the entries since the last flush began."""
         self.is_queued = False
         self.copies: list[bytes] = []
         """The latest appends, while the log is queued."""
@@ -97,6 +103,7 @@ class JournaledLog(JournalLink):
         self.copied_bytes = 0
 
     def begin_flush(self) -> None:
+        self.unflushed_bytes = 0
         self._flushing = self.log.active
         self._flushing_position = self.log.active.size_bytes
 
@@ -226,14 +233,14 @@ class Journal:
         if not written:
             self._end_frame()
             return
-        data = frame.build(file.journal_id, generation.number)
+        parts = frame.build(file.journal_id, generation.number)
         done = partial(self._on_frame_synced, written, time.perf_counter())
         try:
-            file.frames.pwrite(data, generation.position)
+            file.frames.pwrite_all(parts, generation.position)
         except OSError as error:
             done(error)
             return
-        generation.position += len(data)
+        generation.position += frame.size_bytes
         self._context.offload.sync([(file.frames, done)])
 
     def _take_entries(self, generation: Generation, frame: FrameBuilder) -> Written:
@@ -267,6 +274,9 @@ class Journal:
         link.journaled_offset = link.log.log_end_offset
         frame.add(link.key, active.base_offset, link.position, link.journaled_offset, parts)
         link.position = active.size_bytes
+        link.unflushed_bytes += size_bytes
+        if link.unflushed_bytes > MAX_UNFLUSHED_BYTES and link.log.flush_state == IDLE:
+            self._context.defer_flush(link.log, link.unflushed_bytes)
         generation.note_entry(link, active.base_offset)
         return True
 
@@ -278,12 +288,11 @@ class Journal:
             return
         self._background.begin()  # until the acknowledgements are done
         is_one_log = len(written) == 1 and len(self._queue) == int(written[0][0].is_queued)
-        if self._gathering.begin_wait(is_one_log):
+        is_gathering = self._gathering.begin_wait(is_one_log)
+        if is_gathering:
             self._begin_checkpoint()
             self._context.offload.call_later(MAX_WAIT_SECONDS, partial(self._end_wait, self._gathering.waits))
-        else:
-            self._end_frame()  # first, so that the disk works while the responses are sent
-        self._acknowledge(written)
+        self._acknowledge(written, is_gathering)
 
     def _fail_frame(self, written: Written, error: BaseException) -> None:
         self._suspend(error)
@@ -297,7 +306,7 @@ class Journal:
         if self._gathering.give_up(wait):
             self._write_frame()
 
-    def _acknowledge(self, written: Written) -> None:
+    def _acknowledge(self, written: Written, is_gathering: bool) -> None:
         try:
             while written:
                 link, end_offset = written.popleft()
@@ -305,9 +314,17 @@ class Journal:
                     link.log.mark_durable(end_offset)
         finally:  # a callback that raises must not strand the other logs
             if written:
-                self._context.offload.call_soon(partial(self._acknowledge, written))
+                self._context.offload.call_soon(partial(self._acknowledge, written, is_gathering))
             else:
-                self._background.end()
+                self._after_acknowledgements(is_gathering)
+
+    def _after_acknowledgements(self, is_gathering: bool) -> None:
+        """Unless `Gathering` starts the next frame, do so after the responses: producers then work meanwhile."""
+        if not is_gathering and self._queue:
+            self._context.offload.call_soon(self._end_frame)
+        elif not is_gathering:
+            self._end_frame()
+        self._background.end()
 
     def _end_frame(self) -> None:
         self._begin_checkpoint()
@@ -337,7 +354,7 @@ class Journal:
         for link in full.segments:
             if not link.is_synced_to(link.journaled_offset):
                 self._unsynced[link] = link.journaled_offset
-                self._context.defer_flush(link.log)
+                self._context.defer_flush(link.log, link.unflushed_bytes)
         self._release_when_synced()
 
     def note_synced(self, link: JournaledLog) -> None:

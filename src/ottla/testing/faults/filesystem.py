@@ -127,6 +127,9 @@ class FaultyFile:
             raise PowerCut
         self._file.pwrite(data, position)
 
+    def pwrite_all(self, parts: list[bytes], position: int) -> None:
+        self.pwrite(b"".join(parts), position)
+
     def pread(self, size_bytes: int, position: int) -> bytes:
         self._faults.check("pread", self._path, position)
         return self._file.pread(size_bytes, position)
