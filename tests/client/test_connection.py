@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections.abc import Awaitable, Callable
 
 import pytest
@@ -125,3 +126,23 @@ def test_a_connection_that_is_closed_at_once_may_have_met_a_limit() -> None:
 
     with pytest.raises(ConnectionLost, match="require TLS, or have too many connections"):
         against(full, settings=ConnectionSettings())
+
+
+def test_a_refused_address_is_followed_by_the_next(monkeypatch):
+    monkeypatch.setattr("ottla.client.connection.hosts_to_try", lambda host: ("::1", host))
+
+    async def check(connection):
+        assert connection.is_open
+
+    against(old_broker, check, ConnectionSettings())
+
+
+def test_a_failed_handshake_is_reported_rather_than_an_earlier_refusal(monkeypatch):
+    monkeypatch.setattr("ottla.client.connection.hosts_to_try", lambda host: ("::1", host))
+
+    async def plaintext(reader, writer):
+        await reader.read(1)
+        writer.close()
+
+    with pytest.raises(ConnectionLost, match="TLS"):
+        against(plaintext, settings=ConnectionSettings(ssl=ssl.create_default_context()))

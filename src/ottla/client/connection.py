@@ -463,6 +463,8 @@ async def _connect(host: str, port: int, settings: ConnectionSettings) -> Connec
                 ssl=settings.ssl,
                 server_hostname=host if settings.ssl is not None else None,
             )
+        except (SSLError, ConnectionResetError):  # the broker was reached
+            raise
         except OSError as error:
             errors.append(error)
         else:

@@ -36,8 +36,6 @@ MAX_CONCURRENT_FLUSHES = 64  # not `Final`: the simulation lowers it
 """Limits concurrent flushes, because each keeps its files open."""
 _DEFERRED_DIVISOR: Final = 8
 """Deferred flushes get this fraction of them. More would delay the others in the disk's queue."""
-MAX_DEFERRED_BYTES = 512 * 1024  # not `Final`: the simulation lowers it
-"""For the same reason, no further one starts while those in progress write this much."""
 PAUSE_SECONDS: Final = 0.1
 """The retry delay after a file could not be opened."""
 SHUTDOWN_PAUSES: Final = 20
@@ -235,9 +233,8 @@ class Flusher:
         self._pause = pause
         self._begun = 0
         self._queue: deque[Flushable] = deque()
-        self._deferred: OrderedDict[Flushable, int] = OrderedDict()
-        self._deferred_begun: dict[Flushable, int] = {}
-        """Both with the bytes that each flush has to write."""
+        self._deferred: OrderedDict[Flushable, None] = OrderedDict()
+        self._deferred_begun: set[Flushable] = set()
         self._is_beginning = False
         """True while `_begin_queued` is scheduled."""
         self._waiting: list[Callable[[], None]] = []
@@ -266,12 +263,12 @@ class Flusher:
             del self._deferred[log]
             self._enqueue(log)
 
-    def defer(self, log: Flushable, size_bytes: int = 0) -> None:
-        """Like `schedule`, for a flush that no request waits for. `size_bytes` is what it will write, if known."""
+    def defer(self, log: Flushable) -> None:
+        """Like `schedule`, for a flush that no request waits for."""
         if log.flush_state == IDLE:
             self.running += 1
             log.flush_state = DEFERRED
-            self._deferred[log] = size_bytes
+            self._deferred[log] = None
             self._begin_soon()
         elif log.flush_state == RUNNING:
             log.flush_state = RUNNING_AND_REQUESTED
@@ -313,10 +310,9 @@ class Flusher:
         self._is_beginning = False
         syncs: list[Sync] = []
         while self._begun < self._max_concurrent:
-            is_deferred = bool(self._deferred) and self._has_deferred_capacity()
-            size_bytes = 0
+            is_deferred = bool(self._deferred) and len(self._deferred_begun) * _DEFERRED_DIVISOR < self._max_concurrent
             if is_deferred:
-                log, size_bytes = self._deferred.popitem(last=False)
+                log = self._deferred.popitem(last=False)[0]
                 log.flush_state = SCHEDULED
             elif self._queue:
                 log = self._queue.popleft()
@@ -327,7 +323,7 @@ class Flusher:
                 continue
             self._begun += 1
             if is_deferred:
-                self._deferred_begun[log] = size_bytes
+                self._deferred_begun.add(log)
             file = work.only_file
             if file is None:
                 self._run(log, work)
@@ -335,10 +331,6 @@ class Flusher:
                 syncs.append((file, partial(self._finish, log, work)))
         if syncs:
             self._offload.sync(syncs)
-
-    def _has_deferred_capacity(self) -> bool:
-        begun = self._deferred_begun
-        return len(begun) * _DEFERRED_DIVISOR < self._max_concurrent and sum(begun.values()) < MAX_DEFERRED_BYTES
 
     def _begin(self, log: Flushable) -> FlushWork | None:
         """Return the log's flush work, or None if it cannot be flushed now."""
@@ -386,7 +378,7 @@ class Flusher:
             return
         self._unblock(log)
         self._begun -= 1
-        self._deferred_begun.pop(log, None)
+        self._deferred_begun.discard(log)
         if self.observer is not None and work.started_at:
             self.observer(time.perf_counter() - work.started_at)
         try:

@@ -42,7 +42,7 @@ class LogContext:
         schedule_flush: Callable[[Flushable], None],
         syncs_appends: bool,
         health: Health | None = None,
-        defer_flush: Callable[[Flushable, int], None] | None = None,
+        defer_flush: Callable[[Flushable], None] | None = None,
         syncs_metadata: bool = False,
     ) -> None:
         self.clock = clock
@@ -52,7 +52,7 @@ class LogContext:
         self.offload = offload
         self.open_files = open_files
         self.schedule_flush = schedule_flush
-        self.defer_flush = defer_flush or (lambda log, _: schedule_flush(log))
+        self.defer_flush = schedule_flush if defer_flush is None else defer_flush
         """Schedules a flush that no request waits for."""
         self.syncs_appends = syncs_appends
         self.syncs_metadata = syncs_metadata

@@ -536,14 +536,14 @@ class PartitionLog:
         less with appends.
         """
         if self.pending_flush.rolled and self.failure is None:
-            self._context.defer_flush(self, 0)
+            self._context.defer_flush(self)
 
     def flush_when_due(self) -> None:
         """Schedule a flush if `flush.ms` has elapsed."""
         now = self._context.clock.monotonic()
         if self.has_unflushed and self.failure is None and now - self.last_timed_flush >= self.config.flush_ms / 1000:
             self.last_timed_flush = now
-            self._context.defer_flush(self, 0)
+            self._context.defer_flush(self)
 
     def note_unsynced_from(self, offset: int) -> None:
         """Record that recovery has left the records from `offset` on to the next flush. Their retries wait for it."""
