@@ -6,6 +6,7 @@ is sent requests as they are, cut anywhere, and another one the same with such a
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -192,6 +193,22 @@ def test_a_request_for_several_partitions_appends_each_batch_once(tmp_path, poli
     assert results[0] == [(CorruptMessage.code, -1) if at == corrupt else (0, 1) for at in range(3)]
     assert results[1] == [(0, 1 if at == corrupt else 2) for at in range(3)]
     assert counter.fast_requests == (2 if corrupt is None else 1)
+
+
+def test_slow_appends_to_several_partitions_yield_to_other_connections(tmp_path, monkeypatch):
+    side = Side(tmp_path, "os")
+    batches = [bytes(writable_batch(b"value"))] * PARTITIONS
+    side.talk.send(side.frame(13, -1, "plain", 0, *batches))
+    side.rows()
+    write = os.write
+    monkeypatch.setattr(os, "write", lambda *arguments: side.talk.bench.clock.advance(1) or write(*arguments))
+
+    side.talk.send(side.frame(13, -1, "plain", 0, *batches))
+
+    assert side.talk.answers() == []
+    for _ in batches:
+        side.talk.bench.advance(0)
+    assert ["base_offset=1," in row for _, _, row in side.rows()] == [True] * PARTITIONS
 
 
 @pytest.mark.parametrize("codec", [Codec.GZIP, Codec.SNAPPY, Codec.LZ4, Codec.ZSTD])

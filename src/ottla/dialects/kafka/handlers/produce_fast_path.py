@@ -37,7 +37,10 @@ INFLATE_LIMIT: Final = 1024 * 1024
 
 @final
 class AppendedRun:
-    """The first `count` of some requests have been appended. `tickets` has one ticket for each appended batch."""
+    """The first `count` of some requests have been appended. `tickets` has one ticket for each appended batch.
+
+    `count` is 0 if a request for several partitions was only begun.
+    """
 
     __slots__ = (
         "_deferred",
@@ -239,7 +242,9 @@ def _append_to_one(
 def _append_to_several(
     request: ProduceFrame, topic: Topic, reader: FrameReader, context: RequestContext
 ) -> list[Ticket]:
-    """Append the request's batches up to the first failure or slow append, and return their tickets."""
+    """Append the request's batches up to the first failure or the end of the time slice, and return their tickets."""
+    broker = context.broker
+    time_slices, started_at = broker.time_slices, broker.clock.monotonic()
     tickets: list[Ticket] = []
     for batch in request.batches:
         partition = _find_partition(topic, batch)
@@ -249,7 +254,9 @@ def _append_to_several(
         if not partition.is_epoch_written or partition.rules.codec is not None or partition.lease is not None:
             break
         try:
-            tickets.append(context.broker.append(partition, reader.view(batch.start, batch.end)))
+            tickets.append(broker.append(partition, reader.view(batch.start, batch.end)))
         except KafkaError:
+            break
+        if time_slices.charge(started_at) and time_slices.is_spent():
             break
     return tickets
