@@ -16,7 +16,6 @@ THRESHOLDS = {
     "storage.cleanup.retention._LOGS_PER_STEP": (2,),
     "storage.flush.failure_marker._COPY_BYTES": (300,),
     "storage.flush.flusher.MAX_CONCURRENT_FLUSHES": (2, 3),
-    "storage.flush.flusher.MAX_DEFERRED_BYTES": (100,),
     "storage.fs.file_cache._MIN_OPEN_FILES": (1, 3),
     "storage.jafka.manager.RETENTION_BATCH_SIZE": (1,),
     "storage.jafka.mirror._MAX_APPENDED_ENTRIES": (2,),

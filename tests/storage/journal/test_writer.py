@@ -3,7 +3,6 @@
 import pytest
 
 from ottla.model import TopicId, TopicPartition
-from ottla.storage.flush import flusher
 from ottla.storage.flush.flusher import MAX_CONCURRENT_FLUSHES
 from ottla.storage.journal import writer
 from ottla.storage.journal.writer import MAX_ENTRY_BYTES
@@ -98,18 +97,21 @@ def test_a_callback_that_raises_strands_neither_other_logs_nor_the_next_frame():
 
 def test_logs_with_much_in_the_journal_are_flushed_early_and_in_turn(monkeypatch):
     monkeypatch.setattr(writer, "MAX_UNFLUSHED_BYTES", 1500)
-    monkeypatch.setattr(flusher, "MAX_DEFERRED_BYTES", 1000)
     storage = journaling()
     assert storage.append(A, B, value=bytes(1000)) == [JOURNAL]
-    tickets = [storage.begin(partition, bytes(1000)) for partition in (A, B)]
-    storage.offload.run_loop()
-    assert len(storage.offload.work) == 2  # the frame and the flush of A
-    storage.offload.run_work()
-    assert all(ticket.is_durable for ticket in tickets)
-    storage.offload.run_all()
-    assert storage.files.paths("sync") == [JOURNAL, JOURNAL, segment(A), segment(B)]
-    assert storage.append(A, B, value=bytes(1000)) == [JOURNAL]
+    assert storage.append(A, B, value=bytes(1000)) == [JOURNAL, segment(A)]
+    assert storage.append(A, B) == [JOURNAL, segment(B)]
+    assert storage.append(A, B) == [JOURNAL]
     storage.check_durable()
+
+
+def test_a_failed_early_flush_does_not_prevent_those_of_other_logs(monkeypatch):
+    monkeypatch.setattr(writer, "MAX_UNFLUSHED_BYTES", 500)
+    storage = journaling()
+    storage.failing.add(("sync", segment(A)))
+    storage.append(A, value=bytes(1000))
+    assert storage.manager.log(A).failure is not None
+    assert storage.append(B, value=bytes(1000)) == [JOURNAL, segment(B)]
 
 
 @pytest.mark.parametrize("value_bytes", [1, 5000])

@@ -181,6 +181,8 @@ class Journal:
         self._gathering = Gathering()
         self._unsynced: dict[JournaledLog, int] = {}
         """The logs that the checkpoint waits for, with the offset that their flush must reach."""
+        self._early: JournaledLog | None = None
+        """The log whose early flush has not succeeded yet."""
         self._is_writing = False
         """True while a frame is scheduled, waits for more appends or is being synced."""
         self._is_busy = False
@@ -275,8 +277,8 @@ class Journal:
         frame.add(link.key, active.base_offset, link.position, link.journaled_offset, parts)
         link.position = active.size_bytes
         link.unflushed_bytes += size_bytes
-        if link.unflushed_bytes > MAX_UNFLUSHED_BYTES and link.log.flush_state == IDLE:
-            self._context.defer_flush(link.log, link.unflushed_bytes)
+        if link.unflushed_bytes > MAX_UNFLUSHED_BYTES:
+            self._flush_early(link)
         generation.note_entry(link, active.base_offset)
         return True
 
@@ -336,6 +338,12 @@ class Journal:
 
     # ---- checkpoints
 
+    def _flush_early(self, link: JournaledLog) -> None:
+        """Flush a log ahead of the checkpoint. Logs take turns, because frames wait behind them in the disk's queue."""
+        if link.log.flush_state == IDLE and (self._early is None or self._early.log.flush_state == IDLE):
+            self._early = link
+            self._context.defer_flush(link.log)
+
     def checkpoint(self) -> None:
         """Start flushing the logs that have entries, and then release those."""
         self._is_checkpoint_requested = self._file is not None
@@ -354,11 +362,13 @@ class Journal:
         for link in full.segments:
             if not link.is_synced_to(link.journaled_offset):
                 self._unsynced[link] = link.journaled_offset
-                self._context.defer_flush(link.log, link.unflushed_bytes)
+                self._context.defer_flush(link.log)
         self._release_when_synced()
 
     def note_synced(self, link: JournaledLog) -> None:
         """Continue the checkpoint after a log was flushed or deleted."""
+        if link is self._early:
+            self._early = None
         offset = self._unsynced.get(link)
         if offset is not None and link.is_synced_to(offset):
             del self._unsynced[link]
