@@ -134,8 +134,11 @@ class Auditor(Admin):
         if "min.cleanable.dirty.ratio" in partition.topic.settings:
             await self.must(self.append, partition)  # rolls the segment
             await self.world.loop.leap(HOUR, steps=3)
-            keys = Counter(record.key for record in (await self.must(self.read_all, partition))[:-1])
-            require(max(keys.values(), default=0) <= 1, "compaction stopped", partition, keys)
+            await self.world.eventually(self._check_unique_keys, partition)  # the cleaner may be busy with another log
+
+    async def _check_unique_keys(self, partition):
+        keys = Counter(record.key for record in (await self.must(self.read_all, partition))[:-1])
+        require(max(keys.values(), default=0) <= 1, "compaction stopped", partition, keys)
 
     async def _check_files(self):
         disk = self.world.machine.disk
