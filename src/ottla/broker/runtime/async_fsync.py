@@ -2,7 +2,7 @@
 
 Waking a thread, handing over the GIL and waking the loop cost more CPU than the fsync itself. Here one system call
 submits all files of an event-loop iteration. The caller falls back to threads for anything that the kernel rejects (an
-old kernel, a sandbox, a full queue).
+old kernel, a sandbox, a full queue). io_uring would take a quarter more CPU, for its worker threads.
 """
 
 from __future__ import annotations

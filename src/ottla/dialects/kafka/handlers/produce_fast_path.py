@@ -2,7 +2,7 @@
 
 A run is one request for several partitions, or consecutive requests for one, which share one write to the log. A
 request with a batch that cannot be appended stays in the receive buffer. The general path (`produce`) continues it from
-that batch on, and reports the error.
+that batch on, and reports the error. It also takes over when the time slice ends.
 """
 
 from __future__ import annotations
