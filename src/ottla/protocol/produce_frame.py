@@ -15,6 +15,16 @@ from mypy_extensions import i32, i64, mypyc_attr
 
 from ottla.model import TopicId
 from ottla.protocol.connection import FrameReader
+from ottla.records.batch import (
+    ATTRIBUTES_AT,
+    BATCH_LENGTH_AT,
+    CODEC_BITS,
+    CURRENT_MAGIC,
+    HEADER_BYTES,
+    LOG_OVERHEAD_BYTES,
+    MAGIC_AT,
+    TRANSACTIONAL_BIT,
+)
 
 PRODUCE: Final = 0
 MIN_VERSION: Final = 3
@@ -36,14 +46,7 @@ MAX_VARINT_BYTES: Final = 5
 NO_TAGS: Final = b"\0\0\0"
 """The end of a flexible request: no tagged fields for the partition, topic or request."""
 
-BATCH_LENGTH_AT: Final = 8
-BATCH_LENGTH_END: Final = 12
-MAGIC_AT: Final = 16
-CURRENT_MAGIC: Final = 2
-ATTRIBUTES_END: Final = 23
-BATCH_HEADER_BYTES: Final = 61
-CODEC_BITS: Final = 0x07
-TRANSACTIONAL_BIT: Final = 0x10
+ATTRIBUTES_END: Final = ATTRIBUTES_AT + 2
 ENTRY_HEAD_BYTES: Final = 4 + MAX_VARINT_BYTES + ATTRIBUTES_END
 """What is read of a partition's entry: the index, the size of the records, and the batch up to its attributes."""
 
@@ -270,7 +273,7 @@ def _read_batch(head: bytes, entry_at: i64, head_at: i64, is_flexible: bool) -> 
         return None
     size, at = _read_length(head, entry_at + 4, is_flexible)
     attributes = head[at + ATTRIBUTES_END - 1]
-    if size < BATCH_HEADER_BYTES or size != BATCH_LENGTH_END + i64(read_i32_be(head, at + BATCH_LENGTH_AT)):
+    if size < HEADER_BYTES or size != LOG_OVERHEAD_BYTES + i64(read_i32_be(head, at + BATCH_LENGTH_AT)):
         return None
     if head[at + MAGIC_AT] != CURRENT_MAGIC or attributes & TRANSACTIONAL_BIT:
         return None
