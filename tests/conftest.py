@@ -1,12 +1,11 @@
-"""What holds for every test: an interrupt reaches the programs that a test starts.
-
-A shell lets its background jobs ignore SIGINT, and what ignores it here would be ignored by every child.
-"""
+"""Keep every test independent of the shell that starts it, the developer's profiles and the machine's load."""
 
 from __future__ import annotations
 
+import logging
 import signal
 import sys
+from importlib.util import find_spec
 
 import pytest
 
@@ -19,8 +18,25 @@ pytest.register_assert_rewrite(
     "tests.client.share_conformance",
 )
 
+# A shell's background jobs ignore SIGINT, and every program that a test starts would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+if find_spec("hypothesis"):  # the tests of a wheel run without it
+    from hypothesis import HealthCheck, settings
+
+    settings.register_profile("untimed", settings(), deadline=None, suppress_health_check=[HealthCheck.too_slow])
+    settings.load_profile("untimed")
+
+# Stalls are measured in real time, so a busy machine can add their warning to any test's log.
+STALL_LOGGER = logging.getLogger("ottla.broker.runtime.stalls")
+STALL_LOGGER.disabled = True
+
+
+@pytest.fixture
+def stall_warnings(monkeypatch):
+    """Let brokers in this process log their stalls."""
+    monkeypatch.setattr(STALL_LOGGER, "disabled", False)
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -22,7 +22,7 @@ class Slow(Interceptor):
         burn()
 
 
-def test_a_stall_is_named_after_its_request_or_job(tmp_path, caplog):
+def test_a_stall_is_named_after_its_request_or_job(tmp_path, caplog, stall_warnings):
     async def scenario():
         async with monitored(tmp_path) as server, broker_at(server.address) as client:
             server.admission.attach(Slow())

@@ -39,6 +39,11 @@ else:
             os.killpg(process.pid, number)
 
 
+def without_stalls(output: str) -> str:
+    """Remove the stall warnings from a broker's text or JSON log: a busy machine causes them at random."""
+    return re.sub(r"(?m)^.* stalled all clients for \d+ ms .*\n?", "", output)
+
+
 class ServerProcess:
     """A program in its own process group, with its output in `log`. Leaving the block kills what is left of it.
 
@@ -60,16 +65,21 @@ class ServerProcess:
         self.kill()
 
     @property
-    def printed(self) -> str:
+    def output(self) -> str:
         """The output of this process, without that of earlier ones in the same file."""
         return self.log.read_bytes()[self._log_start :].decode(errors="replace")
+
+    @property
+    def printed(self) -> str:
+        """`output` without stall warnings, for assertions."""
+        return without_stalls(self.output)
 
     @property
     def is_running(self) -> bool:
         return self.process.poll() is None
 
     def check_running(self) -> None:
-        assert self.is_running, f"{self.process.args[0]} exited with {self.process.returncode}:\n{self.printed}"
+        assert self.is_running, f"{self.process.args[0]} exited with {self.process.returncode}:\n{self.output}"
 
     def wait_until(self, condition, what="startup", **options):
         """Like `polling.wait_until`, but fail with the output as soon as the process exits."""
@@ -78,7 +88,7 @@ class ServerProcess:
             self.check_running()
             return condition()
 
-        return wait_until(attempt, lambda: f"{what}\n{self.printed}", **options)
+        return wait_until(attempt, lambda: f"{what}\n{self.output}", **options)
 
     def wait_for_output(self, pattern: str) -> re.Match:
         return self.wait_until(lambda: re.search(pattern, self.printed, re.MULTILINE), f"output matching {pattern}")
@@ -96,7 +106,7 @@ class ServerProcess:
             return self.process.wait(seconds)
         except subprocess.TimeoutExpired:
             self.kill()
-            raise AssertionError(f"still running {seconds} s after {number.name}:\n{self.printed}") from None
+            raise AssertionError(f"still running {seconds} s after {number.name}:\n{self.output}") from None
 
     def kill(self) -> None:
         self.stop(KILL, seconds=None)
@@ -119,7 +129,7 @@ def launched(arguments, **options):
         try:
             yield server
         except Exception:
-            print(server.printed, file=sys.stderr)
+            print(server.output, file=sys.stderr)
             raise
 
 

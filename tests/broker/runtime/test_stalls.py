@@ -6,6 +6,8 @@ import pytest
 
 from ottla.broker.runtime.stalls import WARN_EVERY_SECONDS, Stalls
 
+pytestmark = pytest.mark.usefixtures("stall_warnings")
+
 
 class Loop:
     def __init__(self):
