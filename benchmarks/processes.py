@@ -64,7 +64,7 @@ class Running(ServerProcess):
 
     def log_tail(self, characters: int = 300) -> str:
         """The end of the server's output."""
-        return self.printed[-characters:].strip()
+        return self.output[-characters:].strip()
 
 
 def _read(path: Path) -> str:

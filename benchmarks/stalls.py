@@ -317,7 +317,7 @@ def measure_stalls() -> Sheet:
         for part in *parts, audit.everything:
             for name, work in part():
                 _put(sheet, target, name, work)
-        print(*(line for line in target.server.printed.splitlines() if "stalled" in line), sep="\n", file=sys.stderr)
+        print(*(line for line in target.server.output.splitlines() if "stalled" in line), sep="\n", file=sys.stderr)
     _measure_cold_log(sheet)
     return sheet
 
