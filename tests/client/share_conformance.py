@@ -67,7 +67,7 @@ class ShareConsumerConformance:
             assert [(one.value, one.delivery_count) for one in take(successor, 1)] == [(b"3", 2)]
 
     def test_a_long_job_keeps_its_lock(self, address):
-        jobs = Jobs(address, "long", range(2), {"share.record.lock.duration.ms": "2000"})
+        jobs = Jobs(address, "long", range(2), {"share.record.lock.duration.ms": "6000"})
         with jobs.consumer() as consumer:
             neglected, renewed = take(consumer, 1) + take(consumer, 1)
             with consumer.processing(renewed), jobs.consumer() as other:

@@ -17,7 +17,7 @@ from ottla.protocol.messages.api_versions import ApiVersion, ApiVersionsResponse
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
 
 Peer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
-SETTINGS = ConnectionSettings(connect_timeout_ms=2000, request_timeout_ms=50)
+SETTINGS = ConnectionSettings(request_timeout_ms=50)
 
 
 def against(peer: Peer, work: Callable[[Connection], Awaitable[None]] | None = None, settings=SETTINGS) -> None:

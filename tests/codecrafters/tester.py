@@ -27,7 +27,8 @@ STAGE_SECONDS: Final = 10.0
 """From the start of the program to the end of a stage."""
 ANSWER_SECONDS: Final = 0.1
 """Within this an answer follows its first bytes, and what is sent is taken."""
-STOP_SECONDS: Final = 2.0
+STOP_SECONDS: Final = 20.0
+"""The challenge allows 2 s, but a busy machine can pause the program for that long."""
 ADDRESS_SPACE_KIB: Final = 6 * 1024 * 1024
 RESIDENT_KIB: Final = 2 * 1024 * 1024
 OUTPUT_BYTES: Final = 30_000

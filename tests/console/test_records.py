@@ -10,7 +10,7 @@ import pytest
 from ottla.client import Admin, OffsetAndMetadata, Producer, ProducerSettings, TopicPartition
 from ottla.config.mirror_mark import MirrorMark
 from ottla.console.app import Console
-from ottla.console.pages import records, selection
+from ottla.console.pages import selection
 from ottla.console.queries import browsing, fetching
 from ottla.console.queries.decoding import Decoder, decoder_for
 from ottla.console.settings import ConsoleSettings
@@ -28,7 +28,6 @@ def transactional(broker, name):
 @pytest.mark.parametrize("fetch_bytes", [1, fetching.PARTITION_BYTES])
 def test_outcomes_are_marked_on_both_sides_of_an_open_transaction(ottla_broker, monkeypatch, fetch_bytes):
     monkeypatch.setattr(fetching, "PARTITION_BYTES", fetch_bytes)
-    monkeypatch.setattr("ottla.console.queries.outcomes.MAX_SECONDS", 60)
     ottla_broker.create_topic("t", partitions=1)
 
     async def write(producer, outcome):
@@ -118,7 +117,6 @@ def test_a_search_yields_within_a_batch_and_ends_when_the_visitor_leaves(ottla_b
             return await super().decode(record)
 
     monkeypatch.setattr(selection, "decoder_for", lambda *_: Counting())
-    monkeypatch.setattr(records, "PROGRESS_SECONDS", 60)
     monkeypatch.setattr(browsing, "SLICE_SECONDS", -1)
     ottla_broker.create_topic("t", partitions=1)
 

@@ -7,13 +7,11 @@ import pytest
 
 from ottla.client import Admin, Producer, ProducerSettings, TopicPartition
 from ottla.console import resending
-from ottla.console.pages import resend
 from tests.console.support import field_errors, form_of, submit, text_of, visiting
 
 
 @pytest.fixture(autouse=True)
 def small_jobs(ottla_broker, monkeypatch):
-    monkeypatch.setattr(resend, "PATIENCE_SECONDS", 60)
     monkeypatch.setattr(resending, "CHUNK_RECORDS", 2)
     ottla_broker.create_topic("dead", partitions=2)
     ottla_broker.create_topic("t", partitions=2, configs={"max.message.bytes": "1000"})

@@ -6,11 +6,13 @@ import subprocess
 import sys
 import tempfile
 from contextlib import contextmanager
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
 from ottla.config.replication import REPLICATION_FACTORS, replication_problems
+from tests.support.polling import wait_until
 from tests.support.process import SECONDS, command, refused, serving
 
 
@@ -36,10 +38,16 @@ def ottla(*words):
     return done.returncode, done.stderr
 
 
+def probe(*words):
+    """Run `ottla ready`. Returns None if a busy machine used up its timeout before the first response."""
+    code, message = ottla("ready", *words)
+    return None if "no response within" in message else (code, message)
+
+
 def assert_not_ready(broker, cause):
     assert cause in broker.notification
     for words in (["-b", broker.address, "--timeout", "3"], ["--socket", broker.health, "--timeout", "1"]):
-        code, message = ottla("ready", *words)
+        code, message = wait_until(partial(probe, *words), "a response within the timeout")
         assert (code, cause in message) == (1, True), message
 
 

@@ -11,6 +11,7 @@ from ottla.clock import SystemClock
 
 def test_callbacks_are_told_how_long_the_loop_was_held_up() -> None:
     lags: list[float] = []
+    delays: list[float] = []
 
     async def run() -> None:
         clock = SystemClock()
@@ -19,11 +20,13 @@ def test_callbacks_are_told_how_long_the_loop_was_held_up() -> None:
 
         def due() -> None:
             lags.append(timers.lag_seconds)
+            delays.append(clock.monotonic() - deadline)
             done.set()
 
         for held_up_seconds in (0.0, 0.3):
             done.clear()
-            timers.call_at(clock.monotonic() + 0.02, due)
+            deadline = clock.monotonic() + 0.02
+            timers.call_at(deadline, due)
             await asyncio.sleep(0)
             hold_up(held_up_seconds)
             await done.wait()
@@ -31,8 +34,8 @@ def test_callbacks_are_told_how_long_the_loop_was_held_up() -> None:
 
     asyncio.run(run())
 
-    assert lags[0] < 0.2
-    assert 0.2 < lags[1] < 3
+    assert lags[0] < delays[0] + 0.001
+    assert 0.2 < lags[1] < delays[1] + 0.001
 
 
 def test_a_callback_that_raises_stops_no_other_timer() -> None:

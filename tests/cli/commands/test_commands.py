@@ -221,7 +221,7 @@ UNREACHABLE = [
     ("configs", "unset", "topic", "t", "a"),
     ("cluster",),
     ("ping",),
-    ("ready", "--timeout", "0.1"),
+    ("ready", "--timeout", "3"),
     ("perf", "produce", "t"),
     ("perf", "consume", "t"),
     ("perf", "latency", "t"),

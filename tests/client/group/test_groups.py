@@ -1,4 +1,4 @@
-"""Consumers in groups, of all protocols, against a broker in this process."""
+"""Consumers in groups, of all protocols, against a broker in this process, on simulated time."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ from ottla.client import (
     sync,
 )
 from ottla.errors import FencedInstanceId, OffsetOutOfRange
-from ottla.testing.cluster import broker_in_thread, running_broker
+from ottla.testing.cluster import broker_in_thread
+from tests.broker.transactions.harness import SimulatedBroker, simulate
 from tests.support.polling import until
 
 PARTITIONS = 4
@@ -123,14 +124,20 @@ async def send(address: str, first: int, count: int) -> list[bytes]:
     return values
 
 
-def with_broker(work: Callable[[str], Coroutine[Any, Any, None]], **settings: str) -> None:
-    async def main() -> None:
-        async with running_broker({**BROKER, **settings}) as running:
-            async with Admin(running.address) as admin:
-                await admin.create_topic("t", partitions=PARTITIONS)
-            await work(running.address)
+def with_broker(work: Callable[[str], Coroutine[Any, Any, None]]) -> None:
+    """On real time, a pause of this process would end the short sessions."""
 
-    asyncio.run(main())
+    async def main() -> None:
+        broker = SimulatedBroker(settings=BROKER)
+        await broker.start()
+        try:
+            async with Admin(broker.address) as admin:
+                await admin.create_topic("t", partitions=PARTITIONS)
+            await work(broker.address)
+        finally:
+            await broker.server.stop()
+
+    simulate(main())
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)

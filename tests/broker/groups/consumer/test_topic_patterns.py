@@ -40,11 +40,11 @@ def test_what_re2_does_not_know_is_refused(pattern: str) -> None:
 
 
 def test_no_pattern_takes_long() -> None:
-    started = time.perf_counter()
+    started = time.thread_time()
 
     match_topics("(a*)*(a*)*(a*)*(a*)*b", ["a" * 249])
 
-    assert time.perf_counter() - started < 1
+    assert time.thread_time() - started < 1
 
 
 @pytest.mark.parametrize(

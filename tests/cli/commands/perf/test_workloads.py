@@ -12,6 +12,7 @@ from ottla.cli.commands.perf import workloads
 from ottla.cli.commands.perf.workloads import consume_load, produce_load
 from ottla.client import ProducerSettings, sync
 from ottla.testing.cluster import broker_in_thread
+from tests.support.polling import until
 
 
 @pytest.fixture(scope="module")
@@ -68,9 +69,16 @@ def test_a_long_load_says_how_far_it_is(address: str, monkeypatch: pytest.Monkey
     monkeypatch.setattr(workloads, "INTERVAL_SECONDS", 0.02)
     told: list[str] = []
     settings = ProducerSettings(linger_ms=0)
-    asyncio.run(produce_load(address, "slow", 100, 10, 500.0, settings, told.append))
-    assert len(told) > 1
+
+    async def run() -> None:
+        load = asyncio.create_task(produce_load(address, "slow", 999, 10, 20.0, settings, told.append))
+        await until(lambda: len(told) > 1 and not told[-1].startswith("0 "), "two reports")
+        load.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await load
+
+    asyncio.run(run())
     assert all(line.endswith(" records/s") and " so far, " in line for line in told)
     counts = [int(line.split()[0]) for line in told]
     assert counts == sorted(counts)
-    assert 0 < counts[-1] <= 100
+    assert 0 < counts[-1] < 999
