@@ -108,8 +108,10 @@ class TopicSender:
         await self.producer.abandon()
 
     async def _check_topic(self) -> None:
-        try:
+        with suppress(UnknownTopicOrPartition):
             await self.producer.partitions_of(self._topic, patience_ms=AUTO_CREATE_TIMEOUT_MS)
+        try:  # a slow response to the request that created the topic may have used up the timeout
+            await self.producer.partitions_of(self._topic, patience_ms=0)
         except UnknownTopicOrPartition:
             raise Refused(
                 f"topic {self._topic!r} does not exist and was not created automatically; "
