@@ -22,7 +22,6 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, Final
 
-SESSION_TIMEOUT_MS: Final = 3_000
 HEARTBEAT_INTERVAL_MS: Final = 300
 POLL_SECONDS: Final = 0.1
 NEW_PROTOCOL: Final = ":consumer"
@@ -33,6 +32,11 @@ is_stopping = False
 def stop(*_: object) -> None:
     global is_stopping  # noqa: PLW0603 - this process has one member
     is_stopping = True
+
+
+def session_timeout_ms(instance_id: str | None) -> int:
+    """Tests wait for a dynamic member's session to end. A static member's must outlast the start of a new process."""
+    return 3_000 if instance_id is None else 25_000
 
 
 def say(**what: object) -> None:
@@ -63,7 +67,7 @@ def run_confluent(
     if is_new:
         settings["group.protocol"] = "consumer"
     else:
-        settings["session.timeout.ms"] = SESSION_TIMEOUT_MS
+        settings["session.timeout.ms"] = session_timeout_ms(instance_id)
         settings["heartbeat.interval.ms"] = HEARTBEAT_INTERVAL_MS
         settings["partition.assignment.strategy"] = assignor
     if instance_id is not None:
@@ -101,7 +105,7 @@ def run_kafka_python(address: str, group: str, topic: str, instance_id: str | No
         group_instance_id=instance_id,
         auto_offset_reset="earliest",
         enable_auto_commit=False,
-        session_timeout_ms=SESSION_TIMEOUT_MS,
+        session_timeout_ms=session_timeout_ms(instance_id),
         heartbeat_interval_ms=HEARTBEAT_INTERVAL_MS,
         partition_assignment_strategy=[assignors[assignor]],
     )
@@ -144,7 +148,7 @@ async def run_aiokafka(address: str, group: str, topic: str, instance_id: str | 
         group_instance_id=instance_id,
         auto_offset_reset="earliest",
         enable_auto_commit=False,
-        session_timeout_ms=SESSION_TIMEOUT_MS,
+        session_timeout_ms=session_timeout_ms(instance_id),
         heartbeat_interval_ms=HEARTBEAT_INTERVAL_MS,
         partition_assignment_strategy=[assignors[assignor]],
     )
@@ -182,7 +186,7 @@ async def run_ottla(
         group_instance_id=instance_id,
         group_protocol="consumer" if is_new else "classic",
         assignors=[assignor],
-        session_timeout_ms=SESSION_TIMEOUT_MS,
+        session_timeout_ms=session_timeout_ms(instance_id),
         heartbeat_interval_ms=HEARTBEAT_INTERVAL_MS,
         enable_auto_commit=False,
     )

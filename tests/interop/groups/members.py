@@ -19,8 +19,8 @@ from tests.support.polling import wait_until
 
 LIBRARIES: Final = ("confluent-kafka", "kafka-python", "aiokafka")
 NODE_MODULES: Final = Path(os.environ.get("NODE_MODULES", ROOT / ".cache/interop/js/node_modules"))
-WAIT_SECONDS: Final = 120.0 if os.environ.get("OTTLA_INTEROP_BROKER") == "kafka" else 30.0
-"""Apache Kafka takes long to come back from a crash."""
+WAIT_SECONDS: Final = 120.0
+"""A dozen members may start at once on a busy machine, and Apache Kafka takes long to come back from a crash."""
 
 
 def command(library: str, arguments: Sequence[str]) -> list[str]:

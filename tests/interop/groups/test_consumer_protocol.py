@@ -18,7 +18,6 @@ LIBRARIES = ("confluent-kafka:consumer", "ottla:consumer", "java:consumer")
 NEW_SETTINGS = (
     *SETTINGS,
     "group.consumer.min.session.timeout.ms=1000",
-    "group.consumer.session.timeout.ms=3000",
     "group.consumer.min.heartbeat.interval.ms=100",
     "group.consumer.heartbeat.interval.ms=300",
 )
@@ -26,8 +25,13 @@ Start = Callable[..., MemberProcess]
 
 
 @pytest.fixture
-def broker(start_broker: Callable[..., Broker]) -> Broker:
-    return start_broker(*NEW_SETTINGS)
+def session_timeout_ms() -> int:
+    return 3_000
+
+
+@pytest.fixture
+def broker(start_broker: Callable[..., Broker], session_timeout_ms: int) -> Broker:
+    return start_broker(*NEW_SETTINGS, f"group.consumer.session.timeout.ms={session_timeout_ms}")
 
 
 @pytest.fixture
@@ -225,6 +229,7 @@ def test_a_group_of_the_new_protocol_becomes_a_classic_one_live_and_again_a_new_
     assert sorted(values(*members)) == sorted(wanted)
 
 
+@pytest.mark.parametrize("session_timeout_ms", [45_000])  # outlasts the start of a new process
 def test_a_static_member_keeps_its_partitions_over_its_own_restart(
     broker: Broker, topic: str, start_member: Start
 ) -> None:

@@ -119,7 +119,7 @@ def test_kafka_lists_our_groups_with_their_offsets(
         return len(states) >= len(LIBRARIES) + 2
 
     wait_for_group(is_loaded, [], f"Kafka has loaded the groups: {states}")
-    assert states.pop("static") in ("STABLE", "EMPTY")  # its session of three seconds began with Kafka's start
+    assert states.pop("static") in ("STABLE", "EMPTY")  # its session began with Kafka's start
     assert states == {**dict.fromkeys(LIBRARIES, "EMPTY"), "simple": "EMPTY"}
     for group in (*LIBRARIES, "static"):
         assert {partition: offset for partition, (offset, _) in offsets_of(admin, group).items()} == dict.fromkeys(
