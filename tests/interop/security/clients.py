@@ -3,6 +3,7 @@
 import asyncio
 import json
 import ssl
+import sys
 import time
 from contextlib import closing
 from dataclasses import asdict, dataclass
@@ -125,6 +126,12 @@ def confluent(login, topic):
 
 
 def kafka_python(login, topic):
+    """In its own process: after a failed bootstrap it leaves sockets open, whose warnings would fail a later test."""
+    command = [sys.executable, "-m", __name__, topic]
+    return run(command, text=json.dumps(asdict(login)), environment={"PYTHONPATH": str(ROOT)}).strip()
+
+
+def run_kafka_python(login, topic):
     class Token(AbstractTokenProvider):
         def token(self):
             return login.password
@@ -166,3 +173,7 @@ def ottla(login, topic):
     flags = login.librdkafka() | {"sasl.oauthbearer.token.endpoint.url": login.token_url}
     command = [str(OTTLA), "consume", topic, "-n", "1"]
     return run([*command, *(f"-X{name}={value}" for name, value in flags.items())]).strip()
+
+
+if __name__ == "__main__":
+    print(run_kafka_python(Login(**json.load(sys.stdin)), sys.argv[1]))

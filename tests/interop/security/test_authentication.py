@@ -22,10 +22,11 @@ from tests.interop.brokers import OTTLA, BrokerProcess
 from tests.interop.clients.client import run
 from tests.interop.clients.jvm import OUR_CLASS_PATH, java
 from tests.interop.security import clients
+from tests.support.polling import TIMEOUT_SECONDS
 from tests.support.ports import find_free_port, is_open
 from tests.support.process import READY
 
-pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")  # kafka-python leaks sockets if bootstrap fails
+pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")  # a refused client may leak its sockets
 
 PASSWORD = "admin-secret"
 LISTENERS = {"SASL_SSL": "SASL_SSL", "SSL": "SSL", "REAUTH": "SASL_SSL", "EXPIRED": "SSL", "CONTROLLER": "PLAINTEXT"}
@@ -216,16 +217,22 @@ def test_invalid_credentials_are_refused(secured, client, case, topic):
     before = len(secured.printed)
     with secured.admin() as admin:
         admin.create_topic(topic)
-    with pytest.raises(Exception) as refusal:
-        client(replace(secured.login(case), timeout=2), topic)
+
+    def refusal():
+        with pytest.raises(Exception) as raised:
+            client(replace(secured.login(case), timeout=2), topic)
+        return raised.value
+
+    error = refusal()
     if case.endswith("broker"):
-        assert re.search("(?i)certificate|unable to bootstrap", repr(refusal.value) + secured.printed[before:])
+        assert re.search("(?i)certificate|unable to bootstrap", repr(error) + secured.printed[before:])
         return
     cause = {"wrong password": "invalid credentials", "expired certificate": "has expired"}.get(case, "certificate")
-    deadline = time.monotonic() + 10
-    while cause not in secured.printed[before:]:  # the client can fail before the broker has logged why
+    # The client can fail before the broker has logged why or, on a busy machine, before it has tried to log in.
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while cause not in secured.printed[before:]:
         assert time.monotonic() < deadline
-        time.sleep(0.01)
+        refusal()
 
 
 def test_kafka_acls_tool(secured):
