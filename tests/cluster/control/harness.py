@@ -25,7 +25,9 @@ SETTINGS = {
 }
 LARGE = bytes(300_000)
 """A value that goes to the store instead of the database."""
-SHORT_LEASE = {"ottla.cluster.lease.ms": "1500"}
+SHORT_LEASE_MS = 4000
+"""Short enough to wait for, but a broker that gets no CPU for 2 s keeps serving."""
+SHORT_LEASE = {"ottla.cluster.lease.ms": str(SHORT_LEASE_MS)}
 
 
 class Node:

@@ -14,7 +14,7 @@ from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.messages.sync_group import SyncGroupRequest
 from ottla.protocol.messages.unregister_broker import UnregisterBrokerRequest
 from ottla.server import StartError
-from tests.cluster.control.harness import SHORT_LEASE, clustered
+from tests.cluster.control.harness import SHORT_LEASE, SHORT_LEASE_MS, clustered
 from tests.support.batches import batch
 from tests.support.polling import until
 from tests.support.transactions import find_coordinators
@@ -123,7 +123,7 @@ async def test_a_database_outage_gives_retriable_errors_and_fences_nobody(nodes,
     await until(first.lease.is_valid)
     leases, numbers = [node.lease.incarnation_id for node in both], first.led("t")[:partitions]
     request = produce_request({"t": dict.fromkeys(numbers, batch(b"v", producer=(7, 0, 0)))})
-    request.timeout_ms = 1600
+    request.timeout_ms = SHORT_LEASE_MS + 100
 
     async def produce(socket):
         return {one.error_code for one in (await socket.ask(request, 12)).responses[0].partition_responses}
