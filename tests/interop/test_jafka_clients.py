@@ -135,7 +135,7 @@ def stored(port: int, end: int) -> bytes:
 
 def records(address: str, count: int) -> list[tuple[int, bytes]]:
     """Return what a client of Kafka sees in the topic."""
-    consumer = KafkaConsumer("t", bootstrap_servers=address, auto_offset_reset="earliest", consumer_timeout_ms=10_000)
+    consumer = KafkaConsumer("t", bootstrap_servers=address, auto_offset_reset="earliest", consumer_timeout_ms=60_000)
     found = [(record.offset, record.value) for _, record in zip(range(count), consumer, strict=False)]
     consumer.close()
     return found

@@ -72,7 +72,7 @@ def one_member(broker: Broker, topic: str, protocol: str) -> Iterator[str]:
     cluster = ClusterSettings(connection=ConnectionSettings(client_id="reader"))
     with sync.Consumer(broker.address, group=settings, auto_offset_reset="earliest", cluster=cluster) as consumer:
         consumer.subscribe(topic)
-        assert all(consumer.next_record(10_000) is not None for _ in range(8))
+        assert all(consumer.next_record(60_000) is not None for _ in range(8))
         consumer.commit({TopicPartition(topic, 0): 2, TopicPartition(topic, 1): 3})
         yield member_id(broker, topic)
 

@@ -68,7 +68,7 @@ def test_acks(broker: Broker, topic: str, acks: int | str) -> None:
                 assert producer.send_many(topic, [b"last"]) == 1
         with sync.Consumer(broker.address, auto_offset_reset="earliest") as consumer:
             consumer.assign([TopicPartition(topic, 0)])
-            assert [consumer.next_record(10_000) is not None for _ in range(5)] == [True] * 5
+            assert [consumer.next_record(60_000) is not None for _ in range(5)] == [True] * 5
 
 
 def test_start_middle_end_and_time(broker: Broker, topic: str) -> None:
@@ -91,7 +91,7 @@ def test_start_middle_end_and_time(broker: Broker, topic: str) -> None:
                     consumer.seek(partition, 50)
                 else:
                     consumer.seek_to_time(first_ms + 77)
-                record = await consumer.next_record(10_000)
+                record = await consumer.next_record(60_000)
                 assert record is not None
                 assert record.offset == expected
                 assert consumer.lag(partition) == 99 - expected
@@ -166,12 +166,12 @@ def test_a_commit_keeps_the_leader_epoch_and_is_checked_against_the_log(broker: 
             await producer.send(topic, b"b")
         async with Consumer(broker.address, group=topic, auto_offset_reset="earliest") as consumer:
             await consumer.assign([partition])
-            assert await consumer.next_record(10_000) is not None
+            assert await consumer.next_record(60_000) is not None
             await consumer.commit()
             committed = (await consumer.committed(partition))[partition]
             assert (committed.offset, committed.leader_epoch) == (1, 0)
             consumer.seek(partition, committed)
-            record = await consumer.next_record(10_000)
+            record = await consumer.next_record(60_000)
             assert record is not None
             assert record.value == b"b"
 

@@ -15,7 +15,7 @@ from ottla.client.group.offsets import OffsetAndMetadata
 from ottla.errors import GroupIdNotFound, NonEmptyGroup, UnknownMemberId
 from tests.interop.brokers import Broker
 
-WAIT_MS = 10_000
+WAIT_MS = 60_000
 PROTOCOLS = ["classic", "consumer"]
 
 

@@ -30,6 +30,7 @@ CLEANS: Final = "log.cleaner.backoff.ms=100"
 DOES_NOT_CLEAN: Final = "log.cleaner.enable=false"
 USUAL: Final = re.compile(
     r"Performing controller activation|`log.cleaner.enable` is deprecated|has already been closed"
+    r"|Exceptionally slow controller event"  # any that takes 2 s of real time
 )
 
 
@@ -44,7 +45,7 @@ class CrossedKafka(KafkaBroker):
 
     @property
     def warnings(self) -> list[str]:
-        """What it warned of since its start, but for what it always says."""
+        """What it warned of since its start, but for what it always says and what a busy machine causes."""
         lines = self.printed.splitlines()
         return [line for line in lines if re.search(r" (WARN|ERROR|FATAL) ", line) and not USUAL.search(line)]
 

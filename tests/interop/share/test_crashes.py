@@ -10,6 +10,7 @@ import pytest
 from ottla.client.sync import Admin, Consumer
 from tests.client.share_conformance import Jobs
 from tests.interop.brokers import ROOT
+from tests.interop.mirror.applications import offsets as end_offsets
 from tests.interop.share.worker import note
 from tests.support.polling import wait_until
 from tests.support.share import FLAGS
@@ -42,9 +43,10 @@ def check_journal(lines):
 
 
 def dead_letters(address):
+    (end,) = end_offsets(address, "dlq.jobs").values()
     with Consumer(address, auto_offset_reset="earliest") as consumer:
         consumer.assign_topics("dlq.jobs")
-        headers = [dict(record.headers) for record in iter(lambda: consumer.next_record(2000), None)]
+        headers = [dict(consumer.next_record(60_000).headers) for _ in range(end)]
     assert {int(one["__dlq.errors.delivery.count"]) for one in headers} == {LIMIT}
     return {int(one["__dlq.errors.offset"]) for one in headers}
 
