@@ -25,12 +25,13 @@ async def set_cap(client, limit_bytes):
 
 
 def segment_sizes(world):
-    """Return the sizes of each partition's segment files, oldest first."""
+    """Return the sizes of each partition's segment files, oldest first. Logs of deleted topics do not count."""
     sizes = {}
     for path, data in sorted(world.machine.disk.contents().items()):
         if match := SEGMENT.fullmatch(path):
             sizes.setdefault(match["partition"], []).append(len(data))
-    return sizes
+    known = {str(partition) for partition in world.model.partitions()}
+    return {name: found for name, found in sizes.items() if name in known or name.startswith("__")}
 
 
 def total_bytes(world):
