@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import struct
 import tarfile
 from pathlib import Path
 
@@ -92,6 +93,23 @@ def test_records_of_the_brokers_own_topics_are_decoded(tmp_path: Path, log: str,
     assert result.exit_code == 0
     assert type_name in {row.get("type") for row in rows(result.stdout)}
     assert not [row for row in rows(result.stdout) if "problem" in row]
+
+
+@pytest.mark.parametrize(
+    ("suffix", "data", "expected"),
+    [
+        ("index", struct.pack(">ii", 1, 256) + bytes(80), [{"offset": 8, "position": 256}, {"unused_entries": 10}]),
+        ("index", struct.pack(">ii", 1, 256), [{"offset": 8, "position": 256}]),
+        ("timeindex", bytes(120), [{"unused_entries": 10}]),
+        ("timeindex", bytes(12), [{"timestamp_ms": 0, "offset": 7}]),
+    ],
+    ids=["preallocated", "trimmed", "empty", "timestamp 0"],
+)
+def test_the_unused_entries_of_an_index_are_counted(tmp_path, suffix, data, expected):
+    path = tmp_path / f"{7:020}.{suffix}"
+    path.write_bytes(data)
+    found = [row for row in rows(dump("--json", str(path)).stdout) if "problem" not in row]
+    assert found == [{"file": str(path), **row} for row in expected]
 
 
 def test_damaged_file_ends_with_1(tmp_path: Path) -> None:

@@ -7,6 +7,7 @@ dump of a log.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
@@ -203,11 +204,24 @@ def dump_index(filesystem: FileSystem, path: str) -> Iterator[Row]:
         index.load()
     except CorruptIndex as error:
         problem = str(error)
-    entries = list(index) if isinstance(index, TransactionIndex) else index.entries()
-    for entry in entries:
-        yield entry._asdict()
+    if isinstance(index, TransactionIndex):
+        yield from (entry._asdict() for entry in index)
+    else:
+        yield from _entry_rows(index)
     if problem is not None:
         yield {"problem": problem}
+
+
+def _entry_rows(index: OffsetIndex | TimeIndex) -> Iterator[Row]:
+    """Kafka preallocates the indexes of an active segment with a million zero entries, which get one row."""
+    used = len(index)
+    if used > 1:  # the only entry of a time index may be zero
+        data = index.encode_from(0)
+        used = math.ceil(len(data.rstrip(b"\0")) / (len(data) // used))
+    for slot in range(used):
+        yield index[slot]._asdict()
+    if used < len(index):
+        yield {"unused_entries": len(index) - used}
 
 
 def _base_offset(path: str) -> int:
