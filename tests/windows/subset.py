@@ -49,7 +49,14 @@ if IS_WINE:
     LEFT_OUT["Wine keeps the name of a deleted file while it is open"] = ["test_a_log_that_lost_durable_records"]
 
 
+KAFKA_PYTHON_RACE = (
+    "ignore:(?s)Exception in thread kafka-io.*WinError 10038:pytest.PytestUnhandledThreadExceptionWarning"
+)
+"""kafka-python 3.0 closes sockets before it stops the thread that selects on them, an error only on Windows."""
+
+
 def pytest_configure(config):
+    config.addinivalue_line("filterwarnings", KAFKA_PYTHON_RACE)
     if IS_WINE:
         config.pluginmanager.import_plugin("tests.windows.wine")
     if config.args_source is pytest.Config.ArgsSource.TESTPATHS:
