@@ -31,6 +31,7 @@ PROZESS := .cache/interop/prozess/node_modules/.package-lock.json
 JAFKA := .cache/interop/jafka/classes/JafkaClient.class
 KAFKA := .cache/kafka-4.4.0
 KAFKA_3 := .cache/kafka-3.9.1
+CLASS_ARCHIVE := $(KAFKA)/classes.jsa
 JAVA := .cache/interop/java/WordCount.class
 CONNECT := .cache/interop/connect/.complete
 OLDEST_JAVA := .cache/interop/oldest-java/.complete
@@ -151,6 +152,11 @@ $(JAFKA): $(wildcard tests/interop/clients/jafka/*)
 $(KAFKA)/complete: tools/kafka-home
 	@tools/kafka-home $(KAFKA) 4.4.0 && touch $@
 
+# Halves the startup of Kafka's tools. This one loads the classes of the producer, the consumer and the admin client.
+$(CLASS_ARCHIVE): $(KAFKA)/complete | $(INSTALLED)
+	@KAFKA_OPTS=-XX:ArchiveClassesAtExit=$@ $(BIN)/ottla run -- sh -c '$(KAFKA)/bin/kafka-e2e-latency.sh \
+		--bootstrap-server $$KAFKA_BOOTSTRAP_SERVERS --topic t --num-records 1 --record-size 1 --producer-acks all' >/dev/null
+
 $(KAFKA_3)/complete: tools/kafka-home
 	@tools/kafka-home $(KAFKA_3) 3.9.1 && touch $@
 
@@ -194,13 +200,13 @@ $(SEAWEEDFS):
 
 clients: $(SEAWEEDFS) $(KAFKA)/complete $(FRANZ) $(FRANZ_SHARE) $(FRANZ_TRANSACTIONS) $(FRANZ_REGISTRY) $(QUIX) $(LESSON) $(KAFKAJS) $(KAFKAJS_REGISTRY) $(PROZESS) $(JAFKA) $(JAVA) $(CONNECT) $(OLDEST_JAVA) $(NODE_RDKAFKA) $(KAFKA_PYTHON)
 
-interop: $(INSTALLED) clients ## run third-party clients against the broker; needs the programs that .ci/run installs
+interop: $(INSTALLED) clients $(CLASS_ARCHIVE) ## run third-party clients against the broker; needs the programs that .ci/run installs
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(BIN)/python -m pytest -q -n $(WORKERS) --timeout 300 --durations=10 tests/interop
 	@echo "ottla: our client and command line on Apache Kafka"
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=kafka $(BIN)/python -m pytest -q --timeout 300 tests/interop/test_our_*_on_kafka.py \
 		tests/interop/console/test_main_flows.py
 
-test-cluster: $(INSTALLED) clients ## test clusters on real PostgreSQL and SeaweedFS; needs the programs that .ci/run installs
+test-cluster: $(INSTALLED) clients $(CLASS_ARCHIVE) ## test clusters on real PostgreSQL and SeaweedFS; needs the programs that .ci/run installs
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 300 tests/cluster
 
 suites: $(FRANZ_TESTS) $(LIBRDKAFKA)/tests/test-runner $(FLINK)/NumberRecords.class $(KAFKA_3)/complete
@@ -244,7 +250,7 @@ gate: $(INSTALLED) ## check broker CPU per request and per GB against the C base
 crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120); no acknowledged record may be lost
 	SECONDS=$(CRASH_SECONDS) $(BIN)/python -m benchmarks.crash
 
-soak: $(INSTALLED) clients ## run the tests marked soak, then long crash, power-loss and fuzz runs (MINUTES=10)
+soak: $(INSTALLED) clients $(CLASS_ARCHIVE) ## run the tests marked soak, then long crash, power-loss and fuzz runs (MINUTES=10)
 	KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 3600 -m soak -o norecursedirs='.* golden clients' tests
 	for store in database s3; do \
 		KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_TEST_STORE=$$store $(PYTEST) --timeout 300 tests/cluster || exit 1; done

@@ -20,8 +20,11 @@ ROOT: Final = Path(__file__).resolve().parents[2]
 KAFKA_HOME: Final = Path(os.environ.get("KAFKA_HOME", ROOT / ".cache/kafka-4.4.0"))
 OTTLA: Final = Path(os.environ.get("OTTLA", Path(sys.executable).with_name("ottla")))
 
-QUICK_JVM: Final = {"KAFKA_JVM_PERFORMANCE_OPTS": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xshare:auto"}
+QUICK_FLAGS: Final = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xshare:auto")
 """Short-lived JVMs spend most of their CPU time in the optimizing compiler."""
+ARCHIVE_FLAGS: Final = (f"-XX:SharedArchiveFile={KAFKA_HOME}/classes.jsa", "-Xlog:cds*=off")
+"""Half of the rest is class loading. The Makefile builds this archive for class paths that begin with Kafka's."""
+QUICK_JVM: Final = {"KAFKA_JVM_PERFORMANCE_OPTS": " ".join(QUICK_FLAGS + ARCHIVE_FLAGS)}
 
 STOP_TIMEOUT_S: Final = 30.0
 
