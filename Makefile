@@ -50,6 +50,7 @@ SEED ?=
 SEED_COUNT ?= 2000
 MINUTES ?= 10
 SERVE ?=
+TESTS ?=
 STORE = database
 PORT ?= 9092
 HTTP ?= 127.0.0.1:9080
@@ -98,10 +99,10 @@ test-compiled: $(INSTALLED) ## the same, but fail if that build is not compiled
 	@$(BIN)/ottla --version | grep 'compiled build' || { echo "ottla: the build is not compiled; see build/log" >&2; exit 1; }
 	@$(PYTEST)
 
-test-pure: $(DEPENDENCIES) ## run the unit tests on the source, without building
-	@PYTHONPATH=$(CURDIR)/src $(PYTEST)
+test-pure: $(DEPENDENCIES) ## run the unit tests on the source, without building; TESTS selects some
+	@PYTHONPATH=$(CURDIR)/src $(PYTEST) $(TESTS)
 
-test-install: $(INSTALLED) ## install as users do (git URL, sdist, wheel, image, unit) and use each result; needs Python 3.15
+test-install: $(INSTALLED) ## install as users do (sdist, wheel, image, unit) and use each result; needs Python 3.15
 	@$(PYTEST) --timeout 900 tests/install
 
 $(WINDOWS): tools/windows-python $(DEPENDENCIES)
@@ -198,7 +199,7 @@ $(FLINK)/NumberRecords.class: tests/interop/clients/flink/NumberRecords.java $(F
 $(SEAWEEDFS):
 	@micromamba create -q -y -p $(CURDIR)/.cache/seaweedfs -c conda-forge seaweedfs=4.18
 
-clients: $(SEAWEEDFS) $(KAFKA)/complete $(FRANZ) $(FRANZ_SHARE) $(FRANZ_TRANSACTIONS) $(FRANZ_REGISTRY) $(QUIX) $(LESSON) $(KAFKAJS) $(KAFKAJS_REGISTRY) $(PROZESS) $(JAFKA) $(JAVA) $(CONNECT) $(OLDEST_JAVA) $(NODE_RDKAFKA) $(KAFKA_PYTHON)
+clients: $(SEAWEEDFS) $(KAFKA)/complete $(FRANZ) $(FRANZ_SHARE) $(FRANZ_TRANSACTIONS) $(FRANZ_REGISTRY) $(QUIX) $(LESSON) $(KAFKAJS) $(KAFKAJS_REGISTRY) $(PROZESS) $(JAFKA) $(JAVA) $(CONNECT) $(OLDEST_JAVA) $(KAFKA_PYTHON)
 
 interop: $(INSTALLED) clients $(CLASS_ARCHIVE) ## run third-party clients against the broker; needs the programs that .ci/run installs
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(BIN)/python -m pytest -q -n $(WORKERS) --timeout 300 --durations=10 tests/interop
@@ -250,7 +251,7 @@ gate: $(INSTALLED) ## check broker CPU per request and per GB against the C base
 crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120); no acknowledged record may be lost
 	SECONDS=$(CRASH_SECONDS) $(BIN)/python -m benchmarks.crash
 
-soak: $(INSTALLED) clients $(CLASS_ARCHIVE) ## run the tests marked soak, then long crash, power-loss and fuzz runs (MINUTES=10)
+soak: $(INSTALLED) clients $(CLASS_ARCHIVE) test-pure ## run the pure build's tests and those marked soak, then long crash, power-loss and fuzz runs (MINUTES=10)
 	KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 3600 -m soak -o norecursedirs='.* golden clients' tests
 	for store in database s3; do \
 		KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_TEST_STORE=$$store $(PYTEST) --timeout 300 tests/cluster || exit 1; done

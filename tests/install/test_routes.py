@@ -75,6 +75,7 @@ def assert_works(run, directory, build):
             assert request(SimpleNamespace(url=http), path).status == 200
 
 
+@pytest.mark.soak
 def test_pip_installs_the_compiled_build_from_a_git_url(run, tmp_path):
     run("cd source && git init -q && git add . && git -c user.name=test -c user.email=test@localhost commit -qm test")
     run(f"{PYTHON} -m venv venv && venv/bin/pip install git+file://{tmp_path}/source")

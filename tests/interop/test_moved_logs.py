@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.interop.admin_tools import Tools
 from tests.interop.brokers import KAFKA_HOME, Broker, KafkaBroker, OttlaBroker
 from tests.interop.clients import Row
@@ -47,6 +49,7 @@ def move(tools: Tools, folder: Path, topic: str, directory: Path, throttle: int,
     return reassign(tools, "--execute", "--reassignment-json-file", str(plan), *throttling, *more)
 
 
+@pytest.mark.soak
 def test_a_log_moves_while_it_is_used_and_through_a_kill(start_broker: Callable[..., Broker], tmp_path: Path) -> None:
     directories = {name: tmp_path / name for name in ("one", "two")}
     setting = f"log.dirs={directories['one']},{directories['two']}"

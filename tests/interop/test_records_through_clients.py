@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import cycle, product
+
 import pytest
 
 from tests.interop.brokers import Broker
@@ -17,10 +19,13 @@ bytes, attributes, deltas of time and offset, the key with its length, and the c
 
 CODECS: tuple[Codec, ...] = ("none", "gzip", "snappy", "lz4", "zstd")
 ACKS: tuple[Acks, ...] = (0, 1, -1)
+IN_CI = set(zip(CODECS, cycle(ACKS)))
 
 
-@pytest.mark.parametrize("acks", ACKS)
-@pytest.mark.parametrize("codec", CODECS)
+@pytest.mark.parametrize(
+    ("codec", "acks"),
+    [pytest.param(*pair, marks=() if pair in IN_CI else pytest.mark.soak) for pair in product(CODECS, ACKS)],
+)
 def test_records_come_back_with_every_codec_and_acks(client: Client, topic: str, codec: Codec, acks: Acks) -> None:
     rows = rows_of(30)
     client.create_topic(topic)

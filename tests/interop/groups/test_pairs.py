@@ -73,6 +73,7 @@ def pairs(start_broker: Callable[..., Broker]) -> Iterator[list[Pair]]:
             member.kill()
 
 
+@pytest.mark.soak
 def test_every_client_dies_and_leaves_beside_another(pairs: list[Pair]) -> None:
     for pair in pairs:
         pair.produce()

@@ -247,6 +247,7 @@ def test_kafka_acls_tool_is_refused(secured, case):
         secured.tool("AclCommand", case, "--list")
 
 
+@pytest.mark.soak
 def test_our_client_on_kafka_and_our_broker_on_its_users_tokens_and_acls(tmp_path):
     broker = SecuredBroker(tmp_path, is_kafka=True)
     broker.start()

@@ -3,6 +3,8 @@
 import asyncio
 from contextlib import ExitStack, closing
 
+import pytest
+
 from ottla.client import sync
 from ottla.protocol.messages.delete_groups import DeleteGroupsRequest
 from tests.interop.crossing.brokers import CrossedKafka, CrossedOttla
@@ -53,6 +55,7 @@ async def create_and_delete(room, source):
     assert (await room.ask(DeleteGroupsRequest(groups_names=["deleted"]), 2)).results[0].error_code == 0
 
 
+@pytest.mark.soak
 def test_groups_move_from_kafka_to_ottla_and_back_without_a_new_epoch(tmp_path):
     applications = []
 

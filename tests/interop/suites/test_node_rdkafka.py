@@ -154,6 +154,7 @@ def run_side_by_side(start_part: Start) -> dict[str, Outcome]:
     return outcomes
 
 
+@pytest.mark.suites
 def test_node_rdkafkas_end_to_end_tests(start_part: Start, tmp_path: Path) -> None:
     tests = list_tests(tmp_path)
     outcomes = run_side_by_side(start_part)

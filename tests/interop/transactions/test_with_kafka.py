@@ -2,6 +2,8 @@
 
 from contextlib import ExitStack, closing
 
+import pytest
+
 from ottla.model import LATEST_TIMESTAMP, TRANSACTION_TOPIC
 from ottla.protocol.messages.write_txn_markers import WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest
 from tests.interop.crossing.brokers import CrossedKafka, CrossedOttla
@@ -62,6 +64,7 @@ def outputs(producers):
     return [[one.transactional_id.encode() for one in producers if not one.transactional_id.endswith("Abort")]] * 2
 
 
+@pytest.mark.soak
 def test_open_and_prepared_transactions_move_from_kafka_to_ottla_and_back(tmp_path):
     port = find_free_port(2)
     kafka, ottla = CrossedKafka(tmp_path, port), CrossedOttla(tmp_path, port)
