@@ -199,29 +199,34 @@ def dump_index(filesystem: FileSystem, path: str) -> Iterator[Row]:
         index = TimeIndex(filesystem, path, base_offset, _ANY_SIZE)
     else:
         index = OffsetIndex(filesystem, path, base_offset, _ANY_SIZE)
-    problem: str | None = None
-    try:
-        index.load()
-    except CorruptIndex as error:
-        problem = str(error)
-    if isinstance(index, TransactionIndex):
-        yield from (entry._asdict() for entry in index)
-    else:
-        yield from _entry_rows(index)
+    problem = _problem_of(index.load)
+    unused = 0
+    if not isinstance(index, TransactionIndex) and (unused := _drop_unused(index, filesystem.size(path))):
+        problem = _problem_of(index.sanity_check)
+    for entry in index if isinstance(index, TransactionIndex) else index.entries():
+        yield entry._asdict()
+    if unused:
+        yield {"unused_entries": unused}
     if problem is not None:
         yield {"problem": problem}
 
 
-def _entry_rows(index: OffsetIndex | TimeIndex) -> Iterator[Row]:
-    """Kafka preallocates the indexes of an active segment with a million zero entries, which get one row."""
-    used = len(index)
-    if used > 1:  # the only entry of a time index may be zero
-        data = index.encode_from(0)
-        used = math.ceil(len(data.rstrip(b"\0")) / (len(data) // used))
-    for slot in range(used):
-        yield index[slot]._asdict()
-    if used < len(index):
-        yield {"unused_entries": len(index) - used}
+def _problem_of(check: Callable[[], object]) -> str | None:
+    try:
+        check()
+    except CorruptIndex as error:
+        return str(error)
+    return None
+
+
+def _drop_unused(index: OffsetIndex | TimeIndex, file_bytes: int) -> int:
+    """Drop the zeros with which Kafka preallocates an active segment's index, and return the number of entries."""
+    count, data = len(index), index.encode_from(0)
+    if count <= 1 or len(data) != file_bytes:  # a single entry may be zero, and a partial one is corruption
+        return 0
+    entry_bytes = file_bytes // count
+    index.restore(data[: math.ceil(len(data.rstrip(b"\0")) / entry_bytes) * entry_bytes])
+    return count - len(index)
 
 
 def _base_offset(path: str) -> int:
