@@ -258,6 +258,7 @@ soak: $(INSTALLED) clients $(CLASS_ARCHIVE) test-pure ## run the pure build's te
 	KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=cluster $(PYTEST) --timeout 600 $(addprefix tests/interop/, \
 		test_records_through_clients.py test_kafka_streams.py test_kafka_connect.py groups/test_groups.py \
 		groups/test_consumer_protocol.py transactions/test_exactly_once.py)
+	KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=cluster $(PYTEST) --timeout 600 -m soak tests/interop/test_records_through_clients.py
 	SECONDS=$$(($(MINUTES) * 60)) $(BIN)/python -m benchmarks.crash
 	SEEDS=$$(($(MINUTES) * 2)) $(BIN)/python -m tests.storage.crashes
 	$(MAKE) fuzz FUZZ_SECONDS=$$(($(MINUTES) * 5))
