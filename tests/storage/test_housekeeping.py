@@ -254,7 +254,7 @@ def test_segment_is_over_after_its_time_less_its_share_of_the_jitter(tmp_path: P
     for number in range(20):
         partition = TopicPartition("t", number)
         kept.manager.create(partition, TOPIC_ID, LogConfig(segment_ms=10_000, segment_jitter_ms=8_000))
-        for second in range(0, 11):
+        for second in range(12):  # one more than the age, because a share may be 0
             batch = make_batch(timestamp_ms=1_000_000 + second * 1_000)
             kept.manager.begin_append(partition, batch, leader_epoch=0)
         lives.add(kept.manager.log(partition).segments[1].base_offset)
