@@ -72,7 +72,7 @@ def test_admin_calls_follow_a_reassignment(address):
 
 
 class TestSendOnKafka(SendConformance):
-    pass
+    METADATA_DELAY_SECONDS = 60
 
 
 class TestTransactionsOnKafka(TransactionConformance):

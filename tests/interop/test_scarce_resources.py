@@ -1,6 +1,7 @@
 """A broker process outlives a full tmpfs and its limit of open files under librdkafka's transactions and groups."""
 
 import errno
+import re
 import resource
 import shutil
 import socket
@@ -169,7 +170,8 @@ def test_a_full_disk_is_reported_and_retention_ends_it(tmp_path, on_tmpfs):
         fill(Path(f"/proc/{broker.process.pid}/root{tmp_path}/filler"))
         producer.produce("ballast", bytes(500_000))
         abort()
-        broker.wait_until(lambda: "orders-" in get(port, "/readyz")[1], "the outage")
+        # Whichever write of a transaction fails first keeps it from the next.
+        broker.wait_until(lambda: re.search("orders-|__transaction_state-", get(port, "/readyz")[1]), "the outage")
         assert Samples(get(port, "/metrics")[1])("ottla_offline_partitions") > [0]
         probe = ready(broker, 3)
         assert (probe.returncode, "No space left on device" in probe.stderr) == (1, True)

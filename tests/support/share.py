@@ -60,7 +60,7 @@ class Queue:
         await until(is_ready)
         await queue.configure(settings or {})
         if start is not None:
-            assert not (await queue.reset(dict.fromkeys(range(partitions), start))).error_code
+            await queue.start_at(dict.fromkeys(range(partitions), start))
         return queue
 
     async def call(self, api, **values):
@@ -93,9 +93,20 @@ class Queue:
     async def describe(self):
         return (await self.call("SHARE_GROUP_DESCRIBE", group_ids=[self.name])).groups[0]
 
-    async def reset(self, offsets):
+    async def reset(self, offsets, **values):
         rows = [{"partition_index": number, "start_offset": offset} for number, offset in offsets.items()]
-        return await self.call("ALTER_SHARE_GROUP_OFFSETS", topics=[{"topic_name": self.name, "partitions": rows}])
+        topics = [{"topic_name": self.name, "partitions": rows}]
+        return await self.call("ALTER_SHARE_GROUP_OFFSETS", topics=topics, **values)
+
+    async def start_at(self, offsets, **values):
+        """Reset until it succeeds: Kafka's coordinators learn of a new topic later than its leader."""
+
+        async def is_reset():
+            response = await self.reset(offsets, **values)
+            assert not response.error_code
+            return not any(row.error_code for row in response.responses[0].partitions)
+
+        await until(is_reset)
 
     async def progress(self):
         """Return each partition's start offset and lag."""

@@ -2,6 +2,7 @@
 
 import time
 import uuid
+from functools import partial
 
 import pytest
 
@@ -9,6 +10,7 @@ from ottla.client import ClusterSettings, TopicPartition, sync
 from ottla.client.errors import BufferFull, ClientClosed, DeliveryExpired
 from ottla.errors import InvalidTimestamp, InvalidTopicException, MessageTooLarge, UnknownTopicOrPartition
 from tests.client.producer.either import producers
+from tests.support.polling import wait_until
 
 HOUR_MS = 3_600_000
 NO_CREATION = ClusterSettings(allow_auto_create_topics=False)
@@ -22,6 +24,9 @@ def stored(address, topic, count, partition=0):
 
 
 class SendConformance:
+    METADATA_DELAY_SECONDS = 0
+    """How long a broker may lag behind the controller."""
+
     @pytest.fixture(params=["asyncio", "blocking"])
     def opened(self, request, address):
         with producers(request.param, address) as opened:
@@ -94,7 +99,8 @@ class SendConformance:
             with pytest.raises(UnknownTopicOrPartition, match="has 1 partitions"):
                 producer.deliver(topic, b"x", partition=partition)
         admin.grow_topic(topic, 2)
-        assert producer.deliver(topic, b"x", partition=1)[1:3] == (1, 0)
+        deliver = partial(producer.deliver, topic, b"x", partition=1)
+        assert wait_until(deliver, seconds=self.METADATA_DELAY_SECONDS, ignoring=UnknownTopicOrPartition)[1:3] == (1, 0)
 
     def test_a_topic_may_be_recreated_with_fewer_partitions(self, admin, opened, create):
         topic, producer = create(partitions=8), opened(NO_CREATION)

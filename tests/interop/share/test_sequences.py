@@ -12,13 +12,21 @@ from tests.support.wire import batches_of, broker_at
 TYPES = (ACCEPT, ACCEPT, RELEASE, RELEASE, RELEASE, RELEASE, REJECT, GAP, RENEW)
 
 
+async def create(room, name, settings=None):
+    """Another group waits for the coordinator first, because a retry could change this one's epochs."""
+    queue = await Queue.create(room, settings, name=name, start=None)
+    await queue.start_at({0: 0}, group_id=f"{name}-probe")
+    await queue.start_at({0: 0})
+    return queue
+
+
 async def delivery(room, name, rng):
     settings = {
         "share.delivery.count.limit": rng.choice((2, 3, 5, 8)),
         "share.partition.max.record.locks": 100,
         "share.record.lock.duration.ms": 60_000,
     }
-    queue = await Queue.create(room, settings, name=name)
+    queue = await create(room, name, settings)
     await queue.add(3)
     anchor = await queue.worker("anchor")  # keeps the share partition loaded
     yield await anchor.fetch(max_wait_ms=8000), await anchor.ack((0, 2, ACCEPT))
@@ -73,7 +81,7 @@ async def random_acknowledgement(worker, held, rng):
 
 async def membership(room, name, rng):
     """Which member gets which partition depends on Kafka's hash order, so the topic has one."""
-    queue = await Queue.create(room, name=name)
+    queue = await create(room, name)
     epochs = dict.fromkeys(("a", "b", " ", "x" * 37), 0)
     for _ in range(80):
         (member_id,), dice = rng.choices(list(epochs), (10, 10, 1, 1)), rng.random()
@@ -102,7 +110,7 @@ async def membership(room, name, rng):
 
 
 async def state(room, name, rng):
-    queue, epoch = await Queue.create(room, name=name), 1
+    queue, epoch = await create(room, name), 1
     for step in range(80):
         values = {
             "partition": rng.choices((0, -1, 9), (30, 1, 1))[0],
