@@ -98,27 +98,36 @@ def test_records_of_the_brokers_own_topics_are_decoded(tmp_path: Path, log: str,
 @pytest.mark.parametrize(
     ("suffix", "data", "expected"),
     [
-        ("index", struct.pack(">ii", 1, 256) + bytes(80), [{"offset": 8, "position": 256}, {"unused_entries": 10}]),
+        ("index", struct.pack(">ii", 1, 256) + bytes(80), [{"offset": 8, "position": 256}]),
         ("index", struct.pack(">ii", 1, 256), [{"offset": 8, "position": 256}]),
-        ("timeindex", struct.pack(">qi", 5, 0) + bytes(24), [{"timestamp_ms": 5, "offset": 7}, {"unused_entries": 2}]),
-        ("timeindex", bytes(120), [{"unused_entries": 10}]),
+        ("timeindex", struct.pack(">qi", 5, 0) + bytes(24), [{"timestamp_ms": 5, "offset": 7}]),
+        ("timeindex", bytes(120), []),
         ("timeindex", bytes(12), [{"timestamp_ms": 0, "offset": 7}]),
     ],
     ids=["preallocated", "trimmed", "times", "empty", "timestamp 0"],
 )
-def test_the_unused_entries_of_an_index_are_counted(tmp_path, suffix, data, expected):
+def test_the_padding_of_an_index_is_left_out(tmp_path, suffix, data, expected):
     path = tmp_path / f"{7:020}.{suffix}"
     path.write_bytes(data)
     result = dump("--json", str(path))
     assert (result.exit_code, rows(result.stdout)) == (0, [{"file": str(path), **row} for row in expected])
 
 
-@pytest.mark.parametrize("data", [struct.pack(">qiqi", 5, 0, 4, 1) + bytes(24), bytes(25)], ids=["order", "size"])
-def test_unused_entries_hide_no_corruption(tmp_path, data):
-    path = tmp_path / f"{7:020}.timeindex"
+@pytest.mark.parametrize(
+    ("suffix", "data", "entries"),
+    [
+        ("timeindex", struct.pack(">qiqi", 5, 0, 4, 1) + bytes(24), 2),
+        ("timeindex", bytes(121), 0),
+        ("index", struct.pack(">iiii", 1, 256, 2, 0) + bytes(80), 2),
+        ("txnindex", bytes(20), 0),
+    ],
+    ids=["order", "size", "torn entry", "torn transaction"],
+)
+def test_zeros_hide_no_corruption_of_an_index(tmp_path, suffix, data, entries):
+    path = tmp_path / f"{7:020}.{suffix}"
     path.write_bytes(data)
     result = dump("--json", str(path))
-    assert (result.exit_code, "problem" in rows(result.stdout)[-1]) == (1, True)
+    assert (result.exit_code, ["problem" in row for row in rows(result.stdout)]) == (1, [False] * entries + [True])
 
 
 def test_damaged_file_ends_with_1(tmp_path: Path) -> None:

@@ -126,11 +126,22 @@ class _IndexFile(ABC):
 
     def load(self) -> None:
         """Read the file. Raises `CorruptIndex`, `OSError`."""
+        self._load(self._filesystem.read(self.path))
+
+    def load_preallocated(self) -> None:
+        """Like `load`, but leave out the zero entries with which Kafka pads an active segment's index."""
         data = self._filesystem.read(self.path)
+        whole_bytes = len(data) - len(data) % self._entry_bytes
+        used_bytes = len(data[:whole_bytes].rstrip(b"\0"))
+        used_bytes += -used_bytes % self._entry_bytes
+        is_single = whole_bytes == self._entry_bytes  # the only entry of a time index may be zero
+        self._load(data if is_single else data[:used_bytes] + data[whole_bytes:])
+
+    def _load(self, data: bytes) -> None:
         self._is_dirty = False
         self._replace(data[: len(data) - len(data) % self._entry_bytes])
         if len(data) % self._entry_bytes:
-            raise CorruptIndex(f"{self.path} has {len(data)} bytes, not a multiple of {self._entry_bytes}")
+            raise CorruptIndex(f"{self.path} has a size that is not a multiple of {self._entry_bytes} bytes")
         self.sanity_check()
 
     @abstractmethod
@@ -281,8 +292,8 @@ class OffsetIndex(_IndexFile):
                 high = middle - 1
         return self[low + 1] if low < last else None
 
-    def load(self) -> None:
-        super().load()
+    def _load(self, data: bytes) -> None:
+        super()._load(data)
         if self._count and not self[self._count - 1].position:
             raise CorruptIndex(f"{self.path} ends in zeros, as a preallocated index does after a crash")
 

@@ -7,7 +7,6 @@ dump of a log.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
@@ -199,34 +198,21 @@ def dump_index(filesystem: FileSystem, path: str) -> Iterator[Row]:
         index = TimeIndex(filesystem, path, base_offset, _ANY_SIZE)
     else:
         index = OffsetIndex(filesystem, path, base_offset, _ANY_SIZE)
-    problem = _problem_of(index.load)
-    unused = 0
-    if not isinstance(index, TransactionIndex) and (unused := _drop_unused(index, filesystem.size(path))):
-        problem = _problem_of(index.sanity_check)
-    for entry in index if isinstance(index, TransactionIndex) else index.entries():
+    problem: str | None = None
+    try:
+        if isinstance(index, TransactionIndex):
+            index.load()
+            if index.is_short and filesystem.size(path):
+                problem = f"{path} ends in a partial entry"
+        else:
+            index.load_preallocated()
+    except CorruptIndex as error:
+        problem = str(error)
+    entries = list(index) if isinstance(index, TransactionIndex) else index.entries()
+    for entry in entries:
         yield entry._asdict()
-    if unused:
-        yield {"unused_entries": unused}
     if problem is not None:
         yield {"problem": problem}
-
-
-def _problem_of(check: Callable[[], object]) -> str | None:
-    try:
-        check()
-    except CorruptIndex as error:
-        return str(error)
-    return None
-
-
-def _drop_unused(index: OffsetIndex | TimeIndex, file_bytes: int) -> int:
-    """Drop the zeros with which Kafka preallocates an active segment's index, and return the number of entries."""
-    count, data = len(index), index.encode_from(0)
-    if count <= 1 or len(data) != file_bytes:  # a single entry may be zero, and a partial one is corruption
-        return 0
-    entry_bytes = file_bytes // count
-    index.restore(data[: math.ceil(len(data.rstrip(b"\0")) / entry_bytes) * entry_bytes])
-    return count - len(index)
 
 
 def _base_offset(path: str) -> int:
