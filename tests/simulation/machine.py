@@ -3,6 +3,7 @@
 import asyncio
 import contextvars
 
+from ottla.broker.runtime.stalls import Stalls
 from ottla.config.broker_config import BrokerConfig
 from ottla.server import Server, StartError
 from ottla.testing.faults.filesystem import PowerCut
@@ -79,6 +80,8 @@ class Machine:
         world, process = self._world, self.process
         config = BrokerConfig.from_properties({name: str(value) for name, value in world.settings.items()})
         process.server = Server(config, clock=world.loop, filesystem=self.disk, with_metrics=world.has_metrics)
+        # Stalls are measured in real time. Each adds a series to a scrape, which then takes more simulated time.
+        process.server.timers.stalls = Stalls(now=lambda: 0.0, cpu=lambda: 0.0)
         await process.server.start()
         process.is_started = True
 

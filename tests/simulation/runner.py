@@ -37,8 +37,8 @@ def check_seed(seed, options):
     sys.unraisablehook = lambda _: None
     failure, digest = run_seed(seed, options)
     is_replayed = failure is None and seed % REPLAY_EVERY == 0 and not options.trace
-    if is_replayed and run_seed(seed, options) != (None, digest):
-        failure = "a second run gave different responses"
+    if is_replayed and (replay := run_seed(seed, options)) != (None, digest):
+        failure = f"differs in a second run: {replay[0] or 'other responses'}"
     gc.collect()
     return failure, time.process_time() - started
 

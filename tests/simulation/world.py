@@ -77,6 +77,7 @@ class World:
             "ottla.server.LoopOffload": lambda _: self.threads,
             "ottla.server.ProtocolListener": SimulatedListener,
             "ottla.metrics.broker.LOOP_PROBE_SECONDS": HOUR,
+            "ottla.metrics.lag.monotonic": lambda: 0.0,
             "os.urandom": Random(self.random.random()).randbytes,
             "time.sleep": self.threads.sleep,
             **self.thresholds,
