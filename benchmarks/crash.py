@@ -31,7 +31,8 @@ from confluent_kafka import Consumer, KafkaException, Message, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined]  # its stubs forget to export it
 
 from benchmarks.systems import SYSTEMS, Unavailable
-from benchmarks.writers import Committer, ConfluentWriter, OurWriter, PlainWriter, Writer
+from benchmarks.writers import KEYS, Committer, ConfluentWriter, OurWriter, PlainWriter, Writer
+from tests.support.polling import wait_until
 from tests.support.ports import find_free_port
 from tests.support.process import ServerProcess
 
@@ -87,7 +88,7 @@ class Victim:
 
 
 def read(address: str, topic: str, offset: int) -> Iterator[Message]:
-    """Yield the records of partition 0 from an offset to its current end."""
+    """Yield the records of partition 0 from an offset to its current end, and perhaps some more."""
     settings = {"bootstrap.servers": address, "group.id": "reader", "enable.auto.commit": False, "log_level": 0}
     consumer = Consumer({**settings, "fetch.wait.max.ms": 10, "auto.offset.reset": "error", "check.crcs": True})
     try:
@@ -101,8 +102,7 @@ def read(address: str, topic: str, offset: int) -> Iterator[Message]:
                 if message.error():
                     raise KafkaException(message.error())
                 offset = int(message.offset() or 0) + 1
-                if offset <= end:
-                    yield message
+                yield message
     finally:
         consumer.close()
 
@@ -159,19 +159,29 @@ class CompactedCheck:
             raise Lost(self.writer.error)
         acknowledged = self.writer.take_acknowledged()
         found: dict[int, int] = {}
-        for message in read(self.writer.address, topic, 0):
+        for message in self._read():
             key, number = int(message.key() or b""), int(message.value() or b"")
             if number <= found.get(key, -1):
                 raise Lost(f"{topic}: {number} follows {found[key]} at offset {message.offset()}")
             found[key] = number
         for number, _ in acknowledged:
-            self._newest[number % len(found)] = number
+            self._newest[number % KEYS] = number
         for key, number in self._newest.items():
-            if found[key] < number:
-                raise Lost(f"{topic}: key {key} has {found[key]}, and {number} was acknowledged")
+            if found.get(key, -1) < number:
+                raise Lost(f"{topic}: key {key} has {found.get(key)}, and {number} was acknowledged")
         self.acknowledged += len(acknowledged)
 
     check_end = run
+
+    def _read(self) -> Iterator[Message]:
+        """Read on while the last round of keys has gaps: compaction may have overtaken the reader."""
+        start, position, consecutive = -1, 0, 0
+        while consecutive < KEYS and position > start:
+            start = position
+            for message in read(self.writer.address, self.writer.topic, start):
+                offset = int(message.offset() or 0)
+                position, consecutive = offset + 1, consecutive + 1 if offset == position else 1
+                yield message
 
 
 def check_offsets(committer: Committer) -> None:
@@ -216,6 +226,8 @@ class Run:
         create_topics(self.victim.address)
         for writer in self.writers:
             writer.start()
+        # Our producer does not retry its first connection.
+        wait_until(lambda: all(writer.sent or writer.error for writer in self.writers), "the writers to begin")
         while time.monotonic() < end:
             time.sleep(self.dice.uniform(0.05, LONGEST_ROUND_S))
             self._die()
