@@ -10,8 +10,9 @@ from confluent_kafka import KafkaException, Producer
 from ottla.client.admin import NewTopic
 from ottla.client.sync import Admin
 from ottla.errors import KafkaError
-from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
+from ottla.model import EARLIEST_TIMESTAMP
 from tests.interop.crossing.seen import read_records
+from tests.support.offsets import offsets
 from tests.support.polling import TIMEOUT_SECONDS, wait_until
 
 LEVELS = ("read_uncommitted", "read_committed")
@@ -43,15 +44,6 @@ def create_topic(address, name, *replicas, **settings):
     with Admin(address) as admin:
         assert not isinstance(admin.create_topics([new])[name], KafkaError)
     wait_until(lambda: len(offsets(address, name)) == len(replicas), f"the leaders of {name}")
-
-
-def offsets(address, *topics, at=LATEST_TIMESTAMP):
-    """Return the end offsets of the partitions that exist and have a leader."""
-    with Admin(address) as admin:
-        found = [topic for topic in admin.list_topics() if topic.name in topics]
-        keys = [TopicPartition(topic.name, one.partition) for topic in found for one in topic.partitions]
-        listed = admin.list_offsets(dict.fromkeys(keys, at))
-    return {key: one.offset for key, one in listed.items() if not isinstance(one, KafkaError)}
 
 
 def contents(address, *topics):

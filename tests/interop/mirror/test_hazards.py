@@ -9,7 +9,8 @@ from ottla.client.sync import Admin
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
 from tests.interop.brokers import KafkaBroker, KafkaCluster, OttlaBroker
-from tests.interop.mirror.applications import contents, create_topic, new_producer, numbered, offsets, send, values
+from tests.interop.mirror.applications import contents, create_topic, new_producer, numbered, send, values
+from tests.support.offsets import offsets
 from tests.support.polling import TIMEOUT_SECONDS, wait_until
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(600)]

@@ -21,11 +21,11 @@ from tests.interop.mirror.applications import (
     create_topic,
     new_producer,
     numbered,
-    offsets,
     send,
     values,
 )
 from tests.support.acls import AS_SUPER_USER
+from tests.support.offsets import offsets
 from tests.support.polling import TIMEOUT_SECONDS, wait_until
 from tests.support.ports import find_free_port
 

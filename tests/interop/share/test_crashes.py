@@ -10,8 +10,8 @@ import pytest
 from ottla.client.sync import Admin, Consumer
 from tests.client.share_conformance import Jobs
 from tests.interop.brokers import ROOT
-from tests.interop.mirror.applications import offsets as end_offsets
 from tests.interop.share.worker import note
+from tests.support.offsets import offsets as end_offsets
 from tests.support.polling import wait_until
 from tests.support.share import FLAGS
 

@@ -16,10 +16,10 @@ from tests.interop.mirror.applications import (
     create_topic,
     new_producer,
     numbered,
-    offsets,
     send,
 )
 from tests.interop.mirror.commands import Mirror
+from tests.support.offsets import offsets
 from tests.support.polling import wait_until
 
 pytestmark = [
