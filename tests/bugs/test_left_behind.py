@@ -21,6 +21,7 @@ from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.support.batches import batch
 from tests.support.group_wire import GROUP_SETTINGS, Member, commit, find_coordinator, form_group
+from tests.support.polling import until
 from tests.support.wire import Peer, WireBroker, fetch_request, open_broker
 
 ROUNDS = {"topics": 100, "many topics at once": 50, "groups": 300, "clients": 1_000, "producers": 1_000}
@@ -28,7 +29,6 @@ AT_ONCE = 20
 """Topics of one request, so that a thousand come and go."""
 FEW = 60
 """So many more there may be of a kind: handlers that were not asked for before, what lies in caches."""
-REQUESTS = 1_000
 STAYS = {"__cluster_metadata-0", "__consumer_offsets-0", "stays-0"}
 SETTINGS = {
     **GROUP_SETTINGS,
@@ -143,10 +143,11 @@ def test_what_is_gone_leaves_nothing_in_memory(tmp_path: Path, monkeypatch: pyte
             grown = {kind: more for kind, more in (count_objects() - before).items() if more > FEW}
             assert grown == {}
             assert open_files() <= files + FEW
-            for _ in range(REQUESTS):  # while a thread removes the last ones
-                if directories(tmp_path) == STAYS:
-                    break
+
+            async def are_removed() -> bool:  # by a thread
                 await pass_time(room)
-            assert directories(tmp_path) == STAYS
+                return directories(tmp_path) == STAYS
+
+            await until(are_removed, lambda: f"the removal of {directories(tmp_path) - STAYS}")
 
     asyncio.run(scenario())
