@@ -23,6 +23,7 @@ from ottla.protocol.messages.offset_for_leader_epoch import (
 from ottla.records.batch import split_batches
 from ottla.records.compression import Codec
 from tests.support.batches import batch
+from tests.support.collector import without_full_collections
 from tests.support.wire import WireBroker, batches_of, fetch_request, on_broker, open_broker, produce_request
 
 OFFSET_OUT_OF_RANGE = 1
@@ -145,6 +146,7 @@ async def test_an_error_is_not_waited_with(room: WireBroker) -> None:
     assert {row.error_code for row in gone.responses[0].partitions} == {0, UNKNOWN_TOPIC_OR_PARTITION}
 
 
+@without_full_collections()
 @on_broker()
 async def test_idle_readers_cost_nothing_while_they_wait(room: WireBroker) -> None:
     """KAFKA-13767, nisshi-io/nisshi#672: two hundred idle consumers kept a core busy."""

@@ -20,6 +20,7 @@ from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTop
 from ottla.protocol.messages.produce import ProduceResponse
 from ottla.protocol.schema import Message
 from tests.support.batches import batch
+from tests.support.collector import without_full_collections
 from tests.support.wire import Peer, WireBroker, fetch_request, frame, on_broker, produce_request, read_answer, sized
 
 UNSUPPORTED_VERSION = 35
@@ -338,6 +339,7 @@ async def test_an_error_without_acks_is_told_by_hanging_up(room: WireBroker) -> 
     assert await is_served(room.peer)
 
 
+@without_full_collections()
 @on_broker()
 async def test_answers_to_many_produces_at_once_come_in_order(room: WireBroker) -> None:
     """KAFKA-7639 apache/kafka#5920 "Read one request at a time from socket to avoid OOM": five hundred requests of 1 MB

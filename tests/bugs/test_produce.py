@@ -22,6 +22,7 @@ from ottla.records.builder import assemble
 from ottla.records.compression import Codec
 from ottla.testing.clock import ManualClock
 from tests.support.batches import batch
+from tests.support.collector import without_full_collections
 from tests.support.wire import WireBroker, batches_of, on_broker, produce_request, sign
 
 CORRUPT_MESSAGE = 2
@@ -143,6 +144,7 @@ async def test_a_payload_that_is_not_compressed_as_it_says_is_refused(room: Wire
     assert await room.bounds("t") == (0, 0)
 
 
+@without_full_collections()
 @on_broker()
 async def test_a_bomb_neither_grows_nor_stops_the_broker(room: WireBroker) -> None:
     """twmb/franz-go#1348, which names decompression bombs among hostile inputs: one batch of 900 KB that inflates to a

@@ -19,6 +19,8 @@ from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis import strategies as st
 from hypothesis.errors import HypothesisWarning
 
+from tests.support.collector import without_full_collections
+
 T = TypeVar("T")
 
 SECONDS: Final = float(os.environ.get("FUZZ_SECONDS", "0.4"))
@@ -180,9 +182,10 @@ def run_round(strategy: st.SearchStrategy[T], check: Callable[[T], None], number
     )
     @given(strategy)
     def one_round(value: T) -> None:
-        begin = time.thread_time()
-        check(value)
-        taken = time.thread_time() - begin
+        with without_full_collections():
+            begin = time.thread_time()
+            check(value)
+            taken = time.thread_time() - begin
         assert taken < LONGEST_EXAMPLE_SECONDS, f"{taken:.1f} s for one input"
 
     try:
