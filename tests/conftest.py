@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import signal
 import sys
+from contextlib import ExitStack
 from importlib.util import find_spec
 
 import pytest
@@ -37,6 +38,17 @@ STALL_LOGGER.disabled = True
 def stall_warnings(monkeypatch):
     """Let brokers in this process log their stalls."""
     monkeypatch.setattr(STALL_LOGGER, "disabled", False)
+
+
+@pytest.fixture
+def kafka_python_sockets(monkeypatch):
+    """Closing a kafka-python 3.0 client can leak a socket, whose warning would fail whichever test collects it."""
+    from kafka.net.inet import KafkaNetSocket
+
+    create = KafkaNetSocket.socket
+    with ExitStack() as sockets:
+        monkeypatch.setattr(KafkaNetSocket, "socket", lambda *arguments: sockets.enter_context(create(*arguments)))
+        yield
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -136,6 +136,7 @@ def with_confluent(broker, request):
 
 
 def with_kafka_python(broker, request):
+    request.getfixturevalue("kafka_python_sockets")
     config = broker.client_config("kafka-python")
     producer = kafka.KafkaProducer(**config)
     request.addfinalizer(producer.close)

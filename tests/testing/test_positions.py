@@ -93,7 +93,7 @@ def broker(ottla_broker):
 
 
 @pytest.fixture
-def join(broker, cleanup):
+def join(broker, kafka_python_sockets, cleanup):
     """Start a member that polls on its own thread, and puts values in the queue of its group."""
     is_done, queues = threading.Event(), {}
 
