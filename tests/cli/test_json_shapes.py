@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 import json
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -71,9 +72,18 @@ WORDS: Final = {
     "perf latency": ("load", "-n", "10"),
     "storage info": ("{data}",),
     "storage verify": ("{stopped}",),
-    "storage repair": ("{stopped}",),
+    "storage repair": ("copy",),
     "dump-log": ("{log}", "--records"),
 }
+FIRST: Final = {
+    "configs unset": "configs set",
+    "groups forget": "groups reset",
+    "groups delete": "groups reset",
+    "perf consume": "perf produce",
+    "quotas unset": "quotas set",
+    "users delete": "users set",
+}
+"""The command that makes what another needs. The cases share a cluster, and run in any order."""
 
 
 async def leave_hanging_transaction(address):
@@ -152,7 +162,12 @@ def test_json_is_as_promised(
     if path.startswith("commitlog"):
         with pytest.raises(SystemExit):
             main(["commitlog", "append", "values.log", "first", "second"])
-        capsys.readouterr()
+    if path == "storage repair":
+        shutil.copytree(places["stopped"], "copy")
+    if first := FIRST.get(path):
+        with pytest.raises(SystemExit):
+            main([*first.split(), *WORDS[first]])
+    capsys.readouterr()
     words = [word.format(**places) for word in WORDS.get(path, ())]
 
     with pytest.raises(SystemExit):
