@@ -32,6 +32,7 @@ from ottla.errors import (
 )
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP
 from ottla.testing.cluster import broker_in_thread, running_broker
+from tests.support.ports import find_free_port
 
 T0 = TopicPartition("t", 0)
 
@@ -350,7 +351,7 @@ def test_a_producer_survives_a_restart_of_the_broker(tmp_path: Any) -> None:
     """Records that were sent while the broker was away arrive once, in order, on the port it comes back to."""
 
     async def work() -> None:
-        settings = {"log.dirs": str(tmp_path)}
+        settings = {"log.dirs": str(tmp_path), "listeners": f"PLAINTEXT://127.0.0.1:{find_free_port()}"}
         async with running_broker(settings) as running:
             address = running.address
             async with Admin(address) as admin:
@@ -359,7 +360,7 @@ def test_a_producer_survives_a_restart_of_the_broker(tmp_path: Any) -> None:
             await producer.start()
             await producer.send_and_wait("t", b"before")
         deliveries = [await producer.send("t", str(number)) for number in range(3)]
-        async with running_broker({**settings, "listeners": f"PLAINTEXT://{address}"}):
+        async with running_broker(settings):
             assert [(await delivery).offset for delivery in deliveries] == [1, 2, 3]
             await producer.close()
 

@@ -13,6 +13,7 @@ import pytest
 from ottla.commitlog import check_log
 from ottla.testing.cluster import broker_in_thread
 from tests.support.polling import wait_until
+from tests.support.ports import find_free_port
 from tests.support.process import started
 
 SIGNALS = [signal.SIGTERM, signal.SIGHUP]
@@ -119,7 +120,7 @@ def test_append_outlives_its_reader(spawn, tmp_path):
 
 
 def test_following_consumers_outlast_a_restart(ottla, spawn, tmp_path):
-    with started(tmp_path, "group.initial.rebalance.delay.ms=0") as broker:
+    with started(tmp_path, "group.initial.rebalance.delay.ms=0", listen=f"127.0.0.1:{find_free_port()}") as broker:
         ottla("produce", "t", "-b", broker.address, stdin=b"before\n")
         common = f"consume t -b {broker.address} -X default.api.timeout.ms=1500 -X heartbeat.interval.ms=100"
         consumers = [spawn(f"{common} {flags}") for flags in ("", "-g old", "-g new --protocol consumer")]
