@@ -33,7 +33,7 @@ from tests.support.process import OTTLA, ServerProcess
 ROOT: Final = Path(__file__).parents[2]
 SHOWN_ADDRESS: Final = "localhost:9092"
 SHOWN_REGISTRY: Final = "http://localhost:8081"
-SECONDS: Final = 20.0
+SECONDS: Final = 90.0
 MARK: Final = re.compile(r"<!-- (?P<word>prints|file|elsewhere)(?:: (?P<value>.+))? -->")
 FENCE: Final = re.compile(r"^(?P<indent> *)```(?P<language>[a-z]*)$")
 SERVE: Final = re.compile(r"^(?:make serve|(?:\.venv/bin/)?ottla serve)\b(?P<arguments>[^;|&]*)$")

@@ -16,6 +16,7 @@ import pytest
 from ottla.cli.reference import leaf_commands
 from ottla.testing.cluster import broker_in_thread
 from tests.cli.harness import DEAD, Ottla
+from tests.support.polling import TIMEOUT_SECONDS
 
 DIRECTORIES = Path(__file__).parents[2] / "golden" / "directories"
 
@@ -330,7 +331,7 @@ def test_changes_are_told_as_json(ottla: Ottla) -> None:
 def test_python_finds_the_command_by_the_name_of_the_package() -> None:
     words = [sys.executable, "-m", "ottla", "--version"]
     env = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
-    said = subprocess.run(words, capture_output=True, env=env, timeout=20, check=True)
+    said = subprocess.run(words, capture_output=True, env=env, timeout=TIMEOUT_SECONDS, check=True)
     assert said.stdout.startswith(b"ottla ")
 
 
@@ -360,7 +361,7 @@ def test_a_closed_pipe_is_silent(ottla: Ottla, address: str) -> None:
         process.stdout.close()
         assert process.stderr is not None
         assert process.stderr.read() == b""
-        assert process.wait(10) == 0
+        assert process.wait(TIMEOUT_SECONDS) == 0
 
 
 def test_an_interrupt_says_where_it_was(ottla: Ottla, address: str) -> None:
@@ -370,7 +371,7 @@ def test_an_interrupt_says_where_it_was(ottla: Ottla, address: str) -> None:
         assert process.stdout is not None
         assert process.stdout.readline() == b"first\n"
         process.send_signal(signal.SIGINT)
-        _, err = process.communicate(timeout=10)
+        _, err = process.communicate(timeout=TIMEOUT_SECONDS)
         assert process.returncode == 130
         assert err.strip() == b"stopped after 1 record: live-0 at 1"
 
@@ -390,7 +391,7 @@ def test_reading_to_the_end_ends_where_only_the_ends_of_transactions_are_left(
     words = ("consume", "pay", "-u", "end", "-q", "--format", r"%p\n", *isolation)
     with broker_in_thread(settings) as running, start(*words, "-b", running.address) as process:
         try:
-            out, err = process.communicate(timeout=20)
+            out, err = process.communicate(timeout=TIMEOUT_SECONDS)
         finally:
             process.kill()
     assert (len(out.splitlines()), err, process.returncode) == (expected, b"", 0)
@@ -426,7 +427,7 @@ def test_help_imports_nothing_heavy(words: list[str], heavy: set[str]) -> None:
         stderr=subprocess.PIPE,
         env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
     ) as process:
-        _, err = process.communicate(timeout=20)
+        _, err = process.communicate(timeout=TIMEOUT_SECONDS)
         assert (process.returncode, err) == (0, b"")
 
 
