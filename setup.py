@@ -22,6 +22,7 @@ from setuptools.command.build_ext import build_ext
 
 COMPILED: Final = (
     # Globs below src/ottla; each must match. Package initializers are never compiled.
+    # `.ci/run` lists the tests of these modules, which it repeats on the pure build.
     "clock.py",
     "engine.py",
     "records/*.py",

@@ -4,13 +4,13 @@ import asyncio
 import html
 import json
 import re
-import tracemalloc
 
 import msgpack
 import pytest
 
 from ottla.console.queries.wrappers import connect_payload, message_pack_as_json
 from tests.console.support import rows, values, visiting
+from tests.support.memory import allocated_by
 
 
 def envelope(payload):
@@ -49,12 +49,8 @@ def test_other_binary_data_is_not_message_pack(data):
 
 def test_claimed_lengths_allocate_nothing():
     data = (b"\xdd" + (50_000).to_bytes(4)) * 200 + b"\x01" * 50_000
-    tracemalloc.start()
-    try:
-        assert message_pack_as_json(data) is None
-        assert tracemalloc.get_traced_memory()[1] < 10 * len(data)
-    finally:
-        tracemalloc.stop()
+    assert message_pack_as_json(data) is None
+    assert allocated_by(lambda: message_pack_as_json(data)).peak_bytes < 10 * len(data)
 
 
 def test_wrapped_records_are_shown_searched_and_split_into_columns(ottla_broker):

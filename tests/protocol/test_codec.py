@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import itertools
-import tracemalloc
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, cast
 
 import pytest
@@ -43,6 +43,7 @@ from ottla.protocol.plans import ELEMENTS_A_STEP, StructCodec
 from ottla.protocol.primitives import UNLIMITED, WIDE_WINDOW_BYTES, Reader
 from ottla.protocol.schema import Message, UnknownTag
 from tests.protocol.kafka_data import Json, Shown, golden_cases, lines, message_types
+from tests.support.memory import allocated_by
 from tests.support.turns import finish
 
 GOLDEN = {
@@ -232,17 +233,13 @@ def test_no_claimed_length_allocates(version: int, claim: bytes) -> None:
         transactional_id="t", topic_data=[TopicProduceData(partition_data=[PartitionProduceData(records=b"r" * 50)])]
     )
     data = encode(request, version)
-    tracemalloc.start()
-    try:
+
+    def decode_all():
         for position in range(len(data)):
-            damaged = data[:position] + claim + data[position + len(claim) :]
-            try:
-                decode(ProduceRequest, version, damaged)
-            except DecodeError:
-                continue
-        assert tracemalloc.get_traced_memory()[1] < 100_000
-    finally:
-        tracemalloc.stop()
+            with suppress(DecodeError):
+                decode(ProduceRequest, version, data[:position] + claim + data[position + len(claim) :])
+
+    assert allocated_by(decode_all).peak_bytes < 100_000
 
 
 def fetch_of(topics: int, partitions: int) -> FetchRequest:
@@ -282,10 +279,6 @@ def test_a_large_message_is_not_copied_at_once_where_it_is_read_in_steps(name_by
     topics = [MetadataRequestTopic(name="n" * name_bytes) for _ in range(2_000_000 // (name_bytes + 100))]
     request = MetadataRequest(topics=topics)
     data = memoryview(bytearray(encode(request, 9)))
-    steps = decode_in_steps(MetadataRequest, 9, data, 0, UNLIMITED)
-    tracemalloc.start()
-    next(steps)
-    _, peak_bytes = tracemalloc.get_traced_memory()
-    tracemalloc.stop()
-    read, _ = finish(steps)
+    peak_bytes = allocated_by(lambda: next(decode_in_steps(MetadataRequest, 9, data, 0, UNLIMITED))).peak_bytes
+    read, _ = finish(decode_in_steps(MetadataRequest, 9, data, 0, UNLIMITED))
     assert read == request and peak_bytes < min(len(data), 3 * WIDE_WINDOW_BYTES)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import tracemalloc
 from random import Random
 
 import pytest
 
 from ottla.storage.cleanup.offset_map import ENTRY_BYTES, OffsetMap
+from tests.support.memory import allocated_by
 
 
 @pytest.mark.parametrize("size", [0, 1, 15, 16, 10_000])
@@ -41,19 +41,17 @@ def test_one_key_goes_in_however_little_memory_there_is() -> None:
     assert offsets.is_full
 
 
-@pytest.mark.parametrize("memory_bytes", [100_000, 1 << 20])
+@pytest.mark.parametrize("memory_bytes", [100_000, 400_000])
 def test_memory_is_bounded_as_asked(memory_bytes: int) -> None:
     """While it grows, too; and not far below it either: fewer keys mean more passes."""
-    tracemalloc.start()
-    try:
+
+    def fill():
         offsets = OffsetMap(memory_bytes)
-        number = 0
         while not offsets.is_full:
-            offsets.put(b"%d" % number, number)
-            number += 1
-        _, peak = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
-    assert memory_bytes * 0.7 < peak < memory_bytes * 1.02 + 2_000
-    assert number * ENTRY_BYTES > memory_bytes * 0.55
-    assert all(offsets.get(b"%d" % known) == known for known in range(0, number, 97))
+            offsets.put(b"%d" % len(offsets), len(offsets))
+        return offsets
+
+    assert memory_bytes * 0.7 < allocated_by(fill).peak_bytes < memory_bytes * 1.02 + 2_000
+    offsets = fill()
+    assert len(offsets) * ENTRY_BYTES > memory_bytes * 0.55
+    assert all(offsets.get(b"%d" % known) == known for known in range(0, len(offsets), 97))

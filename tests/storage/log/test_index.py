@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tracemalloc
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +10,7 @@ import pytest
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log.index import CorruptIndex, OffsetIndex, TimeIndex
 from tests.storage.harness import golden_lines
+from tests.support.memory import allocated_by
 
 FILES = LocalFileSystem()
 
@@ -169,10 +169,5 @@ def test_checking_the_order_builds_no_object_per_entry(tmp_path):
         times.maybe_append(number << 30, number)
     offsets.store()
     times.store()
-    tracemalloc.start()
-    try:
-        offsets.check_order(1 << 30)
-        times.check_order()
-        assert tracemalloc.get_traced_memory()[1] < 40_000
-    finally:
-        tracemalloc.stop()
+    assert allocated_by(lambda: offsets.check_order(1 << 30)).peak_bytes < 40_000
+    assert allocated_by(times.check_order).peak_bytes < 40_000

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tracemalloc
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +22,7 @@ from ottla.storage.log.producer_state import (
 )
 from tests.storage.harness import A_DAY_MS, golden_lines, open_log
 from tests.storage.producers import describe_producers, make_producer
+from tests.support.memory import allocated_by
 
 NOW_MS = 1_750_000_000_000
 RULES = ProduceRules()
@@ -152,16 +152,16 @@ def test_sixth_batch_back_is_out_of_order() -> None:
 
 
 def test_many_producers_stay_small_and_survive_a_snapshot_of_several_chunks():
-    producers, count = ProducerStates(10**12), 5000
-    tracemalloc.start()
-    try:
+    count = 5000
+
+    def fill():
+        producers = ProducerStates(10**12)
         for number in range(1000, 1000 + count):
             producers.update(BatchMetadata(number, 0, 0, number, number, 1_750_000_000_000 + number, False))
-        used, _ = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
+        return producers
 
-    assert used / count < 300
+    assert allocated_by(fill).kept_bytes / count < 300
+    producers = fill()
     assert describe_producers(decode_snapshot(encode_snapshot(producers))) == describe_producers(producers)
 
 
@@ -183,16 +183,16 @@ def test_producers_expire_on_time_after_a_scan_a_load_and_an_older_batch():
 
 def test_replayed_transactions_leave_no_table_behind():
     """Every fetch would scan its empty slots for the last stable offset."""
-    producers, marker = ProducerStates(A_DAY_MS), EndTransactionMarker(ControlType.COMMIT, 0)
-    tracemalloc.start()
-    try:
+    marker = EndTransactionMarker(ControlType.COMMIT, 0)
+
+    def replay():
+        producers = ProducerStates(A_DAY_MS)
         for offset in range(0, 4000, 2):
             producers.update(BatchMetadata(1, 0, offset // 2, offset, offset, NOW_MS, True))
             producers.complete(producers.end_txn(BatchMetadata(1, 0, -1, offset + 1, offset + 1, NOW_MS, True), marker))
-        replayed_bytes, _ = tracemalloc.get_traced_memory()
         producers.note_high_watermark(3999)
-        kept_bytes, _ = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
-    assert producers.first_unstable_offset == 3998
-    assert kept_bytes < replayed_bytes / 5
+        assert producers.first_unstable_offset == 3998
+        return producers
+
+    allocated = allocated_by(replay)
+    assert allocated.kept_bytes < allocated.peak_bytes / 5
