@@ -8,6 +8,7 @@ import pytest
 from ottla.server import StartError
 from tests.cluster.services import Postgres
 from tests.cluster.tools.harness import contents, fill, serve
+from tests.support.polling import until
 
 DATABASE = "ottla.cluster.database"
 
@@ -33,6 +34,7 @@ def test_the_old_primary_returns(servers, tmp_path, tool, cluster_settings, seaw
         assert not (await asyncio.to_thread(tool, "health"))["problems"]
         return await contents(room)
 
+    monkeypatch.setattr("ottla.cluster.data.uploader.MAX_HEDGES", 0)  # a raced upload leaves a second object
     old, new = servers
     serve(tmp_path / "cache", fill, cluster_settings)
     old.stop()
@@ -89,8 +91,11 @@ def test_a_promotion_beside_running_brokers_does_not_split_the_cluster(servers, 
 def test_health_names_a_lost_standby(servers, tmp_path, tool, cluster_settings, fault):
     async def lose_standby(room):
         with standby.frozen() if fault == "frozen" else standby.stopped():
+            # Health watches the lease for 3 s, and reports a commit that has waited for 2 s by then.
+            waiting = "select 1 from pg_stat_activity where wait_event = 'SyncRep'"
+            await until(lambda: asyncio.to_thread(primary.sql, waiting), "a commit that waits for the standby")
             problems = (await asyncio.to_thread(tool, "health", code=1))["problems"]
         assert "its synchronous standby is missing or does not respond" in problems[0]
 
-    _, standby = servers
-    serve(tmp_path / "cache", lose_standby, cluster_settings | {"ottla.cluster.lease.ms": "4000"})
+    primary, standby = servers
+    serve(tmp_path / "cache", lose_standby, cluster_settings | {"ottla.cluster.lease.ms": "3000"})
