@@ -12,7 +12,8 @@ from tests.cli.harness import Ottla
 
 @pytest.fixture(scope="module")
 def address() -> Iterator[str]:
-    with broker_in_thread({"auto.create.topics.enable": "false"}) as running:
+    # Under Wine, creating 50 partitions for the first group can take the 5 s that a command waits.
+    with broker_in_thread({"auto.create.topics.enable": "false", "offsets.topic.num.partitions": "1"}) as running:
         yield running.address
 
 
