@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import re
 
-from tests.interop.brokers import KAFKA_HOME
-from tests.interop.clients.client import run
-from tests.interop.clients.console import QUICK_JVM
+from tests.interop.clients.scripts import script_output
 
 COMPLAINT = re.compile(r"(?i)exception|error|invalid|corrupt|mismatch|unexpected|could not|non-consecutive|not valid")
 
 
 def dump(*arguments: str) -> str:
-    return run([str(KAFKA_HOME / "bin/kafka-dump-log.sh"), *arguments], environment=QUICK_JVM)
+    return script_output("kafka-dump-log", *arguments)
 
 
 def complaints(printed: str) -> list[str]:

@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-from tests.interop.brokers import KAFKA_HOME, ROOT, Broker
+from tests.interop.brokers import KAFKA_HOME, QUICK_JVM, ROOT, Broker
 from tests.interop.clients.jvm import QUICK
 from tests.support.pages import SHOWN_ADDRESS, Block, left_to
 
@@ -56,16 +56,15 @@ def program(page: str, language: str, test: str, broker: Broker) -> str:
 def test_the_java_program(own_broker: Broker, tmp_path: Path, request: pytest.FixtureRequest, libraries: str) -> None:
     test = request.node.originalname
     (tmp_path / "Greetings.java").write_text(program("java.md", "java", test, own_broker))
-    run(["javac", "-cp", libraries, "Greetings.java"], tmp_path)
+    run(["javac", *(f"-J{flag}" for flag in QUICK), "-cp", libraries, "Greetings.java"], tmp_path)
     printed = run(["java", *QUICK, "-cp", f"{libraries}:.", "Greetings"], tmp_path)
     assert printed == shown("java.md", "text", test).text
 
 
 def test_the_tools_of_kafka(own_broker: Broker, tmp_path: Path, request: pytest.FixtureRequest) -> None:
     script = program("java.md", "sh", request.node.name, own_broker)
-    printed = run(
-        ["bash", "-euo", "pipefail", "-c", script], tmp_path, {"PATH": f"{KAFKA_HOME}/bin:{os.environ['PATH']}"}
-    )
+    environment = {**QUICK_JVM, "PATH": f"{KAFKA_HOME}/bin:{os.environ['PATH']}"}
+    printed = run(["bash", "-euo", "pipefail", "-c", script], tmp_path, environment)
     assert "Created topic tools." in printed
     assert printed.splitlines()[-1] == "hello"
 

@@ -17,9 +17,8 @@ from ottla.client.admin.groups import GroupDescription
 from ottla.client.cluster import ClusterSettings
 from ottla.client.connection import ConnectionSettings
 from ottla.client.group.offsets import OffsetAndMetadata
-from tests.interop.brokers import KAFKA_HOME, Broker
-from tests.interop.clients.client import run
-from tests.interop.clients.console import QUICK_JVM
+from tests.interop.brokers import Broker
+from tests.interop.clients.scripts import script_output
 
 OFFSETS = "GROUP TOPIC PARTITION CURRENT-OFFSET LOG-END-OFFSET LAG CONSUMER-ID HOST CLIENT-ID"
 NEW_OFFSETS = "GROUP TOPIC PARTITION NEW-OFFSET"
@@ -45,8 +44,8 @@ class Tools:
 
     def _run(self, tool: str, *arguments: str) -> list[str]:
         """Return the lines that it printed, without empty ones, with one space between words."""
-        command = [str(KAFKA_HOME / f"bin/{tool}.sh"), "--bootstrap-server", self._address, *arguments]
-        lines = (" ".join(line.split()) for line in run(command, environment=QUICK_JVM).splitlines())
+        printed = script_output(tool, "--bootstrap-server", self._address, *arguments)
+        lines = (" ".join(line.split()) for line in printed.splitlines())
         return [line for line in lines if line]
 
 

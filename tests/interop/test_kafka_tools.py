@@ -4,38 +4,15 @@ from __future__ import annotations
 
 import json
 import re
-import subprocess
 from pathlib import Path
 
 import pytest
 
-from tests.interop.brokers import KAFKA_HOME, Broker
+from tests.interop.admin_tools import Tools
+from tests.interop.brokers import KAFKA_HOME, QUICK_JVM, Broker
 from tests.interop.clients import Row
-from tests.interop.clients.client import TIMEOUT_S, run
+from tests.interop.clients.client import run
 from tests.interop.clients.confluent import ConfluentClient
-from tests.interop.clients.console import QUICK_JVM
-
-
-class Tools:
-    """Kafka's scripts, for one broker."""
-
-    def __init__(self, address: str) -> None:
-        self.address = address
-
-    def __call__(self, tool: str, *arguments: str) -> str:
-        """Run a tool that must succeed; returns what it printed."""
-        return run(self._command(tool, *arguments), environment=QUICK_JVM)
-
-    def fails(self, tool: str, *arguments: str) -> str:
-        """Run a tool that must not succeed; returns all that it said."""
-        done = subprocess.run(
-            self._command(tool, *arguments), capture_output=True, text=True, timeout=TIMEOUT_S, check=False
-        )
-        assert done.returncode == 1, done.stdout + done.stderr
-        return done.stdout + done.stderr
-
-    def _command(self, tool: str, *arguments: str) -> list[str]:
-        return [str(KAFKA_HOME / f"bin/{tool}.sh"), "--bootstrap-server", self.address, *arguments]
 
 
 @pytest.fixture
@@ -148,7 +125,9 @@ def test_kafka_producer_perf_test_sends_all(tools: Tools, topic: str, acks: str)
 
 def test_kafka_verifiable_producer_has_every_record_acknowledged(tools: Tools, topic: str) -> None:
     ConfluentClient(tools.address).create_topic(topic)
-    printed = tools("kafka-verifiable-producer", "--topic", topic, "--max-messages", "500", "--acks", "-1")
+    script = str(KAFKA_HOME / "bin/kafka-verifiable-producer.sh")  # it prints its summary when the JVM exits
+    flags = f"--bootstrap-server {tools.address} --topic {topic} --max-messages 500 --acks -1"
+    printed = run([script, *flags.split()], environment=QUICK_JVM)
     rows = [json.loads(line) for line in printed.splitlines() if line.startswith("{")]
     sent = [row for row in rows if row["name"] == "producer_send_success"]
 

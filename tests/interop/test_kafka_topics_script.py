@@ -1,10 +1,8 @@
 """`ottla kafka-topics` against Kafka's own tool: each runs the same command lines on a broker of its own."""
 
 import difflib
-import json
 import re
 import shlex
-import subprocess
 
 import pytest
 
@@ -12,7 +10,7 @@ from ottla.cli.main import main
 from ottla.client.sync import Admin
 from ottla.model import format_uuid
 from ottla.testing import EmbeddedBroker
-from tests.interop.clients.jvm import OUR_CLASS_PATH, java
+from tests.interop.clients.scripts import run_script
 
 ACTIONS = ("--create --topic x", "--list", "--describe", "--alter --topic x --partitions 9", "--delete --topic x")
 RESTRICTED = (
@@ -137,15 +135,10 @@ def sides(tmp_path, capsys):
         return ended.value.code, *capsys.readouterr()
 
     def theirs(words):
-        print(json.dumps(words), file=jvm.stdin, flush=True)
-        return json.loads(next(line for line in jvm.stdout if re.match(r"\[\d,", line)))
+        return run_script("kafka-topics", *words)[:3]
 
     (file := tmp_path / "client.properties").write_text("security.protocol=PLAINTEXT\n")
-    with (
-        EmbeddedBroker(brokers=3) as first,
-        EmbeddedBroker(brokers=3) as second,
-        subprocess.Popen(java(OUR_CLASS_PATH, "TopicsRunner"), stdin=-1, stdout=-1, text=True) as jvm,
-    ):
+    with EmbeddedBroker(brokers=3) as first, EmbeddedBroker(brokers=3) as second:
         yield Side(first, ours, file), Side(second, theirs, file)
 
 

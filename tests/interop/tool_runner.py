@@ -9,27 +9,8 @@ from pathlib import Path
 from typing import Final
 
 from tests.interop.clients.jvm import OUR_CLASS_PATH, java
+from tests.interop.clients.scripts import CLASSES, PACKAGE
 
-PACKAGE: Final = "org.apache.kafka.tools."
-CLASSES: Final = {
-    "kafka-broker-api-versions": "BrokerApiVersionsCommand",
-    "kafka-client-metrics": "ClientMetricsCommand",
-    "kafka-cluster": "ClusterTool",
-    "kafka-configs": "ConfigCommand",
-    "kafka-consumer-groups": "consumer.group.ConsumerGroupCommand",
-    "kafka-delete-records": "DeleteRecordsCommand",
-    "kafka-features": "FeatureCommand",
-    "kafka-get-offsets": "GetOffsetShell",
-    "kafka-groups": "GroupsCommand",
-    "kafka-leader-election": "LeaderElectionCommand",
-    "kafka-log-dirs": "LogDirsCommand",
-    "kafka-metadata-quorum": "MetadataQuorumCommand",
-    "kafka-reassign-partitions": "reassign.ReassignPartitionsCommand",
-    "kafka-share-groups": "consumer.group.ShareGroupCommand",
-    "kafka-streams-groups": "streams.StreamsGroupCommand",
-    "kafka-topics": "TopicCommand",
-    "kafka-transactions": "TransactionsCommand",
-}
 END: Final = "\f"
 
 OTHER_EACH_TIME: Final = (

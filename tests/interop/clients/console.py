@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 
 from tests.interop.brokers import KAFKA_HOME, QUICK_JVM
-from tests.interop.clients.client import BATCH_BYTES, Acks, Client, Codec, Row, format_rows, parse_rows, run, run_while
+from tests.interop.clients.client import BATCH_BYTES, Acks, Client, Codec, Row, format_rows, parse_rows, run_while
+from tests.interop.clients.scripts import script_output
 
 
 class ConsoleClient(Client):
@@ -39,19 +40,18 @@ class ConsoleClient(Client):
         )
 
     def consume(self, topic: str, count: int, *, offset: int = 0) -> list[Row]:
-        return parse_rows(run(self._consume(topic, str(offset), count), environment=QUICK_JVM))
+        return parse_rows(script_output("kafka-console-consumer", *self._consumer_flags(topic, str(offset), count)))
 
     def consume_new(self, topic: str, produce: Callable[[], None]) -> Row:
-        return parse_rows(run_while(self._consume(topic, "latest", 1), produce))[0]
+        script = ["env", *map("=".join, QUICK_JVM.items()), str(KAFKA_HOME / "bin/kafka-console-consumer.sh")]
+        return parse_rows(run_while([*script, *self._consumer_flags(topic, "latest", 1)], produce))[0]
 
-    def _consume(self, topic: str, offset: str, count: int) -> list[str]:
+    def _consumer_flags(self, topic: str, offset: str, count: int) -> list[str]:
         return [
-            str(KAFKA_HOME / "bin/kafka-console-consumer.sh"),
             *("--bootstrap-server", self.address, "--topic", topic, "--partition", "0"),
             *("--offset", offset, "--max-messages", str(count), "--timeout-ms", "20000"),
             *("--formatter-property", "print.key=true"),
         ]
 
     def _run(self, tool: str, *arguments: str, text: str = "") -> None:
-        command = [str(KAFKA_HOME / f"bin/{tool}.sh"), "--bootstrap-server", self.address, *arguments]
-        run(command, text=text, environment=QUICK_JVM)
+        script_output(tool, "--bootstrap-server", self.address, *arguments, text=text)

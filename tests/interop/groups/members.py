@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from tests.interop.brokers import ROOT
+from tests.interop.brokers import QUICK_JVM, ROOT
 from tests.interop.clients.franz import FRANZ
 from tests.interop.clients.jvm import OUR_CLASS_PATH, java
 from tests.support.polling import wait_until
@@ -58,7 +58,7 @@ class MemberProcess:
         self._process = subprocess.Popen(
             command(library, arguments),
             cwd=ROOT,
-            env={**os.environ, "NODE_PATH": str(NODE_MODULES), "KAFKAJS_NO_PARTITIONER_WARNING": "1"},
+            env={**os.environ, **QUICK_JVM, "NODE_PATH": str(NODE_MODULES), "KAFKAJS_NO_PARTITIONER_WARNING": "1"},
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             start_new_session=True,
