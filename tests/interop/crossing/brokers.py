@@ -31,6 +31,8 @@ DOES_NOT_CLEAN: Final = "log.cleaner.enable=false"
 USUAL: Final = re.compile(
     r"Performing controller activation|`log.cleaner.enable` is deprecated|has already been closed"
     r"|Exceptionally slow controller event"  # any that takes 2 s of real time
+    # At startup, Kafka may report its directories with the broker epoch of its last run. Other causes still show.
+    r"|request RequestHeader\(apiKey=ASSIGN_REPLICAS_TO_DIRS|error: STALE_BROKER_EPOCH\. Retrying"
 )
 
 
