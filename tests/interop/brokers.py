@@ -9,10 +9,12 @@ import os
 import subprocess
 import sys
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final, Protocol, Self
 
+from tests.support.polling import TIMEOUT_SECONDS, wait_until
 from tests.support.ports import find_free_port, is_open
 from tests.support.process import READY, ServerProcess, command
 
@@ -141,6 +143,10 @@ class KafkaBroker(BrokerProcess):
         self._port = find_free_port(2)
         self.address = f"127.0.0.1:{self._port}"
 
+    @property
+    def controller_address(self) -> str:
+        return f"127.0.0.1:{self._port + 1}"
+
     def command(self) -> list[str]:
         return [str(ROOT / "tools/kafka-start"), str(self._home), str(self.data), str(self._port), *self._settings]
 
@@ -207,3 +213,9 @@ def make_broker(folder: Path, *settings: str) -> Broker:
     """Return the broker that the environment asks for, not started yet."""
     kinds: dict[str, type[OttlaBroker] | type[KafkaBroker]] = {"ottla": OttlaBroker, "kafka": KafkaBroker}
     return kinds[os.environ.get("OTTLA_INTEROP_BROKER", "ottla")](folder, *settings)
+
+
+def expect_metadata(condition: Callable[[], object]) -> None:
+    """Check the effect of a change. Kafka's broker learns of it after the controller has responded; Ottla's before."""
+    is_kafka = os.environ.get("OTTLA_INTEROP_BROKER") == "kafka"
+    wait_until(condition, "the change is visible", seconds=TIMEOUT_SECONDS if is_kafka else 0)

@@ -3,16 +3,19 @@
 import asyncio
 import json
 import subprocess
+from functools import partial
 
 import pytest
 
 from ottla.client import Admin, Consumer, GroupSettings, IsolationLevel, Producer, ProducerSettings, TopicPartition
 from ottla.client.admin import NewTopic
 from ottla.errors import GroupIdNotFound
+from ottla.protocol.messages.metadata import MetadataRequest
 from tests.client.producer.send_conformance import SendConformance
 from tests.client.producer.transaction_conformance import TransactionConformance
 from tests.interop.brokers import OTTLA, KafkaCluster
 from tests.support.polling import until
+from tests.support.wire import broker_at
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -72,7 +75,14 @@ def test_admin_calls_follow_a_reassignment(address):
 
 
 class TestSendOnKafka(SendConformance):
-    METADATA_DELAY_SECONDS = 60
+    def wait_for_brokers(self, address, topic, partitions):
+        async def knows(node):
+            async with broker_at(node) as broker:
+                known = (await broker.ask(MetadataRequest(topics=None), 12)).topics
+            return (topic, partitions) in [(one.name, len(one.partitions)) for one in known]
+
+        for node in address.split(","):
+            asyncio.run(until(partial(knows, node), f"{node} knows {partitions} partitions"))
 
 
 class TestTransactionsOnKafka(TransactionConformance):

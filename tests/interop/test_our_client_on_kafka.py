@@ -26,7 +26,7 @@ from ottla.errors import (
     TopicAlreadyExists,
 )
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP
-from tests.interop.brokers import Broker
+from tests.interop.brokers import Broker, expect_metadata
 from tests.support.polling import until
 
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
@@ -114,9 +114,10 @@ def test_topics_are_created_grown_and_deleted(broker: Broker, topic: str) -> Non
         admin.grow_topic(topic, 3)
         with pytest.raises(InvalidPartitions):
             admin.grow_topic(topic, 2)
-        assert len(admin.describe_topic(topic).partitions) == 3
+        expect_metadata(lambda: topic in [row.name for row in admin.list_topics()])
+        expect_metadata(lambda: len(admin.describe_topic(topic).partitions) == 3)
         admin.delete_topic(topic)
-        assert topic not in [row.name for row in admin.list_topics()]
+        expect_metadata(lambda: topic not in [row.name for row in admin.list_topics()])
 
 
 def test_settings_are_read_and_changed(broker: Broker, topic: str) -> None:
@@ -129,6 +130,7 @@ def test_settings_are_read_and_changed(broker: Broker, topic: str) -> None:
         assert not isinstance(before, KafkaError)
         assert (before["retention.ms"].value, before["retention.ms"].source) == ("1000000", ConfigSource.TOPIC)
         assert admin.alter_configs({resource: {"retention.ms": None, "segment.bytes": "2000000"}}) == {resource: None}
+        expect_metadata(lambda: admin.describe_configs([resource])[resource] != before)
         after = admin.describe_configs([resource])[resource]
         assert not isinstance(after, KafkaError)
         assert after["retention.ms"].source is not ConfigSource.TOPIC

@@ -2,7 +2,6 @@
 
 import time
 import uuid
-from functools import partial
 
 import pytest
 
@@ -10,7 +9,6 @@ from ottla.client import ClusterSettings, TopicPartition, sync
 from ottla.client.errors import BufferFull, ClientClosed, DeliveryExpired
 from ottla.errors import InvalidTimestamp, InvalidTopicException, MessageTooLarge, UnknownTopicOrPartition
 from tests.client.producer.either import producers
-from tests.support.polling import wait_until
 
 HOUR_MS = 3_600_000
 NO_CREATION = ClusterSettings(allow_auto_create_topics=False)
@@ -24,8 +22,8 @@ def stored(address, topic, count, partition=0):
 
 
 class SendConformance:
-    METADATA_DELAY_SECONDS = 0
-    """How long a broker may lag behind the controller."""
+    def wait_for_brokers(self, address, topic, partitions):
+        """Wait until all brokers know the topic's partition count, if they can lag behind the controller."""
 
     @pytest.fixture(params=["asyncio", "blocking"])
     def opened(self, request, address):
@@ -92,21 +90,24 @@ class SendConformance:
             delivery.result()
         assert opened().deliver(topic, b"first").offset == 0
 
-    def test_a_new_partition_is_usable_as_soon_as_it_exists(self, admin, opened, create):
+    def test_a_new_partition_is_usable_as_soon_as_it_exists(self, address, admin, opened, create):
         topic, producer = create(), opened()
+        self.wait_for_brokers(address, topic, 1)
         producer.deliver(topic, b"x", partition=0)
         for partition in (1, -1):
             with pytest.raises(UnknownTopicOrPartition, match="has 1 partitions"):
                 producer.deliver(topic, b"x", partition=partition)
         admin.grow_topic(topic, 2)
-        deliver = partial(producer.deliver, topic, b"x", partition=1)
-        assert wait_until(deliver, seconds=self.METADATA_DELAY_SECONDS, ignoring=UnknownTopicOrPartition)[1:3] == (1, 0)
+        self.wait_for_brokers(address, topic, 2)
+        assert producer.deliver(topic, b"x", partition=1)[1:3] == (1, 0)
 
-    def test_a_topic_may_be_recreated_with_fewer_partitions(self, admin, opened, create):
+    def test_a_topic_may_be_recreated_with_fewer_partitions(self, address, admin, opened, create):
         topic, producer = create(partitions=8), opened(NO_CREATION)
+        self.wait_for_brokers(address, topic, 8)
         producer.deliver(topic, b"old", partition=0)
         admin.delete_topic(topic)
         admin.create_topic(topic, partitions=1)
+        self.wait_for_brokers(address, topic, 1)
         assert producer.deliver(topic, b"new", partition=0).offset == 0
         assert producer.partitions_of(topic) == [(topic, 0)]
         assert producer.deliver(topic, b"keyless").offset == 1
@@ -154,8 +155,9 @@ class SendConformance:
             producer.flush()
         assert [one.value for one in stored(address, topic, 2)] == [b"before", b"after"]
 
-    def test_a_producer_that_may_not_block_reports_a_full_buffer(self, opened, create):
+    def test_a_producer_that_may_not_block_reports_a_full_buffer(self, address, opened, create):
         topic, producer = create(), opened(max_block_ms=0, batch_size=100, buffer_memory=100, **LINGERING)
+        self.wait_for_brokers(address, topic, 1)
         producer.partitions_of(topic)
         accepted = []
         with pytest.raises(BufferFull):

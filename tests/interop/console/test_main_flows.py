@@ -9,7 +9,9 @@ from playwright.sync_api import expect
 from ottla.client import ProducerSettings, TopicPartition
 from ottla.client.sync import Consumer, Producer
 from ottla.errors import KafkaError
+from tests.interop.brokers import expect_metadata
 from tests.interop.console.actions import HTML, column, follow, row, submit
+from tests.support.polling import wait_until
 
 
 def test_create_configure_grow_and_delete_a_topic(page, console, admin, topic):
@@ -31,7 +33,7 @@ def test_create_configure_grow_and_delete_a_topic(page, console, admin, topic):
     assert admin.describe_topic(topic)
     submit(page, "Delete topic", {"Type the topic's name to confirm": topic})
     expect(page.get_by_role("status")).to_contain_text("Deleted topic")
-    assert topic not in [one.name for one in admin.list_topics()]
+    expect_metadata(lambda: topic not in [one.name for one in admin.list_topics()])
 
 
 def test_browse_seek_and_filter_without_a_group(page, console, admin, producer, topic):
@@ -151,11 +153,15 @@ def test_abort_a_transaction(page, console, producer, topic):
 
 
 def test_overview_theme_and_keyboard(page, console, producer, topic):
+    def shows_a_rate():
+        """Keep writing, because the page shows a burst only until its next refresh."""
+        producer.send_many(topic, [b"x"] * 100)
+        return any(re.match("[1-9]", rate) for rate in row(page, topic).locator("td").last.all_inner_texts())
+
     producer.send(topic, b"first")
     page.goto(console.url)
     expect(page.get_by_role("img", name="Throughput over time")).to_be_visible()
-    producer.send_many(topic, [b"x"] * 1000)
-    expect(row(page, topic).locator("td").last).to_have_text(re.compile("^[1-9]"))
+    wait_until(shows_a_rate)
     page.get_by_role("button", name="Light / dark").click()
     for keys in ("gb", "j\n", "/log.retention.hours\n"):
         with page.expect_navigation():

@@ -13,7 +13,6 @@ from tests.interop.brokers import Broker, KafkaBroker, OttlaBroker
 from tests.interop.dump_tool import complaints, dump
 from tests.interop.groups.members import LIBRARIES, WAIT_SECONDS, MemberProcess, share, wait_for_group
 
-CONTROLLER = "localhost:9093"
 PARTITIONS = 3
 TOPIC = "t"
 SETTINGS = (
@@ -39,10 +38,18 @@ def start_member() -> Iterator[Callable[..., MemberProcess]]:
 
 
 @pytest.fixture
-def left(start_broker: Callable[..., Broker], start_member: Callable[..., MemberProcess]) -> Path:
+def kafka(tmp_path: Path) -> Iterator[KafkaBroker]:
+    broker = KafkaBroker(tmp_path, *SETTINGS)
+    yield broker
+    broker.stop()
+
+
+@pytest.fixture
+def left(start_broker: Callable[..., Broker], kafka: KafkaBroker, start_member: Callable[..., MemberProcess]) -> Path:
     """The data folder of our broker: groups of three libraries that committed and left, one that died, offsets alone,
     a deleted group."""
-    broker = start_broker(*SETTINGS)
+    listeners = f"listeners=PLAINTEXT://{kafka.address},CONTROLLER://{kafka.controller_address}"
+    broker = start_broker(*SETTINGS, listeners, "controller.listener.names=CONTROLLER")
     producer = Producer({"bootstrap.servers": broker.address})
     for number in range(30):
         producer.produce(TOPIC, b"%d" % number, partition=number % PARTITIONS)
@@ -78,27 +85,12 @@ def test_dump_log_decodes_our_groups_and_offsets(left: Path) -> None:
     assert '{"group":"deleted"}} payload: <DELETE>' in printed
 
 
-class TakingOver(KafkaBroker):
-    """Apache Kafka with its controller where our metadata log says that it is."""
-
-    def command(self) -> list[str]:
-        listeners = f"PLAINTEXT://{self.address},CONTROLLER://{CONTROLLER}"
-        return [
-            *super().command(),
-            f"listeners={listeners}",
-            f"advertised.listeners={listeners}",
-            f"controller.quorum.bootstrap.servers={CONTROLLER}",
-        ]
-
-
 @pytest.fixture
-def taken_over(left: Path) -> Iterator[KafkaBroker]:
+def taken_over(left: Path, kafka: KafkaBroker) -> KafkaBroker:
     """Apache Kafka on the same folder."""
-    broker = TakingOver(left.parent, *SETTINGS)
-    assert broker.data == left
-    broker.start()
-    yield broker
-    broker.stop()
+    kafka.data = left
+    kafka.start()
+    return kafka
 
 
 def offsets_of(admin: AdminClient, group: str) -> dict[int, tuple[int, str]]:
