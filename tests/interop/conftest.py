@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Generator, Iterator
+from unittest.mock import patch
 
 import pytest
 
@@ -14,6 +15,13 @@ from tests.interop.brokers import Broker, BrokerProcess, make_broker
 from tests.interop.clients import CLIENTS, Client
 
 LOG_SHOWN = 8000
+
+
+@pytest.fixture(scope="package", autouse=True)
+def patient_requests() -> Iterator[None]:
+    """A Kafka that has just started on a busy machine can take more than the usual 10 s to respond."""
+    with patch("tests.support.wire.SECONDS", 60):
+        yield
 
 
 @pytest.fixture(scope="session")
@@ -33,7 +41,7 @@ def new_broker() -> Iterator[Callable[..., Broker]]:
 @pytest.fixture(scope="session")
 def broker(tmp_path_factory: pytest.TempPathFactory, new_broker: Callable[..., Broker]) -> Iterator[Broker]:
     """One broker for all tests; it may be restarted, its data stays."""
-    started = new_broker(tmp_path_factory.mktemp("broker"))
+    started = new_broker(tmp_path_factory.mktemp("broker"), "group.initial.rebalance.delay.ms=0")
     started.start()
     yield started
     started.stop()

@@ -26,7 +26,8 @@ Start = Callable[..., MemberProcess]
 
 @pytest.fixture
 def session_timeout_ms() -> int:
-    return 3_000
+    """Kafka's default, which outlasts a pause or the start of a new process."""
+    return 45_000
 
 
 @pytest.fixture
@@ -130,6 +131,7 @@ def test_two_members_share_the_partitions_and_the_rest_takes_over_when_one_leave
     wait_for_records(wanted, one, two)
 
 
+@pytest.mark.parametrize("session_timeout_ms", [3_000])  # the test waits for one to end
 def test_three_libraries_share_a_group_through_kills_of_a_member_and_of_the_broker(
     broker: Broker, topic: str, start_member: Start
 ) -> None:
@@ -229,7 +231,6 @@ def test_a_group_of_the_new_protocol_becomes_a_classic_one_live_and_again_a_new_
     assert sorted(values(*members)) == sorted(wanted)
 
 
-@pytest.mark.parametrize("session_timeout_ms", [45_000])  # outlasts the start of a new process
 def test_a_static_member_keeps_its_partitions_over_its_own_restart(
     broker: Broker, topic: str, start_member: Start
 ) -> None:
