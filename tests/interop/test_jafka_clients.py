@@ -141,6 +141,7 @@ def records(address: str, count: int) -> list[tuple[int, bytes]]:
     return found
 
 
+@pytest.mark.usefixtures("kafka_python_sockets")
 def test_jafkas_server_and_ours_go_on_with_each_others_directories(tmp_path: Path) -> None:
     port = find_free_port()
     theirs = JafkaServer(tmp_path, port)

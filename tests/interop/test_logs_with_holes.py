@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from ottla.records.batch import stamp
 from ottla.records.builder import BatchBuilder
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
@@ -65,6 +67,7 @@ def write_log(directory: Path) -> None:
     (directory / f"{COMMITTED:020d}.log").write_bytes(second + placed(last.build(), END - 2))
 
 
+@pytest.mark.usefixtures("kafka_python_sockets")
 def test_every_client_reads_to_the_end(start_broker: Callable[..., Broker]) -> None:
     """redpanda-data/redpanda#8698, IBM/sarama#3221, dpkp/kafka-python#1571, tulios/kafkajs#562, kafka4beam/brod#263:
     clients that asked for an offset in a hole for ever; redpanda "kafka: fix Sarama control record issue"."""

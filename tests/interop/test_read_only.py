@@ -61,6 +61,7 @@ def test_librdkafka_gives_up_producing(broker: ReadOnlyBroker, is_idempotent: bo
     assert time.monotonic() - begin < AT_ONCE_S
 
 
+@pytest.mark.usefixtures("kafka_python_sockets")
 def test_kafka_python_says_why(broker: ReadOnlyBroker) -> None:
     producer = KafkaProducer(bootstrap_servers=broker.address)
     with pytest.raises(PolicyViolationError, match=SAID):

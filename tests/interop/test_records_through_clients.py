@@ -11,6 +11,8 @@ from tests.interop.clients import CLIENTS, Acks, Client, Codec, Row
 from tests.interop.clients.confluent import ConfluentClient
 from tests.interop.rows import rows_of
 
+pytestmark = pytest.mark.usefixtures("kafka_python_sockets")
+
 MAX_MESSAGE_BYTES = 1_048_588
 BATCH_HEADER_BYTES = 61
 LARGEST_RECORD_OVERHEAD_BYTES = 12

@@ -47,7 +47,8 @@ public final class ScriptRunner {
             System.setIn(new ByteArrayInputStream(words[1].getBytes(StandardCharsets.UTF_8)));
             int status = run(words[0], Arrays.copyOfRange(words, 2, words.length));
             boolean leaks = Thread.getAllStackTraces().keySet().stream().anyMatch(it -> it.getName().startsWith("kafka-"));
-            results.println(json.writeValueAsString(List.of(status, out.toString(), err.toString(), log.toString(), leaks)));
+            var result = List.of(status, out.toString(), err.toString(), log.toString(), leaks);
+            results.println(json.writeValueAsString(result));
         }
         Runtime.getRuntime().halt(0);
     }
