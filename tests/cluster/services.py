@@ -228,7 +228,9 @@ class SeaweedFS(Service):
         signed = ["--aws-sigv4", f"aws:amz:{REGION}:s3", "-u", f"{ACCESS_KEY}:{SECRET_KEY}"]
         put = ["curl", "--noproxy", "*", "-sf", "-m", "20", "-X", "PUT", *signed]
         self._run(*put, f"{self.endpoint}/{BUCKET}", check=False)
-        return not self._run(*put, f"{self.endpoint}/{BUCKET}/ready", check=False).returncode
+        # The first data creates a volume. From then on, the master refuses writes until it has been up for 15 s.
+        write = [*put, "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "-d", "x", f"{self.endpoint}/{BUCKET}/ready"]
+        return all(not self._run(*write, check=False).returncode for _ in range(2))
 
 
 @contextmanager
