@@ -25,6 +25,7 @@ def cluster(tmp_path, cluster_settings):
         yield started
 
 
+@pytest.mark.usefixtures("kafka_python_sockets")
 def test_every_client_reads_its_records_from_another_leader(cluster):
     rows, clients = rows_of(100), [kind(cluster.address) for kind in CLIENTS]
 
