@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 import signal
 import sys
@@ -32,6 +33,12 @@ if find_spec("hypothesis"):  # the tests of a wheel run without it
 # Stalls are measured in real time, so a busy machine can add their warning to any test's log.
 STALL_LOGGER = logging.getLogger("ottla.broker.runtime.stalls")
 STALL_LOGGER.disabled = True
+
+
+def pytest_collection_finish():
+    """Exclude the collected tests from garbage collection, where they cost half a second in each full pass."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture

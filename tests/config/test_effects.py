@@ -44,6 +44,13 @@ LISTENER_READERS = frozenset({BrokerConfig.listener_get.__name__, BrokerConfig.l
 GROUP_READERS = frozenset(name for name in vars(LiveGroupSettings) if not name.startswith("_"))
 
 
+@pytest.fixture(scope="module", autouse=True)
+def released_syntax_trees():
+    """They would slow down every full garbage collection of the later tests."""
+    yield
+    modules.cache_clear()
+
+
 @pytest.mark.parametrize("scope", list(Scope))
 def test_a_setting_has_an_effect_or_says_that_it_has_none(scope: Scope) -> None:
     names = [name for _, _, its_scope, table in SECTIONS if its_scope is scope for name in table]
