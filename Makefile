@@ -199,9 +199,9 @@ $(FLINK)/NumberRecords.class: tests/interop/clients/flink/NumberRecords.java $(F
 $(SEAWEEDFS):
 	@micromamba create -q -y -p $(CURDIR)/.cache/seaweedfs -c conda-forge seaweedfs=4.18
 
-clients: $(SEAWEEDFS) $(KAFKA)/complete $(FRANZ) $(FRANZ_SHARE) $(FRANZ_TRANSACTIONS) $(FRANZ_REGISTRY) $(QUIX) $(LESSON) $(KAFKAJS) $(KAFKAJS_REGISTRY) $(PROZESS) $(JAFKA) $(JAVA) $(CONNECT) $(OLDEST_JAVA) $(KAFKA_PYTHON)
+clients: $(SEAWEEDFS) $(KAFKA)/complete $(FRANZ) $(FRANZ_SHARE) $(FRANZ_TRANSACTIONS) $(FRANZ_REGISTRY) $(QUIX) $(LESSON) $(KAFKAJS) $(KAFKAJS_REGISTRY) $(PROZESS) $(JAFKA) $(JAVA) $(CONNECT) $(OLDEST_JAVA)
 
-interop: $(INSTALLED) clients $(CLASS_ARCHIVE) ## run third-party clients against the broker; needs the programs that .ci/run installs
+interop: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) ## run third-party clients against the broker; needs the programs that .ci/run installs
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(BIN)/python -m pytest -q -n $(WORKERS) --timeout 300 --durations=10 tests/interop
 	@echo "ottla: our client and command line on Apache Kafka"
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=kafka $(BIN)/python -m pytest -q --timeout 300 tests/interop/test_our_*_on_kafka.py \
@@ -251,7 +251,7 @@ gate: $(INSTALLED) ## check broker CPU per request and per GB against the C base
 crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120); no acknowledged record may be lost
 	SECONDS=$(CRASH_SECONDS) $(BIN)/python -m benchmarks.crash
 
-soak: $(INSTALLED) clients $(CLASS_ARCHIVE) test-pure ## run the pure build's tests and those marked soak, then long crash, power-loss and fuzz runs (MINUTES=10)
+soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) test-pure ## run the pure build's tests and those marked soak, then long crash, power-loss and fuzz runs (MINUTES=10)
 	KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 3600 -m soak -o norecursedirs='.* golden clients' tests
 	for store in database s3; do \
 		KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_TEST_STORE=$$store $(PYTEST) --timeout 300 tests/cluster || exit 1; done
