@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def without_full_collections():
-    """Postpone full garbage collections, which take half a second or more once pytest has collected all tests."""
+    """Postpone full garbage collections, whose cost depends on what earlier tests have left in memory."""
     thresholds = gc.get_threshold()
     gc.set_threshold(*thresholds[:2], 2**31 - 1)
     try:

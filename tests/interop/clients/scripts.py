@@ -3,10 +3,12 @@
 import atexit
 import json
 import subprocess
+import threading
 from contextlib import suppress
 from functools import cache
 from typing import Final, NamedTuple
 
+from tests.interop.clients.client import TIMEOUT_S
 from tests.interop.clients.jvm import OUR_CLASS_PATH, java
 
 PACKAGE: Final = "org.apache.kafka.tools."
@@ -43,13 +45,18 @@ class Result(NamedTuple):
 
 
 def run_script(tool: str, *arguments: str, text: str = "") -> Result:
-    """Run a tool, such as `kafka-topics`, with `text` as its input."""
+    """Run a tool, such as `kafka-topics`, with `text` as its input. Only one thread may do so at a time."""
     jvm, is_spoiled = _jvm(), True
+    deadline = threading.Timer(TIMEOUT_S, jvm.kill)  # pytest's timeout would not reach a caller in another thread
+    deadline.start()
     try:
         print(json.dumps([PACKAGE + CLASSES[tool], text, *arguments]), file=jvm.stdin, flush=True)
-        *result, is_spoiled = json.loads(jvm.stdout.readline())
+        line = jvm.stdout.readline()
+        assert line.endswith("\n"), f"{tool} ended its JVM or took more than {TIMEOUT_S:g} s"
+        *result, is_spoiled = json.loads(line)
         return Result(*result)
     finally:
+        deadline.cancel()
         if is_spoiled:  # the next command would see the log of a leaked client or, after a timeout, this result
             _stop(jvm)
             _jvm.cache_clear()
