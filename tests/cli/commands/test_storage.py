@@ -120,8 +120,10 @@ def test_the_padding_of_an_index_is_left_out(tmp_path, suffix, data, expected):
         ("timeindex", bytes(121), 0),
         ("index", struct.pack(">iiii", 1, 256, 2, 0) + bytes(80), 2),
         ("txnindex", bytes(20), 0),
+        ("index", struct.pack(">6i", 1, 256, 0, 0, 3, 768), 3),
+        ("timeindex", struct.pack(">qiqiqi", 5, 0, 0, 0, 7, 2), 3),
     ],
-    ids=["order", "size", "torn entry", "torn transaction"],
+    ids=["order", "size", "torn entry", "torn transaction", "offset in the middle", "time in the middle"],
 )
 def test_zeros_hide_no_corruption_of_an_index(tmp_path, suffix, data, entries):
     path = tmp_path / f"{7:020}.{suffix}"

@@ -206,6 +206,10 @@ def dump_index(filesystem: FileSystem, path: str) -> Iterator[Row]:
                 problem = f"{path} ends in a partial entry"
         else:
             index.load_preallocated()
+            if isinstance(index, OffsetIndex):
+                index.check_order(log_bytes=_ANY_SIZE)
+            else:
+                index.check_order()
     except CorruptIndex as error:
         problem = str(error)
     entries = list(index) if isinstance(index, TransactionIndex) else index.entries()
