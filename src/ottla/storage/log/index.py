@@ -304,8 +304,10 @@ class OffsetIndex(_IndexFile):
 
     def check_order(self, log_bytes: int) -> None:
         """Raise `CorruptIndex` for entries that are out of order or point past `log_bytes`."""
-        if not _has_offset_order(self._entries) or (self._count and self[self._count - 1].position >= log_bytes):
-            raise CorruptIndex(f"{self.path} has entries out of order, or past the log's {log_bytes} bytes")
+        if not _has_offset_order(self._entries):
+            raise CorruptIndex(f"{self.path} has entries out of order")
+        if self._count and self[self._count - 1].position >= log_bytes:
+            raise CorruptIndex(f"{self.path} has entries past the log's {log_bytes} bytes")
 
     def _offset_at(self, slot: int) -> int:
         return self[slot].offset
