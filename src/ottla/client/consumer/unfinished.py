@@ -82,7 +82,7 @@ def _is_signal_handler(frame: FrameType) -> bool:
     names, rest, _, values = inspect.getargvalues(frame)
     if rest is not None:
         names = [*names, rest]
-    if not values.keys() >= set(names):  # it has deleted its unused arguments
+    if any(name not in values for name in names):  # it has deleted its unused arguments
         return any(getattr(signal.getsignal(one), "__code__", None) is frame.f_code for one in signal.valid_signals())
     arguments = [values[name] for name in names]
     if rest is not None and isinstance(values[rest], tuple):
