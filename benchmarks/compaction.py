@@ -42,8 +42,8 @@ SYSTEM_NAMES: Final = ("kafka", "ottla")
 async def write_log(directory: Path, megabytes: int, size: int, copies: int, codec: Codec) -> None:
     """Write the log that is to be compacted."""
     settings = {"log.dirs": str(directory), "log.cleaner.enable": "false", "log.segment.bytes": str(SEGMENT_BYTES)}
-    dice = random.Random(1)
-    values = [dice.randbytes(size) for _ in range(64)]
+    rng = random.Random(1)
+    values = [rng.randbytes(size) for _ in range(64)]
     count = (megabytes << 20) // size
     keys = count // copies
     per_batch = max(BATCH_BYTES // size, 1)
@@ -53,7 +53,7 @@ async def write_log(directory: Path, megabytes: int, size: int, copies: int, cod
         for first in range(0, count, per_batch):
             builder = BatchBuilder(codec=codec)
             for number in range(first, first + per_batch):
-                builder.append(1_750_000_000_000 + first, b"key-%012d" % dice.randrange(keys), values[number % 64])
+                builder.append(1_750_000_000_000 + first, b"key-%012d" % rng.randrange(keys), values[number % 64])
             broker.broker.append(partition, memoryview(bytearray(builder.build())))
 
 

@@ -207,8 +207,8 @@ def create_topics(address: str) -> None:
 class Run:
     """Rounds of load, kill and verification."""
 
-    def __init__(self, folder: Path, dice: random.Random) -> None:
-        self.dice = dice
+    def __init__(self, folder: Path, rng: random.Random) -> None:
+        self.rng = rng
         self.victim = Victim(folder)
         self.deaths = {"at work": 0, "at its start": 0, "in order": 0}
         address = self.victim.address
@@ -229,7 +229,7 @@ class Run:
         # Our producer does not retry its first connection.
         wait_until(lambda: all(writer.sent or writer.error for writer in self.writers), "the writers to begin")
         while time.monotonic() < end:
-            time.sleep(self.dice.uniform(0.05, LONGEST_ROUND_S))
+            time.sleep(self.rng.uniform(0.05, LONGEST_ROUND_S))
             self._die()
             self.victim.wait_until_ready()
             for check in self.checks:
@@ -243,7 +243,7 @@ class Run:
         self.victim.end(signal.SIGTERM)
 
     def _die(self) -> None:
-        chosen = self.dice.random()
+        chosen = self.rng.random()
         if chosen < 0.1:
             self.deaths["in order"] += 1
             self.victim.end(signal.SIGTERM)
@@ -251,8 +251,8 @@ class Run:
             self.deaths["at work"] += 1
             self.victim.end()
         self.victim.begin()
-        while self.dice.random() < 0.2:
-            time.sleep(self.dice.uniform(0, 0.6))
+        while self.rng.random() < 0.2:
+            time.sleep(self.rng.uniform(0, 0.6))
             self.deaths["at its start"] += 1
             self.victim.end()
             self.victim.begin()

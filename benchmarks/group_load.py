@@ -84,7 +84,7 @@ class Connection(asyncio.Protocol):
             position = end
         del received[:position]
 
-    async def ask(self, request: Message, version: int) -> Any:
+    async def request(self, request: Message, version: int) -> Any:
         """Send a request and return its response."""
         key = type(request).SCHEMA.key
         assert key is not None
@@ -127,10 +127,10 @@ class Member:
             protocols=[JoinGroupRequestProtocol(name="none", metadata=b"")],
             member_id=self.member_id,
         )
-        response = await connection.ask(request, JOIN_VERSION)
+        response = await connection.request(request, JOIN_VERSION)
         while response.error_code in NOT_READY:
             await asyncio.sleep(0.05)
-            response = await connection.ask(request, JOIN_VERSION)
+            response = await connection.request(request, JOIN_VERSION)
         assert response.error_code == 0, response.error_code
         self.member_id, self.generation_id = response.member_id, response.generation_id
         leader_id: str = response.leader
@@ -144,7 +144,7 @@ class Member:
             member_id=self.member_id,
             assignments=[SyncGroupRequestAssignment(member_id=one.member_id, assignment=b"x") for one in members],
         )
-        response = await connection.ask(request, SYNC_VERSION)
+        response = await connection.request(request, SYNC_VERSION)
         assert response.error_code == 0, response.error_code
         beat = HeartbeatRequest(group_id=self.group_id, generation_id=self.generation_id, member_id=self.member_id)
         self.heartbeat = encode_frame(beat, HEARTBEAT_VERSION)
@@ -241,7 +241,7 @@ async def run_load(
     """Form the groups and run them for some seconds. `cpu_seconds` returns the broker's CPU time so far."""
     joining = [await connect(address) for _ in range(connections)]
     beating = Beating([await connect(address) for _ in range(connections)])
-    while (await joining[0].ask(FindCoordinatorRequest(key="g"), 0)).error_code:
+    while (await joining[0].request(FindCoordinatorRequest(key="g"), 0)).error_code:
         await asyncio.sleep(0.1)
     ends_at = [float("inf")]
     beats = asyncio.create_task(beating.run(lambda: time.monotonic() >= ends_at[0]))

@@ -78,7 +78,7 @@ async def _connect_when_up(address: str, server: Running) -> Connection:
 async def _when_found(connection: Connection) -> None:
     """Wait until the offsets topic is there."""
     deadline = time.monotonic() + READY_TIMEOUT_S
-    while (await connection.ask(FindCoordinatorRequest(key="g"), 0)).error_code:
+    while (await connection.request(FindCoordinatorRequest(key="g"), 0)).error_code:
         if time.monotonic() > deadline:
             raise TimeoutError("no group has a coordinator")
         await asyncio.sleep(PAUSE_S)
@@ -104,7 +104,7 @@ async def _commit(connection: Connection, group_id: str, partitions: int) -> Non
     ]
     request = OffsetCommitRequest(group_id=group_id, topics=[OffsetCommitRequestTopic(name=TOPIC, partitions=rows)])
     deadline = time.monotonic() + READY_TIMEOUT_S
-    while any(row.error_code for row in (await connection.ask(request, 8)).topics[0].partitions):
+    while any(row.error_code for row in (await connection.request(request, 8)).topics[0].partitions):
         if time.monotonic() > deadline:
             raise TimeoutError(f"the offsets of {group_id} are refused")
         await asyncio.sleep(PAUSE_S)
@@ -121,7 +121,7 @@ async def _when_loaded(connection: Connection, groups: list[str], partitions: in
             for group_id in groups
         ]
     )
-    while not all(_offset(group) == partitions for group in (await connection.ask(request, 8)).groups):
+    while not all(_offset(group) == partitions for group in (await connection.request(request, 8)).groups):
         if time.monotonic() > deadline:
             raise TimeoutError("offsets that were committed are not there")
         await asyncio.sleep(PAUSE_S)
@@ -171,7 +171,7 @@ def measure_load_of_offsets(system: System, sheet: Sheet) -> None:
             connection = await _connect_when_up(address, server)
             await _when_found(connection)
             topic = CreatableTopic(name=TOPIC, num_partitions=PARTITIONS, replication_factor=1)
-            await connection.ask(CreateTopicsRequest(topics=[topic]), 4)
+            await connection.request(CreateTopicsRequest(topics=[topic]), 4)
             for group_id in few:
                 await _commit(connection, group_id, 1)
 

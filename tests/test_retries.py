@@ -14,7 +14,7 @@ LOG = logging.getLogger(__name__)
 PROBLEM = Problem(ProblemKind.OPEN, "subject", "cannot be opened")
 
 
-class Bench:
+class Harness:
     def __init__(self):
         self.health, self.clock, self.timers = Health(), ManualClock(), Timers()
         self.retries = Retries(self.health, self.clock, self.timers)
@@ -34,61 +34,61 @@ class Bench:
 
 
 @pytest.fixture
-def bench():
-    return Bench()
+def harness():
+    return Harness()
 
 
-def test_a_retry_is_repeated_until_it_succeeds(bench):
-    bench.retries.report(PROBLEM, LOG, bench.attempt)
-    bench.advance()
-    assert bench.health.problems() == [PROBLEM]
-    bench.is_failing = False
-    bench.advance()
-    assert (bench.attempts, bench.health.problems(), len(bench.timers)) == (2, [], 0)
+def test_a_retry_is_repeated_until_it_succeeds(harness):
+    harness.retries.report(PROBLEM, LOG, harness.attempt)
+    harness.advance()
+    assert harness.health.problems() == [PROBLEM]
+    harness.is_failing = False
+    harness.advance()
+    assert (harness.attempts, harness.health.problems(), len(harness.timers)) == (2, [], 0)
 
 
-def test_further_failures_replace_a_retry_without_postponing_it(bench):
-    bench.retries.report(PROBLEM, LOG, pytest.fail)
-    bench.advance(RETRY_SECONDS / 2)
-    bench.retries.report(PROBLEM, LOG, bench.attempt)
-    bench.advance(RETRY_SECONDS / 2)
-    assert bench.attempts == 1
+def test_further_failures_replace_a_retry_without_postponing_it(harness):
+    harness.retries.report(PROBLEM, LOG, pytest.fail)
+    harness.advance(RETRY_SECONDS / 2)
+    harness.retries.report(PROBLEM, LOG, harness.attempt)
+    harness.advance(RETRY_SECONDS / 2)
+    assert harness.attempts == 1
 
 
-def test_a_forgotten_problem_is_not_retried(bench):
-    bench.retries.report(PROBLEM, LOG, bench.attempt)
-    bench.health.forget(PROBLEM.subject)
-    bench.advance()
-    assert bench.attempts == 0
+def test_a_forgotten_problem_is_not_retried(harness):
+    harness.retries.report(PROBLEM, LOG, harness.attempt)
+    harness.health.forget(PROBLEM.subject)
+    harness.advance()
+    assert harness.attempts == 0
 
 
-def test_retries_run_only_between_start_and_stop(bench):
-    retries = Retries(bench.health, bench.clock)
-    retries.report(PROBLEM, LOG, bench.attempt)
-    bench.advance()
-    retries.start(bench.timers)
-    bench.advance()
+def test_retries_run_only_between_start_and_stop(harness):
+    retries = Retries(harness.health, harness.clock)
+    retries.report(PROBLEM, LOG, harness.attempt)
+    harness.advance()
+    retries.start(harness.timers)
+    harness.advance()
     retries.stop()
-    bench.advance()
-    assert bench.attempts == 1
+    harness.advance()
+    assert harness.attempts == 1
 
 
-def test_a_new_attempt_of_a_task_replaces_the_waiting_one(bench):
-    bench.tasks.run("write", bench.attempt)
-    assert [one.message for one in bench.health.problems()] == ["cannot write, retrying: the disk is full"]
-    bench.is_failing = False
-    bench.tasks.run("write", bench.attempt)
-    assert (bench.attempts, bench.health.problems(), len(bench.timers)) == (2, [], 0)
+def test_a_new_attempt_of_a_task_replaces_the_waiting_one(harness):
+    harness.tasks.run("write", harness.attempt)
+    assert [one.message for one in harness.health.problems()] == ["cannot write, retrying: the disk is full"]
+    harness.is_failing = False
+    harness.tasks.run("write", harness.attempt)
+    assert (harness.attempts, harness.health.problems(), len(harness.timers)) == (2, [], 0)
 
 
-def test_a_success_does_not_hide_a_concurrent_failure(bench):
-    bench.tasks.schedule("write", OSError("no space"), bench.attempt)
-    bench.tasks.resolve("write")
-    bench.advance()
-    assert bench.attempts == 1 and bench.health.problems()
+def test_a_success_does_not_hide_a_concurrent_failure(harness):
+    harness.tasks.schedule("write", OSError("no space"), harness.attempt)
+    harness.tasks.resolve("write")
+    harness.advance()
+    assert harness.attempts == 1 and harness.health.problems()
 
 
-def test_tasks_end_with_their_owner(bench):
-    bench.tasks.run("write", bench.attempt)
-    bench.tasks.close()
-    assert (bench.health.problems(), len(bench.timers)) == ([], 0)
+def test_tasks_end_with_their_owner(harness):
+    harness.tasks.run("write", harness.attempt)
+    harness.tasks.close()
+    assert (harness.health.problems(), len(harness.timers)) == ([], 0)

@@ -14,10 +14,10 @@ from ottla.protocol.headers import RequestHeader, decode_response_header, encode
 from tests.behaviour.kafka_bodies import body_from_json, body_to_json, encode_body
 from tests.behaviour.scenario import Comparison, Json, Scenario, Variables, expand_hex, should_retry
 
-ANSWER_TIMEOUT_MS = 5000
+RESPONSE_TIMEOUT_MS = 5000
 RETRY_PAUSE_SECONDS = 0.05
 RETRY_LIMIT_SECONDS = 5.0
-LARGEST_ANSWER_BYTES = 200_000_000
+LARGEST_RESPONSE_BYTES = 200_000_000
 
 
 @dataclass(eq=False, slots=True)
@@ -28,7 +28,7 @@ class Expected:
     key: int
     version: int
     correlation_id: int
-    answer: Json = None
+    response: Json = None
 
 
 @dataclass(slots=True)
@@ -51,7 +51,7 @@ class Connection:
 
     async def read_frame(self) -> bytes:
         size = int.from_bytes(await self.reader.readexactly(4), "big", signed=True)
-        if not 0 <= size <= LARGEST_ANSWER_BYTES:
+        if not 0 <= size <= LARGEST_RESPONSE_BYTES:
             raise ConnectionError(f"no frame, but a size of {size}")
         return await self.reader.readexactly(size)
 
@@ -83,18 +83,18 @@ class Run:
             await self._drop(name)
 
     async def _step_difference(self, step: dict[str, Json]) -> str | None:
-        answer = await self.answer_to(step)
+        response = await self.response_to(step)
         if "response" not in step:
             return None
-        if answer is None:
+        if response is None:
             return "nothing was answered"
-        if isinstance(answer, dict):
-            self.variables.capture(step, answer)
-            self.variables.keep_only_ours(step, answer)
+        if isinstance(response, dict):
+            self.variables.capture(step, response)
+            self.variables.keep_only_ours(step, response)
         expected = self.variables.put_into(step["response"])
-        return self.comparison.difference(expected, answer, ordered=step.get("ordered", False))
+        return self.comparison.difference(expected, response, ordered=step.get("ordered", False))
 
-    async def answer_to(self, step: dict[str, Json]) -> Json:
+    async def response_to(self, step: dict[str, Json]) -> Json:
         """Do what a step says; returns the answer, None when there is nothing to compare."""
         await asyncio.sleep(step.get("after_ms", 0) / 1000)
         match step.get("op"):
@@ -108,7 +108,7 @@ class Run:
                 return None
             case "await":
                 expected = self.pending.pop(step["of"])
-                return await self._read_answer(expected, step.get("expect_ms", ANSWER_TIMEOUT_MS))
+                return await self._read_response(expected, step.get("expect_ms", RESPONSE_TIMEOUT_MS))
             case "raw":
                 return await self._raw(step)
             case unknown:
@@ -117,9 +117,9 @@ class Run:
     async def _request(self, step: dict[str, Json]) -> Json:
         deadline = asyncio.get_running_loop().time() + RETRY_LIMIT_SECONDS
         while True:
-            answer = await self._request_once(step)
-            if not should_retry(step, answer, self.variables) or asyncio.get_running_loop().time() > deadline:
-                return answer
+            response = await self._request_once(step)
+            if not should_retry(step, response, self.variables) or asyncio.get_running_loop().time() > deadline:
+                return response
             await asyncio.sleep(RETRY_PAUSE_SECONDS)
 
     async def _request_once(self, step: dict[str, Json]) -> Json:
@@ -136,7 +136,7 @@ class Run:
         if "async" in step:
             self.pending[step["async"]] = expected
             return None
-        return await self._read_answer(expected, step.get("expect_ms", ANSWER_TIMEOUT_MS))
+        return await self._read_response(expected, step.get("expect_ms", RESPONSE_TIMEOUT_MS))
 
     def _frame(self, step: dict[str, Json], correlation_id: int) -> bytes:
         key, version = step["key"], step["version"]
@@ -158,23 +158,23 @@ class Run:
         if "async" in step:
             self.pending[step["async"]] = expected
             return None
-        return await self._read_answer(expected, step.get("expect_ms", ANSWER_TIMEOUT_MS))
+        return await self._read_response(expected, step.get("expect_ms", RESPONSE_TIMEOUT_MS))
 
-    async def _read_answer(self, wanted: Expected, timeout_ms: int) -> Json:
+    async def _read_response(self, wanted: Expected, timeout_ms: int) -> Json:
         connection = wanted.connection
         try:
             async with asyncio.timeout(timeout_ms / 1000):
-                while wanted.answer is None:
+                while wanted.response is None:
                     frame = await connection.read_frame()
                     owed = connection.owed.pop(0) if connection.owed else wanted
-                    owed.answer = _decode(owed, frame)
+                    owed.response = _decode(owed, frame)
         except TimeoutError:
             connection.owed = [owed for owed in connection.owed if owed is not wanted]
             return "none"
         except (OSError, asyncio.IncompleteReadError):
             await self._drop(next((name for name, c in self.connections.items() if c is connection), ""))
             return "closed"
-        return wanted.answer
+        return wanted.response
 
     async def _connection(self, name: str) -> Connection:
         if name not in self.connections:
@@ -225,9 +225,9 @@ async def await_coordinator(host: str, port: int, key_type: int) -> bool:
         "retry_while": {"at": "/coordinators/0/errorCode", "in": [14]},
     }
     run = Run(host, port)
-    answer = await run.answer_to(step)
+    response = await run.response_to(step)
     await run.close()
-    return bool(answer["coordinators"][0]["errorCode"] == 0)
+    return bool(response["coordinators"][0]["errorCode"] == 0)
 
 
 async def replay_all(

@@ -107,17 +107,17 @@ class Variables:
                 joined += len(text).to_bytes(2, "big") + text
         return base64.b64encode(joined).decode()
 
-    def capture(self, step: dict[str, Json], answer: Json) -> None:
+    def capture(self, step: dict[str, Json], response: Json) -> None:
         """Remember what later steps of this conversation want from `answer`."""
         for variable, pointer in step.get("captures", {}).items():
-            value = find_at(answer, pointer)
+            value = find_at(response, pointer)
             if value is not _MISSING:
                 self.values[variable.removeprefix("$")] = value
 
-    def keep_only_ours(self, step: dict[str, Json], answer: Json) -> None:
+    def keep_only_ours(self, step: dict[str, Json], response: Json) -> None:
         """Drop the rows of listings that other conversations on the same broker made."""
         for pointer, key in step.get("only", {}).items():
-            rows = find_at(answer, pointer)
+            rows = find_at(response, pointer)
             if isinstance(rows, list):
                 rows[:] = [row for row in rows if self.tag in str(row.get(key) if isinstance(row, dict) else row)]
 
@@ -160,12 +160,12 @@ def find_at(node: Json, pointer: str) -> Json:
     return node
 
 
-def should_retry(step: dict[str, Json], answer: Json, variables: Variables) -> bool:
+def should_retry(step: dict[str, Json], response: Json, variables: Variables) -> bool:
     """Whether the recording sent this request again on such an answer."""
     if (rule := step.get("retry_while")) is not None:
-        return find_at(answer, rule["at"]) in rule["in"]
+        return find_at(response, rule["at"]) in rule["in"]
     if (rule := step.get("retry_until")) is not None:
-        return bool(find_at(answer, rule["at"]) != variables.put_into(rule["is"]))
+        return bool(find_at(response, rule["at"]) != variables.put_into(rule["is"]))
     return False
 
 

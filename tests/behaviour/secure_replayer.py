@@ -14,7 +14,7 @@ from functools import cache
 
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, pkcs12
 
-from tests.behaviour.replayer import ANSWER_TIMEOUT_MS, Connection, Run
+from tests.behaviour.replayer import RESPONSE_TIMEOUT_MS, Connection, Run
 from tests.behaviour.scenario import GOLDEN, expand_hex
 
 SECURITY = GOLDEN.with_name("behaviour_security")
@@ -49,10 +49,10 @@ class SecureRun(Run):
         self.options = scenario.connections
         return await super().replay(scenario)
 
-    async def answer_to(self, step):
+    async def response_to(self, step):
         steps = {"open": self._open, "expect_closed": self._read_token, "token": self._token, "scram": self._scram}
         if step.get("op") not in steps:
-            return await super().answer_to(step)
+            return await super().response_to(step)
         await asyncio.sleep(step.get("after_ms", 0) / 1000)
         return await steps[step["op"]](self.variables.put_into(step))
 
@@ -84,7 +84,7 @@ class SecureRun(Run):
         if step["conn"] not in self.connections:
             return "closed"
         try:
-            async with asyncio.timeout(step.get("expect_ms", ANSWER_TIMEOUT_MS) / 1000):
+            async with asyncio.timeout(step.get("expect_ms", RESPONSE_TIMEOUT_MS) / 1000):
                 return {"authBytes": b64encode(await self.connections[step["conn"]].read_frame()).decode()}
         except TimeoutError:
             return "none"

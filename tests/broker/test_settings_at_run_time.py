@@ -42,7 +42,7 @@ def produce(broker: Broker, topic: str, value_bytes: int) -> Ticket:
     return append_values(broker, topic, bytes(value_bytes))
 
 
-def on_broker(check: Callable[[Broker], None], **settings: str) -> None:
+def check_with_settings(check: Callable[[Broker], None], **settings: str) -> None:
     """Run `check` on a broker that has the topics `plain` and `own`; the latter has its own largest batch."""
 
     async def main() -> None:
@@ -64,7 +64,7 @@ def test_a_topics_own_limit_holds_for_the_next_batch() -> None:
         alter(broker, TOPIC, "plain", ("max.message.bytes", DELETE, None))
         produce(broker, "plain", 5000)
 
-    on_broker(check)
+    check_with_settings(check)
 
 
 @pytest.mark.parametrize("name", ["", "1"])
@@ -77,7 +77,7 @@ def test_a_brokers_limit_holds_for_topics_that_have_none(name: str) -> None:
         alter(broker, BROKER, name, ("message.max.bytes", DELETE, None))
         produce(broker, "plain", 2000)
 
-    on_broker(check)
+    check_with_settings(check)
 
 
 def test_the_change_for_one_broker_goes_before_that_for_all() -> None:
@@ -87,7 +87,7 @@ def test_the_change_for_one_broker_goes_before_that_for_all() -> None:
         alter(broker, BROKER, "1", ("log.message.timestamp.type", SET, "CreateTime"))
         assert broker.partition("plain", 0).config.message_timestamp_type is TimestampType.CREATE_TIME
 
-    on_broker(check)
+    check_with_settings(check)
 
 
 def test_new_topics_and_new_partitions_have_the_settings_of_now() -> None:
@@ -96,7 +96,7 @@ def test_new_topics_and_new_partitions_have_the_settings_of_now() -> None:
         broker.metadata.create_topics([TopicSpec("later", 1, 1)])
         assert broker.partition("later", 0).config.retention_ms == 7000
 
-    on_broker(check, **{"log.retention.hours": "1"})
+    check_with_settings(check, **{"log.retention.hours": "1"})
 
 
 def test_whoever_asks_the_broker_gets_the_setting_of_now() -> None:
@@ -106,7 +106,7 @@ def test_whoever_asks_the_broker_gets_the_setting_of_now() -> None:
         assert broker.config.integer("max.connections") == 7
         assert before.integer("max.connections") > 7, "what was handed out stays as it was"
 
-    on_broker(check)
+    check_with_settings(check)
 
 
 def test_no_topic_is_made_or_grows_where_every_log_directory_is_cordoned() -> None:
@@ -128,9 +128,9 @@ def test_no_topic_is_made_or_grows_where_every_log_directory_is_cordoned() -> No
 
         alter(broker, BROKER, "1", ("cordoned.log.dirs", DELETE, None))
         created = metadata.create_topics([chosen, assigned]).result
-        assert not [answer for answer in created.values() if isinstance(answer, KafkaError)]
+        assert not [response for response in created.values() if isinstance(response, KafkaError)]
 
-    on_broker(check)
+    check_with_settings(check)
 
 
 def test_a_restart_keeps_what_was_changed(tmp_path: Path) -> None:
@@ -164,4 +164,4 @@ def test_a_broker_changes_its_own_settings_and_no_others() -> None:
         assert isinstance(error, InvalidRequest)
         assert broker.config.integer("max.connections") == 9
 
-    on_broker(check, **{"node.id": "7"})
+    check_with_settings(check, **{"node.id": "7"})

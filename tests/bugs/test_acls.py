@@ -35,18 +35,18 @@ def deny(*arguments, **fields):
     return allow(*arguments, **fields, permission=Permission.DENY)
 
 
-def with_topic(room, *operations):
-    broker = room.running.broker
+def with_topic(wire_broker, *operations):
+    broker = wire_broker.running.broker
     broker.metadata.create_topics([TopicSpec(TOPIC, 3)])
     for operation in operations:
         grant(broker, operation, TOPIC)
     return broker
 
 
-async def codes(room, topic=TOPIC):
+async def codes(broker, topic=TOPIC):
     """The error codes of a read, a write and a describe."""
-    metadata = await room.ask(MetadataRequest(topics=[MetadataRequestTopic(name=topic)]), 12)
-    rows = await room.fetch(topic, 0), await room.produce(topic, batch(b"v")), metadata.topics[0]
+    metadata = await broker.request(MetadataRequest(topics=[MetadataRequestTopic(name=topic)]), 12)
+    rows = await broker.fetch(topic, 0), await broker.produce(topic, batch(b"v")), metadata.topics[0]
     return [row.error_code for row in rows]
 
 
@@ -75,13 +75,13 @@ TRUTH_TABLE = [
 
 
 @on_broker(AUTHORIZER)
-async def test_acls_match_as_in_kafka_and_apply_at_once_to_an_open_connection(room):
+async def test_acls_match_as_in_kafka_and_apply_at_once_to_an_open_connection(wire_broker):
     """KAFKA-7702, KAFKA-13697. The writes take the Produce fast path."""
-    broker = with_topic(room)
+    broker = with_topic(wire_broker)
     for allowed, acls in TRUTH_TABLE:
         revoke(broker)
         assert not any(run_to_completion(broker.administration.create_acls(acls)).result)
-        assert await codes(room) == [0 if letter in allowed else DENIED for letter in "rwd"], acls
+        assert await codes(wire_broker) == [0 if letter in allowed else DENIED for letter in "rwd"], acls
     assert broker.partition(TOPIC, 0).offsets().log_end_offset == sum("w" in allowed for allowed, _ in TRUTH_TABLE)
 
 
@@ -114,10 +114,10 @@ def test_only_valid_acls_are_stored_and_they_survive_a_restart(tmp_path):
 
 
 @on_broker(AS_SUPER_USER)
-async def test_the_largest_requests_fit_into_the_metadata_log(room):
-    broker = room.running.broker
+async def test_the_largest_requests_fit_into_the_metadata_log(wire_broker):
+    broker = wire_broker.running.broker
     run_to_completion(broker.administration.create_acls([allow("READ", f"{number:0200}") for number in range(10_000)]))
-    async with Admin(room.address) as admin:
+    async with Admin(wire_broker.address) as admin:
         await admin.acls.create([allow("WRITE")])
         too_many, deleted = (await admin.acls.delete([AclFilter(), AclFilter(operation=Operation.READ)])).values()
     assert (type(too_many), len(deleted), len(broker.image.access_rules)) == (InvalidRequest, 10_000, 1)
@@ -125,61 +125,63 @@ async def test_the_largest_requests_fit_into_the_metadata_log(room):
 
 @pytest.mark.parametrize("topic", [TOPIC, "missing"])
 @on_broker(AUTHORIZER)
-async def test_errors_do_not_reveal_whether_a_topic_exists(room, topic):
+async def test_errors_do_not_reveal_whether_a_topic_exists(broker, topic):
     """KAFKA-3396, KAFKA-5547, KAFKA-12394."""
-    run_to_completion(with_topic(room).administration.create_acls([allow("ALL", "g", resource=Resource.GROUP)]))
-    await room.ask(FindCoordinatorRequest(key="g"), 3)
+    run_to_completion(with_topic(broker).administration.create_acls([allow("ALL", "g", resource=Resource.GROUP)]))
+    await broker.request(FindCoordinatorRequest(key="g"), 3)
     offsets = ListOffsetsRequest(topics=[ListOffsetsTopic(name=topic, partitions=[ListOffsetsPartition()])])
     commits = OffsetFetchRequest(group_id="g", topics=[OffsetFetchRequestTopic(name=topic, partition_indexes=[0])])
     rows = [
-        (await room.ask(offsets, 7)).topics[0].partitions[0],
-        (await room.ask(commits, 7)).topics[0].partitions[0],
-        (await room.ask(DeleteTopicsRequest(topic_names=[topic], timeout_ms=1000), 5)).responses[0],
+        (await broker.request(offsets, 7)).topics[0].partitions[0],
+        (await broker.request(commits, 7)).topics[0].partitions[0],
+        (await broker.request(DeleteTopicsRequest(topic_names=[topic], timeout_ms=1000), 5)).responses[0],
     ]
-    assert {*await codes(room, topic), *(row.error_code for row in rows)} == {DENIED}
+    assert {*await codes(broker, topic), *(row.error_code for row in rows)} == {DENIED}
 
 
 @on_broker(AUTHORIZER)
-async def test_a_denial_is_one_log_line_and_a_filtered_listing_none(room, caplog):
+async def test_a_denial_is_one_log_line_and_a_filtered_listing_none(broker, caplog):
     """redpanda#21552."""
-    with_topic(room)
+    with_topic(broker)
     with caplog.at_level(logging.INFO, "ottla.broker.security.authorizer"):
-        assert (await room.ask(MetadataRequest(topics=None), 12)).topics == []
-        await room.produce(TOPIC, batch(b"v"))
-        await room.ask(produce_request({TOPIC: dict.fromkeys(range(3), batch(b"v"))}), 12)
+        assert (await broker.request(MetadataRequest(topics=None), 12)).topics == []
+        await broker.produce(TOPIC, batch(b"v"))
+        await broker.request(produce_request({TOPIC: dict.fromkeys(range(3), batch(b"v"))}), 12)
     logged = [(one.principal, one.operation, one.resource) for one in caplog.records if one.message == "access denied"]
     assert logged == [(ANONYMOUS, "WRITE", "TOPIC:abc")] * 2
 
 
 @on_broker(AUTHORIZER)
-async def test_write_permission_suffices_for_an_idempotent_producer_and_nothing_else(room):
+async def test_write_permission_suffices_for_an_idempotent_producer_and_nothing_else(broker):
     """KAFKA-10619."""
-    with_topic(room, "WRITE")
-    async with Producer(room.address) as producer, Admin(room.address) as admin:
+    with_topic(broker, "WRITE")
+    async with Producer(broker.address) as producer, Admin(broker.address) as admin:
         assert (await (await producer.send(TOPIC, b"v"))).offset == 0
         (error,) = (await admin.users.alter_quotas({QuotaEntity("ann"): {"producer_byte_rate": 1}})).values()
     assert isinstance(error, ClusterAuthorizationFailed)
-    assert (await room.ask(FindCoordinatorRequest(key="x", key_type=1), 3)).error_code == 53
+    assert (await broker.request(FindCoordinatorRequest(key="x", key_type=1), 3)).error_code == 53
 
 
 @pytest.mark.parametrize("transactional_id", [None, "x"])
 @on_broker(AUTHORIZER)
-async def test_a_denied_produce_without_acks_closes_the_connection(room, transactional_id):
-    with_topic(room)
-    room.peer.send(produce_request({TOPIC: {0: batch(b"v")}}, acks=0, transactional_id=transactional_id), 12)
-    assert await room.peer.is_ended()
+async def test_a_denied_produce_without_acks_closes_the_connection(broker, transactional_id):
+    with_topic(broker)
+    broker.peer.send(produce_request({TOPIC: {0: batch(b"v")}}, acks=0, transactional_id=transactional_id), 12)
+    assert await broker.peer.is_ended()
 
 
 @on_broker(AUTHORIZER)
-async def test_a_fetch_session_follows_changed_permissions(room):
-    broker = with_topic(room, "READ")
+async def test_a_fetch_session_follows_changed_permissions(wire_broker):
+    broker = with_topic(wire_broker, "READ")
     request = fetch_request({TOPIC: {0: 0}})
     request.session_epoch = 0
-    request.session_id, request.topics = (await room.ask(request, 12)).session_id, []
+    request.session_id, request.topics = (await wire_broker.request(request, 12)).session_id, []
 
     async def incremental():
         request.session_epoch += 1
-        return [row.error_code for topic in (await room.ask(request, 12)).responses for row in topic.partitions]
+        return [
+            row.error_code for topic in (await wire_broker.request(request, 12)).responses for row in topic.partitions
+        ]
 
     assert await incremental() == []
     revoke(broker)
@@ -189,14 +191,14 @@ async def test_a_fetch_session_follows_changed_permissions(room):
 
 
 @on_broker(AUTHORIZER)
-async def test_a_waiting_fetch_gets_no_records_after_its_permission_is_revoked(room):
-    broker = with_topic(room, "READ", "WRITE")
-    reader = await room.connect()
-    await reader.ask(MetadataRequest(), 12)
+async def test_a_waiting_fetch_gets_no_records_after_its_permission_is_revoked(wire_broker):
+    broker = with_topic(wire_broker, "READ", "WRITE")
+    reader = await wire_broker.connect()
+    await reader.request(MetadataRequest(), 12)
     waiting = reader.send(fetch_request({TOPIC: {0: 0}}, max_wait_ms=60_000, min_bytes=1), 12)
-    await room.ask(MetadataRequest(), 12)
+    await wire_broker.request(MetadataRequest(), 12)
     revoke(broker, "READ")
-    await room.append(TOPIC, b"secret")
+    await wire_broker.append(TOPIC, b"secret")
 
-    (row,) = (await reader.receive_answer(FetchResponse, 12, waiting)).responses[0].partitions
+    (row,) = (await reader.receive_response(FetchResponse, 12, waiting)).responses[0].partitions
     assert (row.error_code, bytes(row.records)) == (DENIED, b"")

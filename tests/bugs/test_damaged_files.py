@@ -33,38 +33,38 @@ CLEAN: Final = ".kafka_cleanshutdown"
 KINDS: Final = ("index", "timeindex", "txnindex", "snapshot")
 
 
-async def fill(room: WireBroker) -> None:
+async def fill(broker: WireBroker) -> None:
     """Four segments with idempotent batches, each with a transaction that was aborted in it."""
-    await room.create("t", configs=CONFIGS)
-    log = room.running.broker.partition("t", 0)._log
+    await broker.create("t", configs=CONFIGS)
+    log = broker.running.broker.partition("t", 0)._log
     for number in range(BATCHES):
         stamp_ms = START_MS + number * 1000
-        await room.append("t", b"%d" % number, producer=(7, 0, number), timestamps=[stamp_ms])
+        await broker.append("t", b"%d" % number, producer=(7, 0, number), timestamps=[stamp_ms])
         if number % PER_SEGMENT == 2:
             sequence = number // PER_SEGMENT
             open_batch = batch(b"aborted", producer=(9, 0, sequence), is_transactional=True, timestamps=[stamp_ms])
-            room.running.broker.partition("t", 0).append(memoryview(bytearray(open_batch)), stamp_ms)
+            broker.running.broker.partition("t", 0).append(memoryview(bytearray(open_batch)), stamp_ms)
             marker = EndTransactionMarker(ControlType.ABORT, 0)
             end = end_transaction_batch(marker, producer_id=9, producer_epoch=0, timestamp_ms=stamp_ms)
             where = TopicPartition("t", 0)
             log.begin_append(where, bytearray(end), leader_epoch=0, origin=AppendOrigin.COORDINATOR)
 
 
-async def answers(room: WireBroker) -> dict[str, Any]:
+async def responses(broker: WireBroker) -> dict[str, Any]:
     """What readers are told at every offset, for every time, and what producers that come back are."""
-    start, end = await room.bounds("t")
+    start, end = await broker.bounds("t")
     told: dict[str, Any] = {"bounds": (start, end), "fetch": [], "times": []}
     for offset in range(end):
-        row = await room.fetch("t", offset, max_bytes=1, isolation_level=READ_COMMITTED)
+        row = await broker.fetch("t", offset, max_bytes=1, isolation_level=READ_COMMITTED)
         (one,) = batches_of(row)
         aborted = {(gone.producer_id, gone.first_offset) for gone in row.aborted_transactions or ()}
         told["fetch"].append((one.base_offset, {gone for gone in aborted if gone[1] <= one.last_offset}))
     for asked in (MAX_TIMESTAMP, *range(START_MS - 500, START_MS + BATCHES * 1000 + 500, 500)):
-        found = await room.list_offset("t", asked)
+        found = await broker.list_offset("t", asked)
         told["times"].append((asked, found.offset, found.timestamp))
-    again = await room.produce("t", batch(b"again", producer=(7, 0, BATCHES - 1)))
+    again = await broker.produce("t", batch(b"again", producer=(7, 0, BATCHES - 1)))
     told["again"] = (again.error_code, again.base_offset)
-    told["gap"] = (await room.produce("t", batch(b"gap", producer=(7, 0, BATCHES + 1)))).error_code
+    told["gap"] = (await broker.produce("t", batch(b"gap", producer=(7, 0, BATCHES + 1)))).error_code
     return told
 
 
@@ -74,9 +74,9 @@ def left(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, dict[str, Any]
     directory = tmp_path_factory.mktemp("left") / "data"
 
     async def scenario() -> dict[str, Any]:
-        async with open_broker({**SETTINGS, "log.dirs": str(directory)}) as room:
-            await fill(room)
-            return await answers(room)
+        async with open_broker({**SETTINGS, "log.dirs": str(directory)}) as broker:
+            await fill(broker)
+            return await responses(broker)
 
     expected = asyncio.run(scenario())
     assert len(list((directory / "t-0").glob("*.txnindex"))) == BATCHES // PER_SEGMENT
@@ -133,8 +133,8 @@ def test_indexes_and_snapshots_are_made_again(
         (data / "recovery-point-offset-checkpoint").unlink()
 
     async def scenario() -> None:
-        async with open_broker({**SETTINGS, "log.dirs": str(data)}) as room:
-            assert await answers(room) == left[1]
+        async with open_broker({**SETTINGS, "log.dirs": str(data)}) as broker:
+            assert await responses(broker) == left[1]
 
     asyncio.run(scenario())
 
@@ -176,14 +176,14 @@ def test_a_torn_end_is_cut_though_the_stop_before_was_clean(tmp_path: Path) -> N
     data = tmp_path / "data"
 
     async def write(address: str) -> None:
-        async with broker_at(address) as room:
-            await room.create("t")
-            await room.append("t", b"0", b"1")
+        async with broker_at(address) as wire_broker:
+            await wire_broker.create("t")
+            await wire_broker.append("t", b"0", b"1")
 
     async def read() -> None:
-        async with open_broker({**SETTINGS, "log.dirs": str(data)}) as room:
-            assert await room.read_all("t") == [(0, b"0"), (1, b"1")]
-            assert await room.append("t", b"2") == 2
+        async with open_broker({**SETTINGS, "log.dirs": str(data)}) as wire_broker:
+            assert await wire_broker.read_all("t") == [(0, b"0"), (1, b"1")]
+            assert await wire_broker.append("t", b"2") == 2
 
     with started(data) as broker:
         asyncio.run(write(broker.address))
@@ -225,9 +225,9 @@ def test_no_small_file_costs_a_topic_in_silence(left: tuple[Path, dict[str, Any]
             path.write_bytes(path.read_bytes()[: path.stat().st_size // 2 if damage == "half" else 0])
 
         async def scenario(data: Path) -> None:
-            async with open_broker({**SETTINGS, "log.dirs": str(data)}) as room:
-                assert await room.bounds("t") == left[1]["bounds"], data
-                assert len(await room.read_all("t")) == BATCHES + 2 * BATCHES // PER_SEGMENT
+            async with open_broker({**SETTINGS, "log.dirs": str(data)}) as broker:
+                assert await broker.bounds("t") == left[1]["bounds"], data
+                assert len(await broker.read_all("t")) == BATCHES + 2 * BATCHES // PER_SEGMENT
 
         try:
             asyncio.run(scenario(data))

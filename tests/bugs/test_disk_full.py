@@ -41,8 +41,8 @@ async def broker_on(
     server = Server(BrokerConfig.from_properties(properties), filesystem=disk)
     await server.start()
     try:
-        async with broker_at(server.address) as room:
-            yield server, room
+        async with broker_at(server.address) as broker:
+            yield server, broker
     finally:
         await server.stop()
 
@@ -56,8 +56,8 @@ def test_what_was_acknowledged_is_all_there_is(tmp_path: Path, policy: str, acks
     disk = FaultyDisk()
 
     async def scenario() -> None:
-        async with broker_on(disk, tmp_path, policy) as (_, room):
-            await room.create("t")
+        async with broker_on(disk, tmp_path, policy) as (_, broker):
+            await broker.create("t")
             told: list[tuple[int, bytes]] = []
             for number in range(60):
                 if number % 20 == 10:
@@ -65,7 +65,7 @@ def test_what_was_acknowledged_is_all_there_is(tmp_path: Path, policy: str, acks
                 elif number % 20 == 0:
                     disk.heal()
                 one = batch(b"%d" % number, os.urandom(1000), producer=(7, 0, 2 * len(told)))
-                row = await room.produce("t", one, acks=acks)
+                row = await broker.produce("t", one, acks=acks)
                 if row.error_code == 0:
                     told.append((row.base_offset, b"%d" % number))
                 else:
@@ -73,8 +73,8 @@ def test_what_was_acknowledged_is_all_there_is(tmp_path: Path, policy: str, acks
                     assert number % 20 >= 10
             disk.heal()
             assert len(told) == 30
-            end = await room.append("t", b"once this is on the disk, so is what came before")
-            assert [row for row in await room.read_all("t") if row[0] % 2 == 0 and row[0] < end] == told
+            end = await broker.append("t", b"once this is on the disk, so is what came before")
+            assert [row for row in await broker.read_all("t") if row[0] % 2 == 0 and row[0] < end] == told
 
     asyncio.run(scenario())
 
@@ -86,18 +86,18 @@ def test_a_full_disk_can_be_made_room_on(tmp_path: Path, policy: str) -> None:
     disk = FaultyDisk()
 
     async def scenario() -> None:
-        async with broker_on(disk, tmp_path, policy) as (_, room):
-            await room.create("t")
+        async with broker_on(disk, tmp_path, policy) as (_, broker):
+            await broker.create("t")
             for number in range(6):
-                await room.append("t", b"%d" % number)
+                await broker.append("t", b"%d" % number)
             disk.fill(*NEEDS_SPACE)
-            assert (await room.produce("t", batch(b"no"))).error_code == FULL
-            assert await room.delete_records("t", 4) == (0, 4)
-            assert await room.read_all("t", start=4) == [(4, b"4"), (5, b"5")]
+            assert (await broker.produce("t", batch(b"no"))).error_code == FULL
+            assert await broker.delete_records("t", 4) == (0, 4)
+            assert await broker.read_all("t", start=4) == [(4, b"4"), (5, b"5")]
             disk.heal()
-            assert await room.append("t", b"6") == 6
-        async with broker_on(disk, tmp_path, policy) as (_, room):
-            assert await room.bounds("t") == (4, 7)
+            assert await broker.append("t", b"6") == 6
+        async with broker_on(disk, tmp_path, policy) as (_, broker):
+            assert await broker.bounds("t") == (4, 7)
 
     asyncio.run(scenario())
 
@@ -107,15 +107,15 @@ def test_topics_come_and_go_again_when_there_is_room(tmp_path: Path) -> None:
     disk = FaultyDisk()
 
     async def scenario() -> None:
-        async with broker_on(disk, tmp_path, "fsync") as (server, room):
-            await room.create("t")
+        async with broker_on(disk, tmp_path, "fsync") as (server, broker):
+            await broker.create("t")
             disk.fill(*NEEDS_SPACE)
             with pytest.raises(KafkaStorageError):
                 server.broker.metadata.create_topics([TopicSpec("u", 1, 1)])
             assert server.broker.find_topic("u") is None
             disk.heal()
-            await room.create("u")
-            assert await room.append("u", b"1") == 0
+            await broker.create("u")
+            assert await broker.append("u", b"1") == 0
 
     asyncio.run(scenario())
 
@@ -127,15 +127,15 @@ def test_a_broker_on_a_full_disk_stops_in_order(tmp_path: Path, policy: str, cap
     disk = FaultyDisk()
 
     async def scenario() -> None:
-        async with broker_on(disk, tmp_path, policy) as (_, room):
-            await room.create("t")
-            await room.append("t", b"0", b"1")
+        async with broker_on(disk, tmp_path, policy) as (_, broker):
+            await broker.create("t")
+            await broker.append("t", b"0", b"1")
             disk.fill(*NEEDS_SPACE)
         assert not (tmp_path / ".kafka_cleanshutdown").exists()
         disk.heal()
-        async with broker_on(disk, tmp_path, policy) as (_, room):
-            assert await room.read_all("t") == [(0, b"0"), (1, b"1")]
-            assert await room.append("t", b"2") == 2
+        async with broker_on(disk, tmp_path, policy) as (_, broker):
+            assert await broker.read_all("t") == [(0, b"0"), (1, b"1")]
+            assert await broker.append("t", b"2") == 2
 
     asyncio.run(scenario())
     assert "the next startup recovers the logs" in caplog.text
@@ -147,38 +147,38 @@ def test_a_small_file_without_room_does_not_end_a_log(tmp_path: Path) -> None:
     disk = FaultyDisk()
 
     async def scenario() -> None:
-        async with broker_on(disk, tmp_path, "fsync") as (_, room):
-            await room.create("t")
+        async with broker_on(disk, tmp_path, "fsync") as (_, broker):
+            await broker.create("t")
             disk.fill(*NEEDS_SPACE, path="leader-epoch-checkpoint")
-            assert await room.append("t", b"0") == 0, "the first append begins an epoch"
+            assert await broker.append("t", b"0") == 0, "the first append begins an epoch"
             assert not (tmp_path / "t-0" / "leader-epoch-checkpoint").exists()
             disk.heal()
-            assert await room.append("t", b"1") == 1
+            assert await broker.append("t", b"1") == 1
             assert (tmp_path / "t-0" / "leader-epoch-checkpoint").read_text().splitlines()[1:] == ["1", "0 0"]
 
     asyncio.run(scenario())
 
 
-async def delete_topics(room: WireBroker, *names: str) -> list[int]:
+async def delete_topics(broker: WireBroker, *names: str) -> list[int]:
     """Delete topics one by one; returns the error codes."""
     codes = []
     for name in names:
-        answer = await room.ask(DeleteTopicsRequest(topics=[DeleteTopicState(name=name)], timeout_ms=1000), 6)
-        codes += [row.error_code for row in answer.responses]
+        response = await broker.request(DeleteTopicsRequest(topics=[DeleteTopicState(name=name)], timeout_ms=1000), 6)
+        codes += [row.error_code for row in response.responses]
     return codes
 
 
-async def usable_bytes(room: WireBroker) -> int:
-    answer = await room.ask(DescribeLogDirsRequest(topics=[]), 4)
-    return int(answer.results[0].usable_bytes)
+async def usable_bytes(broker: WireBroker) -> int:
+    response = await broker.request(DescribeLogDirsRequest(topics=[]), 4)
+    return int(response.results[0].usable_bytes)
 
 
-async def produce_until_full(room: WireBroker, topic: str, acks: int) -> list[tuple[int, bytes]]:
+async def produce_until_full(broker: WireBroker, topic: str, acks: int) -> list[tuple[int, bytes]]:
     """Return offsets and values of what was acknowledged."""
     told: list[tuple[int, bytes]] = []
     while True:
         value = os.urandom(20_000 + 7 * len(told))
-        row = await room.produce(topic, batch(value), acks=acks)
+        row = await broker.produce(topic, batch(value), acks=acks)
         if row.error_code:
             assert (row.error_code, row.base_offset) == (FULL, -1)
             return told
@@ -196,31 +196,31 @@ def test_a_disk_is_filled_to_the_last_block_and_freed_by_deleting_topics(
     small = [f"small-{number}" for number in range(SMALL_TOPICS)]
 
     async def scenario() -> None:
-        async with broker_on(disk, tmp_path, policy, log_segment_delete_delay_ms="0") as (_, room):
+        async with broker_on(disk, tmp_path, policy, log_segment_delete_delay_ms="0") as (_, broker):
             for name in ("kept", "large", *small):
-                await room.create(name)
-            before = await usable_bytes(room)
-            told = [await room.append("kept", b"%d" % number) for number in range(10)]
-            assert len(await produce_until_full(room, "large", acks)) > 1000
-            assert await usable_bytes(room) < before // 100, "who watches this is warned"
+                await broker.create(name)
+            before = await usable_bytes(broker)
+            told = [await broker.append("kept", b"%d" % number) for number in range(10)]
+            assert len(await produce_until_full(broker, "large", acks)) > 1000
+            assert await usable_bytes(broker) < before // 100, "who watches this is warned"
             while disk.free_blocks:  # the last block of a file has room for small records yet
                 disk.take(str(tmp_path / f"ballast-{disk.free_blocks}"), 4096)
             with pytest.raises(AssertionError, match="The disk is full"):
                 for number in range(MANY_TOPICS):
-                    await room.create(f"more-{number}")
-            assert await delete_topics(room, *small) == [0] * SMALL_TOPICS
-            assert [offset for offset, _ in await room.read_all("kept")] == told
-            assert await delete_topics(room, "large") == [0]
+                    await broker.create(f"more-{number}")
+            assert await delete_topics(broker, *small) == [0] * SMALL_TOPICS
+            assert [offset for offset, _ in await broker.read_all("kept")] == told
+            assert await delete_topics(broker, "large") == [0]
             while disk.free_blocks < DISK_BLOCKS // 2:  # a thread removes the files
                 await asyncio.sleep(0)
-            await room.create("new")
-            assert await room.append("new", b"goes on") == 0
-            assert await room.append("kept", b"goes on") == len(told)
-        async with broker_on(disk, tmp_path, policy) as (server, room):
+            await broker.create("new")
+            assert await broker.append("new", b"goes on") == 0
+            assert await broker.append("kept", b"goes on") == len(told)
+        async with broker_on(disk, tmp_path, policy) as (server, broker):
             topics = {topic.name for topic in server.broker.image.topics()}
             assert {name for name in topics if not name.startswith("more-")} == {"kept", "new"}
-            assert len(await room.read_all("kept")) == len(told) + 1
-            assert await room.append("more-0", b"its log is made when there is room") == 0
+            assert len(await broker.read_all("kept")) == len(told) + 1
+            assert await broker.append("more-0", b"its log is made when there is room") == 0
 
     asyncio.run(scenario())
 
@@ -233,7 +233,7 @@ def test_a_broker_starts_on_a_disk_without_a_free_block(tmp_path):
             await broker.create("t")
             await broker.append("t", b"0")
         (tmp_path / ".kafka_cleanshutdown").unlink()  # as after a crash, removing it frees nothing
-        disk.take(str(tmp_path / "ballast"), disk.room_for(str(tmp_path / "ballast")))
+        disk.take(str(tmp_path / "ballast"), disk.space_for(str(tmp_path / "ballast")))
         async with broker_on(disk, tmp_path, "fsync") as (_, broker):
             assert await broker.read_all("t") == [(0, b"0")]
             assert await delete_topics(broker, "t") == [0]
@@ -247,7 +247,7 @@ def test_the_first_group_on_a_full_disk_gives_only_the_cause(tmp_path, caplog):
     async def scenario():
         async with broker_on(disk, tmp_path, "fsync", offsets_topic_num_partitions="2") as (server, client):
             disk.fill(*NEEDS_SPACE, path="__consumer_offsets")
-            await client.ask(FindCoordinatorRequest(key="readers"), 3)
+            await client.request(FindCoordinatorRequest(key="readers"), 3)
             return server.readiness_problems()
 
     outages = asyncio.run(scenario())

@@ -21,7 +21,7 @@ from ottla.protocol.messages.produce import ProduceResponse
 from ottla.protocol.schema import Message
 from tests.support.batches import batch
 from tests.support.collector import without_full_collections
-from tests.support.wire import Peer, WireBroker, fetch_request, frame, on_broker, produce_request, read_answer, sized
+from tests.support.wire import Peer, WireBroker, fetch_request, frame, on_broker, produce_request, read_response, sized
 
 UNSUPPORTED_VERSION = 35
 INVALID_REQUEST = 42
@@ -39,48 +39,48 @@ def asked(key: int, version: int, body: bytes, *, is_flexible: bool = False) -> 
 
 async def is_served(peer: Peer) -> bool:
     """Whether a connection gets a right answer."""
-    answer = await peer.ask(MetadataRequest(topics=[]), 12)
-    return len(answer.brokers) == 1
+    response = await peer.request(MetadataRequest(topics=[]), 12)
+    return len(response.brokers) == 1
 
 
 @on_broker()
-async def test_a_newer_api_versions_is_answered_in_the_layout_of_version_0(room: WireBroker) -> None:
+async def test_a_newer_api_versions_is_answered_in_the_layout_of_version_0(broker: WireBroker) -> None:
     """KIP-511; redpanda "kafka: fix api_versions_response for flex versions", IBM/sarama#3337, franz-go "kfake: fix
     ApiVersions handling for unknown (high) versions": the connection was closed, or the error could not be read."""
-    room.peer.write(asked(ApiKey.API_VERSIONS, 127, b"\x05test\x021\x00", is_flexible=True))
-    answer = read_answer(await room.peer.receive(), ApiVersionsResponse, 0, 7)
+    broker.peer.write(asked(ApiKey.API_VERSIONS, 127, b"\x05test\x021\x00", is_flexible=True))
+    response = read_response(await broker.peer.receive(), ApiVersionsResponse, 0, 7)
 
-    assert answer.error_code == UNSUPPORTED_VERSION
-    ranges = {row.api_key: (row.min_version, row.max_version) for row in answer.api_keys}
+    assert response.error_code == UNSUPPORTED_VERSION
+    ranges = {row.api_key: (row.min_version, row.max_version) for row in response.api_keys}
     assert ranges[ApiKey.API_VERSIONS] == (0, API[ApiKey.API_VERSIONS].announced[1])
     good = ApiVersionsRequest(client_software_name="test", client_software_version="1")
-    assert (await room.ask(good, 3)).error_code == 0
-    assert await is_served(room.peer)
+    assert (await broker.request(good, 3)).error_code == 0
+    assert await is_served(broker.peer)
 
 
 @pytest.mark.parametrize("version", [3, 4])
 @on_broker()
-async def test_the_header_of_an_api_versions_answer_has_no_tags(room: WireBroker, version: int) -> None:
+async def test_the_header_of_an_api_versions_answer_has_no_tags(broker: WireBroker, version: int) -> None:
     """KIP-511; redpanda "kafka: fix api_versions_response for flex versions", ydb-platform/ydb#50358: one byte of tags
     after the correlation id shifts all that follows."""
-    room.peer.send(ApiVersionsRequest(client_software_name="test", client_software_version="1"), version)
-    data = await room.peer.receive()
+    broker.peer.send(ApiVersionsRequest(client_software_name="test", client_software_version="1"), version)
+    data = await broker.peer.receive()
 
     assert data[4:6] == b"\x00\x00"
-    assert read_answer(data, ApiVersionsResponse, version, 1).error_code == 0
+    assert read_response(data, ApiVersionsResponse, version, 1).error_code == 0
 
 
 @pytest.mark.parametrize("client_id", [None, "", "ä" * 300])
 @on_broker()
-async def test_a_client_needs_no_name(room: WireBroker, client_id: str | None) -> None:
+async def test_a_client_needs_no_name(broker: WireBroker, client_id: str | None) -> None:
     """redpanda-data/redpanda#6570 "Bugfix for flex reqs w/ no clientid failed", KAFKA-3088, KAFKA-13385: a null or
     empty client id hid the tags behind it, and the whole request was misread."""
     for version in range(14):
-        answer = await room.peer.ask(MetadataRequest(topics=[]), version, client_id=client_id)
-        assert len(answer.brokers) == 1, version
-    await room.create("t")
-    answer = await room.peer.ask(produce_request({"t": {0: batch(b"v")}}), 12, client_id=client_id)
-    assert answer.responses[0].partition_responses[0].error_code == 0
+        response = await broker.peer.request(MetadataRequest(topics=[]), version, client_id=client_id)
+        assert len(response.brokers) == 1, version
+    await broker.create("t")
+    response = await broker.peer.request(produce_request({"t": {0: batch(b"v")}}), 12, client_id=client_id)
+    assert response.responses[0].partition_responses[0].error_code == 0
 
 
 @pytest.mark.parametrize(
@@ -97,14 +97,14 @@ async def test_a_client_needs_no_name(room: WireBroker, client_id: str | None) -
     ],
 )
 @on_broker()
-async def test_names_of_client_software_are_checked(room: WireBroker, name: str, version: str, code: int) -> None:
+async def test_names_of_client_software_are_checked(broker: WireBroker, name: str, version: str, code: int) -> None:
     """franz-go "kfake: validate ApiVersions client software name and version": a broker that takes anything hides the
     bugs of clients."""
     request = ApiVersionsRequest(client_software_name=name, client_software_version=version)
-    answer = await room.ask(request, 3)
+    response = await broker.request(request, 3)
 
-    assert answer.error_code == code
-    assert await is_served(room.peer)
+    assert response.error_code == code
+    assert await is_served(broker.peer)
 
 
 LIES = {
@@ -127,14 +127,14 @@ LIES = {
 
 @pytest.mark.parametrize("lie", list(LIES))
 @on_broker()
-async def test_a_claimed_length_costs_nothing(room: WireBroker, lie: str) -> None:
+async def test_a_claimed_length_costs_nothing(broker: WireBroker, lie: str) -> None:
     """KAFKA-14063 apache/kafka#12399, KAFKA-2878, envoyproxy/envoy#45859, ydb-platform/ydb#50358: memory was allocated
     from a length that nothing stood behind."""
-    assert await is_served(room.peer)
+    assert await is_served(broker.peer)
     tracemalloc.start()
     try:
         for _ in range(50):
-            liar = await room.connect()
+            liar = await broker.connect()
             liar.write(sized(LIES[lie]))
             assert await liar.is_ended()
             await liar.close()
@@ -143,7 +143,7 @@ async def test_a_claimed_length_costs_nothing(room: WireBroker, lie: str) -> Non
         tracemalloc.stop()
 
     assert peak_bytes < 4 * MIB
-    assert await is_served(room.peer)
+    assert await is_served(broker.peer)
 
 
 CLIENT_HELLO = bytes.fromhex("16030102000100")
@@ -160,11 +160,11 @@ NOT_FRAMES = {
 
 @pytest.mark.parametrize("name", list(NOT_FRAMES))
 @on_broker()
-async def test_what_is_no_frame_ends_the_connection_at_once(room: WireBroker, name: str) -> None:
+async def test_what_is_no_frame_ends_the_connection_at_once(broker: WireBroker, name: str) -> None:
     """KAFKA-5062 apache/kafka#3359 "Kafka brokers can accept malformed requests which allocate gigabytes of memory"."""
     tracemalloc.start()
     try:
-        stranger = await room.connect()
+        stranger = await broker.connect()
         stranger.write(NOT_FRAMES[name])
         assert await stranger.is_ended()
         _, peak_bytes = tracemalloc.get_traced_memory()
@@ -172,20 +172,20 @@ async def test_what_is_no_frame_ends_the_connection_at_once(room: WireBroker, na
         tracemalloc.stop()
 
     assert peak_bytes < 2 * MIB
-    assert await is_served(room.peer)
+    assert await is_served(broker.peer)
 
 
 @on_broker()
-async def test_an_announced_frame_takes_memory_as_it_comes(room: WireBroker) -> None:
+async def test_an_announced_frame_takes_memory_as_it_comes(broker: WireBroker) -> None:
     """apache/kafka#3558, CVE-2022-34917: forty frames of 90 MiB that drip in took the memory of whole ones."""
-    assert await is_served(room.peer)
+    assert await is_served(broker.peer)
     tracemalloc.start()
     try:
         for _ in range(40):
-            dripping = await room.connect()
+            dripping = await broker.connect()
             dripping.write((90 * MIB).to_bytes(4, "big") + bytes(5000))
         for _ in range(40):
-            assert await is_served(room.peer)
+            assert await is_served(broker.peer)
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -204,48 +204,48 @@ UNKNOWN = {
 
 @pytest.mark.parametrize("name", list(UNKNOWN))
 @on_broker()
-async def test_what_is_not_served_ends_that_connection_only(room: WireBroker, name: str) -> None:
+async def test_what_is_not_served_ends_that_connection_only(broker: WireBroker, name: str) -> None:
     """KAFKA-3088, redpanda "Introduce malformed_header_exception": a worker died, or an answer was made up."""
-    await room.create("t")
-    stranger = await room.connect()
+    await broker.create("t")
+    stranger = await broker.connect()
     stranger.write(UNKNOWN[name])
 
     assert await stranger.is_ended()
-    await room.append("t", b"v")
-    assert await room.read_all("t") == [(0, b"v")]
+    await broker.append("t", b"v")
+    assert await broker.read_all("t") == [(0, b"v")]
 
 
 @on_broker()
-async def test_old_versions_that_clients_open_with_are_served(room: WireBroker) -> None:
+async def test_old_versions_that_clients_open_with_are_served(broker: WireBroker) -> None:
     """aio-libs/aiokafka#1085, kafka-python-ng#208, ydb-platform/ydb#50358: Metadata 0 and 1 were refused, and clients
     reported that there are no brokers; librdkafka derives codecs from the versions of Produce."""
     for version in (0, 1):
-        answer = await room.ask(MetadataRequest(topics=[]), version)
-        assert len(answer.brokers) == 1
+        response = await broker.request(MetadataRequest(topics=[]), version)
+        assert len(response.brokers) == 1
     for version in (0, 1, 2):
-        answer = await room.ask(ApiVersionsRequest(), version)
-        ranges = {row.api_key: row.min_version for row in answer.api_keys}
+        response = await broker.request(ApiVersionsRequest(), version)
+        ranges = {row.api_key: row.min_version for row in response.api_keys}
         assert ranges[ApiKey.PRODUCE] == 0
 
 
 @on_broker()
-async def test_every_announced_version_is_served(room: WireBroker) -> None:
+async def test_every_announced_version_is_served(broker: WireBroker) -> None:
     """redpanda-data/redpanda#4473, twmb/franz-go#1312, streamnative/kop#180: an announced version was answered in the
     layout of another. Produce below 3 is announced for librdkafka's sake and, as in Kafka, not served."""
-    answer = await room.ask(ApiVersionsRequest(), 0)
-    ranges = {row.api_key: (row.min_version, row.max_version) for row in answer.api_keys}
+    response = await broker.request(ApiVersionsRequest(), 0)
+    ranges = {row.api_key: (row.min_version, row.max_version) for row in response.api_keys}
     assert ranges[ApiKey.METADATA][1] >= 10, "topic ids need Metadata 10"
     for key, (least, most) in ranges.items():
         api = API[key]
         for version in range(max(least, api.min_version), most + 1):
-            peer = await room.connect()
+            peer = await broker.connect()
             header = encode_request_header(RequestHeader(key, version, 7, "test"))
             minimal = minimal_request(api.request)
             peer.write(sized(header + encode(minimal, version)))
             if key == ApiKey.PRODUCE:
                 continue  # acks=0: silence
             try:
-                read_answer(await peer.receive(), api.response, version, 7)
+                read_response(await peer.receive(), api.response, version, 7)
             except asyncio.IncompleteReadError as error:
                 raise AssertionError(f"{api.name} {version} was not answered") from error
             await peer.close()
@@ -262,12 +262,12 @@ def minimal_request(request: type[Message]) -> Message:
 
 
 @on_broker()
-async def test_every_partition_is_answered_once_and_in_order(room: WireBroker) -> None:
+async def test_every_partition_is_answered_once_and_in_order(broker: WireBroker) -> None:
     """redpanda "kafka/s: Remove duplicate responses - offset_fetch": six entries for three partitions."""
-    await room.create("t", partitions=3)
+    await broker.create("t", partitions=3)
     order = [2, 0, 1]
-    produced = await room.ask(produce_request({"t": {p: batch(b"v") for p in order}}), 12)
-    listed = await room.ask(
+    produced = await broker.request(produce_request({"t": {p: batch(b"v") for p in order}}), 12)
+    listed = await broker.request(
         ListOffsetsRequest(
             replica_id=-1,
             topics=[
@@ -278,8 +278,8 @@ async def test_every_partition_is_answered_once_and_in_order(room: WireBroker) -
         ),
         10,
     )
-    fetched = await room.ask(fetch_request({"t": dict.fromkeys(order, 0)}), 12)
-    deleted = await room.ask(
+    fetched = await broker.request(fetch_request({"t": dict.fromkeys(order, 0)}), 12)
+    deleted = await broker.request(
         DeleteRecordsRequest(
             topics=[
                 DeleteRecordsTopic(
@@ -299,66 +299,66 @@ async def test_every_partition_is_answered_once_and_in_order(room: WireBroker) -
 
 @pytest.mark.parametrize("partition", [-1, -2, -(2**31), 1, 2**31 - 1])
 @on_broker()
-async def test_partitions_that_do_not_exist_are_unknown(room: WireBroker, partition: int) -> None:
+async def test_partitions_that_do_not_exist_are_unknown(broker: WireBroker, partition: int) -> None:
     """redpanda "kafka/test: add test for fetching from negative partition_ids", KAFKA-7572: a crash; in Python the last
     partition would answer to -1."""
-    await room.create("t")
-    fetched = await room.fetch("t", 0, partition=partition)
-    produced = await room.produce("t", batch(b"v"), partition=partition)
-    listed = await room.list_offset("t", -1, partition=partition)
-    deleted, _ = await room.delete_records("t", -1, partition)
+    await broker.create("t")
+    fetched = await broker.fetch("t", 0, partition=partition)
+    produced = await broker.produce("t", batch(b"v"), partition=partition)
+    listed = await broker.list_offset("t", -1, partition=partition)
+    deleted, _ = await broker.delete_records("t", -1, partition)
 
     codes = {fetched.error_code, produced.error_code, listed.error_code, deleted}
     assert codes == {UNKNOWN_TOPIC_OR_PARTITION}
-    assert await room.bounds("t") == (0, 0)
+    assert await broker.bounds("t") == (0, 0)
 
 
 @on_broker()
-async def test_produce_without_acks_is_silent_and_holds_nothing_up(room: WireBroker) -> None:
+async def test_produce_without_acks_is_silent_and_holds_nothing_up(broker: WireBroker) -> None:
     """franz-go "kfake: do not wedge a connection's later responses after an acks=0 produce", KAFKA-6261."""
-    await room.create("t")
-    await room.append("t", b"first")
-    peer = room.peer
+    await broker.create("t")
+    await broker.append("t", b"first")
+    peer = broker.peer
     slow = peer.send(fetch_request({"t": {0: 1}}, max_wait_ms=5000), 12)
     peer.send(produce_request({"t": {0: batch(b"silent")}}, acks=0), 12)
     after = peer.send(MetadataRequest(topics=[]), 12)
-    await (await room.connect()).ask(produce_request({"t": {0: batch(b"wakes the fetch")}}), 12)
+    await (await broker.connect()).request(produce_request({"t": {0: batch(b"wakes the fetch")}}), 12)
 
-    await peer.receive_answer(FetchResponse, 12, slow)
-    await peer.receive_answer(MetadataResponse, 12, after)
-    assert [value for _, value in await room.read_all("t")] == [b"first", b"wakes the fetch", b"silent"]
+    await peer.receive_response(FetchResponse, 12, slow)
+    await peer.receive_response(MetadataResponse, 12, after)
+    assert [value for _, value in await broker.read_all("t")] == [b"first", b"wakes the fetch", b"silent"]
 
 
 @on_broker({"auto.create.topics.enable": "false"})
-async def test_an_error_without_acks_is_told_by_hanging_up(room: WireBroker) -> None:
+async def test_an_error_without_acks_is_told_by_hanging_up(broker: WireBroker) -> None:
     """KAFKA-6261 and its kind: a producer with acks=0 would never learn that its topic is gone."""
-    peer = await room.connect()
+    peer = await broker.connect()
     peer.send(produce_request({"missing": {0: batch(b"v")}}, acks=0), 12)
 
     assert await peer.is_ended()
-    assert await is_served(room.peer)
+    assert await is_served(broker.peer)
 
 
 @without_full_collections()
 @on_broker()
-async def test_answers_to_many_produces_at_once_come_in_order(room: WireBroker) -> None:
+async def test_answers_to_many_produces_at_once_come_in_order(broker: WireBroker) -> None:
     """KAFKA-7639 apache/kafka#5920 "Read one request at a time from socket to avoid OOM": five hundred requests of 1 MB
     were buffered. They are taken one after another, and memory stays within a few of them."""
-    await room.create("t", configs={"max.message.bytes": str(2 * MIB), "retention.bytes": str(64 * MIB)})
+    await broker.create("t", configs={"max.message.bytes": str(2 * MIB), "retention.bytes": str(64 * MIB)})
     request = produce_request({"t": {0: batch(bytes(MIB))}})
     tracemalloc.start()
     try:
 
         async def write() -> None:
             for number in range(200):
-                room.peer.write(frame(request, 12, number))
-                await room.peer.writer.drain()
+                broker.peer.write(frame(request, 12, number))
+                await broker.peer.writer.drain()
 
         writing = asyncio.ensure_future(write())
-        other = await room.connect()
+        other = await broker.connect()
         for number in range(200):
-            answer = await room.peer.receive_answer(ProduceResponse, 12, number)
-            assert answer.responses[0].partition_responses[0].base_offset == number
+            response = await broker.peer.receive_response(ProduceResponse, 12, number)
+            assert response.responses[0].partition_responses[0].base_offset == number
             if number % 20 == 0:
                 begin = time.thread_time()  # the broker's own work, whatever else this machine does
                 assert await is_served(other)
@@ -372,12 +372,12 @@ async def test_answers_to_many_produces_at_once_come_in_order(room: WireBroker) 
 
 
 @on_broker()
-async def test_a_topic_named_by_id_alone_is_found(room: WireBroker) -> None:
+async def test_a_topic_named_by_id_alone_is_found(broker: WireBroker) -> None:
     """twmb/franz-go#1312 and its kind: an API by topic id is of no use where Metadata cannot tell ids."""
-    topic_id = await room.create("t")
-    answer = await room.ask(MetadataRequest(topics=[MetadataRequestTopic(name=None, topic_id=topic_id)]), 12)
+    topic_id = await broker.create("t")
+    response = await broker.request(MetadataRequest(topics=[MetadataRequestTopic(name=None, topic_id=topic_id)]), 12)
 
-    (row,) = answer.topics
+    (row,) = response.topics
     assert (row.error_code, row.name, row.topic_id) == (0, "t", topic_id)
 
 

@@ -58,24 +58,24 @@ def test_readers_get_past_holes(tmp_path: Path, kept: set[int], emptied: int | N
     settings = {"log.dirs": str(tmp_path)}
 
     async def write() -> None:
-        async with open_broker(settings) as room:
-            await room.create("t", configs={"cleanup.policy": "compact"})
+        async with open_broker(settings) as broker:
+            await broker.create("t", configs={"cleanup.policy": "compact"})
             for number in range(COUNT):
                 values = [b"%d" % (number * PER_BATCH + place) for place in range(PER_BATCH)]
-                await room.append("t", *values, keys=[b"k"] * PER_BATCH, codec=codec)
+                await broker.append("t", *values, keys=[b"k"] * PER_BATCH, codec=codec)
 
     async def read() -> None:
         there = sorted(kept | ({emptied} if emptied is not None else set()))
-        async with open_broker(settings) as room:
-            _, end = await room.bounds("t")
+        async with open_broker(settings) as broker:
+            _, end = await broker.bounds("t")
             assert end == (there[-1] + 1) * PER_BATCH
             for offset in range(end):
                 expected = next(number for number in there if (number + 1) * PER_BATCH > offset)
-                first = batches_of(await room.fetch("t", offset, max_bytes=1))[0]
+                first = batches_of(await broker.fetch("t", offset, max_bytes=1))[0]
                 assert (first.base_offset, first.next_offset) == (expected * PER_BATCH, (expected + 1) * PER_BATCH)
-            offsets = [offset for offset, _ in await room.read_all("t")]
+            offsets = [offset for offset, _ in await broker.read_all("t")]
             assert offsets == [number * PER_BATCH + place for number in sorted(kept) for place in range(PER_BATCH)]
-            assert await room.append("t", b"more", keys=[b"k"]) == end
+            assert await broker.append("t", b"more", keys=[b"k"]) == end
 
     asyncio.run(write())
     rewrite(tmp_path / "t-0", kept, emptied=emptied)

@@ -39,11 +39,11 @@ SETTINGS = {
 }
 
 
-async def pass_time(room: WireBroker, seconds: int = 5) -> None:
+async def pass_time(broker: WireBroker, seconds: int = 5) -> None:
     """Let time pass; what the broker does about it on threads is done when it answers a few times."""
-    room.running.advance(seconds)
+    broker.running.advance(seconds)
     for _ in range(3):
-        await room.bounds("stays")
+        await broker.bounds("stays")
 
 
 def count_objects() -> Counter[str]:
@@ -62,55 +62,55 @@ def open_files() -> int:
     return len(os.listdir("/proc/self/fd"))
 
 
-async def topic_comes_and_goes(room: WireBroker, number: int) -> None:
+async def topic_comes_and_goes(broker: WireBroker, number: int) -> None:
     name = f"t{number}"
-    await room.create(name, partitions=2, configs={"retention.ms": "1000000"})
-    await room.append(name, b"v", producer=(number, 0, 0), timestamps=[room.wall_ms()])
-    await room.read_all(name)
-    await room.ask(fetch_request({name: {0: 0}}, session=(0, 0)), 12)
-    await commit(room.peer, "g", name, 0, 1)
-    answer = await room.ask(DeleteTopicsRequest(topics=[DeleteTopicState(name=name)], timeout_ms=1000), 6)
-    assert answer.responses[0].error_code == 0
-    await pass_time(room)
+    await broker.create(name, partitions=2, configs={"retention.ms": "1000000"})
+    await broker.append(name, b"v", producer=(number, 0, 0), timestamps=[broker.wall_ms()])
+    await broker.read_all(name)
+    await broker.request(fetch_request({name: {0: 0}}, session=(0, 0)), 12)
+    await commit(broker.peer, "g", name, 0, 1)
+    response = await broker.request(DeleteTopicsRequest(topics=[DeleteTopicState(name=name)], timeout_ms=1000), 6)
+    assert response.responses[0].error_code == 0
+    await pass_time(broker)
 
 
-async def topics_come_and_go_at_once(room: WireBroker, number: int) -> None:
+async def topics_come_and_go_at_once(broker: WireBroker, number: int) -> None:
     names = [f"t{number}-{one}" for one in range(AT_ONCE)]
     wanted = [CreatableTopic(name=name, num_partitions=1, replication_factor=1) for name in names]
-    created = await room.ask(CreateTopicsRequest(topics=wanted, timeout_ms=1000), 7)
+    created = await broker.request(CreateTopicsRequest(topics=wanted, timeout_ms=1000), 7)
     assert {row.error_code for row in created.topics} == {0}
     gone = [DeleteTopicState(name=name) for name in names]
-    deleted = await room.ask(DeleteTopicsRequest(topics=gone, timeout_ms=1000), 6)
+    deleted = await broker.request(DeleteTopicsRequest(topics=gone, timeout_ms=1000), 6)
     assert {row.error_code for row in deleted.responses} == {0}
-    await pass_time(room)
+    await pass_time(broker)
 
 
-async def group_comes_and_goes(room: WireBroker, number: int) -> None:
-    member = await Member.connect(room, group_id=f"g{number}")
-    await form_group(room, member)
+async def group_comes_and_goes(broker: WireBroker, number: int) -> None:
+    member = await Member.connect(broker, group_id=f"g{number}")
+    await form_group(broker, member)
     assert await member.leave() == 0
-    answer = await room.ask(DeleteGroupsRequest(groups_names=[f"g{number}"]), 2)
-    assert [row.error_code for row in answer.results] == [0]
+    response = await broker.request(DeleteGroupsRequest(groups_names=[f"g{number}"]), 2)
+    assert [row.error_code for row in response.results] == [0]
     await member.peer.close()
-    await pass_time(room)
+    await pass_time(broker)
 
 
-async def client_comes_and_goes(room: WireBroker, number: int) -> None:
-    peer = await Peer.connect(room.address)
-    await peer.ask(MetadataRequest(topics=[]), 12, client_id=f"client-{number}")
-    await peer.ask(GetTelemetrySubscriptionsRequest(client_instance_id=number.to_bytes(16, "big")), 0)
-    session = await peer.ask(fetch_request({"stays": {0: 0}}, session=(0, 0)), 12, client_id=f"client-{number}")
+async def client_comes_and_goes(broker: WireBroker, number: int) -> None:
+    peer = await Peer.connect(broker.address)
+    await peer.request(MetadataRequest(topics=[]), 12, client_id=f"client-{number}")
+    await peer.request(GetTelemetrySubscriptionsRequest(client_instance_id=number.to_bytes(16, "big")), 0)
+    session = await peer.request(fetch_request({"stays": {0: 0}}, session=(0, 0)), 12, client_id=f"client-{number}")
     forgotten = fetch_request({}, session=(session.session_id, 1))
     forgotten.forgotten_topics_data = [ForgottenTopic(topic="stays", partitions=[0])]
-    await peer.ask(forgotten, 12, client_id=f"client-{number}")
+    await peer.request(forgotten, 12, client_id=f"client-{number}")
     await peer.close()
 
 
-async def producer_comes_and_goes(room: WireBroker, number: int) -> None:
+async def producer_comes_and_goes(broker: WireBroker, number: int) -> None:
     """It writes once and is never seen again; a day later nobody remembers it."""
-    row = await room.produce("stays", batch(b"v", producer=(number, 0, 0), timestamps=[room.wall_ms()]))
+    row = await broker.produce("stays", batch(b"v", producer=(number, 0, 0), timestamps=[broker.wall_ms()]))
     assert row.error_code == 0
-    await pass_time(room, 100)
+    await pass_time(broker, 100)
 
 
 COMINGS_AND_GOINGS: dict[str, Callable[[WireBroker, int], Awaitable[None]]] = {
@@ -132,20 +132,20 @@ def test_what_is_gone_leaves_nothing_in_memory(tmp_path: Path, monkeypatch: pyte
     settings = {**SETTINGS, "log.dirs": str(tmp_path), "producer.id.expiration.ms": "3000"}
 
     async def scenario() -> None:
-        async with open_broker(settings, clock=ManualClock(START_WALL_MS)) as room:
-            await room.create("stays")
-            await find_coordinator(room)
+        async with open_broker(settings, clock=ManualClock(START_WALL_MS)) as broker:
+            await broker.create("stays")
+            await find_coordinator(broker)
             for number in range(20):
-                await come_and_go(room, number)
+                await come_and_go(broker, number)
             before, files = count_objects(), open_files()
             for number in range(ROUNDS[what]):
-                await come_and_go(room, 1_000 + number)
+                await come_and_go(broker, 1_000 + number)
             grown = {kind: more for kind, more in (count_objects() - before).items() if more > FEW}
             assert grown == {}
             assert open_files() <= files + FEW
 
             async def are_removed() -> bool:  # by a thread
-                await pass_time(room)
+                await pass_time(broker)
                 return directories(tmp_path) == STAYS
 
             await until(are_removed, lambda: f"the removal of {directories(tmp_path) - STAYS}")

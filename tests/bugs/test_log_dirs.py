@@ -24,18 +24,18 @@ def bytes_of(directory: Path) -> int:
 
 @pytest.mark.parametrize("version", range(1, 6))
 @on_broker({"log.segment.bytes": str(MIB)})
-async def test_sizes_are_those_of_the_files(room: WireBroker, version: int) -> None:
+async def test_sizes_are_those_of_the_files(broker: WireBroker, version: int) -> None:
     """dpkp/kafka-python#2881 "Fix describe_log_dirs", KAFKA-5584 "Fix integer overflow in Log.size"."""
-    await room.create("t", partitions=2)
+    await broker.create("t", partitions=2)
     for _ in range(3):
-        await room.append("t", bytes(600_000))
+        await broker.append("t", bytes(600_000))
     wanted = [
         DescribableLogDirTopic(topic="t", partitions=[0, 1, 7]),
         DescribableLogDirTopic(topic="no", partitions=[0]),
     ]
-    (result,) = (await room.ask(DescribeLogDirsRequest(topics=wanted), version)).results
+    (result,) = (await broker.request(DescribeLogDirsRequest(topics=wanted), version)).results
     (topic,) = result.topics
-    directory = Path(room.running.directory)
+    directory = Path(broker.running.directory)
 
     assert result.log_dir == str(directory)
     sizes = {row.partition_index: row.partition_size for row in topic.partitions}
@@ -47,13 +47,13 @@ async def test_sizes_are_those_of_the_files(room: WireBroker, version: int) -> N
 
 
 @on_broker()
-async def test_all_of_many_partitions_are_described_at_little_cost(room: WireBroker) -> None:
+async def test_all_of_many_partitions_are_described_at_little_cost(broker: WireBroker) -> None:
     """redpanda-data/redpanda#23292 "Fixed oversized alloc in describe_log_dirs"; null topics mean all of them."""
-    await room.create("many", partitions=MANY)
+    await broker.create("many", partitions=MANY)
     begin = time.thread_time()
     tracemalloc.start()
     try:
-        (result,) = (await room.ask(DescribeLogDirsRequest(topics=None), 4)).results
+        (result,) = (await broker.request(DescribeLogDirsRequest(topics=None), 4)).results
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()

@@ -31,23 +31,23 @@ def test_a_retry_after_a_restart_is_known(tmp_path: Path, ends: str, settings: M
     value = bytes(100_000) if settings else b"v"
 
     async def before(count: int) -> None:
-        async with open_broker({"log.dirs": str(live), **settings}) as room:
-            await room.create("t")
+        async with open_broker({"log.dirs": str(live), **settings}) as broker:
+            await broker.create("t")
             for sequence in range(count):
-                await room.append("t", value, producer=(7, 0, sequence))
+                await broker.append("t", value, producer=(7, 0, sequence))
             if ends == "at once":
                 shutil.copytree(live, left)
         if ends == "in order":
             shutil.copytree(live, left)
 
     async def after(count: int) -> None:
-        async with open_broker({"log.dirs": str(left), **settings}) as room:
-            again = await room.produce("t", batch(value, producer=(7, 0, count - 1)))
+        async with open_broker({"log.dirs": str(left), **settings}) as broker:
+            again = await broker.produce("t", batch(value, producer=(7, 0, count - 1)))
             assert (again.error_code, again.base_offset) == (0, count - 1)
-            gap = await room.produce("t", batch(value, producer=(7, 0, count + 1)))
+            gap = await broker.produce("t", batch(value, producer=(7, 0, count + 1)))
             assert gap.error_code == OUT_OF_ORDER_SEQUENCE
-            assert await room.append("t", value, producer=(7, 0, count)) == count
-            assert await room.bounds("t") == (0, count + 1)
+            assert await broker.append("t", value, producer=(7, 0, count)) == count
+            assert await broker.bounds("t") == (0, count + 1)
 
     for count in (1, 3, 7, 25):
         asyncio.run(before(count))
@@ -59,25 +59,25 @@ def test_a_retry_after_a_restart_is_known(tmp_path: Path, ends: str, settings: M
 def test_whenever_it_is_killed_what_was_acknowledged_is_there_once(tmp_path: Path) -> None:
     """AutoMQ/automq#369, KAFKA-9892: fifty moments of one run, each taken over by a new broker."""
     live = tmp_path / "live"
-    dice = random.Random(4)
-    moments = sorted(dice.sample(range(1, 200), 50))
+    rng = random.Random(4)
+    moments = sorted(rng.sample(range(1, 200), 50))
     settings = {"log.dirs": str(live), "ottla.flush.policy": "fsync", **SMALL_SEGMENTS}
 
     async def run() -> None:
-        async with open_broker(settings) as room:
-            await room.create("t")
+        async with open_broker(settings) as broker:
+            await broker.create("t")
             for sequence in range(200):
-                size = dice.choice([10, 1000, 60_000])
-                await room.append("t", b"%d %s" % (sequence, bytes(size)), producer=(7, 0, sequence))
+                size = rng.choice([10, 1000, 60_000])
+                await broker.append("t", b"%d %s" % (sequence, bytes(size)), producer=(7, 0, sequence))
                 if sequence + 1 in moments:
                     shutil.copytree(live, tmp_path / str(sequence + 1))
 
     async def check(count: int) -> None:
-        async with open_broker({"log.dirs": str(tmp_path / str(count)), **SMALL_SEGMENTS}) as room:
-            again = await room.produce("t", batch(b"again", producer=(7, 0, count - 1)))
+        async with open_broker({"log.dirs": str(tmp_path / str(count)), **SMALL_SEGMENTS}) as broker:
+            again = await broker.produce("t", batch(b"again", producer=(7, 0, count - 1)))
             assert (again.error_code, again.base_offset) == (0, count - 1)
-            await room.append("t", b"%d " % count, producer=(7, 0, count))
-            values = [value for _, value in await room.read_all("t")]
+            await broker.append("t", b"%d " % count, producer=(7, 0, count))
+            values = [value for _, value in await broker.read_all("t")]
             assert [int(value.split()[0]) for value in values if value] == list(range(count + 1))
 
     asyncio.run(run())
@@ -94,13 +94,15 @@ def test_a_process_that_ends_within_requests_loses_and_doubles_nothing(tmp_path:
     async def produce(address: str, end: Callable[[int], None]) -> int:
         """Send twenty requests, end the broker after a few answers; returns the count of answers."""
         answered = 0
-        async with broker_at(address) as room:
+        async with broker_at(address) as wire_broker:
             for sequence in range(first_unknown, first_unknown + 20):
-                room.peer.send(produce_request({"t": {0: batch(b"%d" % sequence, producer=(7, 0, sequence))}}), 12)
+                wire_broker.peer.send(
+                    produce_request({"t": {0: batch(b"%d" % sequence, producer=(7, 0, sequence))}}), 12
+                )
             try:
                 for correlation_id in range(1, 21):
-                    answer = await room.peer.receive_answer(ProduceResponse, 12, correlation_id)
-                    (row,) = answer.responses[0].partition_responses
+                    response = await wire_broker.peer.receive_response(ProduceResponse, 12, correlation_id)
+                    (row,) = response.responses[0].partition_responses
                     assert (row.error_code, row.base_offset) == (0, first_unknown + answered)
                     answered += 1
                     if answered == 5:
@@ -110,15 +112,15 @@ def test_a_process_that_ends_within_requests_loses_and_doubles_nothing(tmp_path:
         return answered
 
     async def create(address: str) -> None:
-        async with broker_at(address) as room:
-            await room.create("t")
+        async with broker_at(address) as wire_broker:
+            await wire_broker.create("t")
 
     async def read_and_go_on(address: str) -> int:
-        async with broker_at(address) as room:
-            values = [int(value or b"") for _, value in await room.read_all("t")]
+        async with broker_at(address) as wire_broker:
+            values = [int(value or b"") for _, value in await wire_broker.read_all("t")]
             assert values == list(range(len(values))), "nothing twice, nothing missing"
             if values:
-                again = await room.produce("t", batch(b"%d" % values[-1], producer=(7, 0, values[-1])))
+                again = await wire_broker.produce("t", batch(b"%d" % values[-1], producer=(7, 0, values[-1])))
                 assert (again.error_code, again.base_offset) == (0, values[-1])
             return len(values)
 
@@ -136,10 +138,10 @@ def test_a_process_that_ends_within_requests_loses_and_doubles_nothing(tmp_path:
 
 
 @on_broker()
-async def test_a_producer_id_is_never_given_again(room: WireBroker) -> None:
+async def test_a_producer_id_is_never_given_again(broker: WireBroker) -> None:
     """KAFKA-9892 and its kind: ids of before a crash belong to producers that are still there."""
-    directory = Path(room.running.directory)
-    given = [await producer_id(room) for _ in range(3)]
+    directory = Path(broker.running.directory)
+    given = [await producer_id(broker) for _ in range(3)]
     copy = directory.with_name(directory.name + "-copy")
     shutil.copytree(directory, copy)
     try:
@@ -149,8 +151,8 @@ async def test_a_producer_id_is_never_given_again(room: WireBroker) -> None:
         shutil.rmtree(copy)
 
 
-async def producer_id(room: WireBroker) -> int:
-    answer = await room.ask(InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=1000), 4)
-    assert answer.error_code == 0
-    number: int = answer.producer_id
+async def producer_id(broker: WireBroker) -> int:
+    response = await broker.request(InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=1000), 4)
+    assert response.error_code == 0
+    number: int = response.producer_id
     return number

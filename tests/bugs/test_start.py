@@ -19,12 +19,14 @@ def test_the_first_request_after_the_ready_line_is_served(tmp_path: Path) -> Non
     seconds."""
 
     async def use(address: str, name: str) -> None:
-        async with broker_at(address) as room:
-            await room.create(name)
-            assert await room.append(name, b"v") == 0
-            assert await room.read_all(name) == [(0, b"v")]
-            answer = await room.ask(InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=1000), 4)
-            assert answer.error_code == 0
+        async with broker_at(address) as wire_broker:
+            await wire_broker.create(name)
+            assert await wire_broker.append(name, b"v") == 0
+            assert await wire_broker.read_all(name) == [(0, b"v")]
+            response = await wire_broker.request(
+                InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=1000), 4
+            )
+            assert response.error_code == 0
 
     for number in range(3):
         with started(tmp_path) as broker:
@@ -40,9 +42,9 @@ def test_a_port_that_answers_serves(tmp_path: Path) -> None:
         async def use_first_connection() -> None:
             while True:
                 try:
-                    async with broker_at(address) as room:
-                        await room.create("first")
-                        assert await room.append("first", b"v") == 0
+                    async with broker_at(address) as broker:
+                        await broker.create("first")
+                        assert await broker.append("first", b"v") == 0
                     return
                 except ConnectionRefusedError:
                     await asyncio.sleep(0)

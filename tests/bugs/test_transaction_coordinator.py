@@ -10,7 +10,7 @@ from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
 from ottla.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
 from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
 from ottla.protocol.messages.list_transactions import ListTransactionsRequest
-from tests.broker.transactions.harness import PARTITIONS, deliver, simulated
+from tests.broker.transactions.harness import PARTITIONS, deliver, on_simulated_broker
 from tests.support.transactions import KIP_98, KIP_890, PROTOCOLS, WireProducer, committed, find_coordinators
 from tests.support.wire import batches_of, on_broker
 
@@ -18,7 +18,7 @@ both_protocols = pytest.mark.parametrize("protocol", PROTOCOLS)
 
 
 @both_protocols
-@simulated()
+@on_simulated_broker()
 async def test_a_restart_inside_a_transaction_keeps_it_whole(broker, protocol):
     """redpanda "tx coordinator: fix transaction atomicity issue"."""
     producer = await broker.producer(protocol)
@@ -27,13 +27,13 @@ async def test_a_restart_inside_a_transaction_keeps_it_whole(broker, protocol):
     await broker.fail()
     await producer.write(b"after", 1)
     await producer.end(True)
-    assert [await committed(broker.room, partition) for partition in (0, 1)] == [[b"before"], [b"after"]]
+    assert [await committed(broker.wire, partition) for partition in (0, 1)] == [[b"before"], [b"after"]]
     assert await producer.stable_offset() == 7
 
 
 @pytest.mark.parametrize("has_markers", [False, True])
 @both_protocols
-@simulated()
+@on_simulated_broker()
 async def test_a_prepared_transaction_completes_after_a_crash(broker, protocol, has_markers):
     """KAFKA-19999: writing a marker again failed forever."""
     producer = await broker.producer(protocol)
@@ -43,12 +43,12 @@ async def test_a_prepared_transaction_completes_after_a_crash(broker, protocol, 
     assert (await producer.describe()).transaction_state == "PrepareCommit"
     broker.on_markers = deliver
     await broker.fail()
-    await WireProducer(broker.room, protocol).init()
-    assert await committed(broker.room) == [b"value"]
+    await WireProducer(broker.wire, protocol).init()
+    assert await committed(broker.wire) == [b"value"]
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-@simulated({"transaction.abort.timed.out.transaction.cleanup.interval.ms": "500"})
+@on_simulated_broker({"transaction.abort.timed.out.transaction.cleanup.interval.ms": "500"})
 async def test_an_abandoned_transaction_is_aborted_on_time(broker, restarts):
     """redpanda "transactional_id_expiration / abort_interval_ms misuse", KAFKA-9144."""
     producer = await broker.producer(KIP_98, timeout_ms=3000)
@@ -57,22 +57,22 @@ async def test_an_abandoned_transaction_is_aborted_on_time(broker, restarts):
     if restarts:
         await broker.fail()
     await asyncio.sleep(2.8)
-    assert (await broker.room.fetch("t", 0)).last_stable_offset == 0
+    assert (await broker.wire.fetch("t", 0)).last_stable_offset == 0
     await asyncio.sleep(0.8)
-    assert [await committed(broker.room, partition) for partition in range(PARTITIONS)] == [[]] * PARTITIONS
+    assert [await committed(broker.wire, partition) for partition in range(PARTITIONS)] == [[]] * PARTITIONS
     with pytest.raises(errors.ProducerFenced):
         await producer.end(True)
 
 
 @both_protocols
-@simulated()
+@on_simulated_broker()
 async def test_an_abort_keeps_the_producer_usable(broker, protocol):
     """redpanda "fix rm_stm::abort_tx not to invalidate pid's epoch"."""
     producer = await broker.producer(protocol)
     for number in range(100):
         await producer.write(b"%d" % number)
         await producer.end(number % 2 == 1)
-    assert await committed(broker.room) == [b"%d" % number for number in range(1, 100, 2)]
+    assert await committed(broker.wire) == [b"%d" % number for number in range(1, 100, 2)]
     assert producer.epoch == (100 if protocol == KIP_890 else 0)
 
 
@@ -82,7 +82,7 @@ def altered(producer, **fields):
     return other
 
 
-@simulated()
+@on_simulated_broker()
 async def test_init_producer_id_is_validated(broker):
     """KAFKA-5171, KAFKA-8710."""
     producer = await (await (await broker.producer(KIP_98)).init()).init()
@@ -101,7 +101,7 @@ async def test_init_producer_id_is_validated(broker):
 
 
 @both_protocols
-@simulated()
+@on_simulated_broker()
 async def test_end_txn_needs_the_exact_epoch(broker, protocol):
     """KAFKA-9600."""
     producer = await (await broker.producer(protocol)).init()
@@ -118,7 +118,7 @@ async def test_end_txn_needs_the_exact_epoch(broker, protocol):
 
 
 @both_protocols
-@simulated()
+@on_simulated_broker()
 async def test_transactional_offsets_are_fenced_by_the_group_and_stable_afterwards(broker, protocol):
     """redpanda "Validate consumer group in txn_commit_offset", redpanda-data/redpanda#5543."""
     join = JoinGroupRequest(
@@ -129,7 +129,7 @@ async def test_transactional_offsets_are_fenced_by_the_group_and_stable_afterwar
         protocol_type="test",
         protocols=[JoinGroupRequestProtocol(name="range", metadata=b"")],
     )
-    joined = await broker.room.ask(join, 5)  # without SyncGroup, the group is still rebalancing
+    joined = await broker.wire.request(join, 5)  # without SyncGroup, the group is still rebalancing
     member = {"member_id": joined.member_id, "generation_id_or_member_epoch": joined.generation_id}
     producer = await broker.producer(protocol)
     for fields, error in [
@@ -151,40 +151,42 @@ async def test_transactional_offsets_are_fenced_by_the_group_and_stable_afterwar
 
 @pytest.mark.parametrize("is_recreated", [False, True])
 @both_protocols
-@simulated()
+@on_simulated_broker()
 async def test_a_transaction_ends_after_its_topic_was_deleted(broker, protocol, is_recreated):
     """KAFKA-5202, franz-go "kfake: write transaction markers into current partition data by name"."""
     producer = await broker.producer(protocol)
     await producer.write(b"value")
     await producer.send_offset(5)
-    await broker.room.ask(DeleteTopicsRequest(topic_names=["t"], timeout_ms=1000), 5)
+    await broker.wire.request(DeleteTopicsRequest(topic_names=["t"], timeout_ms=1000), 5)
     if is_recreated:
-        await broker.room.create("t")
+        await broker.wire.create("t")
     await asyncio.sleep(1)
     await broker.fail()
     await producer.end(True)
     for _ in range(2):
         assert (await producer.describe()).transaction_state == "CompleteCommit"
         assert await producer.stable_offset() == -1
-        batches = batches_of(await broker.room.fetch("t", 0))
+        batches = batches_of(await broker.wire.fetch("t", 0))
         assert [(one.base_offset, one.is_control) for one in batches] == [(0, True)] * is_recreated
         await broker.fail()
 
 
 @on_broker()
-async def test_transactions_and_producers_are_listed_as_they_are(room):
+async def test_transactions_and_producers_are_listed_as_they_are(broker):
     """redpanda "fix list txns failure when it's used before find_coordinator" and two fixes of what is described."""
-    fresh = await room.ask(ListTransactionsRequest(), 0)
+    fresh = await broker.request(ListTransactionsRequest(), 0)
     assert (fresh.error_code, fresh.transaction_states) == (0, [])
-    await room.create("t")
-    await room.append("t", b"plain")
-    await find_coordinators(room)
-    await WireProducer(room, KIP_98, "idle").init()
-    await (await WireProducer(room, KIP_98).init()).write(b"value")
-    listed = await room.ask(ListTransactionsRequest(state_filters=["Ongoing", "Nonsense"]), 0)
+    await broker.create("t")
+    await broker.append("t", b"plain")
+    await find_coordinators(broker)
+    await WireProducer(broker, KIP_98, "idle").init()
+    await (await WireProducer(broker, KIP_98).init()).write(b"value")
+    listed = await broker.request(ListTransactionsRequest(state_filters=["Ongoing", "Nonsense"]), 0)
     assert [one.transactional_id for one in listed.transaction_states] == ["x"]
     assert listed.unknown_state_filters == ["Nonsense"]
-    described = await room.ask(DescribeProducersRequest(topics=[TopicRequest(name="t", partition_indexes=[0])]), 0)
+    described = await broker.request(
+        DescribeProducersRequest(topics=[TopicRequest(name="t", partition_indexes=[0])]), 0
+    )
     (active,) = described.topics[0].partitions[0].active_producers
-    (written,) = batches_of(await room.fetch("t", 1))
+    (written,) = batches_of(await broker.fetch("t", 1))
     assert (active.current_txn_start_offset, active.last_timestamp) == (1, written.max_timestamp)

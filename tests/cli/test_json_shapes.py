@@ -90,7 +90,7 @@ async def leave_hanging_transaction(address):
     async with broker_at(address) as broker:
         await broker.create("blocked")
         records = batch(b"orphan", producer=(777, 0, 0), is_transactional=True)
-        await broker.ask(produce_request({"blocked": {0: records}}, transactional_id="unknown"), 11)
+        await broker.request(produce_request({"blocked": {0: records}}, transactional_id="unknown"), 11)
 
 
 @pytest.fixture(scope="module")

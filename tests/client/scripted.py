@@ -93,7 +93,7 @@ class HangUp(Exception):
     """A broker that gets this as its answer closes the connection."""
 
 
-Answer = Callable[["ScriptedBroker", Any], Message]
+Responder = Callable[["ScriptedBroker", Any], Message]
 """What a broker makes of a request. It may call `usual` for the answer without a script."""
 
 
@@ -173,9 +173,9 @@ class ScriptedBroker:
         key = ApiKey(header.api_key)
         self.cluster.requests.append((self.node_id, request))
         script = self.cluster.scripts[key]
-        answer: Answer = script.popleft() if script else ScriptedBroker.usual
+        reply: Responder = script.popleft() if script else ScriptedBroker.usual
         try:
-            response = answer(self, request)
+            response = reply(self, request)
         except Silence:
             return
         except HangUp:
@@ -356,7 +356,7 @@ class ScriptedCluster:
             number: self.broker_type(self, number, f"node-{number}:9092") for number in range(1, brokers + 1)
         }
         self.logs = [ScriptedLog(leader=1 + number % brokers) for number in range(partitions)]
-        self.scripts: defaultdict[ApiKey, deque[Answer]] = defaultdict(deque)
+        self.scripts: defaultdict[ApiKey, deque[Responder]] = defaultdict(deque)
         self.requests: list[tuple[int, Message]] = []
         self.stopped: set[int] = set()
         self.entrances: dict[str, int] = {BOOTSTRAP: 1}
@@ -371,9 +371,9 @@ class ScriptedCluster:
 
     # ---- what a test says
 
-    def reply(self, key: ApiKey, *answers: Answer) -> None:
+    def reply(self, key: ApiKey, *responses: Responder) -> None:
         """Script the next answers to requests of one kind, whichever broker gets them."""
-        self.scripts[key].extend(answers)
+        self.scripts[key].extend(responses)
 
     def fill(self, partition: int, *values: bytes) -> None:
         """Write one batch to a partition."""
@@ -410,10 +410,10 @@ class ScriptedCluster:
 # ---- answers to script
 
 
-def refuse(error: type[KafkaError]) -> Answer:
+def refuse(error: type[KafkaError]) -> Responder:
     """Produce or Fetch: refuse every partition."""
 
-    def answer(broker: ScriptedBroker, request: Any) -> Message:
+    def respond(broker: ScriptedBroker, request: Any) -> Message:
         if isinstance(request, ProduceRequest):
             return produced(request, PartitionProduceResponse(error_code=error.code, base_offset=-1))
         assert isinstance(request, FetchRequest)
@@ -435,7 +435,7 @@ def refuse(error: type[KafkaError]) -> Answer:
             ]
         )
 
-    return answer
+    return respond
 
 
 def produced(request: ProduceRequest, row: PartitionProduceResponse) -> ProduceResponse:
@@ -501,11 +501,11 @@ T1: Final = TopicPartition(TOPIC, 1)
 def refuse_to_find(code: int) -> Any:
     """An answer to FindCoordinator that names none."""
 
-    def answer(broker: ScriptedBroker, request: FindCoordinatorRequest) -> Message:
+    def respond(broker: ScriptedBroker, request: FindCoordinatorRequest) -> Message:
         rows = [
             Coordinator(key=key, node_id=-1, host="", port=-1, error_code=code, error_message=None)
             for key in request.coordinator_keys
         ]
         return FindCoordinatorResponse(coordinators=rows)
 
-    return answer
+    return respond

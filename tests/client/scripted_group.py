@@ -32,7 +32,7 @@ from ottla.protocol.messages.offset_fetch import (
     OffsetFetchResponseTopics,
 )
 from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
-from tests.client.scripted import TOPIC_ID, Answer, ScriptedBroker, ScriptedCluster
+from tests.client.scripted import TOPIC_ID, Responder, ScriptedBroker, ScriptedCluster
 
 HEARTBEAT_MS = 3000
 
@@ -179,11 +179,11 @@ def _join_refused(error: type[KafkaError], member_id: str = "") -> JoinGroupResp
     return JoinGroupResponse(error_code=error.code, protocol_name=None, leader="", member_id=member_id, members=[])
 
 
-def moved_to(node_id: int) -> Answer:
+def moved_to(node_id: int) -> Responder:
     """Let another broker coordinate from now on, and answer as the old one does then."""
 
-    def answer(broker: ScriptedBroker, request: Any) -> Message:
+    def respond(broker: ScriptedBroker, request: Any) -> Message:
         broker.cluster.coordinator = node_id
         return broker.usual(request)
 
-    return answer
+    return respond

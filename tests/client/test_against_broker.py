@@ -216,9 +216,9 @@ def test_seeking_to_a_time() -> None:
             await consumer.assign([T0])
             consumer.seek_to_time(1003)
             assert await values(consumer, 2) == [b"3", b"4"]
-            answer = (await consumer.offsets_for_times({T0: 1002}))[T0]
-            assert answer is not None
-            assert answer.offset == 2
+            response = (await consumer.offsets_for_times({T0: 1002}))[T0]
+            assert response is not None
+            assert response.offset == 2
             assert await consumer.offsets_for_times({T0: 9999}) == {T0: None}
             consumer.seek_to_time(9999)
             assert await consumer.position(T0) == 5

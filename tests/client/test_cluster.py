@@ -18,7 +18,7 @@ from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse, 
 from tests.client.scripted import BOOTSTRAP, T0, TOPIC, ScriptedBroker, ScriptedCluster, hang_up, settings, silence
 
 
-async def ask_node(cluster: Cluster, node_id: int) -> ListOffsetsResponse:
+async def request_from_node(cluster: Cluster, node_id: int) -> ListOffsetsResponse:
     request = ListOffsetsRequest(replica_id=-1, topics=[])
     return await cluster.call(ApiKey.LIST_OFFSETS, request, ListOffsetsResponse, node_id)
 
@@ -159,7 +159,7 @@ def test_a_call_to_a_node_looks_for_it_anew_when_the_connection_fails() -> None:
         scripted.brokers[2].stop()
         scripted.brokers[2].address = "moved:1"
         scripted.stopped.clear()
-        await ask_node(cluster, 2)
+        await request_from_node(cluster, 2)
         assert scripted.attempts[-1] == "moved:1"
         await cluster.close()
 
@@ -175,7 +175,7 @@ def test_a_call_to_a_node_that_is_gone_for_good_ends_soon() -> None:
         scripted.brokers[2].stop()
         began = asyncio.get_running_loop().time()
         with pytest.raises(ConnectionLost, match=r"node-2:9092: connection refused"):
-            await ask_node(cluster, 2)
+            await request_from_node(cluster, 2)
         assert asyncio.get_running_loop().time() - began < 1, "not a minute of trying"
         with pytest.raises(LeaderNotAvailable):
             await cluster.connection_to(2)
@@ -191,7 +191,7 @@ def test_a_call_that_is_cut_off_is_made_again() -> None:
     async def work() -> None:
         cluster = Cluster(BOOTSTRAP, settings())
         await cluster.start()
-        await ask_node(cluster, 1)
+        await request_from_node(cluster, 1)
         await cluster.close()
 
     scripted.run(work)
@@ -219,11 +219,11 @@ def test_a_topic_is_waited_for_until_it_appears_and_not_where_that_is_in_vain() 
     scripted = ScriptedCluster()
 
     def with_code(code: int) -> Any:
-        def answer(broker: ScriptedBroker, request: MetadataRequest) -> Message:
+        def respond(broker: ScriptedBroker, request: MetadataRequest) -> Message:
             topics = [MetadataResponseTopic(error_code=code, name=TOPIC, partitions=[])]
             return MetadataResponse(brokers=scripted.broker_rows(), cluster_id="c", controller_id=1, topics=topics)
 
-        return answer
+        return respond
 
     async def work() -> None:
         cluster = Cluster(BOOTSTRAP, settings())

@@ -41,7 +41,7 @@ async def read_request(reader: asyncio.StreamReader) -> tuple[int, int, bytes]:
     return int.from_bytes(frame[:2], "big"), int.from_bytes(frame[2:4], "big"), frame[4:8]
 
 
-def answer(writer: asyncio.StreamWriter, correlation_id: bytes, body: bytes) -> None:
+def respond(writer: asyncio.StreamWriter, correlation_id: bytes, body: bytes) -> None:
     writer.write((len(body) + 4).to_bytes(4, "big") + correlation_id + body)
 
 
@@ -53,10 +53,10 @@ async def old_broker(reader: asyncio.StreamReader, writer: asyncio.StreamWriter)
     ]
     _, version, correlation_id = await read_request(reader)
     assert version == 4
-    answer(writer, correlation_id, encode(ApiVersionsResponse(error_code=35, api_keys=keys[:1]), 0))
+    respond(writer, correlation_id, encode(ApiVersionsResponse(error_code=35, api_keys=keys[:1]), 0))
     _, version, correlation_id = await read_request(reader)
     assert version == 2
-    answer(writer, correlation_id, encode(ApiVersionsResponse(api_keys=keys), 2))
+    respond(writer, correlation_id, encode(ApiVersionsResponse(api_keys=keys), 2))
     await reader.read()
     writer.close()
 

@@ -22,10 +22,10 @@ class Watch:
 
     def __call__(self, broker: ScriptedBroker, request: Any) -> Message:
         self.times.append(asyncio.get_running_loop().time())
-        answer = broker.usual(request)
+        response = broker.usual(request)
         if self._throttle_times_ms:
-            cast(ProduceResponse, answer).throttle_time_ms = self._throttle_times_ms.pop(0)
-        return answer
+            cast(ProduceResponse, response).throttle_time_ms = self._throttle_times_ms.pop(0)
+        return response
 
     @property
     def pauses(self) -> list[int]:
@@ -89,11 +89,11 @@ def test_a_broker_that_has_waited_itself_is_not_made_to_wait_twice() -> None:
     """Before 2.0 the answer came late, and told how late."""
 
     def old_versions(broker: ScriptedBroker, request: Any) -> Message:
-        answer = cast(ApiVersionsResponse, broker.usual(request))
-        for row in answer.api_keys:
+        response = cast(ApiVersionsResponse, broker.usual(request))
+        for row in response.api_keys:
             if row.api_key == ApiKey.API_VERSIONS:
                 row.max_version = 1
-        return answer
+        return response
 
     cluster, watch = ScriptedCluster(), Watch(5_000)
     cluster.reply(ApiKey.API_VERSIONS, old_versions, old_versions, old_versions)

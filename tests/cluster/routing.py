@@ -25,7 +25,7 @@ class RoutedConnection:
         self._on_lost = on_lost
         self._sockets = {}
 
-    async def ask(self, request, version):
+    async def request(self, request, version):
         async with asyncio.timeout(GIVE_UP_SECONDS):
             while True:
                 if address := await self._route(request):
@@ -44,7 +44,7 @@ class RoutedConnection:
         with suppress(OSError, EOFError):
             if address not in self._sockets:
                 self._sockets[address] = await Peer.connect(address)
-            return await self._sockets[address].ask(request, version)
+            return await self._sockets[address].request(request, version)
         if address in self._sockets:
             await self._sockets.pop(address).close()
         return None

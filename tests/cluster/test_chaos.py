@@ -58,7 +58,7 @@ class Chaos:
     def __init__(self, cleanup, folder, seaweedfs, faults, seed):
         """Without `seaweedfs` the objects are in the database."""
         self._faults = faults
-        self.dice = Random(seed)
+        self.rng = Random(seed)
         self.on_request = lambda: None
         self._enter, self._folder = cleanup.enter_context, folder
         self._primary = self._enter(Postgres())
@@ -73,7 +73,7 @@ class Chaos:
         }
         self.cluster = self._enter(Cluster(folder, self._services, *SETTINGS, settings_of=self._own_store))
         self._schedule, self.connections = [], []
-        self.room = self.connect()
+        self.broker = self.connect()
 
     def _own_store(self, node_id):
         return [f"{STORE}={self._stores[node_id - 1].route(self._services[STORE])}"] if self._stores else []
@@ -87,28 +87,28 @@ class Chaos:
         return self.cluster.addresses.split(",")
 
     async def fail(self):
-        self._schedule = self._schedule or self.dice.sample(self._faults, len(self._faults))
+        self._schedule = self._schedule or self.rng.sample(self._faults, len(self._faults))
         fault = self._schedule.pop()
         print(time.strftime("%X"), fault)
         await asyncio.to_thread(getattr(self, fault))
-        await asyncio.sleep(self.dice.uniform(0, 1))  # the next fault may hit the recovery
+        await asyncio.sleep(self.rng.uniform(0, 1))  # the next fault may hit the recovery
 
     def kill(self):
         self.cluster.kill()
         self.cluster.start()
 
     def pause(self):
-        node = self.dice.choice(self.cluster.nodes)
+        node = self.rng.choice(self.cluster.nodes)
         node.pause()
         time.sleep(LEASE_SECONDS * 1.5)
         node.resume()
 
     def terminate(self):
-        self.dice.choice(self.cluster.nodes).restart()
+        self.rng.choice(self.cluster.nodes).restart()
 
     def restart_database(self):
         self._primary.stop()
-        time.sleep(self.dice.uniform(0, LEASE_SECONDS * 1.5))
+        time.sleep(self.rng.uniform(0, LEASE_SECONDS * 1.5))
         self._primary.start()
         self._primary.require_standby()
 
@@ -146,18 +146,18 @@ class Chaos:
             host.is_down = True
         brokers = "from pg_stat_activity where application_name = 'ottla'"
         self._primary.sql(f"select pg_terminate_backend(pid) {brokers} and pid % 2 = 0")
-        time.sleep(self.dice.uniform(0, LEASE_SECONDS))
+        time.sleep(self.rng.uniform(0, LEASE_SECONDS))
         for host in self._hosts:
             host.restore()
 
     def expire_credentials(self):
-        index = self.dice.randrange(3)
+        index = self.rng.randrange(3)
         self._stores[index].cut(EXPIRED_TOKEN)
         self._wait_until_given_up(index)
         self._stores[index].restore()
 
     def break_cache(self):
-        index = self.dice.randrange(3)
+        index = self.rng.randrange(3)
         cache = self.cluster.nodes[index].data / "cache"
 
         def replace_with_file():  # repeated, because the broker may create the directory again

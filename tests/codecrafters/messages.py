@@ -74,12 +74,12 @@ def batch_of(*texts: str) -> bytes:
 # -- answers, behind their size
 
 
-def versions_in(answer: bytes, correlation_id: int = CORRELATION_ID) -> dict[int, tuple[int, int]]:
+def versions_in(response: bytes, correlation_id: int = CORRELATION_ID) -> dict[int, tuple[int, int]]:
     """Return which versions of which requests an answer to ApiVersions tells."""
-    assert answer[:6] == struct.pack(">ih", correlation_id, 0)
-    rows = [struct.unpack_from(">hhhb", answer, 7 + 7 * index) for index in range(answer[6] - 1)]
+    assert response[:6] == struct.pack(">ih", correlation_id, 0)
+    rows = [struct.unpack_from(">hhhb", response, 7 + 7 * index) for index in range(response[6] - 1)]
     assert all(tags == 0 for *_, tags in rows)
-    assert answer[7 + 7 * len(rows) :][:4] == bytes(4), "throttle time"
+    assert response[7 + 7 * len(rows) :][:4] == bytes(4), "throttle time"
     return {key: (low, high) for key, low, high, _ in rows}
 
 
@@ -101,9 +101,9 @@ def described_unknown(name: str) -> bytes:
     return _answer(bytes(4) + plain("02 0003") + compact(name) + bytes(17) + b"\x01" + OPERATIONS + plain("00 ff 00"))
 
 
-def without_session(answer: bytes) -> bytes:
+def without_session(response: bytes) -> bytes:
     """Take the session's number out of an answer to Fetch: behind correlation id, tags, throttle time and error."""
-    return answer[:11] + answer[15:]
+    return response[:11] + response[15:]
 
 
 def fetched(topic_id: bytes, records: bytes, count: int) -> bytes:

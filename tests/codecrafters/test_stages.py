@@ -59,7 +59,7 @@ def topic(name: str, partitions: int = 1) -> TopicFiles:
 def check_versions(start: Start, *expected: tuple[int, int, int]) -> None:
     """Ask for versions, and look for those of an API: the lowest, at most, and the highest, at least."""
     with start() as program:
-        served = versions_in(program.connect().ask(api_versions()))
+        served = versions_in(program.connect().request(api_versions()))
         for api_key, lowest, highest in ((18, 0, 4), *expected):
             assert served[api_key][0] <= lowest and served[api_key][1] >= highest, api_key
 
@@ -74,21 +74,21 @@ def test_vi6_a_port_is_bound(start: Start) -> None:
 
 def test_nv3_the_correlation_id_is_sent(start: Start) -> None:
     with start() as program:
-        assert program.connect().ask(api_versions(7))[:4] == plain("00000007")
+        assert program.connect().request(api_versions(7))[:4] == plain("00000007")
 
 
 def test_wa6_the_correlation_id_is_that_of_the_request(start: Start) -> None:
     with start() as program:
-        assert program.connect().ask(api_versions(2**31 - 3))[:4] == plain("7ffffffd")
+        assert program.connect().request(api_versions(2**31 - 3))[:4] == plain("7ffffffd")
 
 
 def test_nc5_a_version_that_there_is_not_is_told(start: Start) -> None:
     """Recorded with Kafka, which knew one version less of this request then. In the layout of version 0."""
     with start() as program:
-        answer = program.connect().ask(
+        response = program.connect().request(
             plain("001206a2605a05cd000c6b61666b612d746573746572000a6b61666b612d636c6904302e3100")
         )
-        assert answer == plain("605a05cd0023 00000001 001200000005")
+        assert response == plain("605a05cd0023 00000001 001200000005")
 
 
 def test_pv1_versions_are_told(start: Start) -> None:
@@ -102,8 +102,8 @@ def test_nh4_requests_are_answered_one_after_the_other(start: Start) -> None:
     """On one connection, all with the same correlation id."""
     with start() as program:
         client = program.connect()
-        answers = [client.ask(api_versions()) for _ in range(4)]
-        assert answers == answers[:1] * 4 and versions_in(answers[0])[18][1] >= 4
+        responses = [client.request(api_versions()) for _ in range(4)]
+        assert responses == responses[:1] * 4 and versions_in(responses[0])[18][1] >= 4
 
 
 def test_sk0_requests_are_answered_side_by_side(start: Start) -> None:
@@ -126,38 +126,38 @@ def test_yk1_describe_topic_partitions_is_among_the_versions(start: Start) -> No
 def test_vt6_an_unknown_topic_is_told(start: Start) -> None:
     """Recorded with Kafka."""
     with start([MANGO]) as program:
-        answer = program.connect().ask(
+        response = program.connect().request(
             plain("004b00007d7b4a94000c6b61666b612d746573746572000211554e4b4e4f574e5f544f5049435f39320000000001ff00")
         )
-        assert answer == plain(
+        assert response == plain(
             "7d7b4a94000000000002000311554e4b4e4f574e5f544f5049435f3932000000000000000000000000000000000001"
             "00000df800ff00"
         )
-        assert program.connect().ask(describe_topics(["mangO"], 1)) == described_unknown("mangO")
+        assert program.connect().request(describe_topics(["mangO"], 1)) == described_unknown("mangO")
 
 
 def test_ea7_one_partition_is_listed(start: Start) -> None:
     """Recorded with Kafka."""
     with start([MANGO]) as program:
-        answer = program.connect().ask(
+        response = program.connect().request(
             plain("004b00007076db55000c6b61666b612d7465737465720002066d616e676f0000000001ff00")
         )
-        assert answer == plain(
+        assert response == plain(
             "7076db550000000000020000066d616e676f71a59a5189684f8b937e2d59b2dc350e00020000000000000000000100"
             "000000020000000102000000010101010000000df800ff00"
         )
-        assert program.connect().ask(describe_topics(["mango"], 1)) == described(MANGO)
+        assert program.connect().request(describe_topics(["mango"], 1)) == described(MANGO)
 
 
 def test_ku4_two_partitions_are_listed_in_their_order(start: Start) -> None:
     with start([PEAR]) as program:
-        assert program.connect().ask(describe_topics(["pear"], 2)) == described(PEAR)
+        assert program.connect().request(describe_topics(["pear"], 2)) == described(PEAR)
 
 
 def test_wq2_topics_are_listed_by_name(start: Start) -> None:
     banana = topic("banana")
     with start([PEAR, banana]) as program:
-        assert program.connect().ask(describe_topics(["pear", "banana"], 3)) == described(banana, PEAR)
+        assert program.connect().request(describe_topics(["pear", "banana"], 3)) == described(banana, PEAR)
 
 
 # ---- consuming
@@ -170,33 +170,33 @@ def test_gs0_fetch_is_among_the_versions(start: Start) -> None:
 def test_dh6_a_fetch_of_nothing_brings_nothing(start: Start) -> None:
     """Recorded with Kafka, but for the session."""
     with start() as program:
-        answer = program.connect().ask(
+        response = program.connect().request(
             plain("00010010605a05cd000c6b61666b612d74657374657200000001f4000000017fffffff00000000000000000001010100")
         )
-        assert len(answer) == 0x11 and without_session(answer) == fetched_nothing()
-        assert without_session(program.connect().ask(fetch(None))) == fetched_nothing()
+        assert len(response) == 0x11 and without_session(response) == fetched_nothing()
+        assert without_session(program.connect().request(fetch(None))) == fetched_nothing()
 
 
 def test_hn6_a_fetch_of_an_unknown_topic_is_refused(start: Start) -> None:
     """Recorded with Kafka, but for the session."""
     with start([MANGO]) as program:
-        answer = program.connect().ask(
+        response = program.connect().request(
             plain(
                 "000100107602b058000c6b61666b612d74657374657200000001f4000000017fffffff0000000000000000000271a59a5189684f"
                 "8b937e0000000004790200000000ffffffff0000000000000000ffffffffffffffffffffffff7fffffff0000010100"
             )
         )
-        assert without_session(answer) == plain(
+        assert without_session(response) == plain(
             "7602b0580000000000 00000271a59a5189684f8b937e00000000047902000000000064ffffffffffffffffffffffffffffffffff"
             "ffffffffffffff01ffffffff01000000"
         )
         unknown = topic_id(1145)
-        assert without_session(program.connect().ask(fetch(unknown))) == fetched_unknown(unknown)
+        assert without_session(program.connect().request(fetch(unknown))) == fetched_unknown(unknown)
 
 
 def test_cm4_a_fetch_of_an_empty_topic_brings_nothing(start: Start) -> None:
     with start([MANGO]) as program:
-        assert without_session(program.connect().ask(fetch(MANGO.topic_id))) == fetched(MANGO.topic_id, b"", 0)
+        assert without_session(program.connect().request(fetch(MANGO.topic_id))) == fetched(MANGO.topic_id, b"", 0)
 
 
 def test_eg2_a_message_is_fetched_as_it_lies_on_the_disk(start: Start) -> None:
@@ -212,8 +212,8 @@ def check_fetched(start: Start, full: TopicFiles) -> None:
     messages = full.partitions[0]
     on_disk = b"".join(message_batch(*pair) for pair in enumerate(messages))
     with start([MANGO, full]) as program:
-        answer = program.connect().ask(fetch(full.topic_id))
-        assert without_session(answer) == fetched(full.topic_id, on_disk, len(messages))
+        response = program.connect().request(fetch(full.topic_id))
+        assert without_session(response) == fetched(full.topic_id, on_disk, len(messages))
         assert program.log(full.name, 0) == on_disk
 
 
@@ -228,32 +228,32 @@ def test_zf2_what_cannot_be_produced_is_refused(start: Start) -> None:
     """Recorded with Kafka. A partition that there is not, then, on the same connection, a topic that there is not."""
     with start([topic("orange")]) as program:
         client = program.connect()
-        answer = client.ask(
+        response = client.request(
             plain(
                 "0000000b47b36978000c6b61666b612d7465737465720000ffff0000753002076f72616e676502000002d04a0000000000000000"
                 "0000003d000000000272bc4ab000000000000000000191e05b6d8b00000191e05b6d8b000000000000000000000000000000000001"
                 "16000000010a6d616e676f00000000"
             )
         )
-        assert answer == plain(
+        assert response == plain(
             "47b369780002076f72616e676502000002d00003ffffffffffffffffffffffffffffffffffffffffffffffff010000000000000000"
         )
         for refused in ([("orange", [(720, batch_of("mango"))])], [("UNKNOWN_TOPIC_9", [(0, batch_of("mango"))])]):
-            assert client.ask(produce(refused)) == produced(refused, error_code=3)
+            assert client.request(produce(refused)) == produced(refused, error_code=3)
         assert program.log("orange", 0) == b""
 
 
 def test_gg1_a_record_is_produced(start: Start) -> None:
     """Recorded with Kafka."""
     with start([topic("apple")]) as program:
-        answer = program.connect().ask(
+        response = program.connect().request(
             plain(
                 "0000000b517f2d86000c6b61666b612d7465737465720000ffff0000753002066170706c6502000000004a0000000000000000"
                 "0000003d0000000002a437a6ee00000000000000000191e05b6d8b00000191e05b6d8b000000000000000000000000000000000001"
                 "16000000010a6170706c6500000000"
             )
         )
-        assert answer == plain(
+        assert response == plain(
             "517f2d860002066170706c65020000000000000000000000000000ffffffffffffffff0000000000000000010000000000000000"
         )
 
@@ -282,7 +282,7 @@ def test_ov0_several_topics_are_produced_to(start: Start) -> None:
 def check_produced(start: Start, topics: Sequence[TopicFiles], sent: Produced) -> None:
     """Produce, and find each batch first in its file: as it was sent, but for its leader epoch."""
     with start(topics) as program:
-        assert program.connect().ask(produce(sent)) == produced(sent)
+        assert program.connect().request(produce(sent)) == produced(sent)
         for name, partitions in sent:
             for index, batch in partitions:
                 stored = program.log(name, index)

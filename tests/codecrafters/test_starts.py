@@ -25,8 +25,8 @@ def test_a_second_start_finds_everything_again(tmp_path: Path) -> None:
     for number in range(1, 4):
         with broker_in_thread(settings) as running:
             client = Client(running.server.listeners[0].port, time.monotonic() + STAGE_SECONDS)
-            answer = client.ask(produce([("apple", [(0, batch_of_nobody("more"))])]))
-            assert struct.pack(">ihqqq", 0, 0, number, -1, 0) in answer
+            response = client.request(produce([("apple", [(0, batch_of_nobody("more"))])]))
+            assert struct.pack(">ihqqq", 0, 0, number, -1, 0) in response
             client.close()
 
 

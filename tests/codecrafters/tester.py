@@ -25,7 +25,7 @@ from tests.codecrafters.files import LOG_NAME, TopicFiles, lay_down
 PROGRAM: Final = Path(__file__).parents[2] / "tools" / "codecrafters" / "your_program.sh"
 STAGE_SECONDS: Final = 10.0
 """From the start of the program to the end of a stage."""
-ANSWER_SECONDS: Final = 0.1
+RESPONSE_SECONDS: Final = 0.1
 """Within this an answer follows its first bytes, and what is sent is taken."""
 STOP_SECONDS: Final = 20.0
 """The challenge allows 2 s, but a busy machine can pause the program for that long."""
@@ -43,18 +43,18 @@ class Client:
         self._until = until
 
     def send(self, frame: bytes) -> None:
-        self._socket.settimeout(ANSWER_SECONDS)
+        self._socket.settimeout(RESPONSE_SECONDS)
         self._socket.sendall(len(frame).to_bytes(4, "big") + frame)
 
     def receive(self) -> bytes:
         """Return an answer behind its size: the first bytes may take the stage's time, the others follow at once."""
         self._socket.settimeout(self._until - time.monotonic())
         size = self._socket.recv(4)
-        self._socket.settimeout(ANSWER_SECONDS)
+        self._socket.settimeout(RESPONSE_SECONDS)
         size += self._exactly(4 - len(size))
         return self._exactly(int.from_bytes(size, "big"))
 
-    def ask(self, frame: bytes) -> bytes:
+    def request(self, frame: bytes) -> bytes:
         self.send(frame)
         return self.receive()
 

@@ -152,14 +152,14 @@ def test_nobody_enters_by_default_where_only_exceptions_do() -> None:
 
 def test_an_exception_may_be_a_name_which_counts_once_it_is_looked_up() -> None:
     scene = Scene(max_connections_per_ip="1", max_connections_per_ip_overrides="a.example:2,10.0.0.9:1")
-    ((name, answer),) = scene.asked
+    ((name, response),) = scene.asked
     assert scene.call(*callers(2)) == ["in", "refused"]
-    answer(["10.0.0.1", "::1", "10.0.0.9"])
+    response(["10.0.0.1", "::1", "10.0.0.9"])
     assert name == "a.example"
     assert scene.call(*callers(2)) == ["in", "refused"]
     assert scene.call(*callers(2, "10.0.0.9")) == ["in", "refused"]
     scene.change(max_connections_per_ip_overrides="")
-    answer(["10.0.0.7"])
+    response(["10.0.0.7"])
     assert scene.call(*callers(2, "10.0.0.7")) == ["in", "refused"], "what was replaced counts no more"
 
 

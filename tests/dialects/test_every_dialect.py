@@ -37,15 +37,15 @@ class Spoken:
 
     listener: int
     request: bytes
-    answer: bytes
+    response: bytes
     claim: bytes
     """The beginning of a request that would be as large as is allowed."""
     beyond: bytes
     """One that would be larger."""
-    beyond_answer: bytes
+    beyond_response: bytes
     unknown: bytes
     """A request of a type that there is not."""
-    unknown_answer: bytes
+    unknown_response: bytes
 
 
 def h(text: str) -> bytes:
@@ -75,7 +75,7 @@ DIALECTS = {
         b"",
     ),
     "lite": LITE,
-    "lite in silence": replace(LITE, listener=4, beyond_answer=b"", unknown_answer=b""),
+    "lite in silence": replace(LITE, listener=4, beyond_response=b"", unknown_response=b""),
     "lite that stays": replace(LITE, listener=5),
     "jafka": Spoken(
         2,
@@ -109,9 +109,9 @@ class Peer:
         self.reader = reader
         self.writer = writer
 
-    async def answer(self) -> bytes:
+    async def response(self) -> bytes:
         """Return as much of an answer as is looked at; what there is of it where the connection ends before."""
-        wanted = len(self.spoken.answer) + 4 * (self.spoken.listener in (0, 2))
+        wanted = len(self.spoken.response) + 4 * (self.spoken.listener in (0, 2))
         async with asyncio.timeout(SECONDS):
             try:
                 data = await self.reader.readexactly(wanted)
@@ -137,9 +137,9 @@ async def connect(running: RunningBroker, spoken: Spoken) -> Peer:
 async def is_served(running: RunningBroker, spoken: Spoken) -> bool:
     peer = await connect(running, spoken)
     peer.writer.write(spoken.request)
-    answer = await peer.answer()
+    response = await peer.response()
     await peer.close()
-    return answer == spoken.answer
+    return response == spoken.response
 
 
 def on_every_dialect(test: Callable[[RunningBroker, Spoken], Awaitable[None]]) -> Callable[[str], None]:
@@ -151,7 +151,7 @@ def on_every_dialect(test: Callable[[RunningBroker, Spoken], Awaitable[None]]) -
             async with running_broker(SETTINGS) as running:
                 maker = await connect(running, DIALECTS["jafka"])
                 maker.writer.write(h("0000000a 0005 0001 74 00000001 00"))
-                assert await maker.answer() == h("0000")
+                assert await maker.response() == h("0000")
                 await maker.close()
                 await test(running, DIALECTS[name])
 
@@ -169,7 +169,7 @@ async def test_a_request_may_come_byte_by_byte(running: RunningBroker, spoken: S
         await slow.writer.drain()
         if number % 8 == 0:
             assert await is_served(running, spoken)
-    assert await slow.answer() == spoken.answer
+    assert await slow.response() == spoken.response
     await slow.close()
 
 
@@ -181,7 +181,7 @@ async def test_half_a_request_waits_or_ends_and_harms_nobody(running: RunningBro
     assert await is_served(running, spoken)
     for peer in silent[::2]:
         peer.writer.write_eof()
-        assert await peer.answer() == b""
+        assert await peer.response() == b""
         await peer.close()
     for peer in silent[1::2]:
         await peer.abort()
@@ -194,9 +194,9 @@ async def test_types_that_there_are_not_are_told_or_end_the_connection(running: 
     other.writer.write(spoken.request[:3])
     peer = await connect(running, spoken)
     peer.writer.write(spoken.unknown)
-    assert (await peer.reader.read(4))[:4] == spoken.unknown_answer
+    assert (await peer.reader.read(4))[:4] == spoken.unknown_response
     other.writer.write(spoken.request[3:])
-    assert await other.answer() == spoken.answer
+    assert await other.response() == spoken.response
     await other.close()
     await peer.close()
 
@@ -206,7 +206,7 @@ async def test_a_request_beyond_the_limit_ends_at_its_claim(running: RunningBrok
     peer = await connect(running, spoken)
     peer.writer.write(spoken.beyond)
     async with asyncio.timeout(SECONDS):
-        assert (await peer.reader.read(4))[:4] == spoken.beyond_answer
+        assert (await peer.reader.read(4))[:4] == spoken.beyond_response
         await peer.reader.read()
     assert await is_served(running, spoken)
     await peer.close()

@@ -20,8 +20,8 @@ def create(partitions):
     return jafka.frame(RequestType.CREATE, jafka.text16("t") + struct.pack(">i?", partitions, True))
 
 
-async def post(room):
-    client = await jafka.Client.connect(room.running, 2)
+async def post(broker):
+    client = await jafka.Client.connect(broker.running, 2)
     client.writer.write(b"POST / HTTP/1.0\r\nkey: PRODUCE\r\ntopic: t\r\npartition: 0\r\nContent-Length: 1\r\n\r\nv")
     response = await client.reader.read()
     client.close()
@@ -29,8 +29,8 @@ async def post(room):
 
 
 @on_broker(SETTINGS | AUTHORIZER)
-async def test_each_lite_request_needs_its_permission(room):
-    client = LiteClient("127.0.0.1", room.running.server.listeners[3].port)
+async def test_each_lite_request_needs_its_permission(broker):
+    client = LiteClient("127.0.0.1", broker.running.server.listeners[3].port)
     with pytest.raises(TopicAuthorizationFailed):
         await asyncio.to_thread(client.produce, "missing", 0, [b"v"])
     for operation, call, expected in [
@@ -41,12 +41,12 @@ async def test_each_lite_request_needs_its_permission(room):
     ]:
         with pytest.raises(TopicAuthorizationFailed):
             await asyncio.to_thread(call)
-        grant(room.running.broker, operation, "t")
+        grant(broker.running.broker, operation, "t")
         assert await asyncio.to_thread(call) == expected
 
 
 @on_broker(SETTINGS | AUTHORIZER)
-async def test_each_jafka_request_needs_its_permission(room):
+async def test_each_jafka_request_needs_its_permission(broker):
     for operation, request in [
         ("CREATE", create(1)),
         ("DESCRIBE", jafka.offsets("t", 0, -1)),
@@ -55,28 +55,28 @@ async def test_each_jafka_request_needs_its_permission(room):
         ("READ", jafka.fetch("t", 0, 0)),
         ("DELETE", jafka.frame(RequestType.DELETE, jafka.text16("t") + jafka.text16("jafka"))),
     ]:
-        assert await jafka.ask(room.running, request) is jafka.CLOSED, operation
-        grant(room.running.broker, operation, "t")
-        assert await jafka.ask(room.running, request) is not jafka.CLOSED, operation
+        assert await jafka.request(broker.running, request) is jafka.CLOSED, operation
+        grant(broker.running.broker, operation, "t")
+        assert await jafka.request(broker.running, request) is not jafka.CLOSED, operation
 
 
 @on_broker(SETTINGS | AUTHORIZER)
-async def test_a_post_needs_write_and_for_a_new_topic_create(room):
-    broker = room.running.broker
+async def test_a_post_needs_write_and_for_a_new_topic_create(wire_broker):
+    broker = wire_broker.running.broker
     grant(broker, "WRITE", "t")
-    assert (await post(room), broker.find_topic("t")) == (403, None)
+    assert (await post(wire_broker), broker.find_topic("t")) == (403, None)
     grant(broker, "CREATE", "t")
-    assert await post(room) == 200
+    assert await post(wire_broker) == 200
     revoke(broker, "WRITE")
-    assert await post(room) == 403
+    assert await post(wire_broker) == 403
 
 
 @pytest.mark.parametrize("is_kafka_format", [True, False])
 @on_broker(SETTINGS | {"ottla.flush.policy": "fsync", "ottla.jafka.flush.messages": "500"})
-async def test_an_acknowledged_post_is_flushed_and_visible(room, is_kafka_format):
-    broker = room.running.broker
+async def test_an_acknowledged_post_is_flushed_and_visible(wire_broker, is_kafka_format):
+    broker = wire_broker.running.broker
     if is_kafka_format:
         broker.metadata.create_topics([TopicSpec("t")])
     for count in range(1, 11):
-        assert (await post(room), broker.partition("t", 0).offsets().high_watermark) == (200, count)
-    assert await room.read_all("t") == [(offset, b"v") for offset in range(10)]
+        assert (await post(wire_broker), broker.partition("t", 0).offsets().high_watermark) == (200, count)
+    assert await wire_broker.read_all("t") == [(offset, b"v") for offset in range(10)]

@@ -22,7 +22,7 @@ from tests.support.wire import (
     frame,
     on_broker,
     produce_request,
-    read_answer,
+    read_response,
     sized,
 )
 
@@ -46,84 +46,84 @@ class Full:
 
 @pytest.mark.parametrize("partitions", [100, 300], ids=["at once", "in steps"])
 @on_broker(SETTINGS)
-async def test_paused_consumers_hold_spans_and_later_get_every_partition(room, partitions):
-    await room.create("t", partitions=partitions)
+async def test_paused_consumers_hold_spans_and_later_get_every_partition(broker, partitions):
+    await broker.create("t", partitions=partitions)
     values = [bytes([number % 256]) * 10_000 for number in range(partitions)]
-    await room.ask(produce_request({"t": dict(enumerate(map(batch, values)))}), 12)
-    memory, consumers = room.running.broker.responses, []
+    await broker.request(produce_request({"t": dict(enumerate(map(batch, values)))}), 12)
+    memory, consumers = broker.running.broker.responses, []
     for _ in range(3):
-        consumers.append(consumer := await room.connect())
+        consumers.append(consumer := await broker.connect())
         consumer.writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
         consumer.write(frame(everything(partitions), 12))
         await until(lambda: len(memory._holders) == len(consumers))
     assert memory.held_bytes < MIB / 2
     for consumer in consumers:
-        rows = read_answer(await consumer.receive(), FetchResponse, 12, 1).responses[0].partitions
+        rows = read_response(await consumer.receive(), FetchResponse, 12, 1).responses[0].partitions
         assert [batches_of(row)[0].decode()[0].value for row in rows] == values
     await until(lambda: memory.held_bytes == memory.claimed_bytes == 0)
 
 
 @on_broker(SETTINGS)
-async def test_a_request_is_no_longer_counted_once_its_response_waits_for_the_client(room):
-    await room.create("t")
-    await room.append("t", bytes(MIB - 1000))
-    consumer = await room.connect()
+async def test_a_request_is_no_longer_counted_once_its_response_waits_for_the_client(broker):
+    await broker.create("t")
+    await broker.append("t", bytes(MIB - 1000))
+    consumer = await broker.connect()
     consumer.writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
     consumer.send(everything(5000), 12)
-    await until(lambda: room.running.broker.responses.held_bytes)
-    assert room.running.server.request_memory.used_bytes == 0
+    await until(lambda: broker.running.broker.responses.held_bytes)
+    assert broker.running.server.request_memory.used_bytes == 0
 
 
 @on_broker(SETTINGS)
-async def test_a_fetch_that_has_to_copy_ends_at_its_allowance(room):
-    await room.create("t", partitions=10, configs={"ottla.format": "jafka"})
-    await room.ask(produce_request({"t": dict.fromkeys(range(10), batch(bytes(100_000)))}), 12)
-    rows = (await room.ask(everything(10), 12)).responses[0].partitions
+async def test_a_fetch_that_has_to_copy_ends_at_its_allowance(broker):
+    await broker.create("t", partitions=10, configs={"ottla.format": "jafka"})
+    await broker.request(produce_request({"t": dict.fromkeys(range(10), batch(bytes(100_000)))}), 12)
+    rows = (await broker.request(everything(10), 12)).responses[0].partitions
     assert [bool(row.records) for row in rows] == [True] * 3 + [False] * 7
 
 
 @on_broker(SETTINGS, clock=ManualClock)
-async def test_a_waiting_fetch_is_counted_and_ends_early_for_other_work(room):
-    await room.create("t")
-    memory, first, second = room.running.broker.responses, await room.connect(), await room.connect()
+async def test_a_waiting_fetch_is_counted_and_ends_early_for_other_work(broker):
+    await broker.create("t")
+    memory, first, second = broker.running.broker.responses, await broker.connect(), await broker.connect()
     request = everything(MIB // ENTRY_BYTES + 200, max_wait_ms=600_000)
     first.send(request, 12)
     await until(lambda: memory.is_full)
     second.send(request, 12)
     await until(lambda: memory._patience)
-    room.running.advance(2 * FETCH_PATIENCE_SECONDS)
+    broker.running.advance(2 * FETCH_PATIENCE_SECONDS)
     await until(lambda: memory.evictions)
     async with asyncio.timeout(SECONDS):
         while not first.has_received:
-            room.running.advance(0.01)
+            broker.running.advance(0.01)
             await asyncio.sleep(0)
     await first.receive()
     assert not second.has_received
 
 
 @on_broker(SETTINGS)
-async def test_fetch_sessions_share_a_limit_and_go_with_their_connection(room):
-    await room.create("t")
-    half, first = MIB // ENTRY_BYTES // 2 + 1, await room.connect()
-    assert (await first.ask(everything(half, session=(0, 0)), 12)).session_id
-    assert not (await room.ask(everything(half, session=(0, 0)), 12)).session_id
+async def test_fetch_sessions_share_a_limit_and_go_with_their_connection(broker):
+    await broker.create("t")
+    half, first = MIB // ENTRY_BYTES // 2 + 1, await broker.connect()
+    assert (await first.request(everything(half, session=(0, 0)), 12)).session_id
+    assert not (await broker.request(everything(half, session=(0, 0)), 12)).session_id
     await first.close()
-    await until(lambda: not room.running.broker.fetch_sessions.entry_count)
-    session_id = (await room.ask(everything(half, session=(0, 0)), 12)).session_id
-    grown = await room.ask(everything(2 * half, session=(session_id, 1)), 12)
-    assert (grown.error_code, room.running.broker.fetch_sessions.entry_count) == (FetchSessionIdNotFound.code, 0)
+    await until(lambda: not broker.running.broker.fetch_sessions.entry_count)
+    session_id = (await broker.request(everything(half, session=(0, 0)), 12)).session_id
+    grown = await broker.request(everything(2 * half, session=(session_id, 1)), 12)
+    assert (grown.error_code, broker.running.broker.fetch_sessions.entry_count) == (FetchSessionIdNotFound.code, 0)
 
 
 JAFKA_FETCH = sized(struct.pack(">hh1siqi", 1, 1, b"t", 0, 0, 50 * MIB))
 
 
 @on_broker(SETTINGS | {"ottla.queued.max.response.bytes": str(16 * MIB)})
-async def test_a_jafka_fetch_returns_less_while_memory_is_short(room):
-    await room.create("t", configs={"ottla.format": "jafka"})
-    broker = room.running.broker
+async def test_a_jafka_fetch_returns_less_while_memory_is_short(wire_broker):
+    await wire_broker.create("t", configs={"ottla.format": "jafka"})
+    broker = wire_broker.running.broker
     for _ in range(6):
-        await room.append("t", bytes(MIB // 2))
-    peer = await Peer.connect(f"127.0.0.1:{room.running.server.listeners[2].port}")
+        await wire_broker.append("t", bytes(MIB // 2))
+    peer = await Peer.connect(f"127.0.0.1:{wire_broker.running.server.listeners[2].port}")
     peer.write(JAFKA_FETCH)
     assert len(await peer.receive()) > 3 * MIB
     broker.responses.hold(Full(), 17 * MIB)
@@ -134,9 +134,9 @@ async def test_a_jafka_fetch_returns_less_while_memory_is_short(room):
 
 
 @on_broker(SETTINGS | {"ottla.queued.max.response.bytes": str(4 * MIB)})
-async def test_a_value_fetch_returns_less_while_memory_is_short(room):
-    await room.create("t")
-    broker = room.running.broker
+async def test_a_value_fetch_returns_less_while_memory_is_short(wire_broker):
+    await wire_broker.create("t")
+    broker = wire_broker.running.broker
     for _ in range(6):
         append_values(broker, "t", bytes(MIB // 2))
 

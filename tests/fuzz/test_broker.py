@@ -25,7 +25,7 @@ from ottla.testing.cluster import RunningBroker, broker_in_thread
 from tests.fuzz.corpus import batches, request_frames
 from tests.fuzz.mutation import fuzz, mutated
 from tests.support.batches import batch
-from tests.support.wire import fetch_request, frame, produce_request, read_answer
+from tests.support.wire import fetch_request, frame, produce_request, read_response
 
 TOPIC = "fuzzed"
 KEPT = "kept-by-another"
@@ -61,7 +61,7 @@ class Neighbour:
         self._correlation_id = 0
         self._written = 0
 
-    def ask(self, data: bytes) -> bytes:
+    def request(self, data: bytes) -> bytes:
         self._socket.sendall(data)
         size = int.from_bytes(self._take(4), "big")
         return self._take(size)
@@ -76,21 +76,21 @@ class Neighbour:
 
     def create(self, name: str) -> None:
         topic = CreatableTopic(name=name, num_partitions=2, replication_factor=1)
-        self.ask(frame(CreateTopicsRequest(topics=[topic]), 7))
+        self.request(frame(CreateTopicsRequest(topics=[topic]), 7))
 
     def work(self) -> None:
         """Append one record, which must get the next offset."""
         self._correlation_id += 1
-        data = self.ask(frame(produce_request({KEPT: {0: batch(b"v")}}), 12, self._correlation_id))
-        answer = read_answer(data, ProduceResponse, 12, self._correlation_id)
-        (row,) = answer.responses[0].partition_responses
+        data = self.request(frame(produce_request({KEPT: {0: batch(b"v")}}), 12, self._correlation_id))
+        response = read_response(data, ProduceResponse, 12, self._correlation_id)
+        (row,) = response.responses[0].partition_responses
         assert (row.error_code, row.base_offset) == (0, self._written)
         self._written += 1
 
     def topic_id(self, name: str) -> bytes:
         request = MetadataRequest(topics=[MetadataRequestTopic(name=name)])
-        answer = read_answer(self.ask(frame(request, 12, 1)), MetadataResponse, 12, 1)
-        topic_id: bytes = answer.topics[0].topic_id
+        response = read_response(self.request(frame(request, 12, 1)), MetadataResponse, 12, 1)
+        topic_id: bytes = response.topics[0].topic_id
         return topic_id
 
     def close(self) -> None:

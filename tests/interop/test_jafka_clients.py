@@ -104,23 +104,23 @@ def packed(*payloads: bytes) -> bytes:
     return message(gzip.compress(b"".join(map(message, payloads))), attributes=1)
 
 
-def ask(port: int, kind: int, body: bytes) -> bytes:
+def exchange(port: int, kind: int, body: bytes) -> bytes:
     """Send a request about partition 0 of the topic `t`, and return the answer without its size and error."""
     request = struct.pack(">h1si", 1, b"t", 0) + body
-    with socket.create_connection(("127.0.0.1", port)) as connection, connection.makefile("rb") as answers:
+    with socket.create_connection(("127.0.0.1", port)) as connection, connection.makefile("rb") as responses:
         connection.sendall(struct.pack(">ih", 2 + len(request), kind) + request)
         if kind == 0:
             connection.shutdown(socket.SHUT_WR)
-            return answers.read()
-        (size,) = struct.unpack(">i", answers.read(4))
-        return answers.read(size)[2:]
+            return responses.read()
+        (size,) = struct.unpack(">i", responses.read(4))
+        return responses.read(size)[2:]
 
 
 def produce(port: int, messages: bytes, end: int) -> None:
     """Append to the topic, and wait until it ends where it should."""
-    ask(port, 0, struct.pack(">i", len(messages)) + messages)
+    exchange(port, 0, struct.pack(">i", len(messages)) + messages)
     wait_until(
-        lambda: struct.unpack_from(">iq", ask(port, 4, struct.pack(">qi", -1, 1)).ljust(12, b"\0"))[1] == end,
+        lambda: struct.unpack_from(">iq", exchange(port, 4, struct.pack(">qi", -1, 1)).ljust(12, b"\0"))[1] == end,
         f"end offset {end}",
     )
 
@@ -128,7 +128,7 @@ def produce(port: int, messages: bytes, end: int) -> None:
 def stored(port: int, end: int) -> bytes:
     """Return all messages of the topic. A fetch brings those of one file."""
     found = b""
-    while len(found) < end and (more := ask(port, 1, struct.pack(">qi", len(found), 1 << 20))):
+    while len(found) < end and (more := exchange(port, 1, struct.pack(">qi", len(found), 1 << 20))):
         found += more
     return found
 

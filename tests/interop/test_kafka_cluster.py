@@ -78,7 +78,7 @@ class TestSendOnKafka(SendConformance):
     def wait_for_brokers(self, address, topic, partitions):
         async def knows(node):
             async with broker_at(node) as broker:
-                known = (await broker.ask(MetadataRequest(topics=None), 12)).topics
+                known = (await broker.request(MetadataRequest(topics=None), 12)).topics
             return (topic, partitions) in [(one.name, len(one.partitions)) for one in known]
 
         for node in address.split(","):

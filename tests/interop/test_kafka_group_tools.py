@@ -79,14 +79,14 @@ def one_member(broker: Broker, topic: str, protocol: str) -> Iterator[str]:
 def member_id(broker: Broker, group: str) -> str:
     """Return the id of the only member."""
 
-    async def ask() -> str:
+    async def request() -> str:
         async with Admin(broker.address) as admin:
             described = (await admin.groups.describe([group]))[group]
         assert isinstance(described, GroupDescription), described
         (only,) = described.members
         return only.member_id
 
-    return asyncio.run(ask())
+    return asyncio.run(request())
 
 
 def commit(broker: Broker, group: str, *offsets: int) -> None:
@@ -103,12 +103,12 @@ def commit(broker: Broker, group: str, *offsets: int) -> None:
 def committed(broker: Broker, group: str) -> dict[int, int]:
     """Return the committed offset of each partition that has one."""
 
-    async def ask() -> dict[int, int]:
+    async def request() -> dict[int, int]:
         async with Admin(broker.address) as admin:
             found = await admin.groups.committed(group)
         return {partition.partition: one.offset for partition, one in found.items()}
 
-    return asyncio.run(ask())
+    return asyncio.run(request())
 
 
 def test_a_classic_group_with_a_member(broker: Broker, tools: Tools, topic: str) -> None:

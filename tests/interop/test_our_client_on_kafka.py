@@ -98,8 +98,8 @@ def test_start_middle_end_and_time(broker: Broker, topic: str) -> None:
             consumer.seek_to_end()
             assert await consumer.position(partition) == 100
         async with Admin(broker.address) as admin:
-            answers = [await admin.list_offsets({partition: at}) for at in (EARLIEST_TIMESTAMP, LATEST_TIMESTAMP)]
-            offsets = [answer[partition] for answer in answers]
+            responses = [await admin.list_offsets({partition: at}) for at in (EARLIEST_TIMESTAMP, LATEST_TIMESTAMP)]
+            offsets = [response[partition] for response in responses]
             assert [row.offset for row in offsets if isinstance(row, OffsetAndTimestamp)] == [0, 100]
 
     asyncio.run(work())
@@ -180,11 +180,11 @@ def test_a_commit_keeps_the_leader_epoch_and_is_checked_against_the_log(broker: 
     asyncio.run(work())
 
 
-async def expect_propagated(ask: Callable[[], Awaitable[object]], expected: object) -> None:
+async def expect_propagated(request: Callable[[], Awaitable[object]], expected: object) -> None:
     """Ask until the broker knows what the controller has done, which on Kafka is a moment later."""
 
     async def matches():
-        return await ask() == expected
+        return await request() == expected
 
     await until(matches, expected)
 

@@ -47,7 +47,7 @@ complete -C 'ottla completion f'
 COMPLETED = ["topics", "create", "--group", "fish"]
 
 
-def ask(shell: list[str], script: str, directory: Path) -> list[str]:
+def exchange(shell: list[str], script: str, directory: Path) -> list[str]:
     """Run a script in a shell that finds `ottla`; return what it prints."""
     program = directory / "ottla"
     program.write_text(f'#!/bin/sh\nexec {sys.executable} -m ottla.cli.main "$@"\n')
@@ -66,10 +66,10 @@ def ask(shell: list[str], script: str, directory: Path) -> list[str]:
     ids=["bash", "zsh"],
 )
 def test_words_are_completed(shell: list[str], script: str, tmp_path: Path) -> None:
-    assert ask(shell, script, tmp_path) == COMPLETED
+    assert exchange(shell, script, tmp_path) == COMPLETED
 
 
 def test_fish_also_says_what_each_word_does_with_all_its_commas(tmp_path: Path) -> None:
-    rows = [row.partition("\t") for row in ask(["fish", "--no-config"], FISH, tmp_path)]
+    rows = [row.partition("\t") for row in exchange(["fish", "--no-config"], FISH, tmp_path)]
     assert [word for word, _, _ in rows] == COMPLETED
     assert rows[0][2].startswith("Create, list, describe")

@@ -26,7 +26,7 @@ def test_a_stall_is_named_after_its_request_or_job(tmp_path, caplog, stall_warni
     async def scenario():
         async with monitored(tmp_path) as server, broker_at(server.address) as client:
             server.admission.attach(Slow())
-            await client.peer.ask(MetadataRequest(topics=[]), 12, client_id="culprit")
+            await client.peer.request(MetadataRequest(topics=[]), 12, client_id="culprit")
             server.timers.call_at(0, burn)
             await until(lambda: "burn stalled" in caplog.text)
             samples = await scrape(server)

@@ -46,8 +46,8 @@ async def lag(server):
 
 @asynchronous
 async def test_a_share_groups_lag_counts_unfinished_records(tmp_path):
-    async with monitored(tmp_path) as server, broker_at(server.address) as room:
-        worker = await (await Queue.create(room, name="orders")).worker()
+    async with monitored(tmp_path) as server, broker_at(server.address) as broker:
+        worker = await (await Queue.create(broker, name="orders")).worker()
         await produce_aged(server, 9, 5, 2)
         await worker.fetch(max_wait_ms=8000)
         await worker.ack((0, 0, ACCEPT), (2, 2, ACCEPT))
@@ -56,8 +56,8 @@ async def test_a_share_groups_lag_counts_unfinished_records(tmp_path):
 
 @asynchronous
 async def test_share_fetches_count_as_fetched_bytes(tmp_path):
-    async with monitored(tmp_path) as server, broker_at(server.address) as room:
-        worker = await (await Queue.create(room, name="orders")).worker()
+    async with monitored(tmp_path) as server, broker_at(server.address) as broker:
+        worker = await (await Queue.create(broker, name="orders")).worker()
         await produce_aged(server, 0)
         assert await worker.fetch(max_wait_ms=8000) == [(0, 0, 1)]
         samples = await scrape(server)

@@ -126,7 +126,7 @@ def append(broker, *values, partition=0, **options):
     """Append one batch to `orders`, and return the partition's response."""
     transactional_id = "loader" if options.get("is_transactional") else None
     request = produce_request({"orders": {partition: batch(*values, **options)}}, transactional_id=transactional_id)
-    return on_wire(broker, lambda wire: wire.ask(request, 11)).responses[0].partition_responses[0]
+    return on_wire(broker, lambda wire: wire.request(request, 11)).responses[0].partition_responses[0]
 
 
 def transact(broker, producer_id, value, *, commit=None, sequence=0):
@@ -139,7 +139,7 @@ def transact(broker, producer_id, value, *, commit=None, sequence=0):
 def end_transaction(broker, producer_id, *, commit):
     topics = [WritableTxnMarkerTopic(name="orders", partition_indexes=[0])]
     marker = WritableTxnMarker(producer_id=producer_id, transaction_result=commit, topics=topics)
-    response = on_wire(broker, lambda wire: wire.ask(WriteTxnMarkersRequest(markers=[marker]), 1))
+    response = on_wire(broker, lambda wire: wire.request(WriteTxnMarkersRequest(markers=[marker]), 1))
     return response.markers[0].topics[0].partitions[0].error_code
 
 

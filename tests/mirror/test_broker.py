@@ -155,7 +155,7 @@ async def test_whatever_the_source_accepted_is_accepted(target):
 async def test_a_malformed_tag_gets_an_error(target, payload):
     request = ProduceRequest(acks=-1)
     request.unknown_tags = [UnknownTag(MIRROR_TAG, payload)]
-    response = await target.wire.ask(request, 13)
+    response = await target.wire.request(request, 13)
     assert from_payload(MirrorResponse, find_payload(response.unknown_tags)).error_code
 
 
@@ -174,7 +174,7 @@ async def test_produce_is_refused_on_the_fast_and_the_general_path(target):
 @on_target({"listeners": "PLAINTEXT://127.0.0.1:0,JAFKA://127.0.0.1:0,LITE://127.0.0.1:0"})
 async def test_lite_and_jafka_cannot_write(target):
     running = target.running
-    await jafka.ask(running, jafka.produce("orders", 0, jafka.message(b"x")) + jafka.offsets("orders", 0, -1))
+    await jafka.request(running, jafka.produce("orders", 0, jafka.message(b"x")) + jafka.offsets("orders", 0, -1))
     lite = LiteClient("127.0.0.1", running.server.listeners[2].port)
     with pytest.raises(errors.KafkaError, match="read-only mirror"):
         await asyncio.to_thread(lite.produce, "orders", 0, [b"x"])
@@ -190,7 +190,7 @@ async def test_an_admin_can_neither_trim_grow_nor_unmark_a_mirror(target):
         await target.admin.grow_topic("orders", 2)
     results = await target.admin.alter_configs({resource: {"ottla.mirror": None}})
     assert isinstance(results[resource], errors.InvalidConfig)
-    await target.wire.ask(
+    await target.wire.request(
         AlterConfigsRequest(resources=[AlterConfigsResource(resource_type=2, resource_name="orders")]), 2
     )
     assert (await target.wire.produce("orders", batch(b"x"))).error_code == errors.PolicyViolation.code

@@ -55,5 +55,5 @@ def test_table_imports_no_messages() -> None:
     program = (
         "import sys, ottla.protocol.apis; print([m for m in sys.modules if m.startswith('ottla.protocol.messages')])"
     )
-    answer = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
-    assert answer.stdout.strip() == "[]"
+    response = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert response.stdout.strip() == "[]"

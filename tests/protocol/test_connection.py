@@ -274,7 +274,9 @@ def test_held_frames_are_there_when_their_time_has_come() -> None:
 # -- the client's end ---------------------------------------------------------------------------------------------
 
 
-def answer(correlation_id: int, response: ApiVersionsResponse | MetadataResponse, version: int, header: int) -> bytes:
+def response_frame(
+    correlation_id: int, response: ApiVersionsResponse | MetadataResponse, version: int, header: int
+) -> bytes:
     return frame(encode_response_header(correlation_id, header) + encode(response, version))
 
 
@@ -282,13 +284,15 @@ def test_answers_are_paired_with_requests_in_order() -> None:
     connection = ClientConnection("test")
     first, _ = connection.send(ApiKey.API_VERSIONS, 3, ApiVersionsRequest())
     second, _ = connection.send(ApiKey.METADATA, 9, MetadataRequest(topics=[]))
-    data = answer(first, ApiVersionsResponse(), 3, 0) + answer(second, MetadataResponse(cluster_id="c"), 9, 1)
+    data = response_frame(first, ApiVersionsResponse(), 3, 0) + response_frame(
+        second, MetadataResponse(cluster_id="c"), 9, 1
+    )
 
-    answers = connection.receive(data[:11])
-    answers += connection.receive(data[11:])
+    responses = connection.receive(data[:11])
+    responses += connection.receive(data[11:])
 
-    assert [(got.correlation_id, got.api_key, got.api_version) for got in answers] == [(0, 18, 3), (1, 3, 9)]
-    assert answers[1].message == MetadataResponse(cluster_id="c")
+    assert [(got.correlation_id, got.api_key, got.api_version) for got in responses] == [(0, 18, 3), (1, 3, 9)]
+    assert responses[1].message == MetadataResponse(cluster_id="c")
     assert connection.in_flight == 0
 
 
@@ -303,7 +307,7 @@ def test_unknown_api_versions_is_read_in_the_layout_of_version_0() -> None:
     connection.send(ApiKey.API_VERSIONS, 5, ApiVersionsRequest())
     row = ApiVersion(api_key=18, min_version=0, max_version=4)
 
-    (got,) = connection.receive(answer(0, ApiVersionsResponse(error_code=35, api_keys=[row]), 0, 0))
+    (got,) = connection.receive(response_frame(0, ApiVersionsResponse(error_code=35, api_keys=[row]), 0, 0))
 
     assert got.api_version == 0
     assert got.message == ApiVersionsResponse(error_code=35, api_keys=[row])
@@ -314,12 +318,12 @@ def test_an_answer_to_another_request_is_refused() -> None:
     connection.send(ApiKey.API_VERSIONS, 0, ApiVersionsRequest())
 
     with pytest.raises(InvalidFrame):
-        connection.receive(answer(7, ApiVersionsResponse(), 0, 0))
+        connection.receive(response_frame(7, ApiVersionsResponse(), 0, 0))
 
 
 def test_an_answer_to_nothing_is_refused() -> None:
     with pytest.raises(InvalidFrame):
-        ClientConnection("test").receive(answer(0, ApiVersionsResponse(), 0, 0))
+        ClientConnection("test").receive(response_frame(0, ApiVersionsResponse(), 0, 0))
 
 
 def test_a_request_without_an_answer_waits_for_none() -> None:

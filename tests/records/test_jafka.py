@@ -75,13 +75,13 @@ def test_a_bomb_costs_bounded_memory() -> None:
 
 def test_many_messages_that_deflate_to_nothing_are_a_bomb_too() -> None:
     few, many = packed(message(b"") * 100), packed(message(b"") * 10_000)
-    room = 101 * (10 + MESSAGE_COST_BYTES)
+    broker = 101 * (10 + MESSAGE_COST_BYTES)
     assert len(many) < 300
-    assert len(check_produced(few, LIMIT, max_inflated_bytes=room)[1]) == 100
-    assert len(check_produced(message(b"") * 10_000, LIMIT, max_inflated_bytes=room)[1]) == 10_000
+    assert len(check_produced(few, LIMIT, max_inflated_bytes=broker)[1]) == 100
+    assert len(check_produced(message(b"") * 10_000, LIMIT, max_inflated_bytes=broker)[1]) == 10_000
     for bomb in (many, few * 2):
         with pytest.raises(InvalidRecord):
-            check_produced(bomb, LIMIT, max_inflated_bytes=room)
+            check_produced(bomb, LIMIT, max_inflated_bytes=broker)
 
 
 def test_depth_has_an_end() -> None:

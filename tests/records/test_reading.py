@@ -30,7 +30,7 @@ def hex_or_none(data: bytes | None) -> str | None:
 
 def described(found: Decoded) -> dict[str, Any]:
     """Return an answer in the vectors' form."""
-    answer: dict[str, Any] = {
+    response: dict[str, Any] = {
         "records": [
             {
                 "offset": record.offset,
@@ -46,8 +46,8 @@ def described(found: Decoded) -> dict[str, Any]:
         "next_fetch_offset": found.next_fetch_offset,
     }
     if found.error is not None:
-        answer["error"] = found.error
-    return answer
+        response["error"] = found.error
+    return response
 
 
 def batch(base_offset: int, count: int, **builder_settings: Any) -> bytes:

@@ -74,6 +74,6 @@ async def principal(running, properties):
 
 
 async def plain_login(peer, username="alice", password=PASSWORD, authorization_id=""):
-    assert (await peer.ask(SaslHandshakeRequest(mechanism="PLAIN"), 1)).error_code == 0
+    assert (await peer.request(SaslHandshakeRequest(mechanism="PLAIN"), 1)).error_code == 0
     message = f"{authorization_id}\0{username}\0{password}".encode()
-    return await peer.ask(SaslAuthenticateRequest(auth_bytes=message), 2)
+    return await peer.request(SaslAuthenticateRequest(auth_bytes=message), 2)

@@ -28,27 +28,27 @@ METADATA = MetadataRequest(topics=[])
 REAUTH = SASL | {"connections.max.reauth.ms": "60000"}
 
 
-def failures(room):
-    return room.running.server.secure_listeners.sasl["SASL_PLAINTEXT"].failures
+def failures(broker):
+    return broker.running.server.secure_listeners.sasl["SASL_PLAINTEXT"].failures
 
 
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"])
 @on_broker(SASL)
-async def test_an_unknown_user_and_a_wrong_password_get_the_same_error(room, mechanism):
-    assert await principal(room, login(mechanism)) == "alice"
+async def test_an_unknown_user_and_a_wrong_password_get_the_same_error(broker, mechanism):
+    assert await principal(broker, login(mechanism)) == "alice"
     messages = set()
     for wrong in (login(mechanism, password="wrong"), login(mechanism, "nobody")):
         with pytest.raises(SaslAuthenticationFailed) as caught:
-            await principal(room, wrong)
+            await principal(broker, wrong)
         messages.add(str(caught.value))
     assert len(messages) == 1
 
 
 @on_broker(SASL | {"ottla.scram.initial.users": 'SCRAM-SHA-256=[name="a,b=c",password="Ⅸ],x",iterations=8192]'})
-async def test_scram_escapes_names_and_does_not_normalize_passwords(room):
-    assert await principal(room, login("SCRAM-SHA-256", "a,b=c", "Ⅸ],x")) == "a,b=c"
+async def test_scram_escapes_names_and_does_not_normalize_passwords(broker):
+    assert await principal(broker, login("SCRAM-SHA-256", "a,b=c", "Ⅸ],x")) == "a,b=c"
     with pytest.raises(SaslAuthenticationFailed):
-        await principal(room, login("SCRAM-SHA-256", "a,b=c", "IX],x"))  # equal under SASLprep
+        await principal(broker, login("SCRAM-SHA-256", "a,b=c", "IX],x"))  # equal under SASLprep
 
 
 def test_the_scram_client_rejects_an_impostor():
@@ -63,92 +63,94 @@ def test_the_scram_client_rejects_an_impostor():
 
 
 @on_broker(SASL)
-async def test_a_user_cannot_act_as_another(room):
-    assert (await plain_login(room.peer, "bob", authorization_id="alice")).error_code == SaslAuthenticationFailed.code
-    assert await room.peer.is_ended()
+async def test_a_user_cannot_act_as_another(broker):
+    assert (await plain_login(broker.peer, "bob", authorization_id="alice")).error_code == SaslAuthenticationFailed.code
+    assert await broker.peer.is_ended()
 
 
 @on_broker(SASL)
-async def test_no_api_is_served_before_authentication(room):
+async def test_no_api_is_served_before_authentication(broker):
     for key in API.keys() - {ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE}:
-        peer = await room.connect()
+        peer = await broker.connect()
         peer.send(API[key].request(), API[key].max_version)
         assert await peer.is_ended(), API[key].name
 
 
 @on_broker(SASL)
-async def test_a_produce_pipelined_behind_an_incomplete_or_failed_login_is_not_appended(room):
-    await plain_login(room.peer)
-    await room.create("t")
-    await room.append("t", b"first")
+async def test_a_produce_pipelined_behind_an_incomplete_or_failed_login_is_not_appended(broker):
+    await plain_login(broker.peer)
+    await broker.create("t")
+    await broker.append("t", b"first")
     steps = [frame(SaslHandshakeRequest(mechanism="PLAIN"), 1), frame(SaslAuthenticateRequest(auth_bytes=b"\0a\0b"), 2)]
     for count in range(3):
-        peer = await room.connect()
+        peer = await broker.connect()
         peer.write(b"".join(steps[:count]) + frame(produce_request({"t": {0: batch(b"x")}}), 9))
         await peer.reader.read()
-    assert await room.bounds("t") == (0, 1)
+    assert await broker.bounds("t") == (0, 1)
 
 
 @on_broker(SASL | {"connection.failed.authentication.delay.ms": "500"}, clock=ManualClock)
-async def test_failures_are_delayed_without_delaying_others(room):
-    attempts = [asyncio.create_task(plain_login(await room.connect(), name, "x")) for name in ["alice", "nobody"] * 100]
-    await until(lambda: failures(room) == 200)
-    room.running.advance(0.49)
-    assert await principal(room, login()) == "alice"
+async def test_failures_are_delayed_without_delaying_others(broker):
+    attempts = [
+        asyncio.create_task(plain_login(await broker.connect(), name, "x")) for name in ["alice", "nobody"] * 100
+    ]
+    await until(lambda: failures(broker) == 200)
+    broker.running.advance(0.49)
+    assert await principal(broker, login()) == "alice"
     assert not any(attempt.done() for attempt in attempts)
-    room.running.advance(0.02)
+    broker.running.advance(0.02)
     assert {response.error_code for response in await asyncio.gather(*attempts)} == {SaslAuthenticationFailed.code}
 
 
 @on_broker(SASL, clock=ManualClock)
-async def test_activity_does_not_extend_the_login_deadline(room):
-    other = await room.connect()
+async def test_activity_does_not_extend_the_login_deadline(broker):
+    other = await broker.connect()
     await plain_login(other)
-    room.running.advance(9)
-    await room.ask(ApiVersionsRequest(), 0)
-    await room.ask(SaslHandshakeRequest(mechanism="PLAIN"), 1)
-    room.running.advance(1.1)
-    assert await room.peer.is_ended()
-    assert (await other.ask(METADATA, 9)).brokers
+    broker.running.advance(9)
+    await broker.request(ApiVersionsRequest(), 0)
+    await broker.request(SaslHandshakeRequest(mechanism="PLAIN"), 1)
+    broker.running.advance(1.1)
+    assert await broker.peer.is_ended()
+    assert (await other.request(METADATA, 9)).brokers
 
 
 @on_broker(SASL | {"sasl.server.max.receive.size": "100"}, clock=ManualClock)
-async def test_the_frame_limit_applies_until_authentication(room):
-    early = await room.connect()
+async def test_the_frame_limit_applies_until_authentication(broker):
+    early = await broker.connect()
     early.write((101).to_bytes(4, "big"))
     assert await early.is_ended()
-    await plain_login(room.peer)
-    await room.create("t")
-    assert await room.append("t", bytes(10_000), timestamps=[room.wall_ms()]) == 0
+    await plain_login(broker.peer)
+    await broker.create("t")
+    assert await broker.append("t", bytes(10_000), timestamps=[broker.wall_ms()]) == 0
 
 
 @on_broker(REAUTH, clock=ManualClock)
-async def test_an_expired_session_cannot_use_the_produce_fast_path(room):
-    assert (await plain_login(room.peer)).session_lifetime_ms == 60_000
-    await room.create("t")
-    await room.append("t", b"x", timestamps=[room.wall_ms()])
-    room.running.advance(61)
-    room.peer.send(produce_request({"t": {0: batch(b"x", timestamps=[room.wall_ms()])}}), 9)
-    assert await room.peer.is_ended()
+async def test_an_expired_session_cannot_use_the_produce_fast_path(broker):
+    assert (await plain_login(broker.peer)).session_lifetime_ms == 60_000
+    await broker.create("t")
+    await broker.append("t", b"x", timestamps=[broker.wall_ms()])
+    broker.running.advance(61)
+    broker.peer.send(produce_request({"t": {0: batch(b"x", timestamps=[broker.wall_ms()])}}), 9)
+    assert await broker.peer.is_ended()
 
 
 @on_broker(REAUTH)
-async def test_reauthentication_cannot_change_the_principal(room):
-    await plain_login(room.peer)
-    assert "Cannot change principals" in (await plain_login(room.peer, "bob")).error_message
-    assert await room.peer.is_ended()
+async def test_reauthentication_cannot_change_the_principal(broker):
+    await plain_login(broker.peer)
+    assert "Cannot change principals" in (await plain_login(broker.peer, "bob")).error_message
+    assert await broker.peer.is_ended()
 
 
 @on_broker(REAUTH, clock=ManualClock)
-async def test_the_client_reauthenticates_between_pipelined_requests(room, monkeypatch):
+async def test_the_client_reauthenticates_between_pipelined_requests(broker, monkeypatch):
     loop = asyncio.get_running_loop()
     real_time, skipped = loop.time, 0
     monkeypatch.setattr(loop, "time", lambda: real_time() + skipped)
-    async with connected(room, login("SCRAM-SHA-256") | {"request.timeout.ms": 600_000}) as connection:
+    async with connected(broker, login("SCRAM-SHA-256") | {"request.timeout.ms": 600_000}) as connection:
         for _ in range(3):
             requests = [connection.send(ApiKey.METADATA, METADATA, 9)]
             skipped += 55
-            room.running.advance(55)
+            broker.running.advance(55)
             requests += [connection.send(ApiKey.METADATA, METADATA, 9) for _ in range(3)]
             assert all(response.brokers for response in await asyncio.gather(*requests))
         skipped += 55
@@ -159,15 +161,15 @@ async def test_the_client_reauthenticates_between_pipelined_requests(room, monke
 
 
 @on_broker(SASL)
-async def test_clients_do_not_retry_a_wrong_password(room):
+async def test_clients_do_not_retry_a_wrong_password(broker):
     cluster = ClientProperties(login(password="wrong")).cluster_settings()
     with pytest.raises(SaslAuthenticationFailed):
-        async with Admin(room.address, cluster=cluster) as admin:
+        async with Admin(broker.address, cluster=cluster) as admin:
             await admin.list_topics()
     with pytest.raises(SaslAuthenticationFailed):
-        async with Producer(room.address, cluster=cluster) as producer:
+        async with Producer(broker.address, cluster=cluster) as producer:
             await (await producer.send("t", b"x"))
-    assert failures(room) == 2
+    assert failures(broker) == 2
 
 
 @asynchronous
@@ -214,28 +216,28 @@ async def test_a_delegation_token_survives_restarts_until_it_expires(tmp_path):
 
 
 @on_broker(SASL | {"delegation.token.secret.key": PASSWORD})
-async def test_secrets_appear_in_no_log_description_or_repr(room, caplog):
+async def test_secrets_appear_in_no_log_description_or_repr(broker, caplog):
     caplog.set_level(logging.DEBUG, "ottla")
-    async with connected(room, login()) as connection:
+    async with connected(broker, login()) as connection:
         token = await create_token(connection)
     with pytest.raises(SaslAuthenticationFailed):
-        await principal(room, login(username=PASSWORD))
-    await plain_login(room.peer)
+        await principal(broker, login(username=PASSWORD))
+    await plain_login(broker.peer)
     shown = [token, ClientProperties(login()).cluster_settings(), SaslAuthenticateRequest(auth_bytes=PASSWORD.encode())]
     for keys in (None, list(SASL)):
         resource = DescribeConfigsResource(resource_type=4, resource_name="1", configuration_keys=keys)
-        shown.append(await room.ask(DescribeConfigsRequest(resources=[resource], include_synonyms=True), 4))
-    text = caplog.text + repr(shown) + repr(room.running.broker.metadata.settings.layers)
+        shown.append(await broker.request(DescribeConfigsRequest(resources=[resource], include_synonyms=True), 4))
+    text = caplog.text + repr(shown) + repr(broker.running.broker.metadata.settings.layers)
     assert "sasl.jaas.config" in text and "authentication failed" in text
     assert PASSWORD not in text and repr(token.hmac) not in text
 
 
 @on_broker(SASL | {"delegation.token.secret.key": "k"}, clock=ManualClock)
-async def test_the_admin_client_manages_tokens(room):
-    async with Admin(room.address, cluster=ClientProperties(login()).cluster_settings()) as admin:
+async def test_the_admin_client_manages_tokens(broker):
+    async with Admin(broker.address, cluster=ClientProperties(login()).cluster_settings()) as admin:
         token = await admin.tokens.create(owner="bob", renewers=["carol"], max_lifetime_ms=5000)
         assert await admin.tokens.describe() == [token]
-        assert await admin.tokens.renew(token.hmac, 1000) == room.wall_ms() + 1000
-        assert await admin.tokens.renew(token.hmac) == token.max_timestamp_ms == room.wall_ms() + 5000
+        assert await admin.tokens.renew(token.hmac, 1000) == broker.wall_ms() + 1000
+        assert await admin.tokens.renew(token.hmac) == token.max_timestamp_ms == broker.wall_ms() + 5000
         await admin.tokens.expire(token.hmac)
         assert await admin.tokens.describe() == []

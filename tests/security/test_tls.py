@@ -106,29 +106,29 @@ def test_unusable_stores_are_explained(tmp_path, content, message):
 
 @pytest.mark.parametrize("version", ["TLSv1.2", "TLSv1.3"])
 @on_broker(TLS | {"ssl.client.auth": "required", "connection.failed.authentication.delay.ms": "20000"})
-async def test_a_rejected_client_certificate_gets_an_alert(room, version):
+async def test_a_rejected_client_certificate_gets_an_alert(broker, version):
     client = TLS_CLIENT | {"ssl.enabled.protocols": version}
-    assert await principal(room, client | key_store(ALICE)) == "CN=alice"
+    assert await principal(broker, client | key_store(ALICE)) == "CN=alice"
     for store, alert in (
         ({}, "certificate required|handshake failure"),
         (key_store(issue_certificate(CA, "alice", days=-1)), "certificate expired"),
         (key_store(issue_certificate(create_authority("other"), "alice")), "unknown ca"),
     ):
         with pytest.raises(ConnectionLost, match=alert):
-            await principal(room, client | store)
+            await principal(broker, client | store)
 
 
 @on_broker(TLS | key_store(issue_certificate(CA, "broker", ["other.example"])))
-async def test_the_client_verifies_the_broker_by_default(room):
+async def test_the_client_verifies_the_broker_by_default(broker):
     any_host = TLS_CLIENT | {"ssl.endpoint.identification.algorithm": ""}
-    assert await principal(room, any_host) == "ANONYMOUS"
+    assert await principal(broker, any_host) == "ANONYMOUS"
     for client, reason in (
         (TLS_CLIENT, "mismatch"),
         (any_host | {"ssl.truststore.certificates": None}, "verify failed"),
         ({}, "require TLS"),
     ):
         with pytest.raises(ConnectionLost, match=reason):
-            await principal(room, client)
+            await principal(broker, client)
 
 
 @asynchronous
@@ -144,18 +144,18 @@ async def test_sasl_ssl_requires_certificates_only_with_the_listener_prefix():
 
 
 @on_broker(TLS | {"ssl.cipher.suites": "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"})
-async def test_cipher_suites_are_enforced(room):
-    assert await principal(room, TLS_CLIENT) == "ANONYMOUS"
+async def test_cipher_suites_are_enforced(broker):
+    assert await principal(broker, TLS_CLIENT) == "ANONYMOUS"
     for suite in ("TLS_AES_256_GCM_SHA384", "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256"):
         with pytest.raises(ConnectionLost, match="TLS failed"):
-            await principal(room, TLS_CLIENT | {"ssl.cipher.suites": suite})
+            await principal(broker, TLS_CLIENT | {"ssl.cipher.suites": suite})
 
 
 @on_broker(TLS | {"ssl.client.auth": "requested", "ssl.principal.mapping.rules": "RULE:^CN=(a.*)$/$1/U"})
-async def test_a_certificate_that_no_rule_maps_is_refused(room):
-    assert await principal(room, TLS_CLIENT | key_store(ALICE)) == "ALICE"
+async def test_a_certificate_that_no_rule_maps_is_refused(broker):
+    assert await principal(broker, TLS_CLIENT | key_store(ALICE)) == "ALICE"
     with pytest.raises(ConnectionLost):
-        await principal(room, TLS_CLIENT | key_store(BROKER))
+        await principal(broker, TLS_CLIENT | key_store(BROKER))
 
 
 @pytest.mark.parametrize(
@@ -213,11 +213,11 @@ async def test_a_broker_is_not_ready_until_its_expired_certificate_is_replaced(t
 
 
 @on_broker(TLS)
-async def test_only_loadable_stores_can_be_changed_dynamically(room):
+async def test_only_loadable_stores_can_be_changed_dynamically(broker):
     def alter(values, operation=0):
         changes = [(f"listener.name.ssl.{name}", operation, text) for name, text in values.items()]
         (error,), _ = run_to_completion(
-            room.running.broker.administration.alter_configs([ConfigAlteration(4, "1", changes)])
+            broker.running.broker.administration.alter_configs([ConfigAlteration(4, "1", changes)])
         )
         return error
 
@@ -225,28 +225,28 @@ async def test_only_loadable_stores_can_be_changed_dynamically(room):
     assert "matches the private key" in str(alter({"ssl.keystore.key": ALICE.key}))
     assert "restart" in str(alter({"ssl.client.auth": "required"}))
     assert alter(renewed) is None
-    assert await presented_name(room) == "renewed"
+    assert await presented_name(broker) == "renewed"
     assert alter(renewed, operation=1) is None
-    assert await presented_name(room) == "broker"
+    assert await presented_name(broker) == "broker"
 
 
 @on_broker(TLS, clock=ManualClock)
-async def test_an_incomplete_handshake_has_a_deadline(room):
-    room.peer.write(b"\x16\x03\x01\x02")
-    async with connected(room, TLS_CLIENT) as established:
-        room.running.advance(10.1)
-        room.running.advance(0.2)
-        assert await room.peer.is_ended()
+async def test_an_incomplete_handshake_has_a_deadline(broker):
+    broker.peer.write(b"\x16\x03\x01\x02")
+    async with connected(broker, TLS_CLIENT) as established:
+        broker.running.advance(10.1)
+        broker.running.advance(0.2)
+        assert await broker.peer.is_ended()
         assert await create_token(established)
 
 
 @on_broker(TLS | {"ottla.flush.policy": "fsync"})
-async def test_slow_handshakes_block_neither_the_loop_nor_flushes(room, monkeypatch):
-    established = WireBroker(room.address, await tls_peer(room))
+async def test_slow_handshakes_block_neither_the_loop_nor_flushes(broker, monkeypatch):
+    established = WireBroker(broker.address, await tls_peer(broker))
     release, context = threading.Event(), ServerTls.context
     monkeypatch.setattr(ServerTls, "context", lambda self: release.wait(30) and context(self))
-    handshakes = asyncio.gather(*(presented_name(room) for _ in range(12)))
-    await until(lambda: room.running.server.listeners[0].connection_count == 14)
+    handshakes = asyncio.gather(*(presented_name(broker) for _ in range(12)))
+    await until(lambda: broker.running.server.listeners[0].connection_count == 14)
     await established.create("t")
     await established.append("t", b"x")
     release.set()
@@ -255,12 +255,12 @@ async def test_slow_handshakes_block_neither_the_loop_nor_flushes(room, monkeypa
 
 
 @on_broker(TLS | {"socket.send.buffer.bytes": "65536"})
-async def test_a_large_response_from_memory_is_encrypted_in_chunks(room):
-    client, value = WireBroker(room.address, await tls_peer(room)), random.Random(1).randbytes(900_000)
+async def test_a_large_response_from_memory_is_encrypted_in_chunks(broker):
+    client, value = WireBroker(broker.address, await tls_peer(broker)), random.Random(1).randbytes(900_000)
     await client.create("t", configs={"ottla.format": "jafka"})
     await client.append("t", value)
     assert await client.read_all("t") == [(0, value)]
-    await until(lambda: not room.running.broker.responses.held_bytes)
+    await until(lambda: not broker.running.broker.responses.held_bytes)
     await client.close()
 
 
@@ -272,16 +272,16 @@ def test_records_pass_intact_even_if_the_producer_closes_at_once(run):
     async def main():
         settings = TLS | {"message.max.bytes": "4000000", "socket.send.buffer.bytes": "65536"}
         async with running_broker(settings) as running:
-            room, producer = WireBroker(running.address, await tls_peer(running)), await tls_peer(running)
-            await room.create("t")
+            broker, producer = WireBroker(running.address, await tls_peer(running)), await tls_peer(running)
+            await broker.create("t")
             producer.write(b"".join(frame(produce_request({"t": {0: batch(value)}}, acks=0), 9) for value in values))
             await producer.close()
             request = fetch_request({"t": {0: 0}}, max_bytes=1 << 24, partition_max_bytes=1 << 24)
-            for correlation_id in [room.peer.send(request, 12) for _ in range(2)]:
-                response = await room.peer.receive_answer(FetchResponse, 12, correlation_id)
+            for correlation_id in [broker.peer.send(request, 12) for _ in range(2)]:
+                response = await broker.peer.receive_response(FetchResponse, 12, correlation_id)
                 batches = batches_of(response.responses[0].partitions[0])
                 assert [record.value for one in batches for record in one.records()] == values
-            await room.close()
+            await broker.close()
 
     run(main())
 
@@ -290,7 +290,7 @@ def test_records_pass_intact_even_if_the_producer_closes_at_once(run):
 async def test_an_expired_client_certificate_cannot_resume_a_session(monkeypatch):
     context = client_context(TRUST | key_store(ALICE) | {"ssl.enabled.protocols": "TLSv1.2"})
 
-    def ask(address, session):
+    def request(address, session):
         host, port = address.split(":")
         plain = socket.create_connection((host, int(port)), timeout=30)
         with suppress(OSError), context.wrap_socket(plain, server_hostname=host, session=session) as connection:
@@ -302,9 +302,9 @@ async def test_an_expired_client_certificate_cannot_resume_a_session(monkeypatch
         return None
 
     async with running_broker(TLS | {"ssl.client.auth": "required"}) as running:
-        session, _ = await asyncio.to_thread(ask, running.address, None)
-        session, is_resumed = await asyncio.to_thread(ask, running.address, session)
+        session, _ = await asyncio.to_thread(request, running.address, None)
+        session, is_resumed = await asyncio.to_thread(request, running.address, session)
         assert is_resumed
         later = SimpleNamespace(time=lambda: time.time() + 366 * 86400, monotonic=time.monotonic)
         monkeypatch.setattr("ottla.security.tls.server.time", later)
-        assert await asyncio.to_thread(ask, running.address, session) is None
+        assert await asyncio.to_thread(request, running.address, session) is None

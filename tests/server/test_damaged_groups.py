@@ -63,17 +63,19 @@ def commit(group_id: str, offset: int) -> OffsetCommitRequest:
 
 async def committed(peer: Peer, group_id: str) -> tuple[int, list[int]]:
     """Return how OffsetFetch ends for a group, and its offsets."""
-    answer = await peer.ask(OffsetFetchRequest(groups=[OffsetFetchRequestGroup(group_id=group_id, topics=None)]), 9)
-    (group,) = answer.groups
+    response = await peer.request(
+        OffsetFetchRequest(groups=[OffsetFetchRequestGroup(group_id=group_id, topics=None)]), 9
+    )
+    (group,) = response.groups
     return group.error_code, [row.committed_offset for topic in group.topics for row in topic.partitions]
 
 
 async def listed(peer: Peer) -> tuple[int, list[str]]:
-    answer = await peer.ask(ListGroupsRequest(), 5)
-    return answer.error_code, sorted(group.group_id for group in answer.groups)
+    response = await peer.request(ListGroupsRequest(), 5)
+    return response.error_code, sorted(group.group_id for group in response.groups)
 
 
-async def ask_all(peer: Peer, group_id: str) -> Mapping[str, Any]:
+async def request_all(peer: Peer, group_id: str) -> Mapping[str, Any]:
     """Return the error that each API gives for a group."""
     join = JoinGroupRequest(
         group_id=group_id,
@@ -102,17 +104,17 @@ async def ask_all(peer: Peer, group_id: str) -> Mapping[str, Any]:
         "OffsetFetch of one group": (OffsetFetchRequest(group_id=group_id, topics=[one]), 7),
         "OffsetDelete": (OffsetDeleteRequest(group_id=group_id, topics=[delete]), 0),
     }
-    found = {name: (await peer.ask(*asked)).error_code for name, asked in on_top.items()}
-    old = await peer.ask(OffsetFetchRequest(group_id=group_id, topics=[one]), 1)
+    found = {name: (await peer.request(*asked)).error_code for name, asked in on_top.items()}
+    old = await peer.request(OffsetFetchRequest(group_id=group_id, topics=[one]), 1)
     found["OffsetFetch before errors on top"] = old.topics[0].partitions[0].error_code
     found["OffsetFetch"] = (await committed(peer, group_id))[0]
-    found["OffsetCommit"] = (await peer.ask(commit(group_id, 1), 8)).topics[0].partitions[0].error_code
+    found["OffsetCommit"] = (await peer.request(commit(group_id, 1), 8)).topics[0].partitions[0].error_code
     for version in (5, 6):
-        described = await peer.ask(DescribeGroupsRequest(groups=[group_id]), version)
+        described = await peer.request(DescribeGroupsRequest(groups=[group_id]), version)
         found[f"DescribeGroups {version}"] = described.groups[0].error_code
-    described = await peer.ask(ConsumerGroupDescribeRequest(group_ids=[group_id]), 1)
+    described = await peer.request(ConsumerGroupDescribeRequest(group_ids=[group_id]), 1)
     found["ConsumerGroupDescribe"] = described.groups[0].error_code
-    deleted = await peer.ask(DeleteGroupsRequest(groups_names=[group_id]), 2)
+    deleted = await peer.request(DeleteGroupsRequest(groups_names=[group_id]), 2)
     found["DeleteGroups"] = deleted.results[0].error_code
     return found
 
@@ -120,15 +122,15 @@ async def ask_all(peer: Peer, group_id: str) -> Mapping[str, Any]:
 async def fill(directory: Path) -> None:
     """Have two groups commit, in two partitions."""
     async with running_broker({**SETTINGS, "log.dirs": str(directory)}) as running:
-        room = WireBroker(running.address, await Peer.connect(running.address), running)
-        await room.create("t")
-        await room.ask(FindCoordinatorRequest(key_type=0, coordinator_keys=[LOST]), 4)
+        broker = WireBroker(running.address, await Peer.connect(running.address), running)
+        await broker.create("t")
+        await broker.request(FindCoordinatorRequest(key_type=0, coordinator_keys=[LOST]), 4)
         for offset in range(COMMITS):
             for group_id in (LOST, FINE):
-                answer = await room.ask(commit(group_id, offset), 8)
-                assert answer.topics[0].partitions[0].error_code == 0
-        assert await listed(room.peer) == (0, [FINE, LOST])
-        await room.close()
+                response = await broker.request(commit(group_id, offset), 8)
+                assert response.topics[0].partitions[0].error_code == 0
+        assert await listed(broker.peer) == (0, [FINE, LOST])
+        await broker.close()
 
 
 def damage(log: Path) -> int:
@@ -153,14 +155,14 @@ def test_a_damaged_partition_of_offsets_costs_its_own_groups_alone(
         async with running_broker({**SETTINGS, "log.dirs": str(tmp_path)}) as running:
             peer = await Peer.connect(running.address)
             for group_id in (LOST, LOST_TOO):
-                sought = await peer.ask(FindCoordinatorRequest(key_type=0, coordinator_keys=[group_id]), 4)
+                sought = await peer.request(FindCoordinatorRequest(key_type=0, coordinator_keys=[group_id]), 4)
                 assert [(row.error_code, row.node_id) for row in sought.coordinators] == [(0, 1)]
-                answers = await ask_all(peer, group_id)
-                assert dict.fromkeys(answers, NOT_COORDINATOR) == answers
+                responses = await request_all(peer, group_id)
+                assert dict.fromkeys(responses, NOT_COORDINATOR) == responses
             assert await listed(peer) == (0, [FINE])
             assert await committed(peer, FINE) == (0, [COMMITS - 1])
-            assert (await peer.ask(commit(FINE, COMMITS), 8)).topics[0].partitions[0].error_code == 0
-            assert NOT_COORDINATOR not in (await ask_all(peer, FINE)).values()
+            assert (await peer.request(commit(FINE, COMMITS), 8)).topics[0].partitions[0].error_code == 0
+            assert NOT_COORDINATOR not in (await request_all(peer, FINE)).values()
             await peer.close()
 
     with caplog.at_level(logging.WARNING):
@@ -176,7 +178,7 @@ def test_a_damaged_partition_of_offsets_costs_its_own_groups_alone(
         async with running_broker({**SETTINGS, "log.dirs": str(tmp_path)}) as running:
             peer = await Peer.connect(running.address)
             assert await committed(peer, LOST) == (0, [COMMITS - 1])
-            assert (await peer.ask(commit(LOST, 9), 8)).topics[0].partitions[0].error_code == 0
+            assert (await peer.request(commit(LOST, 9), 8)).topics[0].partitions[0].error_code == 0
             await peer.close()
 
     asyncio.run(use_all())

@@ -69,17 +69,17 @@ async def served(directories: list[Path], **settings: str) -> AsyncIterator[Wire
     server = Server(BrokerConfig.from_properties(properties), is_read_only=True)
     await server.start()
     try:
-        async with broker_at(server.address) as room:
-            yield room
+        async with broker_at(server.address) as broker:
+            yield broker
     finally:
         await server.stop()
     assert open_files() <= files_before
 
 
-async def read_records(room: WireBroker, topic: str, number: int, position: int) -> list[tuple[int, str | None]]:
+async def read_records(broker: WireBroker, topic: str, number: int, position: int) -> list[tuple[int, str | None]]:
     found: list[tuple[int, str | None]] = []
     while True:
-        row: PartitionData = await room.fetch(topic, position, partition=number)
+        row: PartitionData = await broker.fetch(topic, position, partition=number)
         assert row.error_code == 0, (topic, number, position, row.error_code)
         batches = batches_of(row)
         if not batches:
@@ -94,28 +94,28 @@ async def read_records(room: WireBroker, topic: str, number: int, position: int)
         position = batches[-1].next_offset
 
 
-async def check_offsets(room: WireBroker, case: str, expected: dict[str, Any]) -> None:
+async def check_offsets(broker: WireBroker, case: str, expected: dict[str, Any]) -> None:
     """Earliest and latest offset of every partition, for readers of either isolation."""
-    for name, answers in expected["list_offsets"].items():
+    for name, responses in expected["list_offsets"].items():
         topic, _, number = name.rpartition("-")
         if (case, TopicPartition(topic, int(number))) in ADOPTED:
             continue
         for asked, isolation_level in (("-2", 0), ("-1", 0), ("-1_read_committed", 1)):
             timestamp = int(asked.removesuffix("_read_committed"))
-            found = await room.list_offset(topic, timestamp, partition=int(number), isolation_level=isolation_level)
-            assert asked not in answers or found.offset == answers[asked][0], (name, asked)
+            found = await broker.list_offset(topic, timestamp, partition=int(number), isolation_level=isolation_level)
+            assert asked not in responses or found.offset == responses[asked][0], (name, asked)
 
 
-async def sizes_by_directory(room: WireBroker) -> dict[str, dict[str, int]]:
+async def sizes_by_directory(broker: WireBroker) -> dict[str, dict[str, int]]:
     """Bytes of every partition, by the last name of its directory."""
-    answer = await room.ask(DescribeLogDirsRequest(topics=None), 4)
+    response = await broker.request(DescribeLogDirsRequest(topics=None), 4)
     return {
         Path(directory.log_dir).name: {
             f"{topic.name}-{one.partition_index}": one.partition_size
             for topic in directory.topics
             for one in topic.partitions
         }
-        for directory in answer.results
+        for directory in response.results
     }
 
 
@@ -131,17 +131,17 @@ def test_what_kafka_left_is_served_and_not_changed(case: str, tmp_path: Path) ->
     expected, before = expectation(case), state_of(tmp_path)
 
     async def scenario() -> None:
-        async with served(directories, **{"log.retention.ms": "1000"}) as room:
+        async with served(directories, **{"log.retention.ms": "1000"}) as broker:
             for partition, _, facts in partitions_of(expected):
                 if (case, partition) in ADOPTED or partition.topic.startswith("__"):
                     continue
-                start, end = await room.bounds(*partition)
+                start, end = await broker.bounds(*partition)
                 assert (start, end) == (facts["log_start_offset"], facts["high_watermark"]), partition
                 records = [(row["o"], row.get("v_sha256", row.get("v"))) for row in facts["records"]]
-                assert await read_records(room, *partition, start) == records, partition
-            await check_offsets(room, case, expected)
+                assert await read_records(broker, *partition, start) == records, partition
+            await check_offsets(broker, case, expected)
             adopted = {str(partition) for of_case, partition in ADOPTED if of_case == case}
-            for path, sizes in (await sizes_by_directory(room)).items():
+            for path, sizes in (await sizes_by_directory(broker)).items():
                 other = set(sizes.items()) ^ set(expected_sizes(expected)[path].items())
                 assert {name for name, _ in other} == adopted, path
 
@@ -153,25 +153,25 @@ def test_what_ottla_left_when_it_was_killed_is_served_and_not_changed(tmp_path: 
     with started(tmp_path) as broker:
 
         async def produce() -> None:
-            async with broker_at(broker.address) as room:
-                await room.create("t")
-                await room.append("t", b"1", b"2")
+            async with broker_at(broker.address) as wire_broker:
+                await wire_broker.create("t")
+                await wire_broker.append("t", b"1", b"2")
 
         asyncio.run(produce())
     before = state_of(tmp_path)
 
     async def scenario() -> None:
-        async with served([tmp_path]) as room:
-            assert await room.read_all("t") == [(0, b"1"), (1, b"2")]
+        async with served([tmp_path]) as wire_broker:
+            assert await wire_broker.read_all("t") == [(0, b"1"), (1, b"2")]
 
     asyncio.run(scenario())
     assert state_of(tmp_path) == before
     assert not (tmp_path / ".kafka_cleanshutdown").exists()
 
 
-def codes(answer: Message) -> set[int]:
+def codes(response: Message) -> set[int]:
     """Every error code in an answer."""
-    return {int(code) for code in re.findall(r"error_code=(-?[0-9]+)", repr(answer))}
+    return {int(code) for code in re.findall(r"error_code=(-?[0-9]+)", repr(response))}
 
 
 TOPIC, GROUP = "orders", "c-simple"
@@ -290,12 +290,12 @@ def test_every_change_is_refused_for_good(tmp_path: Path) -> None:
     before = state_of(tmp_path)
 
     async def scenario() -> None:
-        async with served(directories) as room:
+        async with served(directories) as broker:
             for name, (version, request) in CHANGES.items():
-                assert codes(await room.ask(request, version)) - {0} == {REFUSED}, name
-            assert await commit(room.peer, GROUP, TOPIC, 0, 1) == REFUSED
-            assert await committed(room.peer, GROUP, TOPIC) == 8
-            assert (await room.bounds(TOPIC))[0] == 0
+                assert codes(await broker.request(request, version)) - {0} == {REFUSED}, name
+            assert await commit(broker.peer, GROUP, TOPIC, 0, 1) == REFUSED
+            assert await committed(broker.peer, GROUP, TOPIC) == 8
+            assert (await broker.bounds(TOPIC))[0] == 0
 
     asyncio.run(scenario())
     assert state_of(tmp_path) == before
@@ -306,16 +306,16 @@ def test_producers_are_refused_with_words(tmp_path: Path) -> None:
     directories = unpack("groups", tmp_path)
 
     async def scenario() -> None:
-        async with served(directories, **{"ottla.flush.policy": "os"}) as room:
-            end = (await room.bounds(TOPIC))[1]
-            given = await room.ask(InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=1000), 4)
+        async with served(directories, **{"ottla.flush.policy": "os"}) as broker:
+            end = (await broker.bounds(TOPIC))[1]
+            given = await broker.request(InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=1000), 4)
             assert given.error_code == 0
             for records in (batch(b"1"), batch(b"1", producer=(given.producer_id, given.producer_epoch, 0))):
                 for acks in (-1, 1):
-                    row = await room.produce(TOPIC, records, acks=acks)
+                    row = await broker.produce(TOPIC, records, acks=acks)
                     assert (row.error_code, row.error_message) == (REFUSED, refuse_change().message)
-            assert (await room.bounds(TOPIC))[1] == end
-            row = await room.produce(OFFSETS_TOPIC, batch(b"1", keys=[b"k"]))
+            assert (await broker.bounds(TOPIC))[1] == end
+            row = await broker.produce(OFFSETS_TOPIC, batch(b"1", keys=[b"k"]))
             assert row.error_code != 0
 
     asyncio.run(scenario())
@@ -326,12 +326,12 @@ def test_members_join_and_read_and_may_not_commit(tmp_path: Path) -> None:
     directories = unpack("groups", tmp_path)
 
     async def scenario() -> None:
-        async with served(directories, **{"group.initial.rebalance.delay.ms": "0"}) as room:
-            member = await Member.connect(room, group_id=GROUP, protocols=[("range", subscription(TOPIC))])
+        async with served(directories, **{"group.initial.rebalance.delay.ms": "0"}) as broker:
+            member = await Member.connect(broker, group_id=GROUP, protocols=[("range", subscription(TOPIC))])
             assert await member.join() == 0
             assert (await sync_all(member)) == [member.member_id.encode()]
             assert await member.heartbeat() == 0
-            assert await committed(room.peer, GROUP, TOPIC) == 8
+            assert await committed(broker.peer, GROUP, TOPIC) == 8
             assert await member.commit(TOPIC, 0, 9) == REFUSED
             assert await member.heartbeat() == 0
             assert await member.leave() == 0
@@ -341,19 +341,19 @@ def test_members_join_and_read_and_may_not_commit(tmp_path: Path) -> None:
 
 def test_groups_without_a_topic_of_theirs_are_served_from_memory(tmp_path: Path) -> None:
     async def prepare() -> None:
-        async with running_broker({"log.dirs": str(tmp_path)}) as running, broker_at(running.address) as room:
-            await room.create("t")
-            await room.append("t", b"1")
+        async with running_broker({"log.dirs": str(tmp_path)}) as running, broker_at(running.address) as broker:
+            await broker.create("t")
+            await broker.append("t", b"1")
 
     asyncio.run(prepare())
     before = state_of(tmp_path)
 
     async def scenario() -> None:
-        async with served([tmp_path], **{"group.initial.rebalance.delay.ms": "0"}) as room:
-            answer = await room.ask(MetadataRequest(topics=[MetadataRequestTopic(name="unknown")]), 12)
-            assert [row.error_code for row in answer.topics] == [UnknownTopicOrPartition.code]
-            await find_coordinator(room)
-            member = await Member.connect(room)
+        async with served([tmp_path], **{"group.initial.rebalance.delay.ms": "0"}) as broker:
+            response = await broker.request(MetadataRequest(topics=[MetadataRequestTopic(name="unknown")]), 12)
+            assert [row.error_code for row in response.topics] == [UnknownTopicOrPartition.code]
+            await find_coordinator(broker)
+            member = await Member.connect(broker)
             assert await member.join() == 0
 
     asyncio.run(scenario())
@@ -378,8 +378,8 @@ def test_committed_offsets_do_not_expire(tmp_path: Path) -> None:
         for _ in range(10):
             clock.advance(3600)
             server.timers.run_due(clock.monotonic())
-        async with broker_at(server.address) as room:
-            assert await committed(room.peer, GROUP, TOPIC) == 8
+        async with broker_at(server.address) as broker:
+            assert await committed(broker.peer, GROUP, TOPIC) == 8
         await server.stop()
 
     asyncio.run(scenario())
@@ -424,16 +424,16 @@ def test_readers_share_a_directory_that_nobody_writes(tmp_path: Path) -> None:
 def test_the_command_takes_the_node_id_from_the_directory(tmp_path: Path) -> None:
     async def prepare() -> None:
         settings = {"log.dirs": str(tmp_path / "data"), "node.id": "7"}
-        async with running_broker(settings) as running, broker_at(running.address) as room:
-            await room.create("t")
-            await room.append("t", b"1")
+        async with running_broker(settings) as running, broker_at(running.address) as wire_broker:
+            await wire_broker.create("t")
+            await wire_broker.append("t", b"1")
 
     asyncio.run(prepare())
     before = state_of(tmp_path)
 
     async def read(address: str) -> list[tuple[int, bytes | None]]:
-        async with broker_at(address) as room:
-            return await room.read_all("t")
+        async with broker_at(address) as wire_broker:
+            return await wire_broker.read_all("t")
 
     arguments = [sys.executable, "-m", "ottla.cli.main", "serve", "--listen", "127.0.0.1:0"]
     arguments += ["--read-only", str(tmp_path / "data")]

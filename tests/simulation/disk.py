@@ -74,18 +74,18 @@ class Disk(MemoryFileSystem):
         disk._directory_changes = list(self._directory_changes)
         return disk
 
-    def cut_power(self, dice):
+    def cut_power(self, rng):
         """Sometimes nothing unsynced survives. A change of a directory survives if a later one depends on it."""
-        if dice.random() < 0.25:
+        if rng.random() < 0.25:
             names = {path: type(inode)(inode.durable, inode.durable) for path, inode in self._durable_names.items()}
             for path, inode in names.items():
                 inode.modified_ms = self._durable_names[path].modified_ms
             disk, survival_rate = self._successor(names), 0
         else:
-            disk, survival_rate = super().cut_power(dice), 0.5
+            disk, survival_rate = super().cut_power(rng), 0.5
         kept = set()
         for old, new in reversed(self._directory_changes):
-            if kept & {old, new} - {None} or dice.random() < survival_rate:
+            if kept & {old, new} - {None} or rng.random() < survival_rate:
                 kept |= {old, new}
             else:
                 self.device.trace("disk: undone:", old, "->", new)

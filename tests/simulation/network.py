@@ -8,7 +8,7 @@ from ottla.dialects.listener import ProtocolListener
 from ottla.errors import NetworkException, error_for_code
 from ottla.protocol.apis import API, ApiKey
 from tests.support.share import build
-from tests.support.wire import frame, read_answer
+from tests.support.wire import frame, read_response
 
 
 def check(*error_codes):
@@ -128,7 +128,7 @@ class Connection:
             world.trace(self._name, "< disconnected")
             raise NetworkException
         world.digest.update(data)
-        response = read_answer(data, api.response, version, 1)
+        response = read_response(data, api.response, version, 1)
         world.trace(self._name, "<", response)
         if trigger := world.device.triggers.pop(api_name, None):  # once the client has seen the response
             world.loop.call_soon(trigger)

@@ -72,7 +72,7 @@ class Workload(LogHarness):
     """Runs on one file system until it is done or cut off."""
 
     def __init__(self, files: FileSystem, clock: ManualClock, seed: int) -> None:
-        self.dice = Random(seed)
+        self.rng = Random(seed)
         super().__init__(DATA, clock=clock, fsync=True, filesystem=files, properties=PROPERTIES)
         self.acknowledged = {partition: Acknowledged() for partition in CONFIGS}
         self.sequence = {partition: 0 for partition in CONFIGS}
@@ -86,11 +86,11 @@ class Workload(LogHarness):
         self.stop()
 
     def _step(self, step: int) -> None:
-        partition = self.dice.choice(list(CONFIGS))
-        chosen = self.dice.random()
+        partition = self.rng.choice(list(CONFIGS))
+        chosen = self.rng.random()
         if chosen < 0.7:
             self._append(partition, step)
-            if self.dice.random() < 0.5:
+            if self.rng.random() < 0.5:
                 self.offload.run_all()
         elif chosen < 0.9:
             self.advance(1)
@@ -100,14 +100,14 @@ class Workload(LogHarness):
             self._delete_records()
 
     def _append(self, partition: TopicPartition, step: int) -> None:
-        is_idempotent = self.dice.random() < 0.5
+        is_idempotent = self.rng.random() < 0.5
         sequence = self.sequence[partition]
         builder = (
             BatchBuilder(producer_id=9, producer_epoch=0, base_sequence=sequence) if is_idempotent else BatchBuilder()
         )
         pairs = [
-            (b"k%d" % self.dice.randrange(KEYS), None if self.dice.random() < 0.1 else b"%d-%d" % (step, number))
-            for number in range(self.dice.randrange(1, 4))
+            (b"k%d" % self.rng.randrange(KEYS), None if self.rng.random() < 0.1 else b"%d-%d" % (step, number))
+            for number in range(self.rng.randrange(1, 4))
         ]
         for key, value in pairs:
             builder.append(self.clock.wall_ms(), key, value)
@@ -129,7 +129,7 @@ class Workload(LogHarness):
     def _delete_records(self) -> None:
         offsets = self.manager.offsets(KEPT)
         if offsets.high_watermark > offsets.log_start_offset + 5:
-            before = self.dice.randrange(offsets.log_start_offset, offsets.high_watermark - 3)
+            before = self.rng.randrange(offsets.log_start_offset, offsets.high_watermark - 3)
             self.acknowledged[KEPT].log_start_offset = self.manager.delete_records(KEPT, before)
 
 
@@ -201,15 +201,15 @@ def run_until_cut(
 def crash(seed: int, steps: int, cut_at: int, *, is_power_cut: bool) -> None:
     """Run, crash at a call, start again and check; then crash while starting, at a random call, and check again."""
     clock = ManualClock(START_WALL_MS)
-    dice = Random(seed * 1_000_003 + cut_at)
+    rng = Random(seed * 1_000_003 + cut_at)
     memory = MemoryFileSystem(clock)
-    acknowledged = run_until_cut(FaultyFileSystem(memory, Faults(dice, cut_at)), clock, seed, steps)
-    left = memory.cut_power(dice) if is_power_cut else memory.kill()
-    again = FaultyFileSystem(left, Faults(dice, dice.randrange(60)))
+    acknowledged = run_until_cut(FaultyFileSystem(memory, Faults(rng, cut_at)), clock, seed, steps)
+    left = memory.cut_power(rng) if is_power_cut else memory.kill()
+    again = FaultyFileSystem(left, Faults(rng, rng.randrange(60)))
     try:
         open_manager(again, clock, ManualOffload())
     except PowerCut:
-        left = left.cut_power(dice) if is_power_cut else left.kill()
+        left = left.cut_power(rng) if is_power_cut else left.kill()
     else:
         left = left.kill()
     manager = open_manager(left, clock, ManualOffload())
@@ -220,20 +220,20 @@ def crash(seed: int, steps: int, cut_at: int, *, is_power_cut: bool) -> None:
 def kill_then_cut_power(seed: int, steps: int, cut_at: int) -> None:
     """Kill the process at a call, start again, perhaps stop in order, and cut the power: what was readable stays."""
     clock = ManualClock(START_WALL_MS)
-    dice = Random(seed * 7_919 + cut_at)
+    rng = Random(seed * 7_919 + cut_at)
     memory = MemoryFileSystem(clock)
-    acknowledged = run_until_cut(FaultyFileSystem(memory, Faults(dice, cut_at)), clock, seed, steps)
+    acknowledged = run_until_cut(FaultyFileSystem(memory, Faults(rng, cut_at)), clock, seed, steps)
     left, offload = memory.kill(), ManualOffload()
     manager = open_manager(left, clock, offload)
     offload.run_all()
     readable = {partition: manager.offsets(partition).high_watermark for partition in CONFIGS}
-    if dice.random() < 1 / 2:
+    if rng.random() < 1 / 2:
         manager.checkpoint()
-    if dice.random() < 1 / 3:
+    if rng.random() < 1 / 3:
         manager.prepare_close()
         offload.run_all()
         manager.close()
-    manager = open_manager(left.cut_power(dice), clock, ManualOffload())
+    manager = open_manager(left.cut_power(rng), clock, ManualOffload())
     for partition, end in readable.items():
         assert manager.offsets(partition).log_end_offset >= end, "records that could be read are gone"
     for partition, expected in acknowledged.items():

@@ -85,7 +85,7 @@ def topics_of(broker):
     return set(AdminClient({"bootstrap.servers": broker.address, "log_level": 0}).list_topics(timeout=30).topics)
 
 
-def produce_until_the_cut(volume, broker, acknowledged, dice):
+def produce_until_the_cut(volume, broker, acknowledged, rng):
     """Mostly small records, which the journal commits. The last ones are still in flight at the cut."""
     producer = Producer({"bootstrap.servers": broker.address, "linger.ms": 0, "log_level": 0})
 
@@ -93,9 +93,9 @@ def produce_until_the_cut(volume, broker, acknowledged, dice):
         if error is None:
             acknowledged[message.partition()][message.offset()] = message.value()
 
-    for rounds_left in reversed(range(dice.randint(50, 300))):
+    for rounds_left in reversed(range(rng.randint(50, 300))):
         for number in range(PARTITIONS):
-            value = dice.randbytes(dice.choices((30, 3_000, 100_000), (50, 10, 1))[0])
+            value = rng.randbytes(rng.choices((30, 3_000, 100_000), (50, 10, 1))[0])
             producer.produce("records", value, partition=number, on_delivery=note)
         if rounds_left:
             assert producer.flush(30) == 0

@@ -43,10 +43,10 @@ def subscription(*topics: str) -> bytes:
     return encode_versioned(ConsumerProtocolSubscription(topics=list(topics)), 1)
 
 
-async def find_coordinator(room: WireBroker) -> None:
+async def find_coordinator(broker: WireBroker) -> None:
     """Have the topic of the groups made."""
-    answer = await room.ask(FindCoordinatorRequest(key_type=0, coordinator_keys=["anybody"]), 4)
-    assert [row.error_code for row in answer.coordinators] == [0]
+    response = await broker.request(FindCoordinatorRequest(key_type=0, coordinator_keys=["anybody"]), 4)
+    assert [row.error_code for row in response.coordinators] == [0]
 
 
 @dataclass
@@ -66,17 +66,17 @@ class Member:
     asked: int = 0
 
     @classmethod
-    async def connect(cls, room: WireBroker, **said: Any) -> Member:
-        return cls(await room.connect(), **said)
+    async def connect(cls, broker: WireBroker, **said: Any) -> Member:
+        return cls(await broker.connect(), **said)
 
     async def begin_join(self) -> Member:
         """Ask to join, for `end_join` to wait for the answer. Ids that are given first are taken."""
         if self.version >= IDS_FIRST_FROM_VERSION and not self.member_id and self.instance_id is None:
-            await self.ask_for_id()
+            await self.request_id()
         self._send_join()
         return self
 
-    async def ask_for_id(self) -> None:
+    async def request_id(self) -> None:
         """Get a member id, and do not join with it."""
         self._send_join()
         assert await self.end_join() == MEMBER_ID_REQUIRED, self.joined.error_code
@@ -96,7 +96,7 @@ class Member:
 
     async def end_join(self) -> int:
         """Wait for the answer; returns its error."""
-        self.joined = await self.peer.receive_answer(JoinGroupResponse, self.version, self.asked)
+        self.joined = await self.peer.receive_response(JoinGroupResponse, self.version, self.asked)
         self.member_id = self.joined.member_id or self.member_id
         code: int = self.joined.error_code
         return code
@@ -122,7 +122,7 @@ class Member:
                 for one in members
             ],
         )
-        return await self.peer.ask(request, 4)
+        return await self.peer.request(request, 4)
 
     async def heartbeat(self) -> int:
         request = HeartbeatRequest(
@@ -131,13 +131,13 @@ class Member:
             member_id=self.member_id,
             group_instance_id=self.instance_id,
         )
-        code: int = (await self.peer.ask(request, 4)).error_code
+        code: int = (await self.peer.request(request, 4)).error_code
         return code
 
     async def leave(self) -> int:
         leaving = [MemberIdentity(member_id=self.member_id, group_instance_id=self.instance_id)]
-        answer = await self.peer.ask(LeaveGroupRequest(group_id=self.group_id, members=leaving), 5)
-        code: int = answer.error_code or answer.members[0].error_code
+        response = await self.peer.request(LeaveGroupRequest(group_id=self.group_id, members=leaving), 5)
+        code: int = response.error_code or response.members[0].error_code
         return code
 
     async def commit(self, topic: str, partition: int, offset: int) -> int:
@@ -154,19 +154,19 @@ class Member:
 
 async def sync_all(*members: Member) -> list[bytes]:
     """Have all members of a generation ask for their assignments; returns these."""
-    answers = await asyncio.gather(*(member.sync() for member in members))
-    assert [answer.error_code for answer in answers] == [0] * len(members)
-    return [answer.assignment for answer in answers]
+    responses = await asyncio.gather(*(member.sync() for member in members))
+    assert [response.error_code for response in responses] == [0] * len(members)
+    return [response.assignment for response in responses]
 
 
-async def form_group(room: WireBroker, *members: Member) -> None:
+async def form_group(broker: WireBroker, *members: Member) -> None:
     """Have these be the first members of a group, on a clock that the test moves, and be assigned."""
     for member in members:
         await member.begin_join()
-    while len((await describe(room.peer, members[0].group_id)).members) < len(members):
+    while len((await describe(broker.peer, members[0].group_id)).members) < len(members):
         pass  # some of the requests are still on their way
     for _ in range(3):  # the wait for more members, once more since some came, and over
-        room.running.advance(INITIAL_DELAY_MS / 1000)
+        broker.running.advance(INITIAL_DELAY_MS / 1000)
     await end_joins(*members)
     await sync_all(*members)
 
@@ -197,7 +197,7 @@ async def commit(
         retention_time_ms=retention_time_ms,
         topics=[OffsetCommitRequestTopic(name=topic, partitions=[row])],
     )
-    code: int = (await peer.ask(request, version)).topics[0].partitions[0].error_code
+    code: int = (await peer.request(request, version)).topics[0].partitions[0].error_code
     return code
 
 
@@ -205,7 +205,7 @@ async def committed(peer: Peer, group_id: str, topic: str, partition: int = 0) -
     """Return a group's offset, -1 where it has none."""
     asked = OffsetFetchRequestTopics(name=topic, partition_indexes=[partition])
     request = OffsetFetchRequest(groups=[OffsetFetchRequestGroup(group_id=group_id, topics=[asked])])
-    (group,) = (await peer.ask(request, 9)).groups
+    (group,) = (await peer.request(request, 9)).groups
     row = group.topics[0].partitions[0]
     assert (group.error_code, row.error_code) == (0, 0)
     offset: int = row.committed_offset
@@ -213,7 +213,7 @@ async def committed(peer: Peer, group_id: str, topic: str, partition: int = 0) -
 
 
 async def describe(peer: Peer, group_id: str, version: int = 5) -> DescribedGroup:
-    (row,) = (await peer.ask(DescribeGroupsRequest(groups=[group_id]), version)).groups
+    (row,) = (await peer.request(DescribeGroupsRequest(groups=[group_id]), version)).groups
     described: DescribedGroup = row
     return described
 

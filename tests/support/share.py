@@ -34,7 +34,7 @@ def build(struct, values):
 
 async def call(peer, name, **values):
     api = API[ApiKey[name]]
-    return await peer.ask(build(api.request, values), api.max_version)
+    return await peer.request(build(api.request, values), api.max_version)
 
 
 def error_name(code):
@@ -44,18 +44,18 @@ def error_name(code):
 class Queue:
     """A topic and a share group with the same name."""
 
-    def __init__(self, room, name, topic_id):
-        self.room, self.name, self.topic_id = room, name, topic_id
+    def __init__(self, broker, name, topic_id):
+        self.broker, self.name, self.topic_id = broker, name, topic_id
 
     @classmethod
-    async def create(cls, room, settings=None, *, name="q", partitions=1, start=0, configs=None):
+    async def create(cls, broker, settings=None, *, name="q", partitions=1, start=0, configs=None):
         """With `start=None`, the group is not created."""
-        queue = cls(room, name, await room.create(name, partitions=partitions, configs=configs))
+        queue = cls(broker, name, await broker.create(name, partitions=partitions, configs=configs))
 
         async def is_ready():
-            await room.ask(FindCoordinatorRequest(coordinator_keys=[name]), 6)
+            await broker.request(FindCoordinatorRequest(coordinator_keys=[name]), 6)
             is_loaded = error_name((await queue.describe()).error_code) == "GROUP_ID_NOT_FOUND"
-            return is_loaded and not (await room.list_offset(name, -1)).error_code
+            return is_loaded and not (await broker.list_offset(name, -1)).error_code
 
         await until(is_ready)
         await queue.configure(settings or {})
@@ -64,7 +64,7 @@ class Queue:
         return queue
 
     async def call(self, api, **values):
-        return await call(self.room, api, **{"group_id": self.name} | values)
+        return await call(self.broker, api, **{"group_id": self.name} | values)
 
     async def configure(self, settings):
         configs = [{"name": name, "value": str(value)} for name, value in settings.items()]
@@ -74,7 +74,7 @@ class Queue:
 
     async def add(self, *batch_sizes, partition=0):
         for size in batch_sizes:
-            await self.room.append(self.name, *[b"job"] * size, partition=partition)
+            await self.broker.append(self.name, *[b"job"] * size, partition=partition)
 
     async def heartbeat(self, member_id, epoch=0, topics=None, **values):
         topics = [self.name] if epoch == 0 and topics is None else topics
@@ -130,8 +130,8 @@ class Queue:
         response = await self.call(api, topics=[{"topic_id": self.topic_id, "partitions": [entry]}])
         return response.results[0].partitions[0]
 
-    async def worker(self, member_id="a", room=None):
-        return Worker(self, await (room or self.room).connect(), member_id)
+    async def worker(self, member_id="a", broker=None):
+        return Worker(self, await (broker or self.broker).connect(), member_id)
 
 
 class Worker:

@@ -37,7 +37,7 @@ class SmallDisk(LocalFileSystem):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
         self._used[path] = wanted
 
-    def room_for(self, path: str) -> int:
+    def space_for(self, path: str) -> int:
         """How many bytes a file may have now."""
         return (self._used.get(path, 0) + self.free_blocks) * BLOCK_BYTES
 
@@ -111,9 +111,9 @@ class SmallDiskFile(LocalFile):
         try:
             self._disk.take(self._path, end)
         except OSError:
-            room = self._disk.room_for(self._path)
-            self._disk.take(self._path, room)
-            super().append(memoryview(data)[: room - self.size()])
+            broker = self._disk.space_for(self._path)
+            self._disk.take(self._path, broker)
+            super().append(memoryview(data)[: broker - self.size()])
             raise
         super().append(data)
 

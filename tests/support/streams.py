@@ -74,7 +74,7 @@ class Member:
         """Send a heartbeat without acting on the response."""
         known = {"member_epoch": self.epoch, "endpoint_information_epoch": self.endpoint_epoch, **self.tasks}
         joining = self.on_join if fields.get("member_epoch", self.epoch) == 0 else {}
-        return await self.connection.ask(
+        return await self.connection.request(
             StreamsGroupHeartbeatRequest(**self.identity | known | joining | fields), version
         )
 
@@ -98,12 +98,12 @@ class Member:
             generation_id_or_member_epoch=self.epoch if epoch is None else epoch,
             topics=[OffsetCommitRequestTopic(name=topic, partitions=rows)],
         )
-        return (await self.connection.ask(request, version)).topics[0].partitions[0].error_code
+        return (await self.connection.request(request, version)).topics[0].partitions[0].error_code
 
 
 async def describe(connection, group="g"):
     request = StreamsGroupDescribeRequest(group_ids=[group], include_topology_description=True)
-    described = (await connection.ask(request, 1)).groups[0]
+    described = (await connection.request(request, 1)).groups[0]
     check(described.error_code)
     described.members.sort(key=lambda member: member.member_id)
     return described
@@ -116,8 +116,8 @@ async def settle(*members):
             await member.beat()
 
 
-async def prepare(room, **partitions):
+async def prepare(broker, **partitions):
     """Create the coordinators' topics, and topics with these partition counts."""
-    await retrying(find_coordinators, room)
+    await retrying(find_coordinators, broker)
     for name, count in partitions.items():
-        await room.create(name, partitions=count)
+        await broker.create(name, partitions=count)

@@ -43,7 +43,7 @@ async def retrying(call, *arguments, **named):
 
 async def find_coordinators(connection):
     for key_type in (0, 1):
-        check((await connection.ask(FindCoordinatorRequest(key="x", key_type=key_type), 3)).error_code)
+        check((await connection.request(FindCoordinatorRequest(key="x", key_type=key_type), 3)).error_code)
 
 
 class WireProducer:
@@ -72,7 +72,7 @@ class WireProducer:
 
     async def init(self, timeout_ms=900_000):
         request = InitProducerIdRequest(**self._fields(), transaction_timeout_ms=timeout_ms)
-        response = await self.connection.ask(request, 5)
+        response = await self.connection.request(request, 5)
         check(response.error_code)
         self._adopt(response)
         return self
@@ -80,7 +80,7 @@ class WireProducer:
     async def add(self, *partitions):
         topics = [AddPartitionsToTxnTopic(name="t", partitions=list(partitions))]
         request = AddPartitionsToTxnRequest(**self._fields("v3_and_below_"), v3_and_below_topics=topics)
-        for result in (await self.connection.ask(request, 3)).results_by_topic_v3_and_below[0].results_by_partition:
+        for result in (await self.connection.request(request, 3)).results_by_topic_v3_and_below[0].results_by_partition:
             check(result.partition_error_code)
 
     def produce_request(self, value, partition=0):
@@ -90,7 +90,7 @@ class WireProducer:
         return request, 12 if self.is_implicit else 11
 
     async def produce(self, value, partition=0):
-        response = await self.connection.ask(*self.produce_request(value, partition))
+        response = await self.connection.request(*self.produce_request(value, partition))
         check(response.responses[0].partition_responses[0].error_code)
         self.sequences[partition] += 1
 
@@ -102,29 +102,29 @@ class WireProducer:
     async def send_offset(self, offset, partition=0, **member):
         fields = {**self._fields(), "group_id": self.transactional_id}
         if not self.is_implicit:
-            check((await self.connection.ask(AddOffsetsToTxnRequest(**fields), 3)).error_code)
+            check((await self.connection.request(AddOffsetsToTxnRequest(**fields), 3)).error_code)
         partitions = [TxnOffsetCommitRequestPartition(partition_index=partition, committed_offset=offset)]
         topics = [TxnOffsetCommitRequestTopic(name="t", partitions=partitions)]
         request = TxnOffsetCommitRequest(**fields, **member, topics=topics)
-        check((await self.connection.ask(request, 5 if self.is_implicit else 4)).topics[0].partitions[0].error_code)
+        check((await self.connection.request(request, 5 if self.is_implicit else 4)).topics[0].partitions[0].error_code)
 
     async def end(self, commit):
         request = EndTxnRequest(**self._fields(), committed=commit)
-        response = await self.connection.ask(request, 5 if self.is_implicit else 3)
+        response = await self.connection.request(request, 5 if self.is_implicit else 3)
         check(response.error_code)
         if self.is_implicit:
             self._adopt(response)
 
     async def describe(self):
         request = DescribeTransactionsRequest(transactional_ids=[self.transactional_id])
-        (state,) = (await self.connection.ask(request, 0)).transaction_states
+        (state,) = (await self.connection.request(request, 0)).transaction_states
         check(state.error_code)
         return state
 
     async def stable_offset(self):
         topics = [OffsetFetchRequestTopic(name="t", partition_indexes=[0])]
         request = OffsetFetchRequest(group_id=self.transactional_id, topics=topics, require_stable=True)
-        response = await self.connection.ask(request, 7)
+        response = await self.connection.request(request, 7)
         check(response.error_code or response.topics[0].partitions[0].error_code)
         return response.topics[0].partitions[0].committed_offset
 
@@ -145,7 +145,7 @@ class CommittedReader:
             # Small fetches are copied, so they also work on files in memory, which sendfile cannot read.
             request = fetch_request({"t": {self.partition: self.position}}, partition_max_bytes=16_000)
             request.isolation_level = IsolationLevel.READ_COMMITTED
-            found = (await self.connection.ask(request, 12)).responses[0].partitions[0]
+            found = (await self.connection.request(request, 12)).responses[0].partitions[0]
             check(found.error_code)
             decoded = decode(
                 found.records or b"",

@@ -85,16 +85,16 @@ class Peer:
             size = int.from_bytes(await self.reader.readexactly(4), "big")
             return await self.reader.readexactly(size)
 
-    async def receive_answer(self, response: type[Message], version: int, correlation_id: int) -> Any:
+    async def receive_response(self, response: type[Message], version: int, correlation_id: int) -> Any:
         """Return the next answer, which must be the one to `correlation_id` and fill its frame."""
-        return read_answer(await self.receive(), response, version, correlation_id)
+        return read_response(await self.receive(), response, version, correlation_id)
 
-    async def ask(self, request: Message, version: int, *, client_id: str | None = "test") -> Any:
+    async def request(self, request: Message, version: int, *, client_id: str | None = "test") -> Any:
         """Send a request and return its answer."""
         correlation_id = self.send(request, version, client_id=client_id)
         key = type(request).SCHEMA.key
         assert key is not None
-        return await self.receive_answer(API[key].response, version, correlation_id)
+        return await self.receive_response(API[key].response, version, correlation_id)
 
     @property
     def has_received(self) -> bool:
@@ -129,7 +129,7 @@ def sized(body: bytes) -> bytes:
     return len(body).to_bytes(4, "big") + body
 
 
-def read_answer(data: bytes, response: type[Message], version: int, correlation_id: int) -> Any:
+def read_response(data: bytes, response: type[Message], version: int, correlation_id: int) -> Any:
     """Decode a frame that must be the answer to `correlation_id` and hold nothing behind it."""
     key = response.SCHEMA.key
     assert key is not None
@@ -165,8 +165,8 @@ class WireBroker:
         for peer in self._peers:
             await peer.close()
 
-    async def ask(self, request: Message, version: int) -> Any:
-        return await self.peer.ask(request, version)
+    async def request(self, request: Message, version: int) -> Any:
+        return await self.peer.request(request, version)
 
     async def create(self, name: str, *, partitions: int = 1, configs: Mapping[str, str] | None = None) -> bytes:
         """Create a topic and return its id."""
@@ -176,8 +176,8 @@ class WireBroker:
             replication_factor=1,
             configs=[CreatableTopicConfig(name=key, value=value) for key, value in (configs or {}).items()],
         )
-        answer = await self.ask(CreateTopicsRequest(topics=[topic]), CREATE_TOPICS_VERSION)
-        (row,) = answer.topics
+        response = await self.request(CreateTopicsRequest(topics=[topic]), CREATE_TOPICS_VERSION)
+        (row,) = response.topics
         assert row.error_code == NONE, row.error_message
         topic_id: bytes = row.topic_id
         return topic_id
@@ -186,8 +186,8 @@ class WireBroker:
         self, topic: str, records: bytes | None, *, partition: int = 0, acks: int = ACKS_ALL, version: int = 12
     ) -> PartitionProduceResponse:
         """Produce to one partition and return its row."""
-        answer = await self.ask(produce_request({topic: {partition: records}}, acks=acks), version)
-        row: PartitionProduceResponse = answer.responses[0].partition_responses[0]
+        response = await self.request(produce_request({topic: {partition: records}}, acks=acks), version)
+        row: PartitionProduceResponse = response.responses[0].partition_responses[0]
         return row
 
     async def append(self, topic: str, *values: bytes, partition: int = 0, **of_batch: Any) -> int:
@@ -211,8 +211,8 @@ class WireBroker:
         wanted = {topic: {partition: offset}}
         request = fetch_request(wanted, max_wait_ms=max_wait_ms, max_bytes=max_bytes, leader_epoch=leader_epoch)
         request.isolation_level = isolation_level
-        answer = await self.ask(request, FETCH_VERSION)
-        row: PartitionData = answer.responses[0].partitions[0]
+        response = await self.request(request, FETCH_VERSION)
+        row: PartitionData = response.responses[0].partitions[0]
         return row
 
     async def read_all(self, topic: str, *, partition: int = 0, start: int = 0) -> list[tuple[int, bytes | None]]:
@@ -245,8 +245,8 @@ class WireBroker:
             isolation_level=isolation_level,
             topics=[ListOffsetsTopic(name=topic, partitions=[wanted])],
         )
-        answer = await self.ask(request, version)
-        row: ListOffsetsPartitionResponse = answer.topics[0].partitions[0]
+        response = await self.request(request, version)
+        row: ListOffsetsPartitionResponse = response.topics[0].partitions[0]
         return row
 
     async def bounds(self, topic: str, partition: int = 0) -> tuple[int, int]:
@@ -260,8 +260,8 @@ class WireBroker:
         """Delete records below an offset; returns error code and low watermark."""
         rows = [DeleteRecordsPartition(partition_index=partition, offset=before)]
         request = DeleteRecordsRequest(topics=[DeleteRecordsTopic(name=topic, partitions=rows)], timeout_ms=5000)
-        answer = await self.ask(request, 2)
-        row = answer.topics[0].partitions[0]
+        response = await self.request(request, 2)
+        row = response.topics[0].partitions[0]
         return row.error_code, row.low_watermark
 
     def wall_ms(self) -> int:
@@ -274,18 +274,18 @@ async def open_broker(
     settings: Mapping[str, str] | None = None, *, clock: Clock | None = None
 ) -> AsyncIterator[WireBroker]:
     """Start a broker and connect to it."""
-    async with running_broker(settings, clock=clock) as running, broker_at(running.address, running) as room:
-        yield room
+    async with running_broker(settings, clock=clock) as running, broker_at(running.address, running) as broker:
+        yield broker
 
 
 @asynccontextmanager
 async def broker_at(address: str, running: RunningBroker | None = None) -> AsyncIterator[WireBroker]:
     """Connect to a broker that is there already."""
-    room = WireBroker(address, await Peer.connect(address), running)
+    broker = WireBroker(address, await Peer.connect(address), running)
     try:
-        yield room
+        yield broker
     finally:
-        await room.close()
+        await broker.close()
 
 
 def on_broker(
@@ -295,8 +295,8 @@ def on_broker(
 
     def decorate(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
         async def run(*arguments: Any, **named: Any) -> None:
-            async with open_broker(settings, clock=None if clock is None else clock()) as room:
-                await test(room, *arguments, **named)
+            async with open_broker(settings, clock=None if clock is None else clock()) as broker:
+                await test(broker, *arguments, **named)
 
         @functools.wraps(test)
         def wrapper(*arguments: Any, **named: Any) -> None:

@@ -8,7 +8,7 @@ import confluent_kafka
 import pytest
 
 from ottla.protocol.apis import API
-from tests.support.wire import frame, read_answer
+from tests.support.wire import frame, read_response
 
 QUICK = {"retry.backoff.ms": 5, "reconnect.backoff.ms": 5, "reconnect.backoff.max.ms": 20, "log_level": 0}
 
@@ -28,9 +28,9 @@ class Wire:
         """Return the response, or None if the broker disconnected."""
         with self.socket.makefile("rb") as stream:
             size = stream.read(4)
-            return read_answer(stream.read(int.from_bytes(size)), *self._expected, 1) if size else None
+            return read_response(stream.read(int.from_bytes(size)), *self._expected, 1) if size else None
 
-    def ask(self, *arguments):
+    def request(self, *arguments):
         self.send(*arguments)
         return self.receive()
 

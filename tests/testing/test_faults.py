@@ -72,7 +72,7 @@ def sample(struct, version, ids, index=0):
 
 
 def topic_ids(wire):
-    return {topic.name: topic.topic_id for topic in wire.ask(MetadataRequest(topics=None), 12).topics}
+    return {topic.name: topic.topic_id for topic in wire.request(MetadataRequest(topics=None), 12).topics}
 
 
 def test_every_fault_works_on_every_api(broker, connect):
@@ -85,12 +85,12 @@ def test_every_fault_works_on_every_api(broker, connect):
             broker.faults.throttle(api.name, 0.002, times=1),
             broker.faults.disconnect(api.name, times=1),
         ]
-        response = wire.ask(request, ROUTES[api.key].max_version)
+        response = wire.request(request, ROUTES[api.key].max_version)
         assert f"error_code={INJECTED.code}" in repr(response), api.name
         assert getattr(response, "throttle_time_ms", 2) == 2
-        assert wire.ask(request, ROUTES[api.key].max_version) is None
+        assert wire.request(request, ROUTES[api.key].max_version) is None
         faults.append(broker.faults.drop_response(api.name, times=1))
-        assert connect().ask(api.request(), ROUTES[api.key].max_version) is None
+        assert connect().request(api.request(), ROUTES[api.key].max_version) is None
         assert [fault.hits for fault in faults] == [1] * 5, api.name
 
 
@@ -101,9 +101,9 @@ def test_an_error_for_one_topic_spares_the_other(broker, connect, api):
     for version in (ROUTES[api.key].min_version, ROUTES[api.key].max_version):
         request = sample(api.request, version, ids)
         with broker.faults.error(api.name, INJECTED):
-            whole = repr(wire.ask(request, version))
+            whole = repr(wire.request(request, version))
         with broker.faults.error(api.name, INJECTED, topic="a"):
-            half = repr(wire.ask(request, version))
+            half = repr(wire.request(request, version))
         assert 2 * half.count(f"error_code={INJECTED.code}") == whole.count(f"error_code={INJECTED.code}") > 0
         assert half.count("error_code") == whole.count("error_code")
 
@@ -111,7 +111,7 @@ def test_an_error_for_one_topic_spares_the_other(broker, connect, api):
 def test_only_the_selected_partitions_fail(broker, connect):
     broker.faults.error("Produce", "NOT_ENOUGH_REPLICAS", topic="a", partition=1)
     broker.faults.error("Produce", 6, partition=1)
-    response = connect().ask(produce({"a": [0, 1], "b": [0, 1]}), 12)
+    response = connect().request(produce({"a": [0, 1], "b": [0, 1]}), 12)
     assert produced(response) == {"a": {0: 0, 1: 19}, "b": {0: 0, 1: 6}}
     assert [record.partition for topic in "ab" for record in broker.records(topic)] == [0, 0]
 
@@ -119,23 +119,23 @@ def test_only_the_selected_partitions_fail(broker, connect):
 def test_faults_take_turns_on_a_connection_that_used_the_fast_path(broker, connect):
     wire = connect()
     for _ in range(3):
-        wire.ask(produce(), 12)
+        wire.request(produce(), 12)
     broker.faults.error("Produce", 19, times=2, client_id="test")
     broker.faults.error("Produce", 6, times=1, client_id="test")
-    assert produced(wire.ask(produce(), 12, "other")) == {"a": {0: 0}}
-    assert [produced(wire.ask(produce(), 12))["a"][0] for _ in range(4)] == [19, 19, 6, 0]
+    assert produced(wire.request(produce(), 12, "other")) == {"a": {0: 0}}
+    assert [produced(wire.request(produce(), 12))["a"][0] for _ in range(4)] == [19, 19, 6, 0]
 
 
 def test_an_error_without_acks_disconnects(broker, connect):
     broker.faults.error("Produce", 19, topic="a")
-    assert connect().ask(produce({"a": [0], "b": [0]}, acks=0), 12) is None
+    assert connect().request(produce({"a": [0], "b": [0]}, acks=0), 12) is None
     assert (len(broker.records("a")), len(broker.records("b"))) == (0, 1)
 
 
 @pytest.mark.parametrize(("kind", "stored"), [("disconnect", 0), ("drop_response", 1)])
 def test_only_a_dropped_response_takes_effect(broker, connect, kind, stored):
     getattr(broker.faults, kind)("Produce")
-    assert connect().ask(produce(), 12) is None
+    assert connect().request(produce(), 12) is None
     assert len(broker.records("a")) == stored
 
 
@@ -154,7 +154,7 @@ def test_slow_responses_end_when_time_advances(broker, connect, kind):
     wire = connect()
     getattr(broker.faults, kind)("Produce", 600, times=1)
     if kind == "throttle":
-        assert wire.ask(produce(), 12).throttle_time_ms == 600_000
+        assert wire.request(produce(), 12).throttle_time_ms == 600_000
     wire.send(produce(), 12)
     broker.wait_for_records("a")
     assert is_silent(wire)
@@ -164,11 +164,11 @@ def test_slow_responses_end_when_time_advances(broker, connect, kind):
 
 def test_a_fetch_session_reports_the_error_and_recovers(broker, connect):
     wire = connect()
-    session = wire.ask(fetch_request({"a": {0: 0, 1: 0}, "b": {0: 0}}, session=(0, 0)), 12).session_id
+    session = wire.request(fetch_request({"a": {0: 0, 1: 0}, "b": {0: 0}}, session=(0, 0)), 12).session_id
     broker.faults.error("Fetch", 6, topic="a", partition=0, times=2)
 
     def fetch(epoch):
-        return fetched(wire.ask(fetch_request({}, session=(session, epoch), max_wait_ms=600_000), 12))
+        return fetched(wire.request(fetch_request({}, session=(session, epoch), max_wait_ms=600_000), 12))
 
     assert fetch(1) == {("a", 0): 6}
     broker.produce("a", "x")
@@ -189,7 +189,7 @@ def test_a_waiting_fetch_does_not_escape_a_new_fault(broker, connect):
 def test_metadata_errors_keep_the_brokers_and_other_topics(broker, connect):
     broker.faults.error("Metadata", "LEADER_NOT_AVAILABLE", topic="a", partition=1)
     broker.faults.error("Metadata", "TOPIC_AUTHORIZATION_FAILED", topic="b")
-    response = connect().ask(MetadataRequest(topics=None), 12)
+    response = connect().request(MetadataRequest(topics=None), 12)
     seen = {topic.name: (topic.error_code, [p.error_code for p in topic.partitions]) for topic in response.topics}
     assert (len(response.brokers), seen) == (1, {"a": (0, [0, 5]), "b": (29, [])})
 
@@ -199,7 +199,7 @@ def test_helpers_bypass_faults_and_restarts_keep_them(broker, connect):
     broker.produce("new", "x")
     broker.restart(crash=True)
     assert (len(broker.wait_for_records("new")), fault.hits) == (1, 0)
-    assert (connect().ask(produce(), 12), fault.hits) == (None, 1)
+    assert (connect().request(produce(), 12), fault.hits) == (None, 1)
 
 
 @pytest.mark.parametrize("restarts", [False, True])
@@ -208,17 +208,17 @@ def test_a_full_disk_rejects_writes_until_it_is_freed(broker, connect, restarts)
     with broker.faults.disk_full() as fault:
         if restarts:
             broker.restart()
-        assert produced(connect().ask(produce({"a": [0, 1]}), 12)) == {"a": {0: 56, 1: 56}}
+        assert produced(connect().request(produce({"a": [0, 1]}), 12)) == {"a": {0: 56, 1: 56}}
         assert len(broker.records("a", partition=0)) == 1
     assert fault.hits
-    assert produced(connect().ask(produce({"a": [0, 1]}), 12)) == {"a": {0: 0, 1: 0}}
+    assert produced(connect().request(produce({"a": [0, 1]}), 12)) == {"a": {0: 0, 1: 0}}
     assert [record.value for record in broker.records("a")] == [b"kept", b"x", b"x"]
 
 
 @pytest.mark.ottla(brokers=2)
 def test_a_fault_selects_a_node(broker, connect):
     fault = broker.faults.disconnect(node_id=2)
-    assert [connect(node).ask(MetadataRequest(topics=[]), 12) is None for node in (1, 2)] == [False, True]
+    assert [connect(node).request(MetadataRequest(topics=[]), 12) is None for node in (1, 2)] == [False, True]
     assert repr(fault) == "<Fault disconnect on * node_id=2: hits=1, active>"
 
 
@@ -231,7 +231,7 @@ def test_a_fault_selects_a_group(broker, connect):
         (FindCoordinatorRequest(key="g", key_type=1), 2, False),
         (MetadataRequest(topics=[]), 12, False),
     ]:
-        assert (connect().ask(request, version) is None) == is_selected, request
+        assert (connect().request(request, version) is None) == is_selected, request
     assert fault.hits == 2
 
 
@@ -255,16 +255,16 @@ def test_an_error_for_a_group_spares_the_other_groups_of_the_request(broker, con
         api = API[type(request).SCHEMA.key].name
         for group in "gi":
             broker.faults.error(api, "GROUP_AUTHORIZATION_FAILED", group=group)
-        entries = getattr(wire.ask(request, version), array)
+        entries = getattr(wire.request(request, version), array)
         failed = [(getattr(one, key), one.error_code == errors.GroupAuthorizationFailed.code) for one in entries]
         assert sorted(failed) == [("g", True), ("h", False), ("i", True)], api
 
 
 def test_a_group_and_a_topic_must_match_together(broker, connect):
     fault = broker.faults.delay("OffsetFetch", 0, group="g", topic="a")
-    connect().ask(offset_fetch(g="b", h="a"), 8)
+    connect().request(offset_fetch(g="b", h="a"), 8)
     assert fault.hits == 0
-    connect().ask(offset_fetch(g="a", h="b"), 8)
+    connect().request(offset_fetch(g="a", h="b"), 8)
     assert fault.hits == 1
 
 

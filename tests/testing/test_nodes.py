@@ -156,7 +156,7 @@ def test_admin_requests_reach_each_node(ottla_broker, connect):
         with sync.Consumer(broker.address, group=group) as consumer:
             consumer.commit({TopicPartition("t", 0): 0})
     assert sorted(one.group_id for one in admin.list_consumer_groups().result().valid) == ["a", "b"]
-    response = connect(2).ask(DescribeGroupsRequest(groups=["a", "b"]), 5)
+    response = connect(2).request(DescribeGroupsRequest(groups=["a", "b"]), 5)
     assert {one.group_id: one.error_code for one in response.groups} == {"a": NotCoordinator.code, "b": 0}
 
 

@@ -39,13 +39,13 @@ def test_the_releases_match_those_that_kafka_python_recorded(release):
 @pytest.mark.ottla(kafka_version="3.9.1", max_versions={"Metadata": 5, "CreateTopics": None})
 def test_a_cap_is_advertised_and_enforced(connect):
     wire = connect()
-    response = wire.ask(ApiVersionsRequest(client_software_name="a", client_software_version="1"), 3)
+    response = wire.request(ApiVersionsRequest(client_software_name="a", client_software_version="1"), 3)
     versions = {api.api_key: api.max_version for api in response.api_keys}
     assert (versions[ApiKey.PRODUCE], versions[ApiKey.METADATA]) == (11, 5)
     assert not {ApiKey.CREATE_TOPICS, ApiKey.SHARE_FETCH} & set(versions)
     assert "transaction.version" not in [feature.name for feature in response.finalized_features]
-    assert wire.ask(MetadataRequest(), 5).brokers
-    assert wire.ask(MetadataRequest(), 6) is None
+    assert wire.request(MetadataRequest(), 5).brokers
+    assert wire.request(MetadataRequest(), 6) is None
 
 
 @pytest.mark.ottla(kafka_version="2.1", secure=True)

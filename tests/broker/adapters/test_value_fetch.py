@@ -23,7 +23,7 @@ MIB = 1 << 20
 ALL = 1 << 40
 
 
-class Asked:
+class PendingFetch:
     """A fetch, what it was answered, and how many values it opened each time that it did."""
 
     def __init__(
@@ -35,7 +35,7 @@ class Asked:
         min_count: int = 0,
         max_wait_ms: int = 0,
     ) -> None:
-        self.answers: list[tuple[int, bytes | KafkaError]] = []
+        self.responses: list[tuple[int, bytes | KafkaError]] = []
         self.opened: list[int] = []
         self.fetch = ValueFetch(
             running.broker,
@@ -45,7 +45,7 @@ class Asked:
             min_count=min_count,
             max_wait_ms=max_wait_ms,
             encode=self._encode,
-            on_done=lambda count, found: self.answers.append((count, found)),
+            on_done=lambda count, found: self.responses.append((count, found)),
         )
 
     def _encode(self, values: Sequence[bytes]) -> bytes:
@@ -72,10 +72,10 @@ def append(running: RunningBroker, *values: bytes) -> None:
     append_values(running.broker, "t", *values)
 
 
-def take_turns(running: RunningBroker, asked: Asked) -> int:
+def take_turns(running: RunningBroker, asked: PendingFetch) -> int:
     """Let time's callbacks run until there is an answer; returns how often that took."""
     turns = 0
-    while not asked.answers:
+    while not asked.responses:
         running.advance(0)
         turns += 1
         assert turns < 100
@@ -86,9 +86,9 @@ def test_all_there_is_comes_from_as_many_files_as_there_are_a_turn_for_each_stre
     async def test(running: RunningBroker) -> None:
         for number in range(300):
             append(running, *[b"%010d" % number * 100] * 10)
-        asked = Asked(running, 10)
+        asked = PendingFetch(running, 10)
         assert take_turns(running, asked) >= 3 * MIB // CHUNK_BYTES - 1
-        assert asked.answers == [(2990, b"".join(b"%010d" % number * 1000 for number in range(1, 300)))]
+        assert asked.responses == [(2990, b"".join(b"%010d" % number * 1000 for number in range(1, 300)))]
         assert max(asked.opened) <= CHUNK_BYTES / 1000
 
     run(test)
@@ -99,9 +99,9 @@ def test_an_answer_has_as_many_bytes_as_are_wanted_and_at_least_one_value(run: C
         append(running, b"one", b"two")
         append(running, b"three")
         wanted = {0: (1, b"one"), 13: (1, b"one"), 14: (2, b"onetwo"), 22: (2, b"onetwo"), 23: (3, b"onetwothree")}
-        for max_bytes, answer in wanted.items():
-            assert Asked(running, max_bytes=max_bytes).answers == [answer], max_bytes
-        assert Asked(running, min_count=9, max_wait_ms=1000, max_bytes=14).answers == [(2, b"onetwo")]
+        for max_bytes, response in wanted.items():
+            assert PendingFetch(running, max_bytes=max_bytes).responses == [response], max_bytes
+        assert PendingFetch(running, min_count=9, max_wait_ms=1000, max_bytes=14).responses == [(2, b"onetwo")]
 
     run(test)
 
@@ -109,14 +109,14 @@ def test_an_answer_has_as_many_bytes_as_are_wanted_and_at_least_one_value(run: C
 def test_values_that_came_before_and_during_a_wait_are_opened_twice_at_most(run: Callable[..., None]) -> None:
     async def test(running: RunningBroker) -> None:
         append(running, b"a", b"b")
-        asked = Asked(running, 1, min_count=4, max_wait_ms=1000)
+        asked = PendingFetch(running, 1, min_count=4, max_wait_ms=1000)
         for value in (b"c", b"d"):
             append(running, value)
             running.advance(0)
-        assert (asked.answers, asked.opened) == ([], [1, 1, 1])
+        assert (asked.responses, asked.opened) == ([], [1, 1, 1])
         append(running, b"e", b"f")
         running.advance(0)
-        assert asked.answers == [(5, b"bcdef")]
+        assert asked.responses == [(5, b"bcdef")]
         assert asked.opened == [1, 1, 1, 2, 5]
 
     run(test)
@@ -125,12 +125,12 @@ def test_values_that_came_before_and_during_a_wait_are_opened_twice_at_most(run:
 def test_what_came_when_the_time_is_over_is_the_answer(run: Callable[..., None]) -> None:
     async def test(running: RunningBroker) -> None:
         append(running, b"a")
-        asked = Asked(running, min_count=4, max_wait_ms=1000)
+        asked = PendingFetch(running, min_count=4, max_wait_ms=1000)
         append(running, b"b")
         running.advance(0.9)
-        assert not asked.answers
+        assert not asked.responses
         running.advance(0.2)
-        assert asked.answers == [(2, b"ab")]
+        assert asked.responses == [(2, b"ab")]
 
     run(test)
 
@@ -140,10 +140,10 @@ def test_a_start_beyond_the_end_is_answered_at_once_and_one_below_the_start_with
 ) -> None:
     async def test(running: RunningBroker) -> None:
         append(running, b"a", b"b")
-        assert Asked(running, 3, min_count=1, max_wait_ms=1000).answers == [(0, b"")]
-        assert Asked(running, (1 << 64) - 1, min_count=1, max_wait_ms=1000).answers == [(0, b"")]
+        assert PendingFetch(running, 3, min_count=1, max_wait_ms=1000).responses == [(0, b"")]
+        assert PendingFetch(running, (1 << 64) - 1, min_count=1, max_wait_ms=1000).responses == [(0, b"")]
         running.broker.delete_records("t", 0, 1)
-        assert Asked(running).answers == [(1, b"b")]
+        assert PendingFetch(running).responses == [(1, b"b")]
 
     run(test)
 
@@ -151,28 +151,28 @@ def test_a_start_beyond_the_end_is_answered_at_once_and_one_below_the_start_with
 def test_whoever_hurries_is_answered_and_whoever_is_gone_is_not(run: Callable[..., None]) -> None:
     async def test(running: RunningBroker) -> None:
         append(running, b"a")
-        hurried, gone = (Asked(running, min_count=2, max_wait_ms=1000) for _ in range(2))
+        hurried, gone = (PendingFetch(running, min_count=2, max_wait_ms=1000) for _ in range(2))
         hurried.fetch.finish_now()
         gone.fetch.cancel()
         running.advance(2)
-        assert (hurried.answers, gone.answers) == ([(1, b"a")], [])
+        assert (hurried.responses, gone.responses) == ([(1, b"a")], [])
         for _ in range(1000):
             append(running, bytes(1000))
-        leaving = Asked(running)
+        leaving = PendingFetch(running)
         leaving.fetch.cancel()
         running.advance(0)
-        assert (leaving.answers, len(leaving.opened)) == ([], 1)
+        assert (leaving.responses, len(leaving.opened)) == ([], 1)
 
     run(test)
 
 
 def test_a_topic_that_is_not_there_or_goes_meanwhile_is_told(run: Callable[..., None]) -> None:
     async def test(running: RunningBroker) -> None:
-        asked = Asked(running, min_count=1, max_wait_ms=1000)
+        asked = PendingFetch(running, min_count=1, max_wait_ms=1000)
         running.broker.metadata.delete_topics([TopicReference(name="t")])
         running.advance(2)
-        for told in (asked, Asked(running)):
-            ((count, error),) = told.answers
+        for told in (asked, PendingFetch(running)):
+            ((count, error),) = told.responses
             assert count == 0 and isinstance(error, UnknownTopicOrPartition)
 
     run(test)
@@ -186,8 +186,8 @@ def test_damage_is_told_to_whoever_begins_with_it(run: Callable[..., None], tmp_
         with (tmp_path / "t-0" / f"{0:020d}.log").open("r+b") as file:
             file.seek(size + 30)
             file.write(b"\xff")
-        assert Asked(running, min_count=2, max_wait_ms=1000).answers == [(1, b"a")]
-        ((_, error),) = Asked(running, 1).answers
+        assert PendingFetch(running, min_count=2, max_wait_ms=1000).responses == [(1, b"a")]
+        ((_, error),) = PendingFetch(running, 1).responses
         assert isinstance(error, CorruptMessage)
 
     run(test)

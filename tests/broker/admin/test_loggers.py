@@ -43,7 +43,7 @@ def test_a_logger_has_the_level_of_those_above_it_until_it_gets_one() -> None:
 
 
 def test_all_that_a_broker_logs_with_is_named() -> None:
-    of_others = {SOURCE / "ottla" / room for room in ("cli", "client", "console", "testing")}
+    of_others = {SOURCE / "ottla" / broker for broker in ("cli", "client", "console", "testing")}
     logging_files = {
         path
         for path in SOURCE.rglob("*.py")
@@ -101,8 +101,8 @@ def test_validating_changes_nothing() -> None:
 def test_each_resource_has_its_answer() -> None:
     twice = ConfigAlteration(LOGGER, "1", [("root", SET, "FATAL")])
     elsewhere = ConfigAlteration(LOGGER, "2", [("root", SET, "FATAL")])
-    answer = alter_logger_resources([twice, elsewhere, twice], 1)
-    assert [error and error.name for error in answer] == ["INVALID_REQUEST"] * 3
+    response = alter_logger_resources([twice, elsewhere, twice], 1)
+    assert [error and error.name for error in response] == ["INVALID_REQUEST"] * 3
     assert alter_logger_resources([ConfigAlteration(LOGGER, "+1", [("root", SET, "ERROR")])], 1) == [None]
     assert level("root") == "ERROR"
 

@@ -47,10 +47,10 @@ def now(running: RunningBroker, wanted: FetchPlan) -> Reads:
 
 def later(running: RunningBroker, wanted: FetchPlan) -> tuple[list[Reads], Waiting[FetchPlan]]:
     """Fetch what must wait; the list gets the answer."""
-    answers: list[Reads] = []
-    result = running.broker.fetches.fetch(wanted, answers.append)
+    responses: list[Reads] = []
+    result = running.broker.fetches.fetch(wanted, responses.append)
     assert isinstance(result, Waiting)
-    return answers, result
+    return responses, result
 
 
 def _never(reads: Reads) -> None:
@@ -143,15 +143,15 @@ def test_partitions_that_are_unknown_end_no_wait_for_others() -> None:
         (read,) = now(running, plan(entry(0, partition=7)))
         assert isinstance(read.error, UnknownTopicOrPartition)
 
-        answers, _ = later(running, plan(entry(0, partition=7), entry(0)))
+        responses, _ = later(running, plan(entry(0, partition=7), entry(0)))
         append(running, b"one")
-        ((unknown, read),) = answers
+        ((unknown, read),) = responses
         assert isinstance(unknown.error, UnknownTopicOrPartition)
         assert sizes([read]) == [SIZE]
 
-        answers, _ = later(running, plan(entry(0, partition=7), entry(1)))
+        responses, _ = later(running, plan(entry(0, partition=7), entry(1)))
         running.advance(1.0)
-        assert len(answers) == 1
+        assert len(responses) == 1
 
     run(test)
 
@@ -177,11 +177,11 @@ def test_who_reads_a_segment_that_is_over_waits_for_nothing() -> None:
 
         assert sizes(now(running, plan(entry(0, topic="rolling"), min_bytes=3 * SIZE))) == [2 * SIZE]
         assert sizes(now(running, plan(entry(1, topic="rolling"), min_bytes=3 * SIZE))) == [SIZE]
-        answers, _ = later(running, plan(entry(2, topic="rolling"), min_bytes=3 * SIZE))
+        responses, _ = later(running, plan(entry(2, topic="rolling"), min_bytes=3 * SIZE))
         running.broker.append(partition, batch(b"one"))
-        assert answers == []
+        assert responses == []
         running.broker.append(partition, batch(b"one"))
-        assert [sizes(reads) for reads in answers] == [[2 * SIZE]]
+        assert [sizes(reads) for reads in responses] == [[2 * SIZE]]
 
     run(test)
 
@@ -196,41 +196,41 @@ def test_what_was_read_to_tell_that_a_wait_is_over_is_the_answer() -> None:
 
         purgatory: Purgatory[FetchPlan] = Purgatory(running.broker.timers)
         fetching = FetchReader(running.broker.node_id, find, purgatory, running.broker.clock, 1 << 30)
-        answers: list[Reads] = []
-        assert isinstance(fetching.fetch(plan(entry(0), min_bytes=2 * SIZE), answers.append), Waiting)
+        responses: list[Reads] = []
+        assert isinstance(fetching.fetch(plan(entry(0), min_bytes=2 * SIZE), responses.append), Waiting)
         for number in (1, 2):
             append(running, b"one")
             fetching.notify([running.broker.partition(TOPIC, 0)])
             assert len(asked) == 1 + number
 
-        assert [sizes(reads) for reads in answers] == [[2 * SIZE]]
+        assert [sizes(reads) for reads in responses] == [[2 * SIZE]]
 
     run(test)
 
 
 def test_a_fetch_at_the_end_waits_until_something_is_appended() -> None:
     async def test(running: RunningBroker) -> None:
-        answers, _ = later(running, plan(entry(0)))
-        assert answers == []
+        responses, _ = later(running, plan(entry(0)))
+        assert responses == []
 
         append(running, b"one")
 
-        assert [sizes(reads) for reads in answers] == [[SIZE]]
+        assert [sizes(reads) for reads in responses] == [[SIZE]]
         running.advance(10.0)
-        assert len(answers) == 1
+        assert len(responses) == 1
 
     run(test)
 
 
 def test_a_fetch_waits_no_longer_than_it_said() -> None:
     async def test(running: RunningBroker) -> None:
-        answers, _ = later(running, plan(entry(0), max_wait_ms=500))
+        responses, _ = later(running, plan(entry(0), max_wait_ms=500))
         running.advance(0.499)
-        assert answers == []
+        assert responses == []
 
         running.advance(0.001)
 
-        assert [sizes(reads) for reads in answers] == [[0]]
+        assert [sizes(reads) for reads in responses] == [[0]]
 
     run(test)
 
@@ -239,13 +239,13 @@ def test_a_fetch_waits_until_all_its_partitions_together_have_enough() -> None:
     async def test(running: RunningBroker) -> None:
         wanted = plan(entry(0, partition=0), entry(0, partition=1), min_bytes=3 * SIZE)
         append(running, b"one", partition=0)
-        answers, _ = later(running, wanted)
+        responses, _ = later(running, wanted)
         append(running, b"two", partition=1)
-        assert answers == []
+        assert responses == []
 
         append(running, b"six", partition=0)
 
-        assert [sizes(reads) for reads in answers] == [[2 * SIZE, SIZE]]
+        assert [sizes(reads) for reads in responses] == [[2 * SIZE, SIZE]]
 
     run(test, partitions=2)
 
@@ -283,24 +283,24 @@ def test_an_error_in_one_partition_is_told_at_once_with_the_data_of_the_others()
 
 def test_a_waiting_fetch_is_answered_when_its_topic_is_deleted() -> None:
     async def test(running: RunningBroker) -> None:
-        answers, _ = later(running, plan(entry(0)))
+        responses, _ = later(running, plan(entry(0)))
 
         running.broker.metadata.delete_topics([TopicReference(TOPIC)])
 
-        assert [type(read.error) for read in answers[0]] == [UnknownTopicOrPartition]
+        assert [type(read.error) for read in responses[0]] == [UnknownTopicOrPartition]
 
     run(test)
 
 
 def test_a_cancelled_fetch_is_not_answered() -> None:
     async def test(running: RunningBroker) -> None:
-        answers, waiting = later(running, plan(entry(0)))
+        responses, waiting = later(running, plan(entry(0)))
 
         waiting.cancel()
         append(running, b"one")
         running.advance(10.0)
 
-        assert answers == []
+        assert responses == []
 
     run(test)
 

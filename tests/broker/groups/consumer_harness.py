@@ -39,7 +39,7 @@ SETTINGS = {
 DIRECTORY_ID = bytes(15) + b"d"
 
 
-class ConsumerBench(GroupHarness):
+class ConsumerHarness(GroupHarness):
     """One coordinator with a view of topics."""
 
     def __init__(
@@ -62,11 +62,11 @@ class ConsumerBench(GroupHarness):
         )
         self.coordinator.shards.load_all([5] * 4)
 
-    def restarted(self, **settings: str) -> ConsumerBench:
+    def restarted(self, **settings: str) -> ConsumerHarness:
         """Another coordinator on the same records and topics."""
-        bench = ConsumerBench(self.store, self.clock, self.metadata, **settings)
-        bench.topic_ids = self.topic_ids
-        return bench
+        harness = ConsumerHarness(self.store, self.clock, self.metadata, **settings)
+        harness.topic_ids = self.topic_ids
+        return harness
 
     def id_of(self, topic: str) -> bytes:
         return self.topic_ids.get(topic, bytes(16))
@@ -128,7 +128,7 @@ class ConsumerBench(GroupHarness):
 class Consumer:
     """A member of the new protocol as its client sees it."""
 
-    bench: ConsumerBench
+    harness: ConsumerHarness
     member_id: str
     topics: list[str]
     group_id: str = "g"
@@ -140,7 +140,7 @@ class Consumer:
     brings_own_id: bool = True
     epoch: int = 0
     owned: frozenset[TopicIdPartition] = frozenset()
-    answers: list[HeartbeatOutcome | KafkaError] = field(default_factory=list)
+    responses: list[HeartbeatOutcome | KafkaError] = field(default_factory=list)
 
     def join(self) -> Consumer:
         """Join, or start anew."""
@@ -179,27 +179,27 @@ class Consumer:
             "brings_own_id": self.brings_own_id,
             **said,
         }
-        start(self.bench.coordinator.consumer_heartbeat(Heartbeat(**said)), self._answered, self._answered)  # type: ignore[arg-type]
+        start(self.harness.coordinator.consumer_heartbeat(Heartbeat(**said)), self._answered, self._answered)  # type: ignore[arg-type]
         return self
 
     def _answered(self, outcome: HeartbeatOutcome | KafkaError) -> None:
-        self.answers.append(outcome)
+        self.responses.append(outcome)
         if isinstance(outcome, HeartbeatOutcome):
             self.member_id, self.epoch = outcome.member_id, outcome.member_epoch
             if outcome.assigned is not None:
                 self.owned = frozenset(outcome.assigned)
 
     @property
-    def answer(self) -> HeartbeatOutcome:
+    def response(self) -> HeartbeatOutcome:
         """The latest answer, which must be no error."""
-        latest = self.answers[-1]
+        latest = self.responses[-1]
         assert isinstance(latest, HeartbeatOutcome), latest
         return latest
 
     @property
     def error(self) -> KafkaError:
         """The latest answer, which must be an error."""
-        latest = self.answers[-1]
+        latest = self.responses[-1]
         assert isinstance(latest, KafkaError), latest
         return latest
 
@@ -209,7 +209,7 @@ class Consumer:
 
     def reads(self, topic: str) -> list[int]:
         """The partitions of a topic that it owns."""
-        return sorted(one.partition for one in self.owned if one.topic_id == self.bench.topic_ids.get(topic))
+        return sorted(one.partition for one in self.owned if one.topic_id == self.harness.topic_ids.get(topic))
 
 
 def owners(consumers: Sequence[Consumer], topic: str) -> dict[int, str]:

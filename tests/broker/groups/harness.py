@@ -99,7 +99,7 @@ def subscription(*topics: str) -> bytes:
 class Member:
     """A member as its client sees it: what it says, and the answers that it got."""
 
-    bench: GroupHarness
+    harness: GroupHarness
     group_id: str = "g"
     member_id: str = ""
     instance_id: str | None = None
@@ -114,7 +114,7 @@ class Member:
 
     def join(self) -> Member:
         """Ask to be in the next generation; an id that is given is kept."""
-        self.bench.coordinator.join(
+        self.harness.coordinator.join(
             JoinRequest(
                 group_id=self.group_id,
                 member_id=self.member_id,
@@ -150,7 +150,7 @@ class Member:
         brought = dict(assignments)
         if self.is_leader and not brought:
             brought = {member.member_id: member.member_id.encode() for member in self.joined.members}
-        self.bench.coordinator.sync(
+        self.harness.coordinator.sync(
             SyncRequest(
                 group_id=self.group_id,
                 member_id=self.member_id,
@@ -167,7 +167,9 @@ class Member:
     def heartbeat(self) -> KafkaError | None:
         """Report; returns what the member hears."""
         try:
-            self.bench.coordinator.heartbeat(self.group_id, self.member_id, self.instance_id, self.joined.generation_id)
+            self.harness.coordinator.heartbeat(
+                self.group_id, self.member_id, self.instance_id, self.joined.generation_id
+            )
         except KafkaError as error:
             return error
         return None
@@ -176,7 +178,7 @@ class Member:
         """Go; returns what the member hears."""
         outcomes: list[LeaveOutcome] = []
         leaving = [LeavingMember(self.member_id, self.instance_id)]
-        start(self.bench.coordinator.leave(self.group_id, leaving), outcomes.extend)
+        start(self.harness.coordinator.leave(self.group_id, leaving), outcomes.extend)
         return outcomes[0].error
 
     @property
@@ -261,7 +263,7 @@ class GroupHarness:
         expire_timestamp_ms: int = -1,
     ) -> list[KafkaError | None]:
         """Commit `(topic, partition, offset)`s. Returns what is answered so far, one for each."""
-        answers: list[KafkaError | None] = []
+        responses: list[KafkaError | None] = []
         start(
             self.coordinator.commit_offsets(
                 group_id,
@@ -272,9 +274,9 @@ class GroupHarness:
                 ],
                 expire_timestamp_ms=expire_timestamp_ms,
             ),
-            answers.extend,
+            responses.extend,
         )
-        return answers
+        return responses
 
     def committed(self, group_id: str = "g") -> dict[tuple[str, int], int]:
         """All offsets of a group."""
@@ -285,6 +287,6 @@ class GroupHarness:
         }
 
     def delete_group(self, group_id: str = "g") -> list[KafkaError | None]:
-        answers: list[KafkaError | None] = []
-        start(self.coordinator.delete_group(group_id), answers.append, answers.append)
-        return answers
+        responses: list[KafkaError | None] = []
+        start(self.coordinator.delete_group(group_id), responses.append, responses.append)
+        return responses

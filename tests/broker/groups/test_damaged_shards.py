@@ -17,7 +17,7 @@ from ottla.broker.groups.group import MemberClaim
 from ottla.engine import Shard, StateBatch
 from ottla.errors import CorruptMessage, KafkaError, KafkaStorageError, NotCoordinator
 from ottla.model import OFFSETS_TOPIC, TopicPartition
-from tests.broker.groups.consumer_harness import ConsumerBench, first_heartbeat
+from tests.broker.groups.consumer_harness import ConsumerHarness, first_heartbeat
 from tests.broker.groups.harness import PARTITIONS, GroupHarness, MemoryShards
 from tests.support.turns import start
 
@@ -42,7 +42,7 @@ class DamagedShards(MemoryShards):
             raise KafkaStorageError(PROBLEM) from CorruptMessage()
 
 
-def committed_bench(make: Callable[..., GroupHarness] = GroupHarness) -> GroupHarness:
+def committed_harness(make: Callable[..., GroupHarness] = GroupHarness) -> GroupHarness:
     """A coordinator in whose groups something was committed, restarted when one shard had become damaged."""
     store = DamagedShards()
     before = make(store)
@@ -53,8 +53,8 @@ def committed_bench(make: Callable[..., GroupHarness] = GroupHarness) -> GroupHa
     return make(store, before.clock)
 
 
-def sync(bench: GroupHarness, answers: list[Any]) -> None:
-    bench.coordinator.sync(
+def sync(harness: GroupHarness, responses: list[Any]) -> None:
+    harness.coordinator.sync(
         SyncRequest(
             group_id=LOST,
             member_id="m",
@@ -64,61 +64,61 @@ def sync(bench: GroupHarness, answers: list[Any]) -> None:
             protocol_name=None,
             assignments={},
         ),
-        lambda outcome: answers.append(outcome.error),
+        lambda outcome: responses.append(outcome.error),
     )
 
 
 ANSWERED: dict[str, Callable[[GroupHarness, list[Any]], object]] = {
-    "JoinGroup": lambda bench, answers: answers.append(bench.member(group_id=LOST).join().joined.error),
+    "JoinGroup": lambda harness, responses: responses.append(harness.member(group_id=LOST).join().joined.error),
     "SyncGroup": sync,
-    "DeleteGroups": lambda bench, answers: answers.extend(bench.delete_group(LOST)),
-    "ConsumerGroupHeartbeat": lambda bench, answers: start(
-        bench.coordinator.consumer_heartbeat(first_heartbeat(LOST)), answers.append, answers.append
+    "DeleteGroups": lambda harness, responses: responses.extend(harness.delete_group(LOST)),
+    "ConsumerGroupHeartbeat": lambda harness, responses: start(
+        harness.coordinator.consumer_heartbeat(first_heartbeat(LOST)), responses.append, responses.append
     ),
 }
 RAISED: dict[str, Callable[[GroupHarness], object]] = {
-    "Heartbeat": lambda bench: bench.coordinator.heartbeat(LOST, "m", None, 1),
-    "LeaveGroup": lambda bench: start(bench.coordinator.leave(LOST, [LeavingMember("m", None)]), print),
-    "OffsetCommit": lambda bench: bench.commit(("t", 0, 8), group_id=LOST),
-    "OffsetDelete": lambda bench: start(bench.coordinator.delete_offsets(LOST, [TopicPartition("t", 0)]), print),
-    "OffsetFetch": lambda bench: bench.coordinator.check_offset_fetch(LOST, MemberClaim()),
-    "OffsetFetch of one": lambda bench: bench.coordinator.committed_offset(LOST, TopicPartition("t", 0)),
-    "OffsetFetch of all": lambda bench: bench.coordinator.committed_offsets(LOST),
-    "DescribeGroups": lambda bench: bench.coordinator.describe_classic(LOST),
-    "ConsumerGroupDescribe": lambda bench: bench.coordinator.describe_consumer(LOST),
+    "Heartbeat": lambda harness: harness.coordinator.heartbeat(LOST, "m", None, 1),
+    "LeaveGroup": lambda harness: start(harness.coordinator.leave(LOST, [LeavingMember("m", None)]), print),
+    "OffsetCommit": lambda harness: harness.commit(("t", 0, 8), group_id=LOST),
+    "OffsetDelete": lambda harness: start(harness.coordinator.delete_offsets(LOST, [TopicPartition("t", 0)]), print),
+    "OffsetFetch": lambda harness: harness.coordinator.check_offset_fetch(LOST, MemberClaim()),
+    "OffsetFetch of one": lambda harness: harness.coordinator.committed_offset(LOST, TopicPartition("t", 0)),
+    "OffsetFetch of all": lambda harness: harness.coordinator.committed_offsets(LOST),
+    "DescribeGroups": lambda harness: harness.coordinator.describe_classic(LOST),
+    "ConsumerGroupDescribe": lambda harness: harness.coordinator.describe_consumer(LOST),
 }
 
 
 @pytest.mark.parametrize("api", ANSWERED)
 def test_its_groups_are_answered_that_nobody_coordinates_them(api: str) -> None:
-    answers: list[KafkaError | None] = []
-    ANSWERED[api](committed_bench(ConsumerBench), answers)
-    assert [type(answer) for answer in answers] == [NotCoordinator]
+    responses: list[KafkaError | None] = []
+    ANSWERED[api](committed_harness(ConsumerHarness), responses)
+    assert [type(response) for response in responses] == [NotCoordinator]
 
 
 @pytest.mark.parametrize("api", RAISED)
 def test_who_asks_about_its_groups_hears_that_nobody_coordinates_them(api: str) -> None:
     with pytest.raises(NotCoordinator, match="__consumer_offsets-2 could not be loaded"):
-        RAISED[api](committed_bench(ConsumerBench))
+        RAISED[api](committed_harness(ConsumerHarness))
 
 
 def test_groups_of_other_partitions_are_served() -> None:
-    bench = committed_bench()
+    harness = committed_harness()
     assert (
-        bench.coordinator.shards.partition_count
+        harness.coordinator.shards.partition_count
     )  # FindCoordinator names this broker, for these groups as for the others
-    assert bench.states() == {FINE: "Empty"}
-    assert [group.group_id for group in bench.coordinator.list_groups()] == [FINE]
-    assert bench.committed(FINE) == {("t", 0): 7}
-    assert bench.commit(("t", 0, 8), group_id=FINE) == [None]
-    (member,) = bench.stable_group(1, group_id=FINE)
+    assert harness.states() == {FINE: "Empty"}
+    assert [group.group_id for group in harness.coordinator.list_groups()] == [FINE]
+    assert harness.committed(FINE) == {("t", 0): 7}
+    assert harness.commit(("t", 0, 8), group_id=FINE) == [None]
+    (member,) = harness.stable_group(1, group_id=FINE)
     assert member.leave() is None
-    assert bench.delete_group(FINE) == [None]
+    assert harness.delete_group(FINE) == [None]
 
 
 def test_it_is_said_once_with_what_is_wrong(caplog: pytest.LogCaptureFixture) -> None:
-    bench = committed_bench()
-    bench.coordinator.shards.load_all([5] * PARTITIONS)  # as with every change of topics
+    harness = committed_harness()
+    harness.coordinator.shards.load_all([5] * PARTITIONS)  # as with every change of topics
     (line,) = caplog.records
     assert line.levelno == logging.ERROR
     assert line.getMessage().startswith(PROBLEM)
@@ -127,20 +127,20 @@ def test_it_is_said_once_with_what_is_wrong(caplog: pytest.LogCaptureFixture) ->
 
 def test_nothing_is_written_to_it() -> None:
     """Neither what expires nor what is forgotten with a topic: what it has is all there for whoever repairs it."""
-    bench = committed_bench()
-    before = list(bench.store.batches[DAMAGED])
-    bench.coordinator.forget_topics(["t"])
-    bench.advance(30 * A_DAY_SECONDS)
-    bench.coordinator.shards.close()
-    assert bench.store.batches[DAMAGED] == before
-    assert len(bench.store.batches[Shard(OFFSETS_TOPIC, 3)]) > 1
+    harness = committed_harness()
+    before = list(harness.store.batches[DAMAGED])
+    harness.coordinator.forget_topics(["t"])
+    harness.advance(30 * A_DAY_SECONDS)
+    harness.coordinator.shards.close()
+    assert harness.store.batches[DAMAGED] == before
+    assert len(harness.store.batches[Shard(OFFSETS_TOPIC, 3)]) > 1
 
 
 def test_a_start_that_finds_it_whole_has_its_groups_again() -> None:
-    bench = committed_bench()
-    assert isinstance(bench.store, DamagedShards)
-    bench.store.is_damaged = False
-    assert bench.restart().committed(LOST) == {("t", 0): 7}
+    harness = committed_harness()
+    assert isinstance(harness.store, DamagedShards)
+    harness.store.is_damaged = False
+    assert harness.restart().committed(LOST) == {("t", 0): 7}
 
 
 def test_members_of_what_was_read_before_the_damage_have_no_sessions() -> None:

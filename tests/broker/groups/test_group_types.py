@@ -41,7 +41,7 @@ from ottla.protocol.internal.streams_group_records import (
     StreamsGroupTopologyValue,
 )
 from ottla.protocol.schema import Message
-from tests.broker.groups.consumer_harness import ConsumerBench, first_heartbeat
+from tests.broker.groups.consumer_harness import ConsumerHarness, first_heartbeat
 from tests.broker.groups.harness import PARTITIONS, GroupHarness, MemoryShards
 from tests.support.turns import start
 
@@ -89,7 +89,7 @@ STREAMS = (*STREAMS_EMPTY, *streams_member())
 KINDS = pytest.mark.parametrize("records", [SHARE, SHARE_EMPTY, STREAMS])
 
 
-def bench_with(*records: StateRecord, has_offset: bool = True) -> GroupHarness:
+def harness_with(*records: StateRecord, has_offset: bool = True) -> GroupHarness:
     """A coordinator that has loaded these records of `GROUP`, and an offset of long ago."""
     store = MemoryShards()
     shard = Shard(OFFSETS_TOPIC, GroupHarness().coordinator.shards.partition_of(GROUP))
@@ -99,8 +99,8 @@ def bench_with(*records: StateRecord, has_offset: bool = True) -> GroupHarness:
     return GroupHarness(store)
 
 
-def listed(bench: GroupHarness) -> list[tuple[str, str, str]]:
-    return [(group.group_type, group.protocol_type, group.state_name) for group in bench.coordinator.list_groups()]
+def listed(harness: GroupHarness) -> list[tuple[str, str, str]]:
+    return [(group.group_type, group.protocol_type, group.state_name) for group in harness.coordinator.list_groups()]
 
 
 @pytest.mark.parametrize(
@@ -122,22 +122,22 @@ def listed(bench: GroupHarness) -> list[tuple[str, str, str]]:
 def test_it_is_listed_as_what_it_is(
     records: Sequence[StateRecord], expected: list[tuple[str, str, str]], has_offset: bool
 ) -> None:
-    assert listed(bench_with(*records, has_offset=has_offset)) == expected
+    assert listed(harness_with(*records, has_offset=has_offset)) == expected
 
 
 def test_an_empty_streams_group_expires_with_its_offsets():
-    bench = bench_with(*STREAMS_EMPTY)
-    assert bench.committed() == {PARTITION: 20}
-    bench.advance(30 * DAY_SECONDS)
-    assert (bench.committed(), listed(bench)) == ({}, [])
+    harness = harness_with(*STREAMS_EMPTY)
+    assert harness.committed() == {PARTITION: 20}
+    harness.advance(30 * DAY_SECONDS)
+    assert (harness.committed(), listed(harness)) == ({}, [])
 
 
 @pytest.mark.parametrize(("records", "error"), [(SHARE, NonEmptyGroup), (STREAMS, NonEmptyGroup)])
 def test_it_is_not_deleted(records: Sequence[StateRecord], error: type[KafkaError]) -> None:
-    bench = bench_with(*records)
-    (answer,) = bench.delete_group()
-    assert type(answer) is error
-    assert bench.committed() == {PARTITION: 20}
+    harness = harness_with(*records)
+    (response,) = harness.delete_group()
+    assert type(response) is error
+    assert harness.committed() == {PARTITION: 20}
 
 
 @pytest.mark.parametrize(("records", "error"), [(SHARE, GroupIdNotFound), (STREAMS, UnknownMemberId)])
@@ -145,10 +145,10 @@ def test_it_is_not_deleted(records: Sequence[StateRecord], error: type[KafkaErro
     "claim", [MemberClaim(), MemberClaim("stranger", 1), MemberClaim("stranger", 1, knows_member_epochs=False)]
 )
 def test_nobody_commits_to_it(records: Sequence[StateRecord], error: type[KafkaError], claim: MemberClaim) -> None:
-    bench = bench_with(*records)
+    harness = harness_with(*records)
     with pytest.raises(error):
-        bench.commit(("t", 0, 30), claim=claim)
-    assert bench.committed() == {PARTITION: 20}
+        harness.commit(("t", 0, 30), claim=claim)
+    assert harness.committed() == {PARTITION: 20}
 
 
 def test_a_member_of_no_group_hears_what_its_protocol_knows() -> None:
@@ -160,20 +160,20 @@ def test_a_member_of_no_group_hears_what_its_protocol_knows() -> None:
 
 def test_offsets_of_a_streams_group_are_not_for_those_who_claim_to_be_members() -> None:
     with pytest.raises(UnknownMemberId):
-        bench_with(*STREAMS).coordinator.check_offset_fetch(GROUP, MemberClaim("stranger", 3))
-    bench_with(*SHARE).coordinator.check_offset_fetch(GROUP, MemberClaim("stranger", 3))
+        harness_with(*STREAMS).coordinator.check_offset_fetch(GROUP, MemberClaim("stranger", 3))
+    harness_with(*SHARE).coordinator.check_offset_fetch(GROUP, MemberClaim("stranger", 3))
 
 
 def test_offset_deletion_does_not_apply_to_share_groups():
     with pytest.raises(GroupIdNotFound):
-        start(bench_with(*SHARE).coordinator.delete_offsets(GROUP, [PARTITION]), lambda outcomes: None)
+        start(harness_with(*SHARE).coordinator.delete_offsets(GROUP, [PARTITION]), lambda outcomes: None)
 
 
 @KINDS
 @pytest.mark.parametrize("member_id", ["", "m"])
 def test_classic_members_are_sent_away(records: Sequence[StateRecord], member_id: str) -> None:
-    bench = bench_with(*records)
-    member = bench.member(member_id=member_id).join()
+    harness = harness_with(*records)
+    member = harness.member(member_id=member_id).join()
     assert type(member.joined.error) is InconsistentGroupProtocol
     assert member.joined.member_id == ""
     assert type(member.sync().syncs[-1].error) is UnknownMemberId
@@ -183,27 +183,27 @@ def test_classic_members_are_sent_away(records: Sequence[StateRecord], member_id
 
 @KINDS
 def test_members_of_the_new_protocol_are_sent_away(records: Sequence[StateRecord]) -> None:
-    bench = ConsumerBench(bench_with(*records).store)
-    answers: list[HeartbeatOutcome | KafkaError] = []
-    start(bench.coordinator.consumer_heartbeat(first_heartbeat(GROUP)), answers.append, answers.append)
-    assert [type(answer) for answer in answers] == [GroupIdNotFound]
-    for describe in (bench.coordinator.describe_consumer, bench.coordinator.describe_classic):
+    harness = ConsumerHarness(harness_with(*records).store)
+    responses: list[HeartbeatOutcome | KafkaError] = []
+    start(harness.coordinator.consumer_heartbeat(first_heartbeat(GROUP)), responses.append, responses.append)
+    assert [type(response) for response in responses] == [GroupIdNotFound]
+    for describe in (harness.coordinator.describe_consumer, harness.coordinator.describe_classic):
         with pytest.raises(GroupIdNotFound):
             describe(GROUP)
 
 
 def test_a_group_that_is_known_stays_what_it_is_beside_records_that_are_not() -> None:
     known = stored(GroupMetadataKey(group=GROUP), GroupMetadataValue(protocol_type="consumer", protocol="", leader=""))
-    assert listed(bench_with(of_unknown_type(), known)) == [("classic", "consumer", "Empty")]
+    assert listed(harness_with(of_unknown_type(), known)) == [("classic", "consumer", "Empty")]
 
 
 @pytest.mark.parametrize("key", [b"\x00\x63", b"\x00\x63\x00\x09g", b"\x00\x63\x00\x01\xff", b"\x00\x63\x00\x00"])
 def test_a_record_that_does_not_tell_its_group_is_left_alone(key: bytes) -> None:
-    assert listed(bench_with(StateRecord(key, b"\x00\x00"))) == [("classic", "", "Empty")]
+    assert listed(harness_with(StateRecord(key, b"\x00\x00"))) == [("classic", "", "Empty")]
 
 
 @pytest.mark.parametrize("key", [ShareGroupMetadataKey(group_id=GROUP), StreamsGroupMetadataKey(group_id=GROUP)])
 def test_a_group_that_was_deleted_where_it_was_served_does_not_come_back(key: Message) -> None:
     """Also when its commits and their tombstones are still in the log."""
     forgotten = StateRecord(encode_group_record(offset_record(GROUP, PARTITION, CommittedOffset(1))).key, None)
-    assert listed(bench_with(forgotten, encode_group_record(tombstone(key)))) == []
+    assert listed(harness_with(forgotten, encode_group_record(tombstone(key)))) == []

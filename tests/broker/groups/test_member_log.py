@@ -4,7 +4,7 @@ import pytest
 
 from ottla.broker.groups.classic.requests import LeavingMember
 from ottla.broker.groups.member_log import LEFT, NEW_MEMBER, TIMEOUTS, replacing
-from tests.broker.groups.consumer_harness import ConsumerBench
+from tests.broker.groups.consumer_harness import ConsumerHarness
 from tests.broker.groups.harness import GroupHarness
 from tests.support import group_wire, streams
 from tests.support.polling import until
@@ -26,14 +26,14 @@ def events(caplog):
 
 
 def test_classic_members(events):
-    bench = GroupHarness()
-    leader, leaving, silent, stuck = members = bench.stable_group(4)
+    harness = GroupHarness()
+    leader, leaving, silent, stuck = members = harness.stable_group(4)
     assert events() == [("joined", "classic", one.member_id, NEW_MEMBER) for one in members]
-    bench.pass_time(11, leader, leaving, stuck)
+    harness.pass_time(11, leader, leaving, stuck)
     leaving.leave()
     leader.join()
-    bench.pass_time(61, stuck)
-    bench.pass_time(61, leader)
+    harness.pass_time(61, stuck)
+    harness.pass_time(61, leader)
     assert events() == [
         ("left", "classic", silent.member_id, TIMEOUTS["session"]),
         ("left", "classic", leaving.member_id, LEFT),
@@ -43,28 +43,28 @@ def test_classic_members(events):
 
 
 def test_a_static_member_restarts_and_is_removed(events, caplog):
-    bench = GroupHarness()
-    (old,) = bench.stable_group(1, instance_id="pod")
-    new = bench.member(instance_id="pod").join()
+    harness = GroupHarness()
+    (old,) = harness.stable_group(1, instance_id="pod")
+    new = harness.member(instance_id="pod").join()
     assert events()[1:] == [("joined", "classic", new.member_id, replacing(old.member_id))]
-    start(bench.coordinator.leave("g", [LeavingMember("", "pod", "x" * 1000)]), list)
+    start(harness.coordinator.leave("g", [LeavingMember("", "pod", "x" * 1000)]), list)
     record = caplog.records[0]
     assert (record.group, record.instance, record.client, record.host) == ("g", "pod", "client", "127.0.0.1")
     assert (record.reason, record.client_reason) == ("an administrator removed it", "x" * 255)
 
 
 def test_consumer_members_and_a_classic_one_among_them(events):
-    bench = ConsumerBench()
-    bench.topic("t", 2)
-    first = bench.consumer("a", "t").join()
-    static = bench.consumer("b", "t", instance_id="pod").join()
-    bench.beat(first, static)
-    classic = bench.member().join()
+    harness = ConsumerHarness()
+    harness.topic("t", 2)
+    first = harness.consumer("a", "t").join()
+    static = harness.consumer("b", "t", instance_id="pod").join()
+    harness.beat(first, static)
+    classic = harness.member().join()
     classic.leave()
     static.leave(-2)
-    bench.consumer("c", "t", instance_id="pod").join()
+    harness.consumer("c", "t", instance_id="pod").join()
     first.join().leave()
-    bench.advance(46)
+    harness.advance(46)
     assert events() == [
         ("joined", "consumer", "a", NEW_MEMBER),
         ("joined", "consumer", "b", NEW_MEMBER),
@@ -79,15 +79,15 @@ def test_consumer_members_and_a_classic_one_among_them(events):
 
 
 @on_manual_clock()
-async def test_share_and_streams_members(room, events):
-    queue = await Queue.create(room)
-    await streams.prepare(room, t=1)
+async def test_share_and_streams_members(broker, events):
+    queue = await Queue.create(broker)
+    await streams.prepare(broker, t=1)
     for member_id in "ab":
         await queue.heartbeat(member_id)
-        await streams.Member(room, member_id).beat()
+        await streams.Member(broker, member_id).beat()
     await queue.heartbeat("a", -1)
-    await streams.Member(room, "a").beat(member_epoch=-1)
-    room.running.advance(46)
+    await streams.Member(broker, "a").beat(member_epoch=-1)
+    broker.running.advance(46)
     found = events()
     for protocol in ("share", "streams"):
         assert [one for one in found if one[1] == protocol] == [
@@ -99,23 +99,23 @@ async def test_share_and_streams_members(room, events):
 
 
 @on_manual_clock()
-async def test_the_reasons_of_clients_reach_the_log(room, events, caplog):
-    queue = await Queue.create(room)
+async def test_the_reasons_of_clients_reach_the_log(broker, events, caplog):
+    queue = await Queue.create(broker)
     member = {"group_id": "g", "group_instance_id": "pod", "session_timeout_ms": 10_000, "protocol_type": "consumer"}
     member["rebalance_timeout_ms"] = 60_000
     protocols = [group_wire.JoinGroupRequestProtocol(name="range", metadata=b"")]
-    (await room.connect()).send(group_wire.JoinGroupRequest(**member, protocols=protocols, reason="starting"), 9)
+    (await broker.connect()).send(group_wire.JoinGroupRequest(**member, protocols=protocols, reason="starting"), 9)
     await until(lambda: "member joined" in caplog.text)
     await queue.call("LEAVE_GROUP", group_id="g", members=[{"group_instance_id": "pod", "reason": "stuck"}])
     assert [one.client_reason for one in caplog.records if one.name.endswith("member_log")] == ["starting", "stuck"]
 
 
 def test_expired_offsets(events, caplog):
-    bench = GroupHarness(offsets_retention_minutes="20")
-    bench.commit(("t", 0, 1), ("t", 1, 1), ("u", 0, 1))
-    bench.advance(601)
+    harness = GroupHarness(offsets_retention_minutes="20")
+    harness.commit(("t", 0, 1), ("t", 1, 1), ("u", 0, 1))
+    harness.advance(601)
     assert not caplog.records
-    bench.advance(601)
+    harness.advance(601)
     expired, deleted = caplog.records
     assert (expired.msg, expired.group, expired.partitions, expired.topics) == (
         "committed offsets expired",

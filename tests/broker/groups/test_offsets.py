@@ -38,7 +38,7 @@ RETENTION_MINUTES = "30"
 
 
 @pytest.fixture
-def bench() -> GroupHarness:
+def harness() -> GroupHarness:
     return GroupHarness()
 
 
@@ -53,47 +53,47 @@ def raised(action: Callable[[], object]) -> type[KafkaError] | None:
 # -- commits ----------------------------------------------------------------------------------------------------------
 
 
-def test_what_was_committed_is_read_back_with_all_that_was_said(bench: GroupHarness) -> None:
-    assert bench.commit(("t", 0, 5), ("t", 3, 7), ("u", 0, -1), metadata="note") == [None, None, None]
+def test_what_was_committed_is_read_back_with_all_that_was_said(harness: GroupHarness) -> None:
+    assert harness.commit(("t", 0, 5), ("t", 3, 7), ("u", 0, -1), metadata="note") == [None, None, None]
 
-    assert bench.committed() == {("t", 0): 5, ("t", 3): 7, ("u", 0): -1}
-    found = bench.coordinator.committed_offset("g", TopicPartition("t", 3))
+    assert harness.committed() == {("t", 0): 5, ("t", 3): 7, ("u", 0): -1}
+    found = harness.coordinator.committed_offset("g", TopicPartition("t", 3))
     assert found is not None
     assert (found.metadata, found.leader_epoch, found.topic_id) == ("note", -1, TOPIC_ID)
-    assert found.commit_timestamp_ms == bench.clock.wall_ms()
-    assert bench.coordinator.committed_offset("g", TopicPartition("t", 1)) is None
-    assert bench.coordinator.committed_offset("nobody", TopicPartition("t", 0)) is None
+    assert found.commit_timestamp_ms == harness.clock.wall_ms()
+    assert harness.coordinator.committed_offset("g", TopicPartition("t", 1)) is None
+    assert harness.coordinator.committed_offset("nobody", TopicPartition("t", 0)) is None
 
 
-def test_the_latest_commit_counts_also_backwards_and_twice_in_one_request(bench: GroupHarness) -> None:
-    bench.commit(("t", 0, 9))
-    bench.commit(("t", 0, 4), ("t", 0, 3))
-    assert bench.committed() == {("t", 0): 3}
+def test_the_latest_commit_counts_also_backwards_and_twice_in_one_request(harness: GroupHarness) -> None:
+    harness.commit(("t", 0, 9))
+    harness.commit(("t", 0, 4), ("t", 0, 3))
+    assert harness.committed() == {("t", 0): 3}
 
 
-def test_commits_outlive_a_restart(bench: GroupHarness) -> None:
+def test_commits_outlive_a_restart(harness: GroupHarness) -> None:
     for number in range(20):
-        bench.commit(("t", number % 3, number), group_id=f"g{number % 4}", metadata=str(number))
-    restarted = bench.restart()
+        harness.commit(("t", number % 3, number), group_id=f"g{number % 4}", metadata=str(number))
+    restarted = harness.restart()
     for group_id in ("g0", "g1", "g2", "g3"):
-        assert restarted.coordinator.committed_offsets(group_id) == bench.coordinator.committed_offsets(group_id)
-    assert restarted.states() == bench.states()
+        assert restarted.coordinator.committed_offsets(group_id) == harness.coordinator.committed_offsets(group_id)
+    assert restarted.states() == harness.states()
 
 
-def test_somebody_in_no_group_makes_one_that_is_empty(bench: GroupHarness) -> None:
-    bench.commit(("t", 0, 1))
-    group = bench.group()
+def test_somebody_in_no_group_makes_one_that_is_empty(harness: GroupHarness) -> None:
+    harness.commit(("t", 0, 1))
+    group = harness.group()
     assert (group.state_name, group.protocol_type) == ("Empty", "")
 
 
-def test_the_empty_group_id_is_good_enough_for_offsets(bench: GroupHarness) -> None:
+def test_the_empty_group_id_is_good_enough_for_offsets(harness: GroupHarness) -> None:
     """KAFKA-6773: old clients commit so."""
-    assert bench.commit(("t", 0, 1), group_id="") == [None]
-    assert bench.committed("") == {("t", 0): 1}
+    assert harness.commit(("t", 0, 1), group_id="") == [None]
+    assert harness.committed("") == {("t", 0): 1}
 
 
-def test_who_may_commit(bench: GroupHarness) -> None:
-    (member,) = bench.stable_group(1)
+def test_who_may_commit(harness: GroupHarness) -> None:
+    (member,) = harness.stable_group(1)
     generation_id = member.joined.generation_id
     claims = {
         MemberClaim(member.member_id, generation_id): None,
@@ -102,96 +102,96 @@ def test_who_may_commit(bench: GroupHarness) -> None:
         MemberClaim(): UnknownMemberId,
     }
     for claim, error in claims.items():
-        assert raised(lambda claim=claim: bench.commit(("t", 0, 1), claim=claim)) is error, claim  # type: ignore[misc]
-    assert raised(lambda: bench.commit(("t", 0, 1), group_id="new", claim=MemberClaim("m", 0))) is GroupIdNotFound
-    assert bench.commit(("t", 0, 1), group_id="new", claim=MemberClaim("m", -1)) == [None]
+        assert raised(lambda claim=claim: harness.commit(("t", 0, 1), claim=claim)) is error, claim  # type: ignore[misc]
+    assert raised(lambda: harness.commit(("t", 0, 1), group_id="new", claim=MemberClaim("m", 0))) is GroupIdNotFound
+    assert harness.commit(("t", 0, 1), group_id="new", claim=MemberClaim("m", -1)) == [None]
 
 
-def test_members_may_commit_while_others_rejoin_but_not_before_they_are_assigned(bench: GroupHarness) -> None:
-    (member,) = bench.stable_group(1)
+def test_members_may_commit_while_others_rejoin_but_not_before_they_are_assigned(harness: GroupHarness) -> None:
+    (member,) = harness.stable_group(1)
     claim = member.claim
-    bench.member().join()
-    assert bench.commit(("t", 0, 1), claim=claim) == [None]
+    harness.member().join()
+    assert harness.commit(("t", 0, 1), claim=claim) == [None]
     member.join()
-    assert raised(lambda: bench.commit(("t", 0, 2), claim=member.claim)) is RebalanceInProgress
+    assert raised(lambda: harness.commit(("t", 0, 2), claim=member.claim)) is RebalanceInProgress
 
 
-def test_metadata_has_a_largest_size(bench: GroupHarness) -> None:
-    bench = GroupHarness(offset_metadata_max_bytes="10")
-    assert bench.commit(("t", 0, 1), metadata="x" * 10) == [None]
-    (error,) = bench.commit(("t", 0, 2), metadata="x" * 11)
+def test_metadata_has_a_largest_size(harness: GroupHarness) -> None:
+    harness = GroupHarness(offset_metadata_max_bytes="10")
+    assert harness.commit(("t", 0, 1), metadata="x" * 10) == [None]
+    (error,) = harness.commit(("t", 0, 2), metadata="x" * 11)
     assert isinstance(error, OffsetMetadataTooLarge)
-    assert bench.committed() == {("t", 0): 1}
+    assert harness.committed() == {("t", 0): 1}
 
 
-def test_a_commit_is_answered_when_it_is_durable(bench: GroupHarness) -> None:
-    bench.store.is_slow = True
-    answers = bench.commit(("t", 0, 1))
+def test_a_commit_is_answered_when_it_is_durable(harness: GroupHarness) -> None:
+    harness.store.is_slow = True
+    responses = harness.commit(("t", 0, 1))
     durable: list[KafkaError | None] = []
-    start(bench.coordinator.wait_durable("g"), durable.append, durable.append)
-    assert (answers, durable) == ([], [])
-    assert bench.committed() == {("t", 0): 1}  # decisions see it at once, readers wait
+    start(harness.coordinator.wait_durable("g"), durable.append, durable.append)
+    assert (responses, durable) == ([], [])
+    assert harness.committed() == {("t", 0): 1}  # decisions see it at once, readers wait
 
-    bench.store.settle()
+    harness.store.settle()
 
     assert durable == [None]
 
 
-def test_a_commit_that_is_never_durable_sends_clients_to_another_coordinator(bench: GroupHarness) -> None:
-    bench.store.is_slow = True
+def test_a_commit_that_is_never_durable_sends_clients_to_another_coordinator(harness: GroupHarness) -> None:
+    harness.store.is_slow = True
     durable: list[KafkaError | None] = []
     offset = OffsetToCommit(TopicPartition("t", 0), 1, -1, "", TOPIC_ID)
-    start(bench.coordinator.commit_offsets("g", MemberClaim(), [offset]), durable.append, durable.append)
-    start(bench.coordinator.wait_durable("g"), durable.append, durable.append)
-    bench.store.settle(KafkaStorageError())
+    start(harness.coordinator.commit_offsets("g", MemberClaim(), [offset]), durable.append, durable.append)
+    start(harness.coordinator.wait_durable("g"), durable.append, durable.append)
+    harness.store.settle(KafkaStorageError())
     assert [type(error) for error in durable] == [NotCoordinator] * 2
 
 
-def test_a_commit_that_cannot_be_written_changes_nothing(bench: GroupHarness) -> None:
-    bench.store.failure = KafkaStorageError()
-    assert raised(lambda: bench.commit(("t", 0, 1))) is NotCoordinator
-    assert (bench.committed(), bench.states()) == ({}, {})
+def test_a_commit_that_cannot_be_written_changes_nothing(harness: GroupHarness) -> None:
+    harness.store.failure = KafkaStorageError()
+    assert raised(lambda: harness.commit(("t", 0, 1))) is NotCoordinator
+    assert (harness.committed(), harness.states()) == ({}, {})
 
 
 # -- deletion ---------------------------------------------------------------------------------------------------------
 
 
-def delete(bench: GroupHarness, *partitions: tuple[str, int], group_id: str = "g") -> list[KafkaError | None]:
-    answers: list[KafkaError | None] = []
+def delete(harness: GroupHarness, *partitions: tuple[str, int], group_id: str = "g") -> list[KafkaError | None]:
+    responses: list[KafkaError | None] = []
     asked = [TopicPartition(*partition) for partition in partitions]
-    start(bench.coordinator.delete_offsets(group_id, asked), answers.extend)
-    return answers
+    start(harness.coordinator.delete_offsets(group_id, asked), responses.extend)
+    return responses
 
 
-def test_deleted_offsets_are_gone_for_good(bench: GroupHarness) -> None:
-    bench.commit(("t", 0, 1), ("t", 1, 1))
-    assert delete(bench, ("t", 0), ("t", 7)) == [None, None]
-    assert bench.committed() == {("t", 1): 1}
-    assert bench.restart().committed() == {("t", 1): 1}
+def test_deleted_offsets_are_gone_for_good(harness: GroupHarness) -> None:
+    harness.commit(("t", 0, 1), ("t", 1, 1))
+    assert delete(harness, ("t", 0), ("t", 7)) == [None, None]
+    assert harness.committed() == {("t", 1): 1}
+    assert harness.restart().committed() == {("t", 1): 1}
 
 
-def test_offsets_of_topics_that_members_read_are_not_deleted(bench: GroupHarness) -> None:
-    (member,) = bench.stable_group(1, protocols=[("range", subscription("t"))])
-    bench.commit(("t", 0, 1), ("u", 0, 1), claim=member.claim)
-    assert [type(answer) for answer in delete(bench, ("t", 0), ("u", 0))] == [GroupSubscribedToTopic, type(None)]
-    assert bench.committed() == {("t", 0): 1}
+def test_offsets_of_topics_that_members_read_are_not_deleted(harness: GroupHarness) -> None:
+    (member,) = harness.stable_group(1, protocols=[("range", subscription("t"))])
+    harness.commit(("t", 0, 1), ("u", 0, 1), claim=member.claim)
+    assert [type(response) for response in delete(harness, ("t", 0), ("u", 0))] == [GroupSubscribedToTopic, type(None)]
+    assert harness.committed() == {("t", 0): 1}
     member.leave()
-    assert delete(bench, ("t", 0)) == [None]
+    assert delete(harness, ("t", 0)) == [None]
 
 
-def test_offsets_of_live_groups_that_are_no_consumers_are_not_deleted(bench: GroupHarness) -> None:
-    bench.stable_group(1, protocol_type="connect")
-    assert raised(lambda: delete(bench, ("t", 0))) is NonEmptyGroup
-    assert raised(lambda: delete(bench, ("t", 0), group_id="nobody")) is GroupIdNotFound
-    assert raised(lambda: delete(bench, ("t", 0), group_id="")) is InvalidGroupId
+def test_offsets_of_live_groups_that_are_no_consumers_are_not_deleted(harness: GroupHarness) -> None:
+    harness.stable_group(1, protocol_type="connect")
+    assert raised(lambda: delete(harness, ("t", 0))) is NonEmptyGroup
+    assert raised(lambda: delete(harness, ("t", 0), group_id="nobody")) is GroupIdNotFound
+    assert raised(lambda: delete(harness, ("t", 0), group_id="")) is InvalidGroupId
 
 
-def test_a_deleted_topic_takes_its_offsets_along_in_every_group(bench: GroupHarness) -> None:
-    (member,) = bench.stable_group(1, group_id="live")
-    bench.commit(("t", 0, 1), ("u", 0, 2), group_id="live", claim=member.claim)
-    bench.commit(("t", 0, 1), ("t", 1, 1), group_id="simple")
-    bench.coordinator.forget_topics(["t", "never heard of"])
-    for coordinator in (bench, bench.restart()):
+def test_a_deleted_topic_takes_its_offsets_along_in_every_group(harness: GroupHarness) -> None:
+    (member,) = harness.stable_group(1, group_id="live")
+    harness.commit(("t", 0, 1), ("u", 0, 2), group_id="live", claim=member.claim)
+    harness.commit(("t", 0, 1), ("t", 1, 1), group_id="simple")
+    harness.coordinator.forget_topics(["t", "never heard of"])
+    for coordinator in (harness, harness.restart()):
         assert coordinator.committed("live") == {("u", 0): 2}
         assert coordinator.committed("simple") == {}
 
@@ -200,65 +200,65 @@ def test_a_deleted_topic_takes_its_offsets_along_in_every_group(bench: GroupHarn
 
 
 def test_offsets_of_nobody_in_particular_expire_after_their_commit() -> None:
-    bench = GroupHarness(offsets_retention_minutes=RETENTION_MINUTES)
-    bench.commit(("t", 0, 1))
-    bench.advance(10 * MINUTE)
-    bench.commit(("t", 1, 1))
-    bench.advance(10 * MINUTE)
-    assert len(bench.committed()) == 2
-    bench.advance(10 * MINUTE)
-    assert bench.committed() == {("t", 1): 1}
-    bench.advance(10 * MINUTE)
-    assert (bench.committed(), bench.states()) == ({}, {})
-    assert bench.restart().states() == {}
+    harness = GroupHarness(offsets_retention_minutes=RETENTION_MINUTES)
+    harness.commit(("t", 0, 1))
+    harness.advance(10 * MINUTE)
+    harness.commit(("t", 1, 1))
+    harness.advance(10 * MINUTE)
+    assert len(harness.committed()) == 2
+    harness.advance(10 * MINUTE)
+    assert harness.committed() == {("t", 1): 1}
+    harness.advance(10 * MINUTE)
+    assert (harness.committed(), harness.states()) == ({}, {})
+    assert harness.restart().states() == {}
 
 
 def test_offsets_of_a_group_expire_after_its_last_member_left() -> None:
-    bench = GroupHarness(offsets_retention_minutes=RETENTION_MINUTES)
-    (member,) = bench.stable_group(1, session_timeout_ms=1_000_000)
-    bench.commit(("t", 0, 1), claim=member.claim)
+    harness = GroupHarness(offsets_retention_minutes=RETENTION_MINUTES)
+    (member,) = harness.stable_group(1, session_timeout_ms=1_000_000)
+    harness.commit(("t", 0, 1), claim=member.claim)
     for _ in range(12):
-        bench.advance(5 * MINUTE)
+        harness.advance(5 * MINUTE)
         member.heartbeat()
     member.leave()
-    bench.advance(20 * MINUTE)
-    assert bench.committed() == {("t", 0): 1}
-    bench.advance(10 * MINUTE)
-    assert (bench.committed(), bench.states()) == ({}, {})
+    harness.advance(20 * MINUTE)
+    assert harness.committed() == {("t", 0): 1}
+    harness.advance(10 * MINUTE)
+    assert (harness.committed(), harness.states()) == ({}, {})
 
 
 def test_offsets_of_topics_that_a_live_group_reads_no_more_expire() -> None:
-    bench = GroupHarness(offsets_retention_minutes=RETENTION_MINUTES)
-    (member,) = bench.stable_group(1, session_timeout_ms=1_000_000, protocols=[("range", subscription("t"))])
-    bench.commit(("t", 0, 1), ("old", 0, 1), claim=member.claim)
+    harness = GroupHarness(offsets_retention_minutes=RETENTION_MINUTES)
+    (member,) = harness.stable_group(1, session_timeout_ms=1_000_000, protocols=[("range", subscription("t"))])
+    harness.commit(("t", 0, 1), ("old", 0, 1), claim=member.claim)
     for _ in range(7):
-        bench.advance(5 * MINUTE)
+        harness.advance(5 * MINUTE)
         member.heartbeat()
-    assert bench.committed() == {("t", 0): 1}
-    assert bench.states() == {"g": "Stable"}
+    assert harness.committed() == {("t", 0): 1}
+    assert harness.states() == {"g": "Stable"}
 
 
 def test_nothing_expires_while_a_group_rebalances() -> None:
     """KAFKA-13636: whose members all rejoin is not empty."""
-    bench = GroupHarness(offsets_retention_minutes=RETENTION_MINUTES)
-    (member,) = bench.stable_group(1, session_timeout_ms=1_800_000, rebalance_timeout_ms=3_600_000)
-    bench.commit(("t", 0, 1), ("old", 0, 1), claim=member.claim)
-    bench.advance(25 * MINUTE)
+    harness = GroupHarness(offsets_retention_minutes=RETENTION_MINUTES)
+    (member,) = harness.stable_group(1, session_timeout_ms=1_800_000, rebalance_timeout_ms=3_600_000)
+    harness.commit(("t", 0, 1), ("old", 0, 1), claim=member.claim)
+    harness.advance(25 * MINUTE)
     member.heartbeat()
-    bench.member(session_timeout_ms=1_800_000, must_know_member_id=True).join().join()
-    bench.advance(5 * MINUTE)
-    assert bench.states() == {"g": "PreparingRebalance"}
-    assert len(bench.committed()) == 2
+    harness.member(session_timeout_ms=1_800_000, must_know_member_id=True).join().join()
+    harness.advance(5 * MINUTE)
+    assert harness.states() == {"g": "PreparingRebalance"}
+    assert len(harness.committed()) == 2
 
 
 def test_nothing_expires_early_because_of_a_restart() -> None:
-    bench = GroupHarness(offsets_retention_minutes=RETENTION_MINUTES)
-    (member,) = bench.stable_group(1)
-    bench.commit(("t", 0, 1), claim=member.claim)
-    bench.advance(5)
+    harness = GroupHarness(offsets_retention_minutes=RETENTION_MINUTES)
+    (member,) = harness.stable_group(1)
+    harness.commit(("t", 0, 1), claim=member.claim)
+    harness.advance(5)
     member.leave()
-    bench.advance(25 * MINUTE)
-    restarted = bench.restart(offsets_retention_minutes=RETENTION_MINUTES)
+    harness.advance(25 * MINUTE)
+    restarted = harness.restart(offsets_retention_minutes=RETENTION_MINUTES)
     restarted.advance(4 * MINUTE)
     assert restarted.committed() == {("t", 0): 1}
     restarted.advance(6 * MINUTE)
@@ -267,21 +267,21 @@ def test_nothing_expires_early_because_of_a_restart() -> None:
 
 def test_an_expiry_that_the_client_asked_for_goes_before_the_retention() -> None:
     """OffsetCommit v2 to v4 could; such a record has the one version that holds it."""
-    bench = GroupHarness()
-    now_ms = bench.clock.wall_ms()
-    bench.commit(("t", 0, 1), expire_timestamp_ms=now_ms + 1000)
-    bench.commit(("t", 1, 1))
-    restarted = bench.restart()
+    harness = GroupHarness()
+    now_ms = harness.clock.wall_ms()
+    harness.commit(("t", 0, 1), expire_timestamp_ms=now_ms + 1000)
+    harness.commit(("t", 1, 1))
+    restarted = harness.restart()
     restarted.advance(CHECK)
     assert restarted.committed() == {("t", 1): 1}
 
 
 def test_empty_groups_without_offsets_are_cleared_away() -> None:
-    bench = GroupHarness()
-    (member,) = bench.stable_group(1)
+    harness = GroupHarness()
+    (member,) = harness.stable_group(1)
     member.leave()
-    bench.advance(CHECK)
-    assert (bench.states(), bench.restart().states()) == ({}, {})
+    harness.advance(CHECK)
+    assert (harness.states(), harness.restart().states()) == ({}, {})
 
 
 # -- transactions -----------------------------------------------------------------------------------------------------

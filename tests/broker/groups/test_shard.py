@@ -177,54 +177,54 @@ def test_a_coordinator_record_is_a_key_with_its_type_and_a_value_with_its_versio
 
 
 def test_groups_are_spread_over_the_shards_by_kafkas_hash() -> None:
-    bench = GroupHarness()
+    harness = GroupHarness()
     for number in range(40):
-        bench.commit(("t", 0, 1), group_id=f"group-{number}")
-    assert {shard.partition: len(batches) for shard, batches in bench.store.batches.items()} == {
+        harness.commit(("t", 0, 1), group_id=f"group-{number}")
+    assert {shard.partition: len(batches) for shard, batches in harness.store.batches.items()} == {
         0: 10,
         1: 10,
         2: 10,
         3: 10,
     }
-    assert bench.coordinator.shards.partition_of("group-0") == 2
+    assert harness.coordinator.shards.partition_of("group-0") == 2
 
 
 def test_deleting_a_group_is_durable_and_takes_its_offsets_along() -> None:
-    bench = GroupHarness()
-    (member,) = bench.stable_group(1)
-    bench.commit(("t", 0, 1), claim=member.claim)
-    bench.commit(("t", 0, 1), group_id="other")
+    harness = GroupHarness()
+    (member,) = harness.stable_group(1)
+    harness.commit(("t", 0, 1), claim=member.claim)
+    harness.commit(("t", 0, 1), group_id="other")
     member.leave()
-    assert bench.delete_group() == [None]
-    for coordinator in (bench, bench.restart()):
+    assert harness.delete_group() == [None]
+    for coordinator in (harness, harness.restart()):
         assert coordinator.states() == {"other": "Empty"}
         assert coordinator.committed() == {}
 
 
 @pytest.mark.parametrize(("group_id", "code"), [("g", 68), ("nobody", 69), ("", 69)])
 def test_groups_that_cannot_be_deleted(group_id: str, code: int) -> None:
-    bench = GroupHarness()
-    bench.stable_group(1)
-    (error,) = bench.delete_group(group_id)
+    harness = GroupHarness()
+    harness.stable_group(1)
+    (error,) = harness.delete_group(group_id)
     assert error is not None and error.code == code
 
 
 def test_a_deletion_that_cannot_be_written_deletes_nothing() -> None:
-    bench = GroupHarness()
-    bench.commit(("t", 0, 1))
-    bench.store.failure = KafkaStorageError()
-    (error,) = bench.delete_group()
+    harness = GroupHarness()
+    harness.commit(("t", 0, 1))
+    harness.store.failure = KafkaStorageError()
+    (error,) = harness.delete_group()
     assert error is not None and error.code == 16
-    assert bench.committed() == {("t", 0): 1}
+    assert harness.committed() == {("t", 0): 1}
 
 
 def test_groups_are_listed_by_state_and_type_in_any_case() -> None:
-    bench = GroupHarness()
-    bench.stable_group(1, group_id="live")
-    bench.commit(("t", 0, 1), group_id="empty", claim=MemberClaim())
+    harness = GroupHarness()
+    harness.stable_group(1, group_id="live")
+    harness.commit(("t", 0, 1), group_id="empty", claim=MemberClaim())
 
     def names(states: tuple[str, ...] = (), types: tuple[str, ...] = ()) -> set[str]:
-        return {group.group_id for group in bench.coordinator.list_groups(states, types)}
+        return {group.group_id for group in harness.coordinator.list_groups(states, types)}
 
     assert names() == {"live", "empty"}
     assert names(("stable",)) == {"live"}

@@ -197,8 +197,8 @@ def test_internal_topics_are_made_with_the_settings_that_kafka_gives_them() -> N
 
 def test_creating_too_many_topics_unasked_fails_each_of_them() -> None:
     controller = start(num_partitions="6000")
-    answer = run_to_completion(controller.auto_create_topics_in_steps(["a", "b"])).result
-    assert [row.name for row in answer.values() if isinstance(row, KafkaError)] == ["POLICY_VIOLATION"] * 2
+    response = run_to_completion(controller.auto_create_topics_in_steps(["a", "b"])).result
+    assert [row.name for row in response.values() if isinstance(row, KafkaError)] == ["POLICY_VIOLATION"] * 2
     assert controller.view.topic("a") is None
 
 
@@ -407,7 +407,7 @@ def test_very_many_topics_are_created_in_steps_as_they_are_at_once(validate_only
     topics = [TopicSpec(f"t{number}", number % 7, 1) for number in range(300)]
     topics += [TopicSpec("twice", 1, 1), TopicSpec("bad name", 1, 1), TopicSpec("twice", 1, 1)]
     topics += [TopicSpec("a.b", 1, 1), TopicSpec("a_b", 1, 1), TopicSpec("there", 1, 1)]
-    answers = []
+    responses = []
     controllers = [start(), start()]
     for controller, in_steps in zip(controllers, [False, True], strict=True):
         controller.create_topics([TopicSpec("there", 1, 1)])
@@ -416,9 +416,9 @@ def test_very_many_topics_are_created_in_steps_as_they_are_at_once(validate_only
             assert yields > 300 * 4 / 32
         else:
             committed = controller.create_topics(topics, validate_only=validate_only)
-        answers.append([(name, str(outcome)) for name, outcome in committed.result.items()])
+        responses.append([(name, str(outcome)) for name, outcome in committed.result.items()])
         assert (committed.ticket is None) == validate_only
-    assert answers[0] == answers[1]
+    assert responses[0] == responses[1]
     assert snapshot_of(controllers[0]) == snapshot_of(controllers[1])
 
 
@@ -462,7 +462,7 @@ def test_what_keeps_later_topics_from_being_created_is_told_of_them() -> None:
 
 
 def test_very_many_topics_are_deleted_in_steps_as_they_are_at_once() -> None:
-    answers = []
+    responses = []
     controllers = [start(), start()]
     for controller, in_steps in zip(controllers, [False, True], strict=True):
         controller.create_topics([TopicSpec(f"t{number}", 1, 1) for number in range(100)])
@@ -474,8 +474,8 @@ def test_very_many_topics_are_deleted_in_steps_as_they_are_at_once() -> None:
             assert yields > 100 / 8
         else:
             committed = controller.delete_topics(asked)
-        answers.append([(row.name, str(row.error)) for row in committed.result])
-    assert answers[0] == answers[1]
+        responses.append([(row.name, str(row.error)) for row in committed.result])
+    assert responses[0] == responses[1]
     assert snapshot_of(controllers[0]) == snapshot_of(controllers[1])
     assert {topic.name for topic in controllers[0].view.topics()} == {f"t{n}" for n in [*range(11), 99]}
 

@@ -85,6 +85,6 @@ def test_too_many_new_partitions_refuse_the_whole_request() -> None:
 def test_what_is_asked_for_a_topic_that_is_refused_does_not_count(
     refused: list[GrownTopic], error: type[KafkaError]
 ) -> None:
-    answer = decide_create_partitions(STATE, [*refused, GrownTopic("t", 3)], directory_id=DIRECTORY_ID).result
-    assert isinstance(answer[refused[0].name], error)
-    assert answer["t"] is None
+    response = decide_create_partitions(STATE, [*refused, GrownTopic("t", 3)], directory_id=DIRECTORY_ID).result
+    assert isinstance(response[refused[0].name], error)
+    assert response["t"] is None

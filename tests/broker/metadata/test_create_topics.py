@@ -41,16 +41,16 @@ def decide(
 
 
 def refusal(topic: TopicSpec, state: MetadataState | None = None) -> str:
-    records, answer = decide(topic, state=state)
-    error = answer[topic.name]
+    records, response = decide(topic, state=state)
+    error = response[topic.name]
     assert isinstance(error, KafkaError), f"{topic} was created"
     assert list(records) == []
     return error.name
 
 
 def test_a_topic_becomes_its_record_its_settings_and_its_partitions() -> None:
-    records, answer = decide(TopicSpec("t", 2, 1, configs=[("retention.ms", "5")]))
-    assert answer == {"t": TopicCreation("t", NEW_ID, 2, 1, {"retention.ms": "5"})}
+    records, response = decide(TopicSpec("t", 2, 1, configs=[("retention.ms", "5")]))
+    assert response == {"t": TopicCreation("t", NEW_ID, 2, 1, {"retention.ms": "5"})}
     assert [type(record) for record in records] == [TopicRecord, ConfigRecord, PartitionRecord, PartitionRecord]
     last = records[-1]
     assert isinstance(last, PartitionRecord)
@@ -59,15 +59,15 @@ def test_a_topic_becomes_its_record_its_settings_and_its_partitions() -> None:
 
 
 def test_counts_of_minus_one_are_the_brokers_defaults() -> None:
-    _, answer = decide(TopicSpec("t"))
-    created = answer["t"]
+    _, response = decide(TopicSpec("t"))
+    created = response["t"]
     assert isinstance(created, TopicCreation)
     assert (created.num_partitions, created.replication_factor) == (2, 1)
 
 
 def test_the_last_of_a_repeated_setting_wins() -> None:
-    _, answer = decide(TopicSpec("t", configs=[("retention.ms", "5"), ("retention.ms", "6")]))
-    created = answer["t"]
+    _, response = decide(TopicSpec("t", configs=[("retention.ms", "5"), ("retention.ms", "6")]))
+    created = response["t"]
     assert isinstance(created, TopicCreation)
     assert created.configs == {"retention.ms": "6"}
 
@@ -114,8 +114,8 @@ def test_a_topic_that_cannot_be_is_refused(topic: TopicSpec, error: str) -> None
 
 
 def test_an_assignment_decides_the_number_of_partitions() -> None:
-    _, answer = decide(TopicSpec("t", assignments=[(1, [1]), (0, [1]), (2, [1])]))
-    created = answer["t"]
+    _, response = decide(TopicSpec("t", assignments=[(1, [1]), (0, [1]), (2, [1])]))
+    created = response["t"]
     assert isinstance(created, TopicCreation)
     assert created.num_partitions == 3
 
@@ -128,20 +128,20 @@ def test_an_existing_topic_is_refused_also_when_its_name_has_dots() -> None:
 
 
 def test_an_internal_topic_can_be_created_by_anyone() -> None:
-    _, answer = decide(TopicSpec(OFFSETS_TOPIC, 1, 1))
-    assert isinstance(answer[OFFSETS_TOPIC], TopicCreation)
+    _, response = decide(TopicSpec(OFFSETS_TOPIC, 1, 1))
+    assert isinstance(response[OFFSETS_TOPIC], TopicCreation)
 
 
 def test_names_of_one_request_may_collide_with_each_other() -> None:
     """Kafka compares with existing topics only (seen on a running 4.4.0)."""
-    _, answer = decide(TopicSpec("q.b"), TopicSpec("q_b"))
-    assert all(isinstance(row, TopicCreation) for row in answer.values())
+    _, response = decide(TopicSpec("q.b"), TopicSpec("q_b"))
+    assert all(isinstance(row, TopicCreation) for row in response.values())
 
 
 def test_a_name_that_stands_twice_has_one_refused_row_and_harms_no_other() -> None:
-    records, answer = decide(TopicSpec("t", 1), TopicSpec("other", 1), TopicSpec("t", 2))
-    assert list(answer) == ["t", "other"]
-    error = answer["t"]
+    records, response = decide(TopicSpec("t", 1), TopicSpec("other", 1), TopicSpec("t", 2))
+    assert list(response) == ["t", "other"]
+    error = response["t"]
     assert isinstance(error, KafkaError)
     assert error.name == "INVALID_REQUEST"
     assert [record.name for record in records if isinstance(record, TopicRecord)] == ["other"]

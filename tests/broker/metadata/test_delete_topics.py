@@ -12,8 +12,8 @@ STATE = state_of(TopicRecord(name="a", topic_id=T1), TopicRecord(name="b", topic
 
 
 def rows(*references: TopicReference) -> list[tuple[str | None, TopicId, str | None]]:
-    answer = decide_delete_topics(STATE, references).result
-    return [(row.name, row.topic_id, None if row.error is None else row.error.name) for row in answer]
+    response = decide_delete_topics(STATE, references).result
+    return [(row.name, row.topic_id, None if row.error is None else row.error.name) for row in response]
 
 
 def by_name(name: str) -> TopicReference:

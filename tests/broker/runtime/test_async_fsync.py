@@ -76,7 +76,7 @@ def pipe() -> Iterator[Opened]:
     os.close(writer)
 
 
-def on_loop(scenario: Callable[[LoopOffload], Awaitable[None]]) -> None:
+def run_with_offload(scenario: Callable[[LoopOffload], Awaitable[None]]) -> None:
     async def run() -> None:
         offload = LoopOffload(asyncio.get_running_loop())
         await scenario(offload)
@@ -150,9 +150,9 @@ def test_a_sync_that_fails_is_told_with_its_number(files: list[Opened]) -> None:
     """The kernel reports it as a negative number, which arrives without its sign."""
 
     class Failing:
-        def __init__(self, room: int) -> None:
+        def __init__(self, broker: int) -> None:
             self._module = load_extension("caio", "linux_aio")
-            self._context = self._module.Context(room)
+            self._context = self._module.Context(broker)
             self.fileno = self._context.fileno
             self._callbacks: list[Callable[[int], None]] = []
 
@@ -204,14 +204,14 @@ def test_threads_sync_the_first_files_and_the_kernel_the_others(files: list[Open
         await ends.wait(3)
         assert set(ends.errors.values()) == {None}
 
-    on_loop(run)
+    run_with_offload(run)
     assert not any(file.synced for file in files)
 
 
 def test_a_signal_does_not_end_the_wait_for_what_is_under_way(files: list[Opened]) -> None:
     class Interrupted:
-        def __init__(self, room: int) -> None:
-            self._context = load_extension("caio", "linux_aio").Context(room)
+        def __init__(self, broker: int) -> None:
+            self._context = load_extension("caio", "linux_aio").Context(broker)
             self._left = 3
 
         def __getattr__(self, name: str) -> Any:
@@ -250,7 +250,7 @@ def test_files_that_the_kernel_refuses_are_synced_by_threads(files: list[Opened]
         assert error.errno == errno.EINVAL
         assert set(ends.errors.values()) == {None}
 
-    on_loop(run)
+    run_with_offload(run)
     assert pipe.synced
 
 

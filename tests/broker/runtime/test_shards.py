@@ -7,7 +7,7 @@ from ottla.broker.runtime.waiting import Promise, wait_for
 from ottla.clock import Timers
 from ottla.engine import Shard, StateBatch, StateRecord
 from ottla.errors import CoordinatorLoadInProgress, KafkaStorageError, NotCoordinator, NotLeaderOrFollower
-from tests.broker.groups.consumer_harness import ConsumerBench
+from tests.broker.groups.consumer_harness import ConsumerHarness
 from tests.broker.groups.harness import MemoryShards, shard_services
 from tests.broker.metadata.harness import new_ticket
 from tests.support.turns import BusyClock
@@ -107,12 +107,12 @@ def test_a_failed_ticket_unloads_the_shard():
 
 
 def test_a_group_shard_drops_offsets_of_topics_deleted_while_it_was_unloaded():
-    bench = ConsumerBench()
-    bench.topic("t", 1)
-    bench.commit(("t", 0, 7))
-    assert bench.committed() == {("t", 0): 7}
-    partition = bench.coordinator.shards.partition_of("g")
-    bench.coordinator.shards.unload(partition)
-    bench.delete_topic("t")
-    bench.coordinator.shards.load(partition, 6)
-    assert bench.committed() == {}
+    harness = ConsumerHarness()
+    harness.topic("t", 1)
+    harness.commit(("t", 0, 7))
+    assert harness.committed() == {("t", 0): 7}
+    partition = harness.coordinator.shards.partition_of("g")
+    harness.coordinator.shards.unload(partition)
+    harness.delete_topic("t")
+    harness.coordinator.shards.load(partition, 6)
+    assert harness.committed() == {}

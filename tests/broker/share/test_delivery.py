@@ -16,7 +16,7 @@ from tests.support.wire import batches_of
 
 
 async def waiting_fetch(worker, **values):
-    purgatory = worker.queue.room.running.broker.shares.purgatory
+    purgatory = worker.queue.broker.running.broker.shares.purgatory
     before, task = len(purgatory), asyncio.create_task(worker.fetch(max_wait_ms=600_000, **values))
 
     async def is_waiting():
@@ -28,8 +28,8 @@ async def waiting_fetch(worker, **values):
 
 
 @on_manual_clock()
-async def test_only_released_records_return_and_only_the_owner_acknowledges(room):
-    queue = await Queue.create(room)
+async def test_only_released_records_return_and_only_the_owner_acknowledges(broker):
+    queue = await Queue.create(broker)
     await queue.add(4, 2)
     a, b = await queue.worker("a"), await queue.worker("b")
     assert (await a.fetch(3), await b.fetch(1, strict=True)) == ([(0, 3, 1)], [(4, 4, 1)])
@@ -42,27 +42,27 @@ async def test_only_released_records_return_and_only_the_owner_acknowledges(room
 
 
 @on_manual_clock()
-async def test_locks_expire_unless_they_are_renewed(room):
-    queue = await Queue.create(room)
+async def test_locks_expire_unless_they_are_renewed(broker):
+    queue = await Queue.create(broker)
     await queue.add(2)
     a, b = await queue.worker("a"), await queue.worker("b")
     await a.fetch()
-    room.running.advance(20)
+    broker.running.advance(20)
     assert await a.ack((1, 1, RENEW)) is None
     fetch = await waiting_fetch(b)
-    room.running.advance(10.01)
+    broker.running.advance(10.01)
 
     assert await fetch == [(0, 0, 2)]
     assert await a.ack((0, 0, ACCEPT)) == "INVALID_RECORD_STATE"
     await queue.configure({"share.renew.acknowledge.enable": "false"})
     assert await a.ack((1, 1, RENEW)) == "INVALID_RECORD_STATE"
-    room.running.advance(20)
+    broker.running.advance(20)
     assert await b.fetch() == [(1, 1, 2)]
 
 
 @on_manual_clock()
-async def test_a_record_that_crashes_its_workers_reaches_the_limit_alone(room):
-    queue = await Queue.create(room)
+async def test_a_record_that_crashes_its_workers_reaches_the_limit_alone(broker):
+    queue = await Queue.create(broker)
     await queue.add(16)
     worker, accepted, attempts = await queue.worker(), set(), []
     while acquired := await worker.fetch():
@@ -78,8 +78,8 @@ async def test_a_record_that_crashes_its_workers_reaches_the_limit_alone(room):
 
 
 @on_manual_clock({"group.share.max.share.sessions": "2"})
-async def test_a_lost_connection_frees_its_records_its_session_and_all_memory(room):
-    queue = await Queue.create(room)
+async def test_a_lost_connection_frees_its_records_its_session_and_all_memory(broker):
+    queue = await Queue.create(broker)
     await queue.add(1)
     a, b, c = [await queue.worker(name) for name in "abc"]
     await a.fetch()
@@ -90,13 +90,13 @@ async def test_a_lost_connection_frees_its_records_its_session_and_all_memory(ro
 
     assert (await fetch, await c.fetch()) == ([(0, 0, 2)], [])
     assert (await c.close(), await b.close((0, 0, ACCEPT))) == (None, None)
-    shares = room.running.broker.shares
+    shares = broker.running.broker.shares
     assert not (shares._groups or shares._by_connection or shares._by_partition or len(shares.purgatory))
 
 
 @on_manual_clock()
-async def test_an_unfinished_record_limits_the_window(room):
-    queue = await Queue.create(room, {"share.partition.max.record.locks": 100})
+async def test_an_unfinished_record_limits_the_window(broker):
+    queue = await Queue.create(broker, {"share.partition.max.record.locks": 100})
     await queue.add(50, 50, 50)
     a, b = await queue.worker("a"), await queue.worker("b")
     assert await a.fetch() == [(0, 99, 1)]
@@ -107,8 +107,8 @@ async def test_an_unfinished_record_limits_the_window(room):
 
 
 @on_manual_clock()
-async def test_partitions_take_turns_and_share_the_limits(room):
-    queue = await Queue.create(room, partitions=3)
+async def test_partitions_take_turns_and_share_the_limits(broker):
+    queue = await Queue.create(broker, partitions=3)
     worker = await queue.worker()
     fetch = await waiting_fetch(worker, partitions=range(3), min_bytes=200)
     for number in range(3):
@@ -128,10 +128,10 @@ async def test_partitions_take_turns_and_share_the_limits(room):
     ("policy", "start"), [("earliest", 0), ("latest", 2), ("by_duration:PT1H", 1), ("by_duration:PT1S", 2)]
 )
 @on_manual_clock()
-async def test_the_start_offset_is_stored_at_the_first_fetch(room, policy, start):
-    queue = await Queue.create(room, {"share.auto.offset.reset": policy}, start=None)
+async def test_the_start_offset_is_stored_at_the_first_fetch(broker, policy, start):
+    queue = await Queue.create(broker, {"share.auto.offset.reset": policy}, start=None)
     for minutes in (90, 30):
-        await room.append("q", b"old", timestamps=[room.wall_ms() - minutes * 60_000])
+        await broker.append("q", b"old", timestamps=[broker.wall_ms() - minutes * 60_000])
     worker = await queue.worker()
     assert await worker.fetch() == "UNKNOWN_TOPIC_OR_PARTITION"
     await queue.join("a")
@@ -140,10 +140,10 @@ async def test_the_start_offset_is_stored_at_the_first_fetch(room, policy, start
 
 
 @on_manual_clock()
-async def test_read_committed_waits_for_transactions_and_skips_aborted_ones(room):
-    queue = await Queue.create(room, {"share.isolation.level": "read_committed"}, name="t")
-    await find_coordinators(room)
-    producer, worker = await WireProducer(room, KIP_890).init(), await queue.worker()
+async def test_read_committed_waits_for_transactions_and_skips_aborted_ones(broker):
+    queue = await Queue.create(broker, {"share.isolation.level": "read_committed"}, name="t")
+    await find_coordinators(broker)
+    producer, worker = await WireProducer(broker, KIP_890).init(), await queue.worker()
     for commit, expected in ((False, (2, 2, 1)), (True, (3, 3, 1))):
         await producer.write(b"x")
         await producer.write(b"y")
@@ -155,47 +155,47 @@ async def test_read_committed_waits_for_transactions_and_skips_aborted_ones(room
 
 
 @on_manual_clock()
-async def test_deleted_records_and_topics(room):
-    queue = await Queue.create(room)
+async def test_deleted_records_and_topics(broker):
+    queue = await Queue.create(broker)
     await queue.add(2, 4)
     worker = await queue.worker()
     await worker.fetch(1)
-    await room.delete_records("q", 3)
+    await broker.delete_records("q", 3)
     assert await worker.fetch() == [(3, 5, 1)]
     assert await worker.ack((0, 1, RELEASE)) is None
 
     fetch = await waiting_fetch(worker)
     await queue.call("DELETE_TOPICS", topics=[{"name": "q"}], timeout_ms=5000)
     assert (await fetch, await worker.fetch()) == ("UNKNOWN_TOPIC_OR_PARTITION", "UNKNOWN_TOPIC_ID")
-    assert not room.running.broker.coordinators.share_state.shards.get(0)._entries
-    assert not room.running.broker.groups.find("q").partitions.topic_ids
+    assert not broker.running.broker.coordinators.share_state.shards.get(0)._entries
+    assert not broker.running.broker.groups.find("q").partitions.topic_ids
 
 
 @on_manual_clock()
-async def test_a_session_cannot_collect_unknown_partitions(room):
-    worker = await (await Queue.create(room)).worker()
+async def test_a_session_cannot_collect_unknown_partitions(broker):
+    worker = await (await Queue.create(broker)).worker()
     assert await worker.fetch(partitions=range(1, 1100)) == "UNKNOWN_TOPIC_OR_PARTITION"
     assert await worker.fetch() == "SHARE_SESSION_NOT_FOUND"
 
 
 @on_manual_clock(AUTHORIZER | {"allow.everyone.if.no.acl.found": "true"})
-async def test_a_revoked_permission_applies_to_a_waiting_fetch(room):
-    queue = await Queue.create(room)
+async def test_a_revoked_permission_applies_to_a_waiting_fetch(broker):
+    queue = await Queue.create(broker)
     worker = await queue.worker()
     fetch = await waiting_fetch(worker)
     run_to_completion(
-        room.running.broker.administration.create_acls([Acl(ANONYMOUS, Operation.WRITE, Resource.TOPIC, "q")])
+        broker.running.broker.administration.create_acls([Acl(ANONYMOUS, Operation.WRITE, Resource.TOPIC, "q")])
     )
     await queue.add(1)
     assert await fetch == await worker.ack((0, 0, ACCEPT)) == "TOPIC_AUTHORIZATION_FAILED"
 
 
 @on_manual_clock()
-async def test_delivered_bytes_count_against_the_fetch_quota(room):
-    queue = await Queue.create(room)
-    await room.append("q", bytes(50_000))
+async def test_delivered_bytes_count_against_the_fetch_quota(broker):
+    queue = await Queue.create(broker)
+    await broker.append("q", bytes(50_000))
     run_to_completion(
-        room.running.broker.administration.alter_client_quotas([QuotaAlteration({"user": None}, [(FETCH, 1000)])])
+        broker.running.broker.administration.alter_client_quotas([QuotaAlteration({"user": None}, [(FETCH, 1000)])])
     )
     topics = [{"topic_id": queue.topic_id, "partitions": [{}]}]
     response = await queue.call("SHARE_FETCH", member_id="a", max_records=1, topics=topics)
@@ -205,34 +205,34 @@ async def test_delivered_bytes_count_against_the_fetch_quota(room):
 
 @pytest.mark.parametrize("copies", [True, False])
 @on_manual_clock({"errors.deadletterqueue.auto.create.topics.enable": "true"})
-async def test_dead_letters(room, copies):
+async def test_dead_letters(broker, copies):
     settings = {"errors.deadletterqueue.topic.name": "dlq.q", "errors.deadletterqueue.copy.record.enable": copies}
-    queue = await Queue.create(room, settings | {"share.delivery.count.limit": 2})
-    await room.append("q", b"rejected", b"gap", b"exhausted")
+    queue = await Queue.create(broker, settings | {"share.delivery.count.limit": 2})
+    await broker.append("q", b"rejected", b"gap", b"exhausted")
     worker = await queue.worker()
     await worker.fetch()
     await worker.fetch(acknowledgements=[(0, 2, REJECT, GAP, RELEASE)])
     await worker.close()
     await queue.finished()
 
-    letters = [record for batch in batches_of(await room.fetch("dlq.q", 0)) for record in batch.records()]
+    letters = [record for batch in batches_of(await broker.fetch("dlq.q", 0)) for record in batch.records()]
     assert [record.value for record in letters] == ([b"rejected", b"exhausted"] if copies else [None, None])
     assert [dict(record.headers)["__dlq.errors.delivery.count"] for record in letters] == [b"1", b"2"]
 
 
 @pytest.mark.parametrize(("name", "is_enabled"), [("dlq.q", "false"), ("payments", "true")])
 @on_manual_clock()
-async def test_dead_letters_go_only_to_topics_that_allow_them(room, caplog, name, is_enabled):
-    await room.create(name, configs={"errors.deadletterqueue.group.enable": is_enabled})
-    queue = await Queue.create(room, {"errors.deadletterqueue.topic.name": name})
+async def test_dead_letters_go_only_to_topics_that_allow_them(broker, caplog, name, is_enabled):
+    await broker.create(name, configs={"errors.deadletterqueue.group.enable": is_enabled})
+    queue = await Queue.create(broker, {"errors.deadletterqueue.topic.name": name})
     await queue.add(1)
     worker = await queue.worker()
     await worker.fetch()
     await worker.ack((0, 0, REJECT))
     await queue.finished()
-    assert await room.read_all(name) == []
+    assert await broker.read_all(name) == []
     assert "without dead letters" in caplog.text
-    health = room.running.server.broker.health
+    health = broker.running.server.broker.health
     assert [problem.kind for problem in health.problems()] == ["dead-letters"]
     await worker.close()
     assert not health.problems()

@@ -33,20 +33,20 @@ def test_members_get_only_their_topics():
 
 
 @on_manual_clock({"group.share.max.size": "1"})
-async def test_silent_members_expire_but_the_group_does_not(room):
-    queue = await Queue.create(room)
+async def test_silent_members_expire_but_the_group_does_not(broker):
+    queue = await Queue.create(broker)
     await queue.join("a")
     assert error_name((await queue.heartbeat("b")).error_code) == "GROUP_MAX_SIZE_REACHED"
     for seconds in (45, 500, 100):
-        room.running.advance(seconds)
+        broker.running.advance(seconds)
         assert (await queue.describe()).group_state == "Empty"
     assert await queue.delete() is None
     assert (await queue.state("READ_SHARE_GROUP_STATE_SUMMARY")).start_offset == -1
 
 
 @on_manual_clock()
-async def test_added_partitions_are_read_from_their_beginning(room):
-    queue = await Queue.create(room, start=None)
+async def test_added_partitions_are_read_from_their_beginning(broker):
+    queue = await Queue.create(broker, start=None)
     await queue.join("a")
     await queue.join("a")
     await queue.call("CREATE_PARTITIONS", topics=[{"name": "q", "count": 2, "assignments": None}], timeout_ms=5000)
@@ -56,22 +56,22 @@ async def test_added_partitions_are_read_from_their_beginning(room):
 
 
 @on_manual_clock()
-async def test_members_wait_for_a_deletion_and_a_failed_one_can_be_repeated(room, monkeypatch):
-    queue, lost = await Queue.create(room), asyncio.Queue()
+async def test_members_wait_for_a_deletion_and_a_failed_one_can_be_repeated(broker, monkeypatch):
+    queue, lost = await Queue.create(broker), asyncio.Queue()
     with monkeypatch.context() as patch:
-        patch.setattr(room.running.broker.peers, "share_state", lambda call, reply: lost.put_nowait(call))
-        first = asyncio.create_task(Queue(await room.connect(), "q", None).delete())
+        patch.setattr(broker.running.broker.peers, "share_state", lambda call, reply: lost.put_nowait(call))
+        first = asyncio.create_task(Queue(await broker.connect(), "q", None).delete())
         await lost.get()
-    second = asyncio.create_task(Queue(await room.connect(), "q", None).delete())
+    second = asyncio.create_task(Queue(await broker.connect(), "q", None).delete())
     assert error_name((await queue.heartbeat("a")).error_code) == "COORDINATOR_LOAD_IN_PROGRESS"
-    room.running.advance(5)
+    broker.running.advance(5)
     assert (await first, await second) == ("COORDINATOR_NOT_AVAILABLE", None)
     assert (await queue.state("READ_SHARE_GROUP_STATE_SUMMARY")).start_offset == -1
 
 
 @on_manual_clock()
-async def test_the_feature_can_be_disabled(room):
-    queue = await Queue.create(room)
+async def test_the_feature_can_be_disabled(broker):
+    queue = await Queue.create(broker)
     await queue.call("UPDATE_FEATURES", feature_updates=[{"feature": "share.version", "upgrade_type": 2}])
     assert error_name((await queue.heartbeat("a")).error_code) == "UNSUPPORTED_VERSION"
     assert await (await queue.worker()).fetch() == "UNSUPPORTED_VERSION"

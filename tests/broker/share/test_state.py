@@ -31,8 +31,8 @@ def test_merging_keeps_the_latest_state_of_each_offset_in_any_order(old, new, st
     assert merged == merge_runs((), new + old + new, start)
 
 
-async def working(room):
-    queue = await Queue.create(room)
+async def working(broker):
+    queue = await Queue.create(broker)
     await queue.add(6)
     worker = await queue.worker()
     await worker.fetch()
@@ -41,16 +41,16 @@ async def working(room):
 
 @pytest.mark.parametrize("is_delivered", [True, False])
 @on_manual_clock()
-async def test_an_unconfirmed_write_fails_the_acknowledgement_and_is_repeated(room, monkeypatch, is_delivered):
-    queue, worker = await working(room)
-    peers, lost = room.running.broker.peers, asyncio.Queue()
+async def test_an_unconfirmed_write_fails_the_acknowledgement_and_is_repeated(broker, monkeypatch, is_delivered):
+    queue, worker = await working(broker)
+    peers, lost = broker.running.broker.peers, asyncio.Queue()
     with monkeypatch.context() as patch:
         patch.setattr(peers, "share_state", lambda call, reply: lost.put_nowait(call))
         acknowledging = asyncio.create_task(worker.ack((0, 2, ACCEPT, RELEASE, ACCEPT)))
         call = await lost.get()
     if is_delivered:
         peers.share_state(call, lambda _: None)
-    room.running.advance(5)
+    broker.running.advance(5)
     assert await acknowledging == "COORDINATOR_NOT_AVAILABLE"
     assert await worker.fetch() == [(1, 1, 2)]
     assert await worker.ack((1, 1, ACCEPT)) is None
@@ -60,8 +60,8 @@ async def test_an_unconfirmed_write_fails_the_acknowledgement_and_is_repeated(ro
 
 
 @on_manual_clock()
-async def test_a_late_duplicate_of_the_initialization_changes_nothing(room):
-    queue, worker = await working(room)
+async def test_a_late_duplicate_of_the_initialization_changes_nothing(broker):
+    queue, worker = await working(broker)
     await worker.ack((0, 3, ACCEPT))
     assert not (await queue.state("INITIALIZE_SHARE_GROUP_STATE", state_epoch=1, start_offset=0)).error_code
     assert await queue.progress() == {0: (4, 2)}
@@ -69,8 +69,8 @@ async def test_a_late_duplicate_of_the_initialization_changes_nothing(room):
 
 @pytest.mark.parametrize("is_stale_first", [True, False])
 @on_manual_clock()
-async def test_a_reset_applies_although_a_former_member_keeps_its_session(room, is_stale_first):
-    queue, stale = await working(room)
+async def test_a_reset_applies_although_a_former_member_keeps_its_session(broker, is_stale_first):
+    queue, stale = await working(broker)
     await stale.ack((0, 3, ACCEPT))
     await queue.heartbeat("a")
     assert error_name((await queue.reset({0: 1})).error_code) == await queue.delete() == "NON_EMPTY_GROUP"
@@ -83,31 +83,31 @@ async def test_a_reset_applies_although_a_former_member_keeps_its_session(room, 
 
 
 @on_manual_clock()
-async def test_interrupted_dead_letters_are_written_after_loading(room):
-    await room.create("dlq.q", configs={"errors.deadletterqueue.group.enable": "true"})
-    queue = await Queue.create(room, {"errors.deadletterqueue.topic.name": "dlq.q"})
+async def test_interrupted_dead_letters_are_written_after_loading(broker):
+    await broker.create("dlq.q", configs={"errors.deadletterqueue.group.enable": "true"})
+    queue = await Queue.create(broker, {"errors.deadletterqueue.topic.name": "dlq.q"})
     await queue.add(700)
     await queue.state("WRITE_SHARE_GROUP_STATE", [(0, 699, ARCHIVING, 1)], state_epoch=1)
     assert await (await queue.worker()).fetch() == []
     await queue.finished()
-    assert await room.bounds("dlq.q") == (0, 700)
+    assert await broker.bounds("dlq.q") == (0, 700)
 
 
 def test_state_survives_pruning_and_a_restart_with_a_cold_log(tmp_path):
     settings = SETTINGS | {"log.dirs": str(tmp_path), "share.coordinator.snapshot.update.records.per.snapshot": "2"}
 
     async def run():
-        async with open_broker(settings, clock=ManualClock()) as room:
-            queue = await Queue.create(room)
-            await room.append("q", *[bytes(50_000)] * 6)
+        async with open_broker(settings, clock=ManualClock()) as broker:
+            queue = await Queue.create(broker)
+            await broker.append("q", *[bytes(50_000)] * 6)
             worker = await queue.worker()
             await worker.fetch(5, strict=True)
             for offset, kind in enumerate((ACCEPT, RELEASE, ACCEPT, ACCEPT, RELEASE)):
                 await worker.ack((offset, offset, kind))
-            room.running.advance(300)
-            assert await room.bounds(SHARE_GROUP_STATE_TOPIC) == (6, 7)
-        async with open_broker(settings) as queue.room:
-            await queue.room.bounds("q")
+            broker.running.advance(300)
+            assert await broker.bounds(SHARE_GROUP_STATE_TOPIC) == (6, 7)
+        async with open_broker(settings) as queue.broker:
+            await queue.broker.bounds("q")
             if hasattr(os, "posix_fadvise"):
                 with next(tmp_path.glob("q-0/*.log")).open() as segment:
                     os.posix_fadvise(segment.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)

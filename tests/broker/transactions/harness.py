@@ -27,7 +27,7 @@ class Restartable:
     """A broker that can fail, with topic `t`. `generation` changes at the instant of each failure."""
 
     def __init__(self, seed=0):
-        self.dice = Random(seed)
+        self.rng = Random(seed)
         self.generation = 0
         self.address = None
         self.is_up = asyncio.Event()
@@ -37,9 +37,9 @@ class Restartable:
     async def __aenter__(self):
         await self.start()
         self.is_up.set()
-        self.room = WireBroker(self.address, Connection(self))
-        await self.room.create("t", partitions=PARTITIONS)
-        await find_coordinators(self.room)
+        self.wire = WireBroker(self.address, Connection(self))
+        await self.wire.create("t", partitions=PARTITIONS)
+        await find_coordinators(self.wire)
         return self
 
     async def __aexit__(self, *_):
@@ -69,7 +69,7 @@ class Connection:
         self._on_lost = on_lost
         self._generation = self.socket = None
 
-    async def ask(self, request, version):
+    async def request(self, request, version):
         broker = self._broker
         while True:
             while not broker.is_up.is_set():
@@ -82,7 +82,7 @@ class Connection:
                     self.socket, self._generation = await Peer.connect(broker.address), generation
                     broker.sockets.append(self.socket)
                 broker.on_request()
-                response = await self.socket.ask(request, version)
+                response = await self.socket.request(request, version)
                 if generation == broker.generation:
                     return response
             except (OSError, EOFError):
@@ -94,11 +94,11 @@ class Connection:
 class SlowDisk:
     """An executor that runs each job on the loop some iterations later, so that flushes finish in any order."""
 
-    def __init__(self, dice):
-        self._dice = dice
+    def __init__(self, rng):
+        self._rng = rng
 
     def submit(self, job, *arguments):
-        self._count_down(self._dice.choice((1, 3, 10, 30)), functools.partial(job, *arguments))
+        self._count_down(self._rng.choice((1, 3, 10, 30)), functools.partial(job, *arguments))
 
     def _count_down(self, iterations, job):
         if iterations:
@@ -141,7 +141,7 @@ class SimulatedBroker(Restartable):
 
     async def start(self):
         with (
-            patch("ottla.broker.runtime.loop.ThreadPoolExecutor", lambda *_, **__: SlowDisk(self.dice)),
+            patch("ottla.broker.runtime.loop.ThreadPoolExecutor", lambda *_, **__: SlowDisk(self.rng)),
             patch("ottla.engines.base.LocalPeers", functools.partial(ScriptedPeers, self)),
         ):
             self.server = Server(BrokerConfig.from_properties(self.settings), clock=self.clock, filesystem=self.files)
@@ -150,7 +150,7 @@ class SimulatedBroker(Restartable):
         self.address = self.server.address
 
     async def stop(self):
-        self.files = self.files.cut_power(self.dice)  # the old server goes on with its own copy, unobserved
+        self.files = self.files.cut_power(self.rng)  # the old server goes on with its own copy, unobserved
         await self.server.stop(0)
 
 
@@ -162,7 +162,7 @@ def simulate(coroutine):
         return runner.run(coroutine)
 
 
-def simulated(settings=None):
+def on_simulated_broker(settings=None):
     """Give an asynchronous test a `SimulatedBroker` as its first argument."""
 
     def decorate(test):

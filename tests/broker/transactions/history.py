@@ -36,7 +36,7 @@ class Attempt:
 class History:
     def __init__(self, broker):
         self.broker = broker
-        self.dice = broker.dice
+        self.rng = broker.rng
         self.attempts = []
         self.live_reads = set()
         self.offset_reads = []  # transactional id, the number of attempts by then, offset
@@ -52,11 +52,11 @@ class History:
         for worker in workers:
             worker.add_done_callback(lambda _: requested.set())
         for _ in range(failures):
-            for _ in range(self.dice.randrange(20, 100)):
+            for _ in range(self.rng.randrange(20, 100)):
                 if not any(worker.done() for worker in workers):
                     requested.clear()
                     await requested.wait()
-            for _ in range(self.dice.randrange(30)):
+            for _ in range(self.rng.randrange(30)):
                 await asyncio.sleep(0)
             await self.broker.fail()
         self._is_running = False
@@ -65,7 +65,7 @@ class History:
         return self
 
     def _maybe_crash(self):
-        if self.dice.random() < 0.4:
+        if self.rng.random() < 0.4:
             raise ApplicationCrash
 
     async def _work(self, name):
@@ -83,12 +83,12 @@ class History:
             self.violations.append(("stuck producer" if error.retriable else "unexpected error", f"{name}: {error!r}"))
 
     async def _start_producer(self, connection, name):
-        producer = await retrying(WireProducer(connection, self.dice.choice(PROTOCOLS), name).init)
+        producer = await retrying(WireProducer(connection, self.rng.choice(PROTOCOLS), name).init)
         self.offset_reads.append((name, len(self.attempts), await retrying(producer.stable_offset)))
         return producer
 
     async def _write(self, producer):
-        partitions = self.dice.sample(range(PARTITIONS), self.dice.randint(2, PARTITIONS))
+        partitions = self.rng.sample(range(PARTITIONS), self.rng.randint(2, PARTITIONS))
         attempt = Attempt(producer.transactional_id, len(self.attempts), partitions)
         self.attempts.append(attempt)
         for partition in partitions:
@@ -98,11 +98,11 @@ class History:
 
     async def _transact(self, producer):
         attempt = await self._write(producer)
-        if self.dice.random() < 0.15:
+        if self.rng.random() < 0.15:
             zombie, producer = producer, await self._start_producer(producer.connection, producer.transactional_id)
             attempt = await self._write(producer)
             await self._haunt(zombie)
-        commit = self.dice.random() < 0.7
+        commit = self.rng.random() < 0.7
         attempt.outcome = UNKNOWN if commit else NOT_COMMITTED
         await retrying(producer.end, commit)
         attempt.outcome = COMMITTED if commit else NOT_COMMITTED
@@ -110,7 +110,7 @@ class History:
 
     async def _haunt(self, zombie):
         self.zombies += 1
-        partition = self.dice.randrange(PARTITIONS)
+        partition = self.rng.randrange(PARTITIONS)
         for call, *arguments in ((zombie.produce, b"zombie", partition), (zombie.send_offset, 0), (zombie.end, True)):
             with suppress(ProducerFenced, InvalidProducerEpoch):
                 await retrying(call, *arguments)
@@ -119,7 +119,7 @@ class History:
     async def _check(self):
         logs = []
         for partition in range(PARTITIONS):
-            reader = CommittedReader(self.broker.room, partition)
+            reader = CommittedReader(self.broker.wire, partition)
             logs.append(Counter(await reader.read()))
             if reader.is_blocked:
                 self.violations.append(("hanging transaction", partition))

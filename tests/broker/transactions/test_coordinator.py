@@ -12,7 +12,7 @@ from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC
 from ottla.protocol.messages.produce import ProduceResponse
 from ottla.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
 from ottla.protocol.messages.write_txn_markers import WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest
-from tests.broker.transactions.harness import Connection, deliver, simulated
+from tests.broker.transactions.harness import Connection, deliver, on_simulated_broker
 from tests.support.batches import batch
 from tests.support.transactions import KIP_98, KIP_890, PROTOCOLS, CommittedReader, committed, retrying
 from tests.support.wire import produce_request
@@ -32,7 +32,7 @@ async def exhausted_producer(broker, protocol, **named):
     return producer
 
 
-@simulated()
+@on_simulated_broker()
 async def test_init_at_the_last_epoch_issues_a_new_producer_id_once(broker):
     producer = await exhausted_producer(broker, KIP_98)
     old_id, retry = producer.producer_id, copy(producer)
@@ -40,7 +40,7 @@ async def test_init_at_the_last_epoch_issues_a_new_producer_id_once(broker):
 
 
 @pytest.mark.parametrize("markers", [deliver, drop])
-@simulated()
+@on_simulated_broker()
 async def test_a_commit_at_the_last_epoch_can_be_retried_after_a_crash(broker, markers):
     producer = await exhausted_producer(broker, KIP_890)
     await producer.write(b"old id")
@@ -53,11 +53,11 @@ async def test_a_commit_at_the_last_epoch_can_be_retried_after_a_crash(broker, m
     assert producer.identity == retry.identity == (old_id + 1, 0)
     await producer.write(b"new id")
     await producer.end(True)
-    assert await committed(broker.room) == [b"old id", b"new id"]
+    assert await committed(broker.wire) == [b"old id", b"new id"]
 
 
 @both_protocols
-@simulated()
+@on_simulated_broker()
 async def test_a_timeout_at_the_last_epoch_fences_and_allows_recovery(broker, protocol):
     producer = await exhausted_producer(broker, protocol, timeout_ms=1000)
     await producer.write(b"abandoned")
@@ -65,11 +65,11 @@ async def test_a_timeout_at_the_last_epoch_fences_and_allows_recovery(broker, pr
     with pytest.raises(errors.InvalidProducerIdMapping):
         await producer.write(b"late")
     assert (await producer.init()).epoch == 0
-    assert await committed(broker.room) == []
+    assert await committed(broker.wire) == []
 
 
 @both_protocols
-@simulated()
+@on_simulated_broker()
 async def test_a_zombie_cannot_abort_its_successor_or_claim_its_commit(broker, protocol):
     zombie, successor = await broker.producer(KIP_890), await broker.producer(protocol)
     await successor.write(b"kept")
@@ -78,23 +78,23 @@ async def test_a_zombie_cannot_abort_its_successor_or_claim_its_commit(broker, p
     await successor.end(True)
     with pytest.raises(errors.ProducerFenced):
         await zombie.end(True)
-    assert await committed(broker.room) == [b"kept"]
+    assert await committed(broker.wire) == [b"kept"]
 
 
 @pytest.mark.parametrize("has_guard", [True, False])
 @both_protocols
-@simulated()
+@on_simulated_broker()
 async def test_only_the_guard_stops_a_batch_whose_abort_overtook_verification(broker, protocol, has_guard, monkeypatch):
     if not has_guard:
         monkeypatch.setattr(Participant, "_invalidate_guards", lambda *_: None)
     producer = await broker.producer(protocol)
     await overtake(broker, producer, producer.write(b"late"))
-    reader = CommittedReader(broker.room)
+    reader = CommittedReader(broker.wire)
     assert await reader.read() == []
     assert reader.is_blocked == (protocol == KIP_98 and not has_guard)  # KIP-890's epoch bump also stops it
 
 
-@simulated()
+@on_simulated_broker()
 async def test_offsets_whose_abort_overtook_verification_are_rejected(broker):
     producer = await broker.producer(KIP_98)
     assert isinstance(await overtake(broker, producer, producer.send_offset(5)), errors.TransactionAbortable)
@@ -114,7 +114,7 @@ async def overtake(broker, producer, write):
 
 
 @both_protocols
-@simulated()
+@on_simulated_broker()
 async def test_pipelined_batches_stay_intact_and_in_order_while_one_is_verified(broker, protocol):
     producer = await broker.producer(protocol)
     await producer.add(0)
@@ -124,15 +124,15 @@ async def test_pipelined_batches_stay_intact_and_in_order_while_one_is_verified(
         request, version = producer.produce_request(value)
         sent.append(producer.connection.socket.send(request, version))
         producer.sequences[0] += 1
-        await broker.room.append("t", b"overwrites the receive buffer" * 200, partition=1)
+        await broker.wire.append("t", b"overwrites the receive buffer" * 200, partition=1)
     for correlation_id in sent:
-        await producer.connection.socket.receive_answer(ProduceResponse, version, correlation_id)
+        await producer.connection.socket.receive_response(ProduceResponse, version, correlation_id)
     await producer.end(True)
-    assert await committed(broker.room) == values
+    assert await committed(broker.wire) == values
 
 
 @both_protocols
-@simulated()
+@on_simulated_broker()
 async def test_no_batch_overtakes_one_whose_verification_was_lost(broker, protocol):
     producer = await broker.producer(protocol)
     broker.on_verify = drop
@@ -146,41 +146,41 @@ async def test_no_batch_overtakes_one_whose_verification_was_lost(broker, protoc
     await producer.write(b"first")
     await producer.write(b"second")
     await producer.end(True)
-    assert await committed(broker.room) == [b"first", b"second"]
+    assert await committed(broker.wire) == [b"first", b"second"]
 
 
-@simulated({"transaction.partition.verification.enable": "false"})
+@on_simulated_broker({"transaction.partition.verification.enable": "false"})
 async def test_disabling_verification_does_not_disable_implicit_adds(broker):
     await (await broker.producer(KIP_98, "unverified")).produce(b"never added", 1)
     producer = await broker.producer(KIP_890)
     await producer.write(b"added")
     await producer.end(True)
-    assert await committed(broker.room) == [b"added"]
+    assert await committed(broker.wire) == [b"added"]
 
 
-@simulated()
+@on_simulated_broker()
 async def test_a_large_request_is_verified_in_steps(broker):
-    await broker.room.create("wide", partitions=300)
+    await broker.wire.create("wide", partitions=300)
     producer = await broker.producer(KIP_890)
     records = batch(b"value", producer=(*producer.identity, 0), is_transactional=True)
     request = produce_request({"wide": dict.fromkeys(range(301), records)}, transactional_id="x")
-    (topic,) = (await broker.room.ask(request, 12)).responses
+    (topic,) = (await broker.wire.request(request, 12)).responses
     assert [one.error_code for one in topic.partition_responses] == [0] * 300 + [errors.UnknownTopicOrPartition.code]
     await producer.end(True)
-    assert (await broker.room.fetch("wide", 0, partition=299)).last_stable_offset == 2
+    assert (await broker.wire.fetch("wide", 0, partition=299)).last_stable_offset == 2
 
 
-@simulated()
+@on_simulated_broker()
 async def test_a_jafka_topic_rejects_transactional_batches(broker):
-    await broker.room.create("old", configs={"ottla.format": "jafka"})
+    await broker.wire.create("old", configs={"ottla.format": "jafka"})
     producer = await broker.producer(KIP_890)
     records = batch(b"value", producer=(*producer.identity, 0), is_transactional=True)
-    (topic,) = (await broker.room.ask(produce_request({"old": {0: records}}, transactional_id="x"), 12)).responses
+    (topic,) = (await broker.wire.request(produce_request({"old": {0: records}}, transactional_id="x"), 12)).responses
     assert topic.partition_responses[0].error_code == errors.UnsupportedForMessageFormat.code
     assert (await producer.describe()).transaction_state == "Empty"
 
 
-@simulated()
+@on_simulated_broker()
 async def test_a_failed_flush_of_the_prepare_record_writes_no_marker(broker):
     producer = await broker.producer(KIP_890)
     await producer.write(b"value")
@@ -188,13 +188,13 @@ async def test_a_failed_flush_of_the_prepare_record_writes_no_marker(broker):
     with pytest.raises(errors.NotCoordinator):
         await producer.end(True)
     await asyncio.sleep(1)
-    assert await broker.room.bounds("t") == (0, 1)
+    assert await broker.wire.bounds("t") == (0, 1)
     await broker.fail()
     await producer.end(True)
-    assert await committed(broker.room) == [b"value"]
+    assert await committed(broker.wire) == [b"value"]
 
 
-@simulated({"ottla.journal.bytes": "0"})  # the journal would make the marker durable
+@on_simulated_broker({"ottla.journal.bytes": "0"})  # the journal would make the marker durable
 async def test_a_commit_to_a_failed_partition_completes_after_a_restart(broker):
     producer = await broker.producer(KIP_98)
     await producer.write(b"value")
@@ -204,10 +204,10 @@ async def test_a_commit_to_a_failed_partition_completes_after_a_restart(broker):
         await producer.add(1)
     await broker.fail()
     await producer.add(1)
-    assert await committed(broker.room) == [b"value"]
+    assert await committed(broker.wire) == [b"value"]
 
 
-@simulated(
+@on_simulated_broker(
     {"transactional.id.expiration.ms": "5000", "transaction.remove.expired.transaction.cleanup.interval.ms": "2000"}
 )
 async def test_idle_ids_expire_and_open_transactions_do_not(broker):
@@ -223,21 +223,21 @@ async def test_idle_ids_expire_and_open_transactions_do_not(broker):
 
 
 @pytest.mark.parametrize("level", [0, 1])
-@simulated()
+@on_simulated_broker()
 async def test_transactions_work_at_earlier_feature_levels(broker, level):
     update = FeatureUpdateKey(feature="transaction.version", max_version_level=level, upgrade_type=2)
-    assert (await broker.room.ask(UpdateFeaturesRequest(feature_updates=[update]), 1)).error_code == 0
+    assert (await broker.wire.request(UpdateFeaturesRequest(feature_updates=[update]), 1)).error_code == 0
     producer = await broker.producer(KIP_98, timeout_ms=1000)
     await producer.write(b"aborted by init")
     await retrying(producer.init)
     await producer.write(b"kept")
     await broker.fail()
     await producer.end(True)
-    assert await committed(broker.room) == [b"kept"]
+    assert await committed(broker.wire) == [b"kept"]
 
 
 @both_protocols
-@simulated(
+@on_simulated_broker(
     {
         "log.cleanup.policy": "compact",
         "log.roll.ms": "1",
@@ -257,20 +257,20 @@ async def test_compaction_keeps_the_committed_and_open_state_of_all_three_logs(b
         await asyncio.sleep(2)
     await broker.fail()
     for topic in ("t", OFFSETS_TOPIC, TRANSACTION_TOPIC):
-        assert len(await broker.room.read_all(topic)) <= (await broker.room.bounds(topic))[1] / 2
+        assert len(await broker.wire.read_all(topic)) <= (await broker.wire.bounds(topic))[1] / 2
     with pytest.raises(errors.UnstableOffsetCommit):
         await producer.stable_offset()
     await producer.end(False)
-    assert (await committed(broker.room), await producer.stable_offset()) == ([b"6"], 6)
+    assert (await committed(broker.wire), await producer.stable_offset()) == ([b"6"], 6)
 
 
-@simulated()
+@on_simulated_broker()
 async def test_marker_results_are_grouped_by_producer(broker):
     markers = [
         WritableTxnMarker(producer_id=producer_id, topics=[WritableTxnMarkerTopic(name="t", partition_indexes=numbers)])
         for producer_id, numbers in [(5, [0]), (6, []), (5, [1]), (-1, [2])]
     ]
-    response = await broker.room.ask(WriteTxnMarkersRequest(markers=markers), 1)
+    response = await broker.wire.request(WriteTxnMarkersRequest(markers=markers), 1)
     codes = [(one.producer_id, [row.error_code for row in one.topics[0].partitions]) for one in response.markers]
     assert codes == [(5, [0, 0]), (-1, [errors.InvalidRequest.code])]
-    assert await broker.room.bounds("t", 2) == (0, 0)
+    assert await broker.wire.bounds("t", 2) == (0, 0)

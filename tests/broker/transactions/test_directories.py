@@ -52,9 +52,9 @@ def test_kafkas_transactions_are_described_alike_and_can_be_ended(tmp_path):
     (directory,) = unpack(DIRECTORIES / "transactions.tar.gz", tmp_path)
 
     async def run():
-        async with open_broker({"log.dirs": directory}, clock=ManualClock(wall_ms=recorded["as_of_ms"])) as room:
+        async with open_broker({"log.dirs": directory}, clock=ManualClock(wall_ms=recorded["as_of_ms"])) as broker:
             for expected in recorded["transactions"]:
-                producer = WireProducer(room, KIP_890, expected["transactional_id"])
+                producer = WireProducer(broker, KIP_890, expected["transactional_id"])
                 found = await producer.describe()
                 producer.producer_id, producer.epoch = found.producer_id, found.producer_epoch
                 assert producer.identity == (expected["producer_id"], expected["producer_epoch"])
@@ -62,22 +62,22 @@ def test_kafkas_transactions_are_described_alike_and_can_be_ended(tmp_path):
                 assert [f"{one.topic}-{n}" for one in found.topics for n in one.partitions] == expected["partitions"]
                 if expected["state"] == "Ongoing":
                     await producer.end(True)
-            fetched = await room.fetch("pay", 0)
+            fetched = await broker.fetch("pay", 0)
             assert fetched.last_stable_offset == fetched.high_watermark
-            assert room.running.broker.groups.committed_offsets("app-open")["in"][1].offset == 9
+            assert broker.running.broker.groups.committed_offsets("app-open")["in"][1].offset == 9
 
     asyncio.run(run())
 
 
 def test_directories_of_the_first_release_gain_transactions(tmp_path):
     async def run(directory):
-        async with open_broker({"log.dirs": directory}) as room:
-            await room.create("t")
-            await find_coordinators(room)
+        async with open_broker({"log.dirs": directory}) as broker:
+            await broker.create("t")
+            await find_coordinators(broker)
             for protocol in PROTOCOLS:
-                producer = await WireProducer(room, protocol).init()
+                producer = await WireProducer(broker, protocol).init()
                 await producer.write(protocol.encode())
                 await producer.end(True)
-            return await committed(room), room.running.broker.metadata.features["transaction.version"]
+            return await committed(broker), broker.running.broker.metadata.features["transaction.version"]
 
     assert asyncio.run(run(unpack(RELEASED, tmp_path)[0])) == ([b"kip-98", b"kip-890"], 2)

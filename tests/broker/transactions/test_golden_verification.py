@@ -32,6 +32,6 @@ async def test_unverified_batches_get_the_verdict_of_kafka(broker, steps):
         transactional_id = producer.transactional_id if RecordBatch(sign(records)).is_transactional else None
         before = await broker.bounds("t")
         request = produce_request({"t": {0: sign(records)}}, transactional_id=transactional_id)
-        response = await broker.ask(request, VERSION)
+        response = await broker.request(request, VERSION)
         assert response.responses[0].partition_responses[0].error_code == step.get("errorCode", 0)
         assert (await broker.bounds("t") != before) == (step["verdict"] == "ok")

@@ -40,27 +40,27 @@ class UnreliableCluster(SimulatedBroker):
 
     def _send(self, call, reply, may_be_late):
         later = asyncio.get_running_loop().call_later
-        match self.dice.randrange(20):
+        match self.rng.randrange(20):
             case 0:
                 pass
             case 1:
                 call(lambda _: None)
             case 2:
-                later(self.dice.uniform(0, 3), call, reply)
+                later(self.rng.uniform(0, 3), call, reply)
             case 3:
-                call(lambda result: later(self.dice.uniform(0, 15), reply, result))
+                call(lambda result: later(self.rng.uniform(0, 15), reply, result))
             case 4 | 5:
                 call(reply)
                 call(reply)
             case 6 | 7 if may_be_late:
                 call(reply)
-                later(self.dice.uniform(0, 15), call, reply)
+                later(self.rng.uniform(0, 15), call, reply)
             case _:
                 call(reply)
 
     async def fail(self):
-        shards = self.server.broker.coordinators.shards_of(self.dice.choice((OFFSETS_TOPIC, TRANSACTION_TOPIC)))
-        partition = self.dice.randrange(shards.partition_count)
+        shards = self.server.broker.coordinators.shards_of(self.rng.choice((OFFSETS_TOPIC, TRANSACTION_TOPIC)))
+        partition = self.rng.randrange(shards.partition_count)
         shards.unload(partition)
         await asyncio.sleep(0.05)
         self._epoch += 1

@@ -133,10 +133,10 @@ def hung() -> Iterator[str]:
 class FallsSilent:
     """A way to a broker on which only so many bytes come back."""
 
-    def __init__(self, address: str, answer_bytes: int) -> None:
+    def __init__(self, address: str, response_bytes: int) -> None:
         host, port = address.rsplit(":", 1)
         self._target = (host, int(port))
-        self._left = answer_bytes
+        self._left = response_bytes
         self._server = socket.create_server(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self._server.getsockname()[1]}"
         threading.Thread(target=self._serve, daemon=True).start()

@@ -34,15 +34,15 @@ def loading(broker: ScriptedBroker, request: Message) -> Message:
 
 def old(broker: ScriptedBroker, request: Message) -> Message:
     """Versions of a broker that cannot be asked for some groups only."""
-    answer = broker.usual(request)
-    assert isinstance(answer, ApiVersionsResponse)
-    for row in answer.api_keys:
+    response = broker.usual(request)
+    assert isinstance(response, ApiVersionsResponse)
+    for row in response.api_keys:
         if row.api_key == ApiKey.LIST_GROUPS:
             row.max_version = 3
-    return answer
+    return response
 
 
-def ask(cluster: Cluster) -> KafkaError | None:
+def exchange(cluster: Cluster) -> KafkaError | None:
     return cluster.run(lambda: why_not_ready(BOOTSTRAP, 1.0))
 
 
@@ -50,12 +50,12 @@ def test_a_broker_that_still_reads_its_groups_is_not_ready() -> None:
     """A member that joins now would be turned away."""
     cluster = Cluster()
     cluster.reply(ApiKey.LIST_GROUPS, loading)
-    assert isinstance(ask(cluster), CoordinatorLoadInProgress)
-    assert ask(cluster) is None
+    assert isinstance(exchange(cluster), CoordinatorLoadInProgress)
+    assert exchange(cluster) is None
 
 
 def test_an_old_broker_is_not_asked_about_groups() -> None:
     cluster = Cluster()
     cluster.reply(ApiKey.API_VERSIONS, old, old)
-    assert not isinstance(ask(cluster), UnsupportedVersion)
+    assert not isinstance(exchange(cluster), UnsupportedVersion)
     assert cluster.sent(ListGroupsRequest) == []

@@ -26,7 +26,7 @@ from tests.client.scripted import (
     BOOTSTRAP,
     T0,
     T1,
-    Answer,
+    Responder,
     ScriptedBroker,
     ScriptedCluster,
     hang_up,
@@ -60,7 +60,7 @@ def disagree_about_session(broker: ScriptedBroker, request: FetchRequest) -> Mes
     return FetchResponse(error_code=InvalidFetchSessionEpoch.code, responses=[])
 
 
-FAULTS: dict[str, Answer] = {
+FAULTS: dict[str, Responder] = {
     "usual": usual,
     "hang up": hang_up,
     "silence": silence,

@@ -47,11 +47,11 @@ def test_a_leader_that_the_answer_names_is_asked_without_metadata() -> None:
         cluster.logs[0].move(leader=2)
         cluster.fill(0, b"c")
         cluster.brokers[2].address = "elsewhere:1"
-        answer = refuse(NotLeaderOrFollower)(broker, request)
-        assert isinstance(answer, FetchResponse)
-        answer.responses[0].partitions[0].current_leader = LeaderIdAndEpoch(leader_id=2, leader_epoch=1)
-        answer.node_endpoints.append(NodeEndpoint(node_id=2, host="elsewhere", port=1))
-        return answer
+        response = refuse(NotLeaderOrFollower)(broker, request)
+        assert isinstance(response, FetchResponse)
+        response.responses[0].partitions[0].current_leader = LeaderIdAndEpoch(leader_id=2, leader_epoch=1)
+        response.node_endpoints.append(NodeEndpoint(node_id=2, host="elsewhere", port=1))
+        return response
 
     async def work() -> None:
         async with a_consumer() as consumer:
@@ -112,9 +112,9 @@ def test_a_batch_whose_offset_went_back_does_not_take_the_position_along() -> No
     log.batches[2] = bytes(8) + log.batches[2][8:]
 
     def once(broker: ScriptedBroker, request: FetchRequest) -> Message:
-        answer = broker.usual(request)
+        response = broker.usual(request)
         log.batches.append(behind)
-        return answer
+        return response
 
     cluster.reply(ApiKey.FETCH, once)
 
@@ -130,11 +130,11 @@ def test_a_batch_whose_offset_went_back_does_not_take_the_position_along() -> No
 
 
 def go_to_the_follower(broker: ScriptedBroker, request: FetchRequest) -> Message:
-    answer = broker.usual(request)
-    assert isinstance(answer, FetchResponse)
-    answer.responses[0].partitions[0].records = b""
-    answer.responses[0].partitions[0].preferred_read_replica = 2
-    return answer
+    response = broker.usual(request)
+    assert isinstance(response, FetchResponse)
+    response.responses[0].partitions[0].records = b""
+    response.responses[0].partitions[0].preferred_read_replica = 2
+    return response
 
 
 def test_the_follower_that_a_leader_names_is_read_until_it_fails() -> None:

@@ -104,9 +104,9 @@ def test_waiting_for_a_coordinator_ends_with_the_time_of_a_call() -> None:
 
 def _not_me(broker: ScriptedBroker, request: Any) -> Message:
     coordinator, broker.cluster.coordinator = broker.cluster.coordinator, -1
-    answer = broker.usual(request)
+    response = broker.usual(request)
     broker.cluster.coordinator = coordinator
-    return answer
+    return response
 
 
 def test_a_group_that_is_forbidden_is_an_error_at_once() -> None:

@@ -310,12 +310,12 @@ def test_a_read_until_the_end_waits_only_until_a_crashed_instance_would_have_exp
 
 def test_a_member_that_speaks_otherwise_than_its_protocol_is_told_of(cluster: GroupCluster) -> None:
     def unreadable(broker: ScriptedBroker, request: JoinGroupRequest) -> Message:
-        answer = broker.usual(request)
-        assert isinstance(answer, JoinGroupResponse)
-        for row in answer.members:
+        response = broker.usual(request)
+        assert isinstance(response, JoinGroupResponse)
+        for row in response.members:
             row.metadata = b"\xff"
         cluster.reply(ApiKey.JOIN_GROUP, unreadable)
-        return answer
+        return response
 
     async def work() -> None:
         async with a_member("classic") as consumer:

@@ -87,12 +87,12 @@ def test_memory_is_bounded_and_given_back() -> None:
         assert accumulator.append(queues[2], 5, None, b"x", ()) is None
         assert queues[0].has_due, "what is open is sent sooner when memory is short"
 
-        room = asyncio.ensure_future(accumulator.wait_for_memory())
+        broker = asyncio.ensure_future(accumulator.wait_for_memory())
         await asyncio.sleep(0)
         batch = queues[0].take_due()
         assert batch is not None
         accumulator.settle(batch, 100)
-        await room
+        await broker
         assert accumulator.append(queues[2], 5, None, b"x", ()) is not None
         accumulator.close()
 

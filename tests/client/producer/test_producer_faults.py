@@ -19,7 +19,7 @@ from ottla.records.batch import RecordBatch
 from tests.client.scripted import (
     BOOTSTRAP,
     TOPIC,
-    Answer,
+    Responder,
     ScriptedBroker,
     ScriptedCluster,
     batches_of,
@@ -74,7 +74,7 @@ def place(batch: RecordBatch) -> tuple[int, int, int]:
     return batch.producer_id, batch.producer_epoch, batch.base_sequence
 
 
-FAULTS: dict[str, Answer] = {
+FAULTS: dict[str, Responder] = {
     "usual": usual,
     "hang up": hang_up,
     "write and hang up": write_and_hang_up,

@@ -64,10 +64,10 @@ def test_a_leader_that_the_answer_names_is_asked_at_once_and_without_metadata() 
         times.append(asyncio.get_running_loop().time())
         cluster.logs[0].move(leader=2)
         leader = LeaderIdAndEpoch(leader_id=2, leader_epoch=1)
-        answer = produced(request, PartitionProduceResponse(error_code=6, base_offset=-1, current_leader=leader))
+        response = produced(request, PartitionProduceResponse(error_code=6, base_offset=-1, current_leader=leader))
         cluster.brokers[2].address = "elsewhere:1"
-        answer.node_endpoints.append(NodeEndpoint(node_id=2, host="elsewhere", port=1))
-        return answer
+        response.node_endpoints.append(NodeEndpoint(node_id=2, host="elsewhere", port=1))
+        return response
 
     async def work() -> None:
         async with a_producer() as producer:

@@ -31,8 +31,8 @@ SHORT_LEASE = {"ottla.cluster.lease.ms": str(SHORT_LEASE_MS)}
 
 
 class Node:
-    def __init__(self, server, proxy, room):
-        self.server, self.proxy, self.room = server, proxy, room
+    def __init__(self, server, proxy, wire):
+        self.server, self.proxy, self.wire = server, proxy, wire
         self.broker, self.control = server.broker, server.control
         self.lease = self.control.leadership.lease
         self.id = self.broker.node_id

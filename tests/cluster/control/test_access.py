@@ -52,11 +52,11 @@ async def test_an_acknowledged_change_is_in_force_on_every_broker(nodes, monkeyp
     monkeypatch.setattr("ottla.cluster.control.controller.POLL_SECONDS", 600)
     monkeypatch.setattr("ottla.cluster.control.announcements.CONFIRMATION_SECONDS", 600)
     both = await nodes.start_all(2, AUTHORIZING)
-    await both[0].room.create("t", partitions=2)
+    await both[0].wire.create("t", partitions=2)
     admin = await nodes.admin(both[0])
 
     async def codes():
-        return {(await node.room.produce("t", batch(bytes(500)), partition=node.id - 1)).error_code for node in both}
+        return {(await node.wire.produce("t", batch(bytes(500)), partition=node.id - 1)).error_code for node in both}
 
     assert await codes() == {0}
     await admin.alter_configs({ConfigResource.topic("t"): {"max.message.bytes": "100"}})

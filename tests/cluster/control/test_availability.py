@@ -40,7 +40,7 @@ async def gives_up_and_returns(nodes, faulty, healthy, reason, repair):
     await until_reported(nodes, reason)
     assert reason in "".join(faulty.server.readiness_problems())
     for partition in range(2):
-        await healthy.room.append("t", LARGE, partition=partition)
+        await healthy.wire.append("t", LARGE, partition=partition)
     assert not faulty.control.is_member
     repair()
     await until(lambda: faulty.led("t") and not faulty.server.readiness_problems())
@@ -50,10 +50,10 @@ async def gives_up_and_returns(nodes, faulty, healthy, reason, repair):
 async def test_a_broker_with_expired_credentials_yields_only_to_a_healthy_peer(nodes, seaweedfs):
     proxy = nodes.cleanup.enter_context(Proxy(seaweedfs.port))
     faulty = await nodes.start(1, {STORE: proxy.route(nodes.services[STORE])})
-    await faulty.room.create("t", partitions=2)
+    await faulty.wire.create("t", partitions=2)
     proxy.cut(EXPIRED_TOKEN)
     await until_reported(nodes, "credentials have expired")
-    assert await faulty.room.append("t", b"needs only the database") == 0
+    assert await faulty.wire.append("t", b"needs only the database") == 0
     await gives_up_and_returns(nodes, faulty, await nodes.start(2), "credentials have expired", proxy.restore)
 
 
@@ -61,7 +61,7 @@ async def test_a_broker_with_expired_credentials_yields_only_to_a_healthy_peer(n
 async def test_a_broker_that_can_renew_its_lease_but_not_connect_yields(nodes):
     faulty, healthy = await nodes.start_all(2)
     faulty.proxy.is_down = True
-    await healthy.room.create("t", partitions=2)
+    await healthy.wire.create("t", partitions=2)
     await gives_up_and_returns(nodes, faulty, healthy, "cannot connect", faulty.proxy.restore)
 
 
@@ -71,7 +71,7 @@ async def test_a_broker_with_a_full_cache_disk_stays_out(nodes):
         raise OSError(errno.ENOSPC, "No space left")
 
     faulty, healthy = await nodes.start_all(2)
-    await healthy.room.create("t", partitions=2)
+    await healthy.wire.create("t", partitions=2)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(faulty.control._monitor, "_probe_cache", full)
         await gives_up_and_returns(nodes, faulty, healthy, "No space left", patch.undo)
@@ -101,8 +101,8 @@ async def test_an_unreadable_object_is_reported_and_spares_other_topics(nodes, s
     monkeypatch.setattr("ottla.cluster.control.leadership.RELOAD_SECONDS", 0.2)
     node, store, get_range = await nodes.start(1), ObjectStore(nodes.services[STORE]), ObjectStore.get_range
     for topic in ("corrupt", "intact"):
-        await node.room.create(topic)
-        await node.room.append(topic, LARGE)
+        await node.wire.create(topic)
+        await node.wire.append(topic, LARGE)
     await nodes.stop(node)
     key = await nodes.sql("select object_key from ottla.wal order by seq limit 1")
     content = await store.get(key)
@@ -175,9 +175,9 @@ async def test_a_stopped_broker_counts_as_a_replica_until_it_is_removed(nodes, m
 @clustered
 async def test_the_last_broker_can_be_removed_after_a_crash(nodes):
     node = await nodes.start(1)
-    await node.room.create("t")
-    await node.room.append("t", b"kept")
+    await node.wire.create("t")
+    await node.wire.append("t", b"kept")
     await nodes.crash(node)
     await nodes.sql("update ottla.lease set timeout_ms = 1")
     assert await nodes.tool(remove_broker, 1) == []
-    assert await (await nodes.start(2)).room.append("t", b"next") == 1
+    assert await (await nodes.start(2)).wire.append("t", b"next") == 1

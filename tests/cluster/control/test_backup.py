@@ -92,7 +92,7 @@ async def test_a_backup_under_load_is_complete_after_all_its_objects_were_delete
     monkeypatch.setattr("ottla.cluster.data.maintenance.COLLECT_INTERVAL_MS", 0)
     first, _ = await nodes.start_all(2, EAGER)
     configs = {"cleanup.policy": "compact", "segment.bytes": str(1 << 20), "min.cleanable.dirty.ratio": "0"}
-    await first.room.create("table", partitions=PARTITIONS, configs=configs)
+    await first.wire.create("table", partitions=PARTITIONS, configs=configs)
     rounds, original = Rounds(), nodes.services[DATABASE]
     writing = asyncio.create_task(asyncio.to_thread(rounds.write, first.server.address))
     try:
@@ -128,7 +128,7 @@ async def test_a_backup_under_load_is_complete_after_all_its_objects_were_delete
 @clustered
 async def test_a_broker_that_keeps_failing_to_start_skips_ids_once(nodes):
     node = await nodes.start(1)
-    await node.room.create("orders")
+    await node.wire.create("orders")
     await nodes.stop(node)
     nodes.services = nodes.services | {DATABASE: await asyncio.to_thread(dump, nodes)}
     with socket.create_server(("127.0.0.1", 0)) as taken:

@@ -41,14 +41,14 @@ from tests.support.wire import produce_request
 
 async def create(node, name):
     request = CreateTopicsRequest(topics=[CreatableTopic(name=name, num_partitions=1, replication_factor=1)])
-    return (await node.room.ask(request, 7)).topics[0].error_code
+    return (await node.wire.request(request, 7)).topics[0].error_code
 
 
 async def leader_and_coordinator(nodes, settings=None):
     """Start one broker that leads `t`, and one with these settings that has both coordinators."""
     leader, coordinator = await asyncio.gather(nodes.start(1), nodes.start(2, settings))
-    await leader.room.create("t")
-    await find_coordinators(leader.room)
+    await leader.wire.create("t")
+    await find_coordinators(leader.wire)
     for topic, node in (("t", leader), (OFFSETS_TOPIC, coordinator), (TRANSACTION_TOPIC, coordinator)):
         await nodes.move(topic, node)
     return leader, coordinator
@@ -69,13 +69,13 @@ async def test_a_replaced_coordinator_does_not_return_old_offsets(nodes):
 
     old.proxy.cut()
     await until(lambda: successor.led(OFFSETS_TOPIC))
-    producer.connection = successor.room
+    producer.connection = successor.wire
     await retrying(producer.send_offset, 2)
     await retrying(producer.end, True)
 
     assert await retrying(producer.stable_offset) == 2
     with pytest.raises(NotCoordinator):
-        await WireProducer(old.room, KIP_98).stable_offset()
+        await WireProducer(old.wire, KIP_98).stable_offset()
 
 
 def refuse_immediately(patch):
@@ -89,19 +89,19 @@ async def test_produce_waits_in_order_while_a_partition_loads(nodes, monkeypatch
     log, loaded = node.control.leadership.log, Ticket(node.server._offload, 0, 0, 0, 0, False)
     lead = log.lead
     monkeypatch.setattr(log, "lead", lambda *_: loaded)
-    await node.room.create("t")
+    await node.wire.create("t")
     requests = [produce_request({"t": {0: batch(b"%d" % number, producer=(7, 0, number))}}) for number in range(2)]
-    socket = node.room.peer
+    socket = node.wire.peer
 
     first = socket.send(requests[0], 12)
     await until(lambda: socket.has_received or node.control.leadership._waiters)
     lead(TopicPartition("t", 0), 0).on_done(loaded.settle)
     await until(lambda: node.led("t"))
     for sent in (first, socket.send(requests[1], 12)):
-        await socket.receive_answer(ProduceResponse, 12, sent)
-    await socket.ask(requests[0], 12)
+        await socket.receive_response(ProduceResponse, 12, sent)
+    await socket.request(requests[0], 12)
 
-    assert await node.room.read_all("t") == [(0, b"0"), (1, b"1")], "the first batch is stranded"
+    assert await node.wire.read_all("t") == [(0, b"0"), (1, b"1")], "the first batch is stranded"
 
 
 def replay_first(patch):
@@ -170,7 +170,7 @@ async def test_an_abort_overtakes_the_verification_of_a_batch(nodes, monkeypatch
     send, held = leader.control.network.send, []
     with monkeypatch.context() as patch:
         patch.setattr(leader.control.network, "send", lambda *call: send(*call[:2], lambda it: held.append((call, it))))
-        late = asyncio.create_task(leader.room.ask(*producer.produce_request(b"late")))
+        late = asyncio.create_task(leader.wire.request(*producer.produce_request(b"late")))
         ((call, verified),) = await until(lambda: held)
 
     await producer.end(False)
@@ -178,7 +178,7 @@ async def test_an_abort_overtakes_the_verification_of_a_batch(nodes, monkeypatch
     call[2](verified)
     await late
 
-    reader = CommittedReader(leader.room)
+    reader = CommittedReader(leader.wire)
     assert await reader.read() == [b"first"]
     assert not reader.is_blocked, "hanging transaction"
 
@@ -202,12 +202,12 @@ async def test_the_next_coordinator_completes_a_prepared_transaction(nodes, monk
 
     await nodes.crash(coordinator)
     await nodes.expire(coordinator)
-    await retrying(WireProducer(leader.room, protocol).describe)
-    await leader.room.append("t", b"later")
+    await retrying(WireProducer(leader.wire, protocol).describe)
+    await leader.wire.append("t", b"later")
 
     assert leader.broker.partition("t", 0).offsets().log_end_offset == 3, "the transaction was never completed"
     await until(lambda: leader.broker.partition("t", 0).offsets().last_stable_offset == 3)
-    assert await committed(leader.room) == [b"v", b"later"]
+    assert await committed(leader.wire) == [b"v", b"later"]
 
 
 def trust_the_peer(patch):
@@ -220,7 +220,7 @@ async def test_a_lagging_leader_does_not_make_the_coordinator_skip_a_marker(node
     coordinator, lagging = await nodes.start_all(2)
     await until(lambda: all(len(node.control._keeper.watched) == 2 for node in nodes.running))
     lagging.proxy.cut()
-    await coordinator.room.create("t", partitions=2)
+    await coordinator.wire.create("t", partitions=2)
     reply = asyncio.Future()
 
     marker = TxnMarker(ProducerIdentity(7, 0), True, 0, 0)
@@ -239,8 +239,8 @@ def no_catch_up(patch):
 async def test_a_broker_knows_what_another_has_acknowledged(nodes, monkeypatch):
     monkeypatch.setattr("ottla.cluster.control.controller.POLL_SECONDS", 60)
     first, second = await nodes.start_all(2)
-    await first.room.create("t", partitions=2)
-    assert await second.room.append("t", b"v", partition=1) == 0
+    await first.wire.create("t", partitions=2)
+    assert await second.wire.append("t", b"v", partition=1) == 0
 
 
 def no_regression_check(patch):
@@ -252,11 +252,11 @@ def no_regression_check(patch):
 @clustered
 async def test_promoting_an_asynchronous_standby_halts_the_cluster_until_the_loss_is_accepted(nodes):
     node = await nodes.start(1)
-    await node.room.create("kept")
-    await node.room.append("kept", b"v")
+    await node.wire.create("kept")
+    await node.wire.append("kept", b"v")
     standby = await asyncio.to_thread(nodes.cleanup.enter_context, Postgres(primary=nodes.postgres))
     await asyncio.to_thread(standby.promote)
-    await node.room.create("lost")
+    await node.wire.create("lost")
 
     url = nodes.services["ottla.cluster.database"].replace(f":{nodes.postgres.port}/", f":{standby.port}/")
     nodes.postgres, nodes.services["ottla.cluster.database"], node.proxy.target_port = standby, url, standby.port
@@ -273,6 +273,6 @@ async def test_promoting_an_asynchronous_standby_halts_the_cluster_until_the_los
     await nodes.accept_loss()
     node = await nodes.start(2)
     await until(lambda: node.led("kept"))
-    assert await node.room.read_all("kept") == [(0, b"v")]
+    assert await node.wire.read_all("kept") == [(0, b"v")]
     assert node.broker.partition("kept", 0).leader_epoch > EPOCH_MARGIN
     assert await (await nodes.admin(node)).acquire_producer_id() >= PRODUCER_ID_MARGIN

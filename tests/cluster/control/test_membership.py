@@ -35,7 +35,7 @@ async def test_leadership_follows_joins_stops_and_crashes(nodes, replication_fac
         await spread(nodes, *counts)
         for node in nodes.running:
             for number in node.led("t"):
-                assert await node.room.append("t", b"%d" % number, partition=number) == offset
+                assert await node.wire.append("t", b"%d" % number, partition=number) == offset
 
     await append_everywhere(0, 3, 3)
     third = await nodes.start(3)
@@ -45,8 +45,8 @@ async def test_leadership_follows_joins_stops_and_crashes(nodes, replication_fac
     await nodes.expire(second)
     await append_everywhere(2, 6)
 
-    assert await third.room.read_all("t", partition=4) == [(offset, b"4") for offset in range(3)]
-    described = await third.room.ask(MetadataRequest(topics=None), 9)
+    assert await third.wire.read_all("t", partition=4) == [(offset, b"4") for offset in range(3)]
+    described = await third.wire.request(MetadataRequest(topics=None), 9)
     assert (described.controller_id, [one.node_id for one in described.brokers]) == (3, [3])
     partitions = described.topics[0].partitions
     assert {(len(one.replica_nodes), *one.isr_nodes) for one in partitions} == {(replication_factor, 3)}
@@ -55,16 +55,19 @@ async def test_leadership_follows_joins_stops_and_crashes(nodes, replication_fac
 @clustered
 async def test_the_old_leader_redirects_produce_and_a_waiting_fetch(nodes):
     old, new = await nodes.start_all(2)
-    topic_id = await old.room.create("t")
-    await old.room.append("t", b"v")
-    waiting = asyncio.create_task(old.room.fetch("t", 1, max_wait_ms=60_000))
+    topic_id = await old.wire.create("t")
+    await old.wire.append("t", b"v")
+    waiting = asyncio.create_task(old.wire.fetch("t", 1, max_wait_ms=60_000))
 
     await nodes.move("t", new)
 
     assert (await waiting).error_code == NotLeaderOrFollower.code
     fetch = fetch_request({"t": {0: 0}})
     fetch.topics[0].topic_id = topic_id
-    fetched, produced = await old.room.ask(fetch, 16), await old.room.ask(produce_request({"t": {0: batch(b"w")}}), 12)
+    fetched, produced = (
+        await old.wire.request(fetch, 16),
+        await old.wire.request(produce_request({"t": {0: batch(b"w")}}), 12),
+    )
     for result in (fetched.responses[0].partitions[0], produced.responses[0].partition_responses[0]):
         hint = result.current_leader
         assert (result.error_code, hint.leader_id, hint.leader_epoch) == (NotLeaderOrFollower.code, 2, 1)
@@ -77,7 +80,7 @@ async def test_a_reassignment_is_listed_until_the_leader_has_drained_and_can_be_
     leader, _ = await nodes.start_all(2)
     admin, partition, log = await nodes.admin(leader), TopicPartition("t", 0), leader.control.leadership.log
     await admin.create_topic("t")
-    await leader.room.append("t", b"v")
+    await leader.wire.append("t", b"v")
     resign, drained = log.resign, Ticket(leader.server._offload, 0, 0, 0, 0, False)
     monkeypatch.setattr(log, "resign", lambda _: drained)
 
@@ -87,7 +90,7 @@ async def test_a_reassignment_is_listed_until_the_leader_has_drained_and_can_be_
     assert await admin.replicas.reassign({partition: None}) == {partition: None}
     resign(partition).on_done(drained.settle)
 
-    assert await leader.room.append("t", b"w") == 1
+    assert await leader.wire.append("t", b"w") == 1
     assert not await admin.replicas.reassignments()
 
 
@@ -95,30 +98,30 @@ async def test_a_reassignment_is_listed_until_the_leader_has_drained_and_can_be_
 async def test_only_a_stopped_broker_can_be_unregistered_and_its_replicas_are_replaced(nodes):
     first, second, _ = await nodes.start_all(3)
     await (await nodes.admin(first)).create_topic("t", partitions=3, replication_factor=2)
-    assert (await first.room.ask(UnregisterBrokerRequest(broker_id=2), 0)).error_code
+    assert (await first.wire.request(UnregisterBrokerRequest(broker_id=2), 0)).error_code
     await nodes.stop(second)
-    described = await first.room.ask(DescribeClusterRequest(include_fenced_brokers=True), 2)
+    described = await first.wire.request(DescribeClusterRequest(include_fenced_brokers=True), 2)
     assert {one.broker_id: one.is_fenced for one in described.brokers} == {1: False, 2: True, 3: False}
-    assert not (await first.room.ask(UnregisterBrokerRequest(broker_id=2), 0)).error_code
+    assert not (await first.wire.request(UnregisterBrokerRequest(broker_id=2), 0)).error_code
     assert [sorted(one.isr) for one in first.broker.image.topic("t").partitions] == [[1, 3]] * 3
 
 
 @clustered
 async def test_a_node_id_is_refused_while_its_broker_runs_and_reused_after_a_crash(nodes):
     first = await nodes.start(1, SHORT_LEASE)
-    await first.room.create("t")
+    await first.wire.create("t")
     with pytest.raises(StartError, match=r"a running broker has node\.id 1"):
         await nodes.start(1, SHORT_LEASE)
-    await first.room.append("t", b"v")
+    await first.wire.append("t", b"v")
     await nodes.crash(first)
-    assert await (await nodes.start(1, SHORT_LEASE)).room.append("t", b"w") == 1
+    assert await (await nodes.start(1, SHORT_LEASE)).wire.append("t", b"w") == 1
 
 
 @pytest.mark.parametrize("partitions", [1, 2], ids=["fast path", "general path"])
 @clustered
 async def test_a_database_outage_gives_retriable_errors_and_fences_nobody(nodes, partitions, monkeypatch):
     first, _ = both = await nodes.start_all(2, SHORT_LEASE)
-    await first.room.create("t", partitions=4)
+    await first.wire.create("t", partitions=4)
     await spread(nodes, 2, 2)
     await until(first.lease.is_valid)
     leases, numbers = [node.lease.incarnation_id for node in both], first.led("t")[:partitions]
@@ -126,11 +129,11 @@ async def test_a_database_outage_gives_retriable_errors_and_fences_nobody(nodes,
     request.timeout_ms = SHORT_LEASE_MS + 100
 
     async def produce(socket):
-        return {one.error_code for one in (await socket.ask(request, 12)).responses[0].partition_responses}
+        return {one.error_code for one in (await socket.request(request, 12)).responses[0].partition_responses}
 
     for node in both:
         node.proxy.cut()
-    socket = await first.room.connect()
+    socket = await first.wire.connect()
     assert await produce(socket) == {RequestTimedOut.code}
     assert "cannot renew the lease" in first.server.readiness_problems()[0]
     with monkeypatch.context() as patch:
@@ -142,8 +145,8 @@ async def test_a_database_outage_gives_retriable_errors_and_fences_nobody(nodes,
 
     await until(lambda: not any(node.server.readiness_problems() for node in both))
     request.timeout_ms = 9000
-    assert await produce(first.room) == {0}
-    assert await first.room.read_all("t", partition=numbers[0]) == [(0, b"v")]
+    assert await produce(first.wire) == {0}
+    assert await first.wire.read_all("t", partition=numbers[0]) == [(0, b"v")]
     assert [node.lease.incarnation_id for node in both] == leases
 
 
@@ -152,40 +155,40 @@ async def test_a_database_outage_gives_retriable_errors_and_fences_nobody(nodes,
 async def test_a_broker_that_loses_its_lease_joins_again(nodes, cause):
     first, _ = await nodes.start_all(2, SHORT_LEASE)
     await (await nodes.admin(first)).create_topic("t", partitions=2, replication_factor=2)
-    await first.room.append("t", b"v")
+    await first.wire.append("t", b"v")
     old = first.lease.incarnation_id
     if cause == "fenced":
         await nodes.expire(first)
     else:
         first.control.on_storage_failure("cannot upload")
     await until(lambda: first.lease.incarnation_id != old and first.led("t") == [0])
-    assert await first.room.append("t", b"w") == 1
+    assert await first.wire.append("t", b"w") == 1
 
 
 @clustered
 async def test_backpressure_holds_produce_requests(nodes, monkeypatch):
     node = await nodes.start(1)
-    await node.room.create("t")
-    await node.room.append("t", b"v")
+    await node.wire.create("t")
+    await node.wire.append("t", b"v")
     relieved = Ticket(node.server._offload, 0, 0, 0, 0, False)
     monkeypatch.setattr(node.control.leadership.log, "backpressure", lambda: None if relieved.is_durable else relieved)
-    held = asyncio.create_task(node.room.append("t", b"w"))
+    held = asyncio.create_task(node.wire.append("t", b"w"))
     await until(lambda: node.control.leadership._waiters)
     assert node.broker.partition("t", 0).offsets().log_end_offset == 1
-    await (await node.room.connect()).ask(MetadataRequest(), 9, client_id="x" * 500)  # reuses the receive buffer
+    await (await node.wire.connect()).request(MetadataRequest(), 9, client_id="x" * 500)  # reuses the receive buffer
     relieved.settle()
     await held
-    assert await node.room.read_all("t") == [(0, b"v"), (1, b"w")]
+    assert await node.wire.read_all("t") == [(0, b"v"), (1, b"w")]
 
 
 @clustered
 async def test_a_loading_coordinator_responds_as_clients_expect(nodes, monkeypatch):
     old = await nodes.start(1)
-    await find_coordinators(old.room)
+    await find_coordinators(old.wire)
     new = await nodes.start(2, {"auto.leader.rebalance.enable": "false"})
     monkeypatch.setattr(new.control.leadership.log, "lead", lambda *_: Ticket(new.server._offload, 0, 0, 0, 0, False))
     await nodes.stop(old)
     member = {"group_id": "g", "member_id": "m", "generation_id": 1}
     requests = (ListGroupsRequest(), HeartbeatRequest(**member), SyncGroupRequest(**member))
-    codes = [(await new.room.ask(request, 3)).error_code for request in requests]
+    codes = [(await new.wire.request(request, 3)).error_code for request in requests]
     assert codes == [CoordinatorLoadInProgress.code, 0, RebalanceInProgress.code]

@@ -30,8 +30,8 @@ from tests.support.transactions import KIP_890, WireProducer, committed, find_co
 
 @clustered
 async def test_producer_ids_are_unique_and_concurrent_requests_share_a_block(nodes):
-    sockets = [await node.room.connect() for node in await nodes.start_all(3) for _ in range(5)]
-    responses = await asyncio.gather(*(one.ask(InitProducerIdRequest(transactional_id=None), 4) for one in sockets))
+    sockets = [await node.wire.connect() for node in await nodes.start_all(3) for _ in range(5)]
+    responses = await asyncio.gather(*(one.request(InitProducerIdRequest(transactional_id=None), 4) for one in sockets))
     ids = {response.producer_id for response in responses}
     assert ids == {block + number for block in (0, 1000, 2000) for number in range(5)}
 
@@ -40,7 +40,7 @@ async def test_producer_ids_are_unique_and_concurrent_requests_share_a_block(nod
 async def test_a_new_broker_starts_from_the_snapshot(nodes):
     first = await nodes.start(1, {"metadata.log.max.record.bytes.between.snapshots": "500"})
     for number in range(20):
-        await first.room.create(f"t{number}", configs={"retention.ms": str(number)})
+        await first.wire.create(f"t{number}", configs={"retention.ms": str(number)})
     assert (
         await nodes.sql("select min(base_offset) > 0, (select count(*) from ottla.snapshot) from ottla.metadata")
         == "t|1"
@@ -54,13 +54,13 @@ async def test_a_broker_catches_up_with_a_topic_that_was_deleted_and_created_aga
     first, second = await nodes.start_all(2)
     admin = await nodes.admin(first)
     await admin.create_topic("t", partitions=2)
-    await second.room.append("t", b"old", partition=1)
+    await second.wire.append("t", b"old", partition=1)
     second.proxy.cut()
     await admin.delete_topic("t")
-    await first.room.create("t", partitions=4, configs={"retention.ms": "123456"})
+    await first.wire.create("t", partitions=4, configs={"retention.ms": "123456"})
     second.proxy.restore()
     await until(lambda: second.led("t") == [1, 3])
-    assert await second.room.append("t", b"new", partition=1) == 0
+    assert await second.wire.append("t", b"new", partition=1) == 0
     assert second.broker.partition("t", 1).config.retention_ms == 123456
 
 
@@ -70,7 +70,7 @@ async def test_jafka_topics_and_more_coordinator_partitions_are_refused(nodes):
     admin = await nodes.admin(node)
     with pytest.raises(InvalidConfig, match="cluster cannot store"):
         await admin.create_topic("t", configs={"ottla.format": "jafka"})
-    await find_coordinators(node.room)
+    await find_coordinators(node.wire)
     with pytest.raises(InvalidPartitions, match="would disagree"):
         await admin.grow_topic("__consumer_offsets", 2)
 
@@ -81,7 +81,7 @@ async def test_changes_time_out_without_the_database(nodes, monkeypatch):
     monkeypatch.setattr("ottla.cluster.control.controller.CHANGE_TIMEOUT_SECONDS", 0.01)
     node.proxy.cut()
     request = CreateTopicsRequest(topics=[CreatableTopic(name="t", num_partitions=1, replication_factor=1)])
-    assert (await node.room.ask(request, 7)).topics[0].error_code == RequestTimedOut.code
+    assert (await node.wire.request(request, 7)).topics[0].error_code == RequestTimedOut.code
 
 
 @clustered
@@ -101,9 +101,9 @@ async def test_acls_apply_on_all_brokers_but_not_between_them(nodes):
     await retrying(producer.end, True)
     await retrying(producer.init)
 
-    assert await committed(second.room, 1) == [b"v"]
-    await second.room.ask(MetadataRequest(), 9)
-    assert (await second.room.produce("closed", batch(b"v"), partition=1)).error_code == TopicAuthorizationFailed.code
+    assert await committed(second.wire, 1) == [b"v"]
+    await second.wire.request(MetadataRequest(), 9)
+    assert (await second.wire.produce("closed", batch(b"v"), partition=1)).error_code == TopicAuthorizationFailed.code
     assert list(second.broker.image.scram_users) == ["admin"]
 
 

@@ -14,7 +14,7 @@ from tests.support.share import ACCEPT, SETTINGS, Queue
 
 async def three_owners(nodes, settings=None):
     groups = await nodes.start(1, SETTINGS)
-    queue = await Queue.create(groups.room, settings)
+    queue = await Queue.create(groups.wire, settings)
     await queue.add(4)
     leader, store = await asyncio.gather(nodes.start(2, SETTINGS), nodes.start(3, SETTINGS))
     for topic, node in ((OFFSETS_TOPIC, groups), ("q", leader), (SHARE_GROUP_STATE_TOPIC, store)):
@@ -25,7 +25,7 @@ async def three_owners(nodes, settings=None):
 @clustered
 async def test_work_continues_when_the_share_coordinator_and_the_leader_fail(nodes):
     queue, groups, leader, store = await three_owners(nodes, {"errors.deadletterqueue.topic.name": "dlq.q"})
-    await groups.room.create("dlq.q", configs={"errors.deadletterqueue.group.enable": "true"})
+    await groups.wire.create("dlq.q", configs={"errors.deadletterqueue.group.enable": "true"})
     await nodes.move("dlq.q", groups)
     assert await queue.delete() is None
     assert not (await queue.reset({0: 0})).error_code
@@ -61,7 +61,7 @@ def no_epoch_check(patch):
 @clustered
 async def test_an_old_share_leader_cannot_write(nodes, monkeypatch):
     queue, successor, old, _ = await three_owners(nodes)
-    stale, delayed = await queue.worker("a", old.room), asyncio.Queue()
+    stale, delayed = await queue.worker("a", old.wire), asyncio.Queue()
     assert await stale.fetch(max_wait_ms=8000) == [(0, 3, 1)]
     send = old.broker.peers.share_state
     monkeypatch.setattr(old.broker.peers, "share_state", lambda call, reply: delayed.put_nowait(call))

@@ -29,8 +29,8 @@ async def back_up(nodes):
 async def start_production(nodes, patch, *, claims_every):
     patch.setattr("ottla.cluster.control.monitor.MAX_INTERVAL_SECONDS", claims_every)
     node = await nodes.start(1, {"ottla.cluster.lease.ms": "300000"})
-    await node.room.create("t")
-    await node.room.append("t", LARGE)
+    await node.wire.create("t")
+    await node.wire.append("t", LARGE)
     return node
 
 
@@ -56,7 +56,7 @@ async def test_a_drill_is_refused_while_production_runs(nodes, monkeypatch):
         await nodes.start(2)
 
     assert "outdated copy" in (await nodes.tool(read_health)).problems[0]
-    assert await production.room.append("t", LARGE) == 1
+    assert await production.wire.append("t", LARGE) == 1
 
 
 def trust_the_claim(patch):
@@ -85,7 +85,7 @@ async def test_a_dump_from_just_before_a_crash_is_refused(nodes, monkeypatch):
     production = await start_production(nodes, monkeypatch, claims_every=600)
     nodes.services[DATABASE] = await back_up(nodes)
     await nodes.sql("update ottla.lease set timeout_ms = 1")
-    await production.room.append("t", LARGE)
+    await production.wire.append("t", LARGE)
     await nodes.crash(production)
     for _ in range(2):
         with pytest.raises(StartError, match="outdated copy"):
@@ -96,7 +96,7 @@ async def test_a_dump_from_just_before_a_crash_is_refused(nodes, monkeypatch):
 async def test_a_stopped_cluster_moves_to_another_database_and_retires_the_first(nodes, monkeypatch):
     await nodes.stop(await start_production(nodes, monkeypatch, claims_every=600))
     moved = await nodes.start(1, {DATABASE: await back_up(nodes)})
-    assert await moved.room.append("t", b"v") == 1
+    assert await moved.wire.append("t", b"v") == 1
     with pytest.raises(StartError, match="outdated copy"):
         await nodes.start(2)
 
@@ -106,7 +106,7 @@ async def test_a_mistaken_takeover_keeps_the_newer_objects_and_can_be_undone(nod
     monkeypatch.setattr("ottla.cluster.tools.recovery.MIN_WATCH_SECONDS", 0)
     production = await start_production(nodes, monkeypatch, claims_every=0.1)
     original, nodes.services[DATABASE] = nodes.services[DATABASE], await back_up(nodes)
-    await production.room.append("t", LARGE)
+    await production.wire.append("t", LARGE)
     await nodes.stop(production)
 
     assert (await nodes.accept_loss()).held_objects >= 1
@@ -118,7 +118,7 @@ async def test_a_mistaken_takeover_keeps_the_newer_objects_and_can_be_undone(nod
     assert (await nodes.accept_loss()).losses == []
     production = await nodes.start(1)
     await until(lambda: production.led("t"))
-    assert await production.room.read_all("t") == [(0, LARGE), (1, LARGE)]
+    assert await production.wire.read_all("t") == [(0, LARGE), (1, LARGE)]
 
 
 def delete_without_proof(patch):
@@ -166,7 +166,7 @@ async def test_a_drill_on_a_stopped_cluster_deletes_none_of_its_objects(nodes, m
     if accepts_loss:
         await nodes.accept_loss()
     drill = await nodes.start(1, {"ottla.cluster.delete.delay.ms": "0"})
-    await drill.room.append("t", LARGE)
+    await drill.wire.append("t", LARGE)
     own_key = await nodes.sql("select object_key from ottla.wal join ottla.lease on id = wal.lease where not fenced")
     await (await nodes.admin(drill)).delete_topic("t")
     await collect(drill)
@@ -187,7 +187,7 @@ async def test_the_database_of_running_brokers_is_refused_with_a_copy_of_the_sto
     nodes.services[STORE] = store.as_uri()
     production = await start_production(nodes, monkeypatch, claims_every=0.1)
     shutil.copytree(store, copy, ignore=shutil.ignore_patterns("*#*"))  # uploads in progress
-    await production.room.append("t", LARGE)
+    await production.wire.append("t", LARGE)
     await nodes.start(2, {STORE: alias.as_uri()})
 
     monkeypatch.setattr("ottla.cluster.control.startup.CLAIM_SECONDS", 0.3)

@@ -111,7 +111,9 @@ def test_a_new_broker_serves_sealed_records_once_the_store_responds(tmp_path, cl
 def test_delete_records_waits_for_its_commit_and_spares_later_records(tmp_path, cluster_settings):
     async def delete_all(peer, timeout_ms):
         topic = DeleteRecordsTopic(name="t", partitions=[DeleteRecordsPartition(partition_index=0, offset=-1)])
-        row = (await peer.ask(DeleteRecordsRequest(topics=[topic], timeout_ms=timeout_ms), 2)).topics[0].partitions[0]
+        row = (
+            (await peer.request(DeleteRecordsRequest(topics=[topic], timeout_ms=timeout_ms), 2)).topics[0].partitions[0]
+        )
         return row.error_code, row.low_watermark
 
     async def scenario():

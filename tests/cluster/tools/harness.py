@@ -26,8 +26,8 @@ def serve(directory, work, settings=None, **options):
         )
         await server.start()
         try:
-            async with broker_at(server.address) as room:
-                return await work(room)
+            async with broker_at(server.address) as broker:
+                return await work(broker)
         finally:
             await server.stop()
 
@@ -44,28 +44,28 @@ def files_of(folder):
     return {path: (path.stat().st_size, path.stat().st_mtime_ns) for path in folder.rglob("*")}
 
 
-async def contents(room):
+async def contents(broker):
     """Return the ids, offsets, records and aborted transactions of all topics that are not internal."""
-    metadata = await room.ask(MetadataRequest(topics=None), 12)
+    metadata = await broker.request(MetadataRequest(topics=None), 12)
     return {
-        (metadata.cluster_id, topic.name, topic.topic_id, number): await _log(room, topic.name, number)
+        (metadata.cluster_id, topic.name, topic.topic_id, number): await _log(broker, topic.name, number)
         for topic in metadata.topics
         if not topic.is_internal
         for number in range(len(topic.partitions))
     }
 
 
-async def _log(room, topic, number):
+async def _log(broker, topic, number):
     async def fetch(offset, isolation_level):
         wanted = FetchPartition(partition=number, fetch_offset=offset, partition_max_bytes=1 << 24)
         topics = [FetchTopic(topic=topic, partitions=[wanted])]
         request = FetchRequest(topics=topics, isolation_level=isolation_level, min_bytes=1, max_wait_ms=100)
-        (row,) = (await room.ask(request, 11)).responses[0].partitions
+        (row,) = (await broker.request(request, 11)).responses[0].partitions
         assert row.error_code == 0
         return row
 
     async with asyncio.timeout(60):
-        start, end = await room.bounds(topic, number)
+        start, end = await broker.bounds(topic, number)
         offset, stable, records, aborted = start, end, [], set()
         while offset < end:
             row = await fetch(offset, 0)
@@ -80,7 +80,7 @@ async def _log(room, topic, number):
     return start, end, stable, records, aborted
 
 
-async def fill(room, topic="orders", **configs):
-    await room.create(topic, partitions=6, configs=configs)
+async def fill(broker, topic="orders", **configs):
+    await broker.create(topic, partitions=6, configs=configs)
     for number in range(6):
-        await room.append(topic, b"a", b"b", partition=number)
+        await broker.append(topic, b"a", b"b", partition=number)

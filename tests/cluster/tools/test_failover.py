@@ -29,10 +29,10 @@ def database_url(servers):
 
 
 def test_the_old_primary_returns(servers, tmp_path, tool, cluster_settings, seaweedfs, monkeypatch):
-    async def write(room):
-        await room.append("orders", bytes(500_000))
+    async def write(broker):
+        await broker.append("orders", bytes(500_000))
         assert not (await asyncio.to_thread(tool, "health"))["problems"]
-        return await contents(room)
+        return await contents(broker)
 
     monkeypatch.setattr("ottla.cluster.data.uploader.MAX_HEDGES", 0)  # a raced upload leaves a second object
     old, new = servers
@@ -67,13 +67,13 @@ def test_the_old_primary_returns_before_any_broker_used_the_new_one(servers, tmp
 
 @pytest.mark.usefixtures("database_store")
 def test_a_promotion_beside_running_brokers_does_not_split_the_cluster(servers, tmp_path, tool, cluster_settings):
-    async def promote_by_mistake(room):
+    async def promote_by_mistake(broker):
         old.sql("alter system reset synchronous_standby_names")
         old.sql("select pg_reload_conf()")
         await asyncio.to_thread(new.promote)
         with pytest.raises(StartError, match=f"brokers are using postgresql://127.0.0.1:{old.port}/"):
             await asyncio.to_thread(serve, tmp_path / "second", contents, cluster_settings | {"node.id": "2"})
-        await fill(room)
+        await fill(broker)
 
     old, new = servers
     serve(tmp_path / "cache", promote_by_mistake, cluster_settings)
@@ -89,7 +89,7 @@ def test_a_promotion_beside_running_brokers_does_not_split_the_cluster(servers, 
 @pytest.mark.usefixtures("database_store")
 @pytest.mark.parametrize("fault", ["stopped", "frozen"])
 def test_health_names_a_lost_standby(servers, tmp_path, tool, cluster_settings, fault):
-    async def lose_standby(room):
+    async def lose_standby(broker):
         with standby.frozen() if fault == "frozen" else standby.stopped():
             # Health watches the lease for 3 s, and reports a commit that has waited for 2 s by then.
             waiting = "select 1 from pg_stat_activity where wait_event = 'SyncRep'"

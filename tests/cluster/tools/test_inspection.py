@@ -26,7 +26,7 @@ def test_check_names_each_damaged_partition(imported, tmp_path, tool, sql, clust
     def problems(*flags):
         return {int(one["partition"][-1]): one["problem"] for one in tool("check", *flags, code=1)["findings"]}
 
-    serve(tmp_path / "cache", lambda room: room.append("orders", bytes(500_000), partition=5), cluster_settings)
+    serve(tmp_path / "cache", lambda broker: broker.append("orders", bytes(500_000), partition=5), cluster_settings)
     assert not tool("check", "--deep")["findings"]
     stored(0).unlink()
     stored(1).write_bytes(b"short")

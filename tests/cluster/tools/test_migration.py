@@ -109,22 +109,22 @@ def test_an_open_transaction_and_its_offsets_commit_after_moving_both_ways(tmp_p
 
 
 def test_kafka_and_ottla_both_continue_an_export(tmp_path, tool, cluster_settings):
-    async def write(room):
-        await fill(room, **{"min.insync.replicas": "2"})
-        await room.create("empty")
-        await room.delete_records("orders", 1)
-        return await contents(room)
+    async def write(broker):
+        await fill(broker, **{"min.insync.replicas": "2"})
+        await broker.create("empty")
+        await broker.delete_records("orders", 1)
+        return await contents(broker)
 
-    async def verify(room):
-        assert await contents(room) == expected
-        assert await room.append("orders", b"c") == 2
+    async def verify(broker):
+        assert await contents(broker) == expected
+        assert await broker.append("orders", b"c") == 2
 
     async def verify_kafka():
-        async with broker_at(kafka.address) as room, asyncio.timeout(60):
+        async with broker_at(kafka.address) as broker, asyncio.timeout(60):
             for _, topic, _, number in expected:
-                while (await room.list_offset(topic, LATEST_TIMESTAMP, partition=number)).error_code:
+                while (await broker.list_offset(topic, LATEST_TIMESTAMP, partition=number)).error_code:
                     await asyncio.sleep(0.2)
-            await verify(room)
+            await verify(broker)
 
     expected = serve(tmp_path / "cache", write, cluster_settings)
     kafka = KafkaBroker(tmp_path / "kafka", "log.retention.ms=-1")
@@ -144,7 +144,7 @@ def test_an_import_resumes_and_notices_changes_to_its_source(source, tmp_path, t
         serve(tmp_path / "cache", contents, cluster_settings)
     assert "incomplete" in tool("export", tmp_path / "out", code=1)
     segment_bytes = next(source.glob("orders-0/*.log")).stat().st_size
-    serve(source, lambda room: room.append("orders", b"later"))
+    serve(source, lambda broker: broker.append("orders", b"later"))
 
     assert tool("import", source)["reused_bytes"] == 2 * segment_bytes
     assert serve(tmp_path / "cache", contents, cluster_settings) == serve(source, contents)
@@ -203,4 +203,4 @@ def test_jafka_topics_are_converted_on_request(source, tmp_path, tool, cluster_s
     assert "--convert-jafka" in tool("import", source, code=1)
     tool("import", source, "--convert-jafka")
     assert serve(tmp_path / "cache", contents, cluster_settings) == serve(source, contents)
-    assert serve(tmp_path / "cache", lambda room: room.append("old", b"c"), cluster_settings) == 2
+    assert serve(tmp_path / "cache", lambda broker: broker.append("old", b"c"), cluster_settings) == 2

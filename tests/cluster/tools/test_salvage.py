@@ -45,14 +45,14 @@ def flip(path, position):
 
 
 def test_intact_records_survive_on_both_sides_of_every_kind_of_damage(tmp_path, tool, objects, cluster_settings):
-    async def write_sealed(room):
-        await room.create("t", configs={"segment.bytes": str(1 << 20)})
+    async def write_sealed(broker):
+        await broker.create("t", configs={"segment.bytes": str(1 << 20)})
         for value in numbered(range(15)):
-            await room.append("t", value)
+            await broker.append("t", value)
 
-    async def write_tail(room):
+    async def write_tail(broker):
         for value in numbered(range(15, 18)):
-            await room.append("t", value)
+            await broker.append("t", value)
 
     serve(tmp_path / "source", write_sealed)
     tool("import", tmp_path / "source")
@@ -79,16 +79,16 @@ def test_intact_records_survive_on_both_sides_of_every_kind_of_damage(tmp_path, 
             assert [one.offset() for one in consumer.consume(len(kept) + 1, 60)] == [*kept, 18]
 
 
-async def read_committed(room):
-    await room.append("t", b"99")
-    return [int(value) for value in await committed(room)]
+async def read_committed(broker):
+    await broker.append("t", b"99")
+    return [int(value) for value in await committed(broker)]
 
 
-async def abort_then_commit(room):
+async def abort_then_commit(broker):
     """Offsets 0 to 3 are aborted by a marker in the second segment, and 7 is committed."""
-    await room.create("t", configs={"segment.bytes": str(1 << 20)})
-    await find_coordinators(room)
-    producer = await retrying(WireProducer(room, KIP_98).init)
+    await broker.create("t", configs={"segment.bytes": str(1 << 20)})
+    await find_coordinators(broker)
+    producer = await retrying(WireProducer(broker, KIP_98).init)
     for numbers, is_commit in ((range(4), False), (range(5, 8), True)):
         for value in numbered(numbers):
             await retrying(producer.write, value)
@@ -105,13 +105,13 @@ def test_a_lost_segment_keeps_its_abort_markers(tmp_path, tool, objects, cluster
 
 
 def test_transactions_that_are_open_at_a_gap_are_aborted(tmp_path, tool, objects, cluster_settings):
-    async def write(room):
-        await room.create("t")
-        await find_coordinators(room)
+    async def write(broker):
+        await broker.create("t")
+        await find_coordinators(broker)
         for name in "ab":  # more than the gap has offsets
-            await retrying((await retrying(WireProducer(room, KIP_98, name).init)).write, b"0")
-        await room.append("t", *numbered([2]))
-        await room.append("t", b"3")
+            await retrying((await retrying(WireProducer(broker, KIP_98, name).init)).write, b"0")
+        await broker.append("t", *numbered([2]))
+        await broker.append("t", b"3")
 
     serve(tmp_path / "cache", write, cluster_settings | SMALL_COORDINATORS)
     objects("wal")[0].unlink()
@@ -120,9 +120,9 @@ def test_transactions_that_are_open_at_a_gap_are_aborted(tmp_path, tool, objects
 
 
 def test_coordinators_load_logs_that_have_lost_rows(tmp_path, tool, sql, cluster_settings):
-    async def commit_offsets(room):
-        await find_coordinators(room)
-        producer = await retrying(WireProducer(room, KIP_98).init)
+    async def commit_offsets(broker):
+        await find_coordinators(broker)
+        producer = await retrying(WireProducer(broker, KIP_98).init)
         for offset in (1, 2):
             await retrying(producer.send_offset, offset)
             await retrying(producer.end, True)

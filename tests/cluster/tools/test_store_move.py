@@ -22,10 +22,10 @@ pytestmark = pytest.mark.usefixtures("database_store")
 def expected(tmp_path, tool, cluster_settings):
     """The contents of a cluster with sealed segments, and inline and uploaded tails."""
 
-    async def extend(room):
-        await room.append("orders", b"inline")
-        await room.append("orders", bytes(500_000), partition=1)
-        return await contents(room)
+    async def extend(broker):
+        await broker.append("orders", b"inline")
+        await broker.append("orders", bytes(500_000), partition=1)
+        return await contents(broker)
 
     serve(tmp_path / "source", fill)
     tool("import", tmp_path / "source")
@@ -52,7 +52,7 @@ def test_objects_move_out_and_back(expected, tmp_path, tool, sql, cluster_settin
         cluster_settings[STORE] = target
         assert not tool("check", "--deep")["findings"]
         assert serve(tmp_path / "cache", contents, cluster_settings) == expected
-        serve(tmp_path / "cache", lambda room: room.append("orders", bytes(400_000)), cluster_settings)
+        serve(tmp_path / "cache", lambda broker: broker.append("orders", bytes(400_000)), cluster_settings)
         expected = serve(tmp_path / "cache", contents, cluster_settings)
 
 

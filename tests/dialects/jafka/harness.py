@@ -60,21 +60,21 @@ class Client:
     async def connect(cls, running: RunningBroker, listener: int = 1) -> Client:
         return cls(*await asyncio.open_connection("127.0.0.1", running.server.listeners[listener].port))
 
-    async def ask(self, request: bytes | str) -> str | None:
+    async def request(self, request: bytes | str) -> str | None:
         """Return the answer in hex, None when the connection was closed instead."""
         self.writer.write(bytes.fromhex(request) if isinstance(request, str) else request)
         try:
             size = await asyncio.wait_for(self.reader.readexactly(4), SECONDS)
-            answer = size + await asyncio.wait_for(self.reader.readexactly(int.from_bytes(size, "big")), SECONDS)
+            response = size + await asyncio.wait_for(self.reader.readexactly(int.from_bytes(size, "big")), SECONDS)
         except (asyncio.IncompleteReadError, ConnectionError):
             self.close()
             return CLOSED
-        return answer.hex()
+        return response.hex()
 
     async def tell(self, request: bytes | str) -> None:
         """Send what has no answer: that it was done shows in the answer to what is asked behind it."""
         self.writer.write(bytes.fromhex(request) if isinstance(request, str) else request)
-        assert await self.ask(offsets("nobody", 0, -1)) == "00000006000000000000"
+        assert await self.request(offsets("nobody", 0, -1)) == "00000006000000000000"
 
     def close(self) -> None:
         self.writer.close()
@@ -92,8 +92,8 @@ def kafka_append(running: RunningBroker, topic: str, *values: bytes | None, key:
     append_values(running.broker, topic, *values, key=key)
 
 
-async def ask(running: RunningBroker, request: bytes | str) -> str | None:
+async def exchange(running: RunningBroker, request: bytes | str) -> str | None:
     client = await Client.connect(running)
-    answer = await client.ask(request)
+    response = await client.request(request)
     client.close()
-    return answer
+    return response

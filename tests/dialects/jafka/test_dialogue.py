@@ -27,7 +27,7 @@ from tests.dialects.jafka.harness import (
     SECONDS,
     SETTINGS,
     Client,
-    ask,
+    exchange,
     fetch,
     frame,
     kafka_append,
@@ -115,11 +115,11 @@ def test_the_dialogue_with_the_real_server(run: Any) -> None:
         client = await Client.connect(running)
         for request in (PRODUCE_HELLO, PRODUCE_WORLD, MULTIPRODUCE):
             await client.tell(request)
-        assert await client.ask(fetch("mp", 1, 0)) == plain(
+        assert await client.request(fetch("mp", 1, 0)) == plain(
             "00000018 0000 00000007010071beeff962 00000007010006b9df6f63"
         )
-        for request, answer in DIALOGUE:
-            assert await ask(running, request) == (None if answer is None else plain(answer)), request
+        for request, response in DIALOGUE:
+            assert await exchange(running, request) == (None if response is None else plain(response)), request
         client.close()
 
     run(test)
@@ -169,8 +169,8 @@ def test_what_is_no_request_is_met_with_a_close_and_disturbs_nobody(run: Any) ->
         other = await Client.connect(running)
         await other.tell(PRODUCE_HELLO)
         for request in requests:
-            assert await ask(running, request) is CLOSED, request
-            assert await other.ask(fetch("t", 0, 0)) == plain(f"00000011 0000 {HELLO}"), request
+            assert await exchange(running, request) is CLOSED, request
+            assert await other.request(fetch("t", 0, 0)) == plain(f"00000011 0000 {HELLO}"), request
         other.close()
         assert not (Path(running.directory).parent / "evil-0").exists()
 
@@ -200,8 +200,8 @@ def test_sets_are_kept_as_they_were_sent(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         client = await Client.connect(running)
         await client.tell(produce("t", 0, packed + odd + bytes.fromhex(HELLO)[:9]))  # the last entry is cut
-        answer = await client.ask(fetch("t", 0, 0))
-        assert answer == (struct.pack(">ih", 2 + len(packed + odd), 0) + packed + odd).hex()
+        response = await client.request(fetch("t", 0, 0))
+        assert response == (struct.pack(">ih", 2 + len(packed + odd), 0) + packed + odd).hex()
         client.close()
         assert kafka_values(running, "t", 0) == [b"in1", b"in2", b"odd"]
         directory = Path(running.directory) / "t-0"
@@ -215,7 +215,7 @@ def test_an_empty_set_makes_the_topic(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         client = await Client.connect(running)
         await client.tell(produce("t", -1, b""))
-        assert await client.ask(fetch("t", 1, 0)) == "000000020000"
+        assert await client.request(fetch("t", 1, 0)) == "000000020000"
         client.close()
 
     run(test)
@@ -245,10 +245,10 @@ def test_what_others_produce_to_a_jafka_topic_is_there_at_once_as_plain_messages
         await client.tell(produce("t", 0, message(b"one", attributes=0x80)))
         kafka_append(running, "t", b"two", key=None)
         expected = message(b"one", attributes=0x80) + message(b"two")
-        answer: str | None = ""
-        while answer is not None and len(answer) < 2 * (6 + len(expected)):
-            answer = await client.ask(fetch("t", 0, 0))
-        assert answer == (struct.pack(">ih", 2 + len(expected), 0) + expected).hex()
+        response: str | None = ""
+        while response is not None and len(response) < 2 * (6 + len(expected)):
+            response = await client.request(fetch("t", 0, 0))
+        assert response == (struct.pack(">ih", 2 + len(expected), 0) + expected).hex()
         with pytest.raises(UnsupportedForMessageFormat):
             kafka_append(running, "t", b"three", key=b"k")
         client.close()
@@ -262,9 +262,9 @@ def test_the_lite_dialect_reads_and_writes_a_jafka_topic(run: Any) -> None:
     async def lite(running: RunningBroker, request: str) -> str:
         asker = await Client.connect(running, 3)
         asker.writer.write(bytes.fromhex(request))
-        answer = await asyncio.wait_for(asker.reader.read(), SECONDS)
+        response = await asyncio.wait_for(asker.reader.read(), SECONDS)
         asker.close()
-        return answer.hex()
+        return response.hex()
 
     async def test(running: RunningBroker) -> None:
         client = await Client.connect(running)
@@ -308,7 +308,7 @@ def test_what_kafkas_clients_produce_is_converted_in_its_order(run: Any) -> None
         await client.tell(produce("k", 0, message(b"two", attributes=0x80)))
         kafka_append(running, "k", b"three")
         expected = message(b"one") + message(b"") + message(b"two", attributes=0x80) + message(b"three")
-        assert await client.ask(fetch("k", 0, 0)) == (struct.pack(">ih", 2 + len(expected), 0) + expected).hex()
+        assert await client.request(fetch("k", 0, 0)) == (struct.pack(">ih", 2 + len(expected), 0) + expected).hex()
         assert kafka_values(running, "k", 0) == [b"one", b"", b"two", b"three"]
         client.close()
 
@@ -326,14 +326,14 @@ def test_questions_convert_a_stretch_at_a_time_and_wait_for_their_turn(run: Any)
         client = await Client.connect(running)
         client.writer.write(offsets("k", 0, -1, 1) * 20)
         client.writer.write_eof()
-        answers = asyncio.ensure_future(client.reader.read())
+        responses = asyncio.ensure_future(client.reader.read())
         turns = 0
         async with asyncio.timeout(SECONDS):
-            while not answers.done():
+            while not responses.done():
                 await asyncio.sleep(0)
                 running.advance(0)
                 turns += 1
-        places = [struct.unpack(">ihiq", answer[:18])[3] for answer in batched(answers.result(), 18)]
+        places = [struct.unpack(">ihiq", response[:18])[3] for response in batched(responses.result(), 18)]
         assert 0 < places[0] < 2 * CHUNK_BYTES < places[-1] == 200 * len(message(value))
         assert len(places) == 20 and places == sorted(places) and turns > 2
         client.close()
@@ -351,11 +351,11 @@ def test_offsets_stay_what_they_are_when_kafkas_log_is_trimmed(run: Any) -> None
         client = await Client.connect(running)
         kafka_append(running, "k", b"one")
         kafka_append(running, "k", b"two")
-        assert await client.ask(offsets("k", 0, -1)) == plain("00000016 0000 00000002 000000000000001a" + "0" * 16)
+        assert await client.request(offsets("k", 0, -1)) == plain("00000016 0000 00000002 000000000000001a" + "0" * 16)
         running.broker.delete_records("k", 0, 1)
         kafka_append(running, "k", b"three")
         expected = message(b"two") + message(b"three")
-        assert await client.ask(fetch("k", 0, 13)) == (struct.pack(">ih", 2 + len(expected), 0) + expected).hex()
+        assert await client.request(fetch("k", 0, 13)) == (struct.pack(">ih", 2 + len(expected), 0) + expected).hex()
         client.close()
 
     run(test)
@@ -375,10 +375,10 @@ def test_offsets_stay_what_they_are_over_a_restart(tmp_path: Path) -> None:
         async with running_broker(settings) as running:
             client = await Client.connect(running)
             await client.tell(produce("t", 0, message(b"more")))
-            answer: str | None = ""
-            while answer is not None and len(answer) < 2 * (6 + len(packed) + 14):
-                answer = await client.ask(fetch("t", 0, 0))
-            assert answer == (struct.pack(">ih", 2 + len(packed) + 14, 0) + packed + message(b"more")).hex()
+            response: str | None = ""
+            while response is not None and len(response) < 2 * (6 + len(packed) + 14):
+                response = await client.request(fetch("t", 0, 0))
+            assert response == (struct.pack(">ih", 2 + len(packed) + 14, 0) + packed + message(b"more")).hex()
             client.close()
 
     asyncio.run(before())
@@ -394,10 +394,10 @@ def test_offsets_stay_what_they_are_when_kafkas_log_is_compacted_and_retained(tm
 
     async def seen(running: RunningBroker) -> bytes:
         client = await Client.connect(running)
-        answer = await client.ask(fetch("k", 0, 0, 100_000))
-        assert await client.ask(offsets("k", 0, -1)) == f"{22:08x}{0:04x}{2:08x}{12 * len(values):016x}{0:016x}"
+        response = await client.request(fetch("k", 0, 0, 100_000))
+        assert await client.request(offsets("k", 0, -1)) == f"{22:08x}{0:04x}{2:08x}{12 * len(values):016x}{0:016x}"
         client.close()
-        return bytes.fromhex(answer or "")[6:]
+        return bytes.fromhex(response or "")[6:]
 
     async def compact(clock: ManualClock) -> None:
         async with running_broker(settings, clock=clock) as running:
@@ -419,9 +419,9 @@ def test_offsets_stay_what_they_are_when_kafkas_log_is_compacted_and_retained(tm
             await until(is_gone)
             client = await Client.connect(running)
             kafka_append(running, "k", b"new")
-            assert await client.ask(produce("k", 0, message(b"no key"))) is CLOSED  # which compaction needs
+            assert await client.request(produce("k", 0, message(b"no key"))) is CLOSED  # which compaction needs
             client = await Client.connect(running)
-            assert await client.ask(fetch("k", 0, 12 * len(values))) == f"{15:08x}{0:04x}" + message(b"new").hex()
+            assert await client.request(fetch("k", 0, 12 * len(values))) == f"{15:08x}{0:04x}" + message(b"new").hex()
             client.close()
 
     asyncio.run(compact(ManualClock(wall_ms=1 << 41)))
@@ -436,13 +436,13 @@ def test_what_is_not_flushed_is_not_there_until_its_time_comes(run: Any) -> None
     async def test(running: RunningBroker) -> None:
         client = await Client.connect(running)
         await client.tell(PRODUCE_HELLO)
-        assert await client.ask(fetch("t", 0, 0)) == "000000020000"
-        assert await client.ask(fetch("t", 0, 15)) == "000000020001"
+        assert await client.request(fetch("t", 0, 0)) == "000000020000"
+        assert await client.request(fetch("t", 0, 15)) == "000000020001"
         running.advance(1.1)
-        assert await client.ask(fetch("t", 0, 0)) == plain(f"00000011 0000 {HELLO}")
+        assert await client.request(fetch("t", 0, 0)) == plain(f"00000011 0000 {HELLO}")
         for _ in range(3):
             await client.tell(PRODUCE_WORLD)
-        assert await client.ask(fetch("t", 0, 15, 16)) == plain(f"00000012 0000 {WORLD}")
+        assert await client.request(fetch("t", 0, 15, 16)) == plain(f"00000012 0000 {WORLD}")
         client.close()
 
     run(test, settings, ManualClock(START_WALL_MS))
@@ -461,10 +461,10 @@ def test_single_topics_have_times_of_their_own(run: Any) -> None:
         client = await Client.connect(running)
         await client.tell(PRODUCE_HELLO + produce("other", 0, bytes.fromhex(HELLO)).hex())
         running.advance(1.1)
-        assert await client.ask(fetch("other", 0, 0)) == plain(f"00000011 0000 {HELLO}")
-        assert await client.ask(fetch("t", 0, 0)) == "000000020000"
+        assert await client.request(fetch("other", 0, 0)) == plain(f"00000011 0000 {HELLO}")
+        assert await client.request(fetch("t", 0, 0)) == "000000020000"
         running.advance(4)
-        assert await client.ask(fetch("t", 0, 0)) == plain(f"00000011 0000 {HELLO}")
+        assert await client.request(fetch("t", 0, 0)) == plain(f"00000011 0000 {HELLO}")
         configs = [running.broker.partition(topic, 0).config for topic in ("t", "other")]
         assert [config.retention_ms for config in configs] == [2 * 3_600_000, 168 * 3_600_000]
         client.close()
@@ -478,21 +478,21 @@ def test_single_topics_have_times_of_their_own(run: Any) -> None:
 async def http(running: RunningBroker, request: bytes) -> bytes:
     client = await Client.connect(running, 2)
     client.writer.write(request)
-    answer = await asyncio.wait_for(client.reader.read(), SECONDS)
+    response = await asyncio.wait_for(client.reader.read(), SECONDS)
     client.close()
-    return answer
+    return response
 
 
 def test_a_post_is_one_message(run: Any) -> None:
     head = b"POST /any HTTP/1.1\r\nkey: PRODUCE\r\ntopic: t\r\npartition: 1\r\n"
 
     async def test(running: RunningBroker) -> None:
-        answer = await http(
+        response = await http(
             running,
             head + b"Content-Length: 3\r\n\r\none" + head + b"Connection: close\r\ncontent-length: 3\r\n\r\ntwo",
         )
-        assert answer.count(b"HTTP/1.1 200 OK\r\nContent-Type: text/plain; charset=UTF-8\r\n") == 2
-        assert answer.endswith(b"\r\n\r\nOK")
+        assert response.count(b"HTTP/1.1 200 OK\r\nContent-Type: text/plain; charset=UTF-8\r\n") == 2
+        assert response.endswith(b"\r\n\r\nOK")
         assert kafka_values(running, "t", 1) == [b"one", b"two"]
         ignored = head.replace(b"PRODUCE", b"FETCH") + b"Connection: close\r\n\r\n"
         assert (await http(running, ignored)).endswith(b"OK")
@@ -518,9 +518,9 @@ def test_other_methods_and_everything_else_over_http(run: Any, caplog: pytest.Lo
     ]
 
     async def test(running: RunningBroker) -> None:
-        answer = await http(running, b"GET / HTTP/1.1\r\n\r\n")
-        assert answer.startswith(b"HTTP/1.1 405 ")
-        assert answer.endswith(b"POST METHOD REQUIRED")
+        response = await http(running, b"GET / HTTP/1.1\r\n\r\n")
+        assert response.startswith(b"HTTP/1.1 405 ")
+        assert response.endswith(b"POST METHOD REQUIRED")
         for request in refused:
             try:
                 assert await http(running, request) == b"", request[:80]

@@ -43,9 +43,9 @@ def serve(directory: Path, test: Callable[[RunningBroker], Awaitable[None]]) -> 
 
 async def says_the_same(running: RunningBroker) -> None:
     client = await Client.connect(running)
-    for request, answer in json.loads((GOLDEN / "dialogue.json").read_text()):
+    for request, response in json.loads((GOLDEN / "dialogue.json").read_text()):
         if "promised" not in bytes.fromhex(request).decode("latin-1"):  # it was in Jafka's memory only
-            assert await client.ask(request) == answer, request
+            assert await client.request(request) == response, request
     client.close()
 
 
@@ -73,10 +73,10 @@ def test_kafkas_clients_see_records_that_keep_their_numbers(directory: Path) -> 
         assert kafka_values(running, "t", 0) == [*NUMBERED[7:], b"more", b"and more"]
         assert running.broker.partition("t", 0).offsets().log_end_offset == 11
         client = await Client.connect(running)
-        answer = await client.ask(offsets("t", 0, -2))
-        assert answer == "0000000e" + "0000" + "00000001" + f"{963:016x}"
+        response = await client.request(offsets("t", 0, -2))
+        assert response == "0000000e" + "0000" + "00000001" + f"{963:016x}"
         expected = message(NUMBERED[15]) + message(b"more") + message(b"and more")
-        assert (await client.ask(fetch("t", 0, 1931)) or "")[12:] == expected.hex()
+        assert (await client.request(fetch("t", 0, 1931)) or "")[12:] == expected.hex()
         client.close()
 
     serve(directory, first)
@@ -143,7 +143,7 @@ def test_a_directory_that_is_served_read_only_stays_as_it_is(directory: Path) ->
         await says_the_same(running)
         assert kafka_values(running, "t", 0) == NUMBERED[7:]
         client = await Client.connect(running)
-        assert await client.ask(produce("t", 0, message(b"more"))) is None
+        assert await client.request(produce("t", 0, message(b"more"))) is None
         await server.stop()
 
     asyncio.run(look())

@@ -30,14 +30,14 @@ from tests.dialects.jafka.harness import (
 )
 from tests.support.turns import BusyClock
 
-ROOM = {"listener.name.jafka.socket.request.max.bytes": "100000000", "ottla.jafka.file.size": "1000000000"}
+LARGE_LIMITS = {"listener.name.jafka.socket.request.max.bytes": "100000000", "ottla.jafka.file.size": "1000000000"}
 
 
 @pytest.fixture
 def run(tmp_path: Path) -> Callable[[Callable[[RunningBroker], Awaitable[None]]], None]:
     def runner(test: Callable[[RunningBroker], Awaitable[None]]) -> None:
         async def main() -> None:
-            settings = SETTINGS | ROOM | {"log.dirs": str(tmp_path)}
+            settings = SETTINGS | LARGE_LIMITS | {"log.dirs": str(tmp_path)}
             async with running_broker(settings, clock=BusyClock()) as running, asyncio.timeout(6 * SECONDS):
                 await test(running)
 
@@ -50,32 +50,32 @@ async def turns_for(running: RunningBroker, request: bytes, size_bytes: int) -> 
     """Send a request and read its answer; returns with it in how many turns. Somebody else is answered before it is."""
     client, other = await Client.connect(running), await Client.connect(running)
     client.writer.write(request)
-    answer = asyncio.ensure_future(client.reader.readexactly(size_bytes))
-    question = asyncio.ensure_future(other.ask(offsets("nobody", 0, -1)))
+    response = asyncio.ensure_future(client.reader.readexactly(size_bytes))
+    question = asyncio.ensure_future(other.request(offsets("nobody", 0, -1)))
     turns = 0
-    while not answer.done():
+    while not response.done():
         await asyncio.sleep(0)
         running.advance(0)
         turns += 1
     assert question.done() and question.result() == "00000006000000000000"
     client.close()
     other.close()
-    return answer.result(), turns
+    return response.result(), turns
 
 
 async def in_turns(running: RunningBroker, asked: Awaitable[Any]) -> Any:
-    answer = asyncio.ensure_future(asked)
-    while not answer.done():
+    response = asyncio.ensure_future(asked)
+    while not response.done():
         await asyncio.sleep(0)
         running.advance(0)
-    return answer.result()
+    return response.result()
 
 
 async def end_of(running: RunningBroker, topic: str) -> int:
     client = await Client.connect(running)
-    answer = await in_turns(running, client.ask(offsets(topic, 0, -1, 1)))
+    response = await in_turns(running, client.request(offsets(topic, 0, -1, 1)))
     client.close()
-    return int(answer[-16:], 16)
+    return int(response[-16:], 16)
 
 
 def all_values(running: RunningBroker, topic: str) -> list[bytes]:
@@ -93,9 +93,9 @@ def test_a_multiproduce_of_many_parts_is_done_part_by_part(run: Any) -> None:
             text16("t") + struct.pack(">ii", 0, len(one)) + one for one in (message(b"%d" % n) for n in range(300))
         )
         request = frame(3, struct.pack(">h", 300) + parts) + offsets("t", 0, -1, 1)
-        answer, turns = await turns_for(running, request, 18)
+        response, turns = await turns_for(running, request, 18)
         assert turns > 300 / 10
-        assert int.from_bytes(answer[-8:]) == sum(len(message(b"%d" % n)) for n in range(300))
+        assert int.from_bytes(response[-8:]) == sum(len(message(b"%d" % n)) for n in range(300))
         assert all_values(running, "t") == [b"%d" % n for n in range(300)]
 
     run(test)
@@ -108,8 +108,8 @@ def test_a_multifetch_of_many_parts_is_done_part_by_part(run: Any) -> None:
         client.close()
         parts = b"".join(fetch("t", 0, 0)[6:] for _ in range(300))
         one = struct.pack(">ih", 2 + len(message(b"v")), 0) + message(b"v")
-        answer, turns = await turns_for(running, frame(2, struct.pack(">h", 300) + parts), 6 + 300 * len(one))
-        assert turns > 300 / 10 and answer[6:] == one * 300
+        response, turns = await turns_for(running, frame(2, struct.pack(">h", 300) + parts), 6 + 300 * len(one))
+        assert turns > 300 / 10 and response[6:] == one * 300
 
     run(test)
 
@@ -117,8 +117,8 @@ def test_a_multifetch_of_many_parts_is_done_part_by_part(run: Any) -> None:
 def test_many_requests_of_one_read_take_many_turns(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         creates = b"".join(frame(5, text16(f"t{number}") + struct.pack(">ib", 1, 0)) for number in range(40))
-        answer, turns = await turns_for(running, creates, 40 * 14)
-        assert turns > 40 / 6 and answer == struct.pack(">ihii", 10, 0, 1, 1) * 40
+        response, turns = await turns_for(running, creates, 40 * 14)
+        assert turns > 40 / 6 and response == struct.pack(">ihii", 10, 0, 1, 1) * 40
 
     run(test)
 
@@ -150,7 +150,7 @@ def test_of_a_large_set_that_is_damaged_at_its_end_nothing_is_appended(run: Any,
         if is_kafka_topic:
             running.broker.metadata.create_topics([TopicSpec("t", 1)])
         client = await Client.connect(running)
-        assert await in_turns(running, client.ask(produce("t", 0, data))) is None
+        assert await in_turns(running, client.request(produce("t", 0, data))) is None
         assert (running.broker.find_topic("t") is not None) == is_kafka_topic
         assert not is_kafka_topic or all_values(running, "t") == []
         client.close()
@@ -180,11 +180,11 @@ def test_kafka_records_are_converted_while_other_work_fills_every_time_slice(run
     async def test(running: RunningBroker) -> None:
         running.broker.metadata.create_topics([TopicSpec("t", 1)])
         client = await Client.connect(running)
-        empty = await in_turns(running, client.ask(request_bytes))
+        empty = await in_turns(running, client.request(request_bytes))
         kafka_append(running, "t", b"value")
         load = (None for _ in count())
         running.broker.time_slices.run(load, lambda _: None, pytest.fail)
-        response = await in_turns(running, client.ask(request_bytes))
+        response = await in_turns(running, client.request(request_bytes))
         load.close()
         client.close()
         assert response != empty

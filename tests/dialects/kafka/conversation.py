@@ -55,10 +55,10 @@ class RecordingCarrier:
 class Conversation:
     """A client's machine and a session, mouth to ear."""
 
-    def __init__(self, bench: HandlerHarness) -> None:
-        self.bench = bench
+    def __init__(self, harness: HandlerHarness) -> None:
+        self.harness = harness
         self.channel = RecordingCarrier()
-        context = RequestContext(bench.broker, Peer("PLAINTEXT", "localhost", 50_000))
+        context = RequestContext(harness.broker, Peer("PLAINTEXT", "localhost", 50_000))
         self.router = Router()
         self.session = KafkaSession(self.router, context, self.channel, FrameReader(ReceiveBuffers()))
         self.client = ClientConnection("test")
@@ -74,7 +74,7 @@ class Conversation:
             data = data[size_bytes:]
             self.session.received(size_bytes)
 
-    def answers(self) -> list[ReceivedResponse]:
+    def responses(self) -> list[ReceivedResponse]:
         said, self.channel.said = bytes(self.channel.said), bytearray()
         return self.client.receive(said)
 
@@ -93,9 +93,9 @@ def fetch(offset: int = 0) -> FetchRequest:
     return FetchRequest(max_wait_ms=500, min_bytes=1, topics=[FetchTopic(topic=TOPIC, partitions=[partition])])
 
 
-def base_offsets(answers: list[ReceivedResponse]) -> list[int]:
+def base_offsets(responses: list[ReceivedResponse]) -> list[int]:
     offsets = []
-    for answer in answers:
-        assert isinstance(answer.message, ProduceResponse)
-        offsets.append(answer.message.responses[0].partition_responses[0].base_offset)
+    for response in responses:
+        assert isinstance(response.message, ProduceResponse)
+        offsets.append(response.message.responses[0].partition_responses[0].base_offset)
     return offsets

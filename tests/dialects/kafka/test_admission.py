@@ -38,72 +38,74 @@ class Scripted(Interceptor):
 @pytest.fixture
 def connect(tmp_path):
     def connect(interceptor):
-        bench = HandlerHarness(tmp_path, ottla_flush_policy="os")
-        bench.controller.create_topics([TopicSpec(TOPIC, 1, 1)])
-        talk, router = Conversation(bench), Router()
-        talk.session = KafkaSession(router, bench.context(-1), talk.channel, FrameReader(ReceiveBuffers()))
+        harness = HandlerHarness(tmp_path, ottla_flush_policy="os")
+        harness.controller.create_topics([TopicSpec(TOPIC, 1, 1)])
+        connection, router = Conversation(harness), Router()
+        connection.session = KafkaSession(
+            router, harness.context(-1), connection.channel, FrameReader(ReceiveBuffers())
+        )
         router.admission.attach(interceptor)
-        return talk
+        return connection
 
     return connect
 
 
-def produce_twice(talk):
-    frames = talk.frame(ApiKey.PRODUCE, 9, produce()) + talk.frame(ApiKey.PRODUCE, 9, produce())
-    talk.send(frames)
+def produce_twice(connection):
+    frames = connection.frame(ApiKey.PRODUCE, 9, produce()) + connection.frame(ApiKey.PRODUCE, 9, produce())
+    connection.send(frames)
     return len(frames)
 
 
-def end_offset(talk):
-    return talk.bench.broker.partition(TOPIC, 0).offsets().log_end_offset
+def end_offset(connection):
+    return connection.harness.broker.partition(TOPIC, 0).offsets().log_end_offset
 
 
 def test_every_request_is_reported_once(connect):
-    talk = connect(interceptor := Scripted(is_fast=True))
-    size = produce_twice(talk)
-    talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(topic="missing")))
+    connection = connect(interceptor := Scripted(is_fast=True))
+    size = produce_twice(connection)
+    connection.send(connection.frame(ApiKey.PRODUCE, 9, produce(topic="missing")))
     large = MetadataRequest(topics=[MetadataRequestTopic(name=TOPIC)] * (MAX_INLINE_ELEMENTS + 1))
-    talk.send(talk.frame(ApiKey.METADATA, 9, large))
+    connection.send(connection.frame(ApiKey.METADATA, 9, large))
 
     assert interceptor.seen == [(2, size), "ProduceResponse", "MetadataResponse"]
 
 
 def test_a_rejected_request_takes_no_effect(connect):
-    talk = connect(Scripted(ProduceResponse()))
-    produce_twice(talk)
+    connection = connect(Scripted(ProduceResponse()))
+    produce_twice(connection)
 
-    assert [one.message for one in talk.answers()] == [ProduceResponse()] * 2
-    assert end_offset(talk) == 0
+    assert [one.message for one in connection.responses()] == [ProduceResponse()] * 2
+    assert end_offset(connection) == 0
 
 
 def test_a_delayed_response_keeps_its_order(connect):
-    talk = connect(Scripted(delay_seconds=2.0))
-    produce_twice(talk)
-    assert not talk.answers()
+    connection = connect(Scripted(delay_seconds=2.0))
+    produce_twice(connection)
+    assert not connection.responses()
 
-    talk.bench.advance(2)
-    assert base_offsets(talk.answers()) == [0, 1]
+    connection.harness.advance(2)
+    assert base_offsets(connection.responses()) == [0, 1]
 
 
 def test_shutdown_ends_a_delay(connect):
-    talk = connect(Scripted(delay_seconds=2.0))
-    produce_twice(talk)
-    talk.session.finish()
+    connection = connect(Scripted(delay_seconds=2.0))
+    produce_twice(connection)
+    connection.session.finish()
 
-    assert (base_offsets(talk.answers()), talk.channel.is_closed) == ([0], True)
+    assert (base_offsets(connection.responses()), connection.channel.is_closed) == ([0], True)
 
 
 def test_a_throttled_connection_is_muted_after_its_response(connect):
-    talk = connect(Scripted(throttle_ms=500))
-    produce_twice(talk)
-    assert ([one.message.throttle_time_ms for one in talk.answers()], end_offset(talk)) == ([500], 1)
+    connection = connect(Scripted(throttle_ms=500))
+    produce_twice(connection)
+    assert ([one.message.throttle_time_ms for one in connection.responses()], end_offset(connection)) == ([500], 1)
 
-    talk.bench.advance(0.5)
-    assert (base_offsets(talk.answers()), talk.channel.is_reading) == ([1], True)
+    connection.harness.advance(0.5)
+    assert (base_offsets(connection.responses()), connection.channel.is_reading) == ([1], True)
 
 
 def test_a_response_is_dropped_after_the_request_took_effect(connect):
-    talk = connect(Scripted(drops_response=True, closes_connection=True))
-    produce_twice(talk)
+    connection = connect(Scripted(drops_response=True, closes_connection=True))
+    produce_twice(connection)
 
-    assert (talk.answers(), talk.channel.is_closed, end_offset(talk)) == ([], True, 1)
+    assert (connection.responses(), connection.channel.is_closed, end_offset(connection)) == ([], True, 1)

@@ -40,18 +40,18 @@ class Observer(Interceptor):
 
 
 @pytest.fixture
-def bench(tmp_path):
-    bench = HandlerHarness(tmp_path)
-    bench.controller.create_topics([TopicSpec(TOPIC, 2, 1)])
-    talk = Conversation(bench)
+def harness(tmp_path):
+    harness = HandlerHarness(tmp_path)
+    harness.controller.create_topics([TopicSpec(TOPIC, 2, 1)])
+    connection = Conversation(harness)
     for value in (b"small", bytes(SPAN_FROM_BYTES), b"small"):
-        talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(value)))
-    return bench
+        connection.send(connection.frame(ApiKey.PRODUCE, 9, produce(value)))
+    return harness
 
 
-def random_request(random, bench, version):
+def random_request(random, harness, version):
     def topic():
-        known = {"topic": TOPIC, "topic_id": bench.broker.find_topic(TOPIC).topic_id}
+        known = {"topic": TOPIC, "topic_id": harness.broker.find_topic(TOPIC).topic_id}
         return random.choice((known, known, {"topic": "né", "topic_id": b"id of no topic.."}))
 
     def partition():
@@ -86,13 +86,13 @@ def content(arguments):
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_what_is_parsed_directly_means_the_same_to_the_codec(bench, version):
+def test_what_is_parsed_directly_means_the_same_to_the_codec(harness, version):
     random = Random(version)
     for _ in range(200):
-        body = encode(random_request(random, bench, version), version)
+        body = encode(random_request(random, harness, version), version)
         at = random.randrange(len(body))
         for data in (body, body[:at], body[:at] + random.randbytes(1) + body[at + 1 :]):
-            parsed, copied = FetchArguments(bench.broker, version), FetchArguments(bench.broker, version)
+            parsed, copied = FetchArguments(harness.broker, version), FetchArguments(harness.broker, version)
             if not parsed.parse(memoryview(data), 0):
                 assert data != body
                 continue
@@ -104,30 +104,30 @@ def test_what_is_parsed_directly_means_the_same_to_the_codec(bench, version):
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_responses_are_identical_with_and_without_interceptors(bench, version):
+def test_responses_are_identical_with_and_without_interceptors(harness, version):
     random, passive, active = Random(version), Observer(), Observer()
-    direct, observed, general = talks = [Conversation(bench) for _ in range(3)]
+    direct, observed, general = connections = [Conversation(harness) for _ in range(3)]
     observed.session._admission.attach(passive, fast_path=False)
     general.session._admission.attach(active)
 
     for _ in range(300):
-        request = random_request(random, bench, version)
-        for talk in talks:
-            talk.send(talk.frame(ApiKey.FETCH, version, request))
-        bench.advance(1)
+        request = random_request(random, harness, version)
+        for connection in connections:
+            connection.send(connection.frame(ApiKey.FETCH, version, request))
+        harness.advance(1)
 
     assert direct.channel.said == observed.channel.said == general.channel.said
     assert bytes(SPAN_FROM_BYTES) in direct.channel.said
     assert (passive.has_message, active.has_message) == ([False] * 300, [True] * 300)
 
 
-def test_a_negative_partition_limit_reads_nothing_after_the_first_batch(bench):
-    talk, second, request = Conversation(bench), produce(), fetch()
+def test_a_negative_partition_limit_reads_nothing_after_the_first_batch(harness):
+    connection, second, request = Conversation(harness), produce(), fetch()
     second.topic_data[0].partition_data[0].index = 1
     request.topics[0].partitions.append(FetchPartition(partition=1, partition_max_bytes=-5))
-    talk.send(talk.frame(ApiKey.PRODUCE, 9, second) + talk.frame(ApiKey.FETCH, 12, request))
+    connection.send(connection.frame(ApiKey.PRODUCE, 9, second) + connection.frame(ApiKey.FETCH, 12, request))
 
-    row = talk.answers()[1].message.responses[0].partitions[1]
+    row = connection.responses()[1].message.responses[0].partitions[1]
     assert (row.error_code, row.high_watermark, row.records) == (0, 1, b"")
 
 
@@ -135,26 +135,26 @@ def test_no_fetch_permission_depends_on_the_interceptor_that_direct_parsing_skip
     assert [permission.is_checked_by_handler for permission in SERVED_APIS[ApiKey.FETCH].permissions] == [True]
 
 
-def test_tagged_and_large_requests_are_left_to_the_codec(bench):
+def test_tagged_and_large_requests_are_left_to_the_codec(harness):
     tagged = FetchRequest(replica_state=ReplicaState(replica_id=2))
     large = FetchRequest(topics=[FetchTopic(partitions=[FetchPartition()] * MAX_PARSED_ELEMENTS)])
     for request in (tagged, large):
-        assert not FetchArguments(bench.broker, 15).parse(memoryview(encode(request, 15)), 0)
+        assert not FetchArguments(harness.broker, 15).parse(memoryview(encode(request, 15)), 0)
 
 
 @pytest.mark.parametrize("partitions", [2, LONG_ENTRIES + 1])
-def test_a_delayed_fetch_is_freed_without_the_garbage_collector(bench, partitions):
+def test_a_delayed_fetch_is_freed_without_the_garbage_collector(harness, partitions):
     def live_entries():
         return sum(type(item) is FetchEntry for item in gc.get_objects())
 
-    talk, request = Conversation(bench), fetch(3)
+    connection, request = Conversation(harness), fetch(3)
     request.topics[0].partitions += [FetchPartition(partition=number) for number in range(1, partitions)]
     gc.disable()
     try:
         before = live_entries()
-        talk.send(talk.frame(ApiKey.FETCH, 12, request))
+        connection.send(connection.frame(ApiKey.FETCH, 12, request))
         assert live_entries() == before + partitions
-        bench.advance(1)
-        assert (len(talk.answers()), live_entries()) == (1, before)
+        harness.advance(1)
+        assert (len(connection.responses()), live_entries()) == (1, before)
     finally:
         gc.enable()

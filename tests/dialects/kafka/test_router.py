@@ -23,9 +23,9 @@ def test_every_handler_in_the_table_is_there_and_speaks_its_api() -> None:
 
 
 def test_a_broker_that_has_run_for_a_while_has_every_handler_at_hand(tmp_path: Path) -> None:
-    bench = HandlerHarness(tmp_path)
-    dialect = KafkaDialect(bench.broker)
-    timers, now = bench.broker.timers, bench.broker.clock.monotonic()
+    harness = HandlerHarness(tmp_path)
+    dialect = KafkaDialect(harness.broker)
+    timers, now = harness.broker.timers, harness.broker.clock.monotonic()
 
     timers.run_due(now + IMPORT_AFTER_SECONDS / 2)
     known_before = set(dialect.router.known)
@@ -42,16 +42,16 @@ def test_a_broker_that_has_run_for_a_while_has_every_handler_at_hand(tmp_path: P
 def test_a_handler_that_cannot_be_imported_now_is_imported_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
-    bench = HandlerHarness(tmp_path)
-    dialect = KafkaDialect(bench.broker)
-    timers = bench.broker.timers
+    harness = HandlerHarness(tmp_path)
+    dialect = KafkaDialect(harness.broker)
+    timers = harness.broker.timers
 
     def fail(name: str) -> ModuleType:
         raise error
 
     with monkeypatch.context() as patch:
         patch.setattr("ottla.dialects.kafka.router.import_module", fail)
-        timers.run_due(bench.broker.clock.monotonic() + IMPORT_AFTER_SECONDS)
+        timers.run_due(harness.broker.clock.monotonic() + IMPORT_AFTER_SECONDS)
     assert dialect.router.known.keys() == {ApiKey.API_VERSIONS}
 
     deadline = timers.next_deadline()

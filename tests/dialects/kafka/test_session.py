@@ -49,67 +49,71 @@ from tests.support.wire import produce_request
 
 
 @pytest.fixture
-def talk(tmp_path: Path) -> Conversation:
-    bench = HandlerHarness(tmp_path)
-    bench.controller.create_topics([TopicSpec(TOPIC, 1, 1)])
-    return Conversation(bench)
+def connection(tmp_path: Path) -> Conversation:
+    harness = HandlerHarness(tmp_path)
+    harness.controller.create_topics([TopicSpec(TOPIC, 1, 1)])
+    return Conversation(harness)
 
 
-def test_requests_of_one_read_are_answered_in_order(talk: Conversation) -> None:
-    talk.send(b"".join(talk.frame(ApiKey.PRODUCE, 9, produce(acks=1)) for _ in range(3)))
+def test_requests_of_one_read_are_answered_in_order(connection: Conversation) -> None:
+    connection.send(b"".join(connection.frame(ApiKey.PRODUCE, 9, produce(acks=1)) for _ in range(3)))
 
-    assert base_offsets(talk.answers()) == [0, 1, 2]
+    assert base_offsets(connection.responses()) == [0, 1, 2]
 
 
-def test_what_was_produced_comes_back_byte_for_byte(talk: Conversation) -> None:
-    talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(b"hello", acks=1)) + talk.frame(ApiKey.FETCH, 12, fetch()))
+def test_what_was_produced_comes_back_byte_for_byte(connection: Conversation) -> None:
+    connection.send(
+        connection.frame(ApiKey.PRODUCE, 9, produce(b"hello", acks=1)) + connection.frame(ApiKey.FETCH, 12, fetch())
+    )
 
-    _, answer = talk.answers()
-    assert isinstance(answer.message, FetchResponse)
-    records = answer.message.responses[0].partitions[0].records
+    _, response = connection.responses()
+    assert isinstance(response.message, FetchResponse)
+    records = response.message.responses[0].partitions[0].records
     assert isinstance(records, memoryview)
     assert bytes(records[12:16]) == struct.pack(">i", 0), "the leader epoch was stamped"
     assert bytes(records[16:]) == batch(b"hello")[16:]
 
 
-def test_a_fetch_that_waits_holds_back_what_came_after_it(talk: Conversation) -> None:
-    talk.send(talk.frame(ApiKey.FETCH, 12, fetch()) + talk.frame(ApiKey.API_VERSIONS, 0, ApiVersionsRequest()))
-    assert talk.answers() == []
+def test_a_fetch_that_waits_holds_back_what_came_after_it(connection: Conversation) -> None:
+    connection.send(
+        connection.frame(ApiKey.FETCH, 12, fetch()) + connection.frame(ApiKey.API_VERSIONS, 0, ApiVersionsRequest())
+    )
+    assert connection.responses() == []
 
-    other = Conversation(talk.bench)
+    other = Conversation(connection.harness)
     other.send(other.frame(ApiKey.PRODUCE, 9, produce(acks=1)))
 
-    first, second = talk.answers()
+    first, second = connection.responses()
     assert isinstance(first.message, FetchResponse)
     assert isinstance(second.message, ApiVersionsResponse)
 
 
-def test_a_fetch_that_its_session_went_on_without_is_told_so(talk: Conversation, tmp_path: Path) -> None:
+def test_a_fetch_that_its_session_went_on_without_is_told_so(connection: Conversation, tmp_path: Path) -> None:
     """Else what it is told counts as known to the one who came later."""
-    bench = talk.bench
+    harness = connection.harness
     opening = fetch()
     opening.session_epoch = 0
-    talk.send(talk.frame(ApiKey.FETCH, 12, opening))
-    bench.advance(1)
-    (opened,) = talk.answers()
+    connection.send(connection.frame(ApiKey.FETCH, 12, opening))
+    harness.advance(1)
+    (opened,) = connection.responses()
     assert isinstance(opened.message, FetchResponse)
     session_id = opened.message.session_id
 
     def following(epoch: int) -> FetchRequest:
         return FetchRequest(max_wait_ms=500, min_bytes=1, session_id=session_id, session_epoch=epoch)
 
-    talk.send(talk.frame(ApiKey.FETCH, 12, following(1)))
-    other, writer = Conversation(bench), Conversation(bench)
+    connection.send(connection.frame(ApiKey.FETCH, 12, following(1)))
+    other, writer = Conversation(harness), Conversation(harness)
     other.send(other.frame(ApiKey.FETCH, 12, following(2)))
     writer.send(writer.frame(ApiKey.PRODUCE, 9, produce(bytes(SPAN_FROM_BYTES), acks=1)))
 
-    (answer,), (later,) = talk.answers(), other.answers()
-    assert isinstance(answer.message, FetchResponse)
-    assert (answer.message.error_code, answer.message.responses) == (InvalidFetchSessionEpoch.code, [])
-    assert answer.message.session_id == session_id
+    (response,), (later,) = connection.responses(), other.responses()
+    assert isinstance(response.message, FetchResponse)
+    assert (response.message.error_code, response.message.responses) == (InvalidFetchSessionEpoch.code, [])
+    assert response.message.session_id == session_id
     assert isinstance(later.message, FetchResponse)
     assert later.message.responses[0].partitions[0].high_watermark == 1
-    bench.controller.delete_topics([TopicReference(name=TOPIC)])
+    harness.controller.delete_topics([TopicReference(name=TOPIC)])
     assert not [path for path in open_files() if str(tmp_path) in path and f"/{TOPIC}-0" in path], "all is given back"
 
 
@@ -119,46 +123,46 @@ def open_files() -> Iterator[str]:
             yield os.readlink(f"/proc/self/fd/{name}")
 
 
-def test_no_more_than_a_little_is_received_while_a_request_waits(talk: Conversation) -> None:
-    talk.send(talk.frame(ApiKey.FETCH, 12, fetch()))
-    talk.send(bytes(HELD_BYTES))
-    assert talk.channel.is_reading
+def test_no_more_than_a_little_is_received_while_a_request_waits(connection: Conversation) -> None:
+    connection.send(connection.frame(ApiKey.FETCH, 12, fetch()))
+    connection.send(bytes(HELD_BYTES))
+    assert connection.channel.is_reading
 
-    talk.send(bytes(1))
+    connection.send(bytes(1))
 
-    assert not talk.channel.is_reading
-
-
-def test_nothing_is_begun_while_the_peer_does_not_read_its_answers(talk: Conversation) -> None:
-    talk.channel.is_congested = True
-    talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(acks=1)))
-    assert talk.bench.broker.partition(TOPIC, 0).offsets().log_end_offset == 0
-
-    talk.channel.is_congested = False
-    talk.session.resume()
-
-    assert base_offsets(talk.answers()) == [0]
+    assert not connection.channel.is_reading
 
 
-def test_acks_0_is_not_answered(talk: Conversation) -> None:
-    talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(acks=0), expects_response=False))
-    talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(acks=1)))
+def test_nothing_is_begun_while_the_peer_does_not_read_its_answers(connection: Conversation) -> None:
+    connection.channel.is_congested = True
+    connection.send(connection.frame(ApiKey.PRODUCE, 9, produce(acks=1)))
+    assert connection.harness.broker.partition(TOPIC, 0).offsets().log_end_offset == 0
 
-    assert base_offsets(talk.answers()) == [1]
+    connection.channel.is_congested = False
+    connection.session.resume()
 
-
-def test_an_error_with_acks_0_ends_the_connection(talk: Conversation) -> None:
-    talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(acks=0, topic="nowhere"), expects_response=False))
-
-    assert talk.channel.is_closed
-    assert talk.answers() == []
+    assert base_offsets(connection.responses()) == [0]
 
 
-def test_what_was_answered_before_the_end_is_still_said(talk: Conversation) -> None:
-    talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(acks=1)) + b"\xff\xff\xff\xff")
+def test_acks_0_is_not_answered(connection: Conversation) -> None:
+    connection.send(connection.frame(ApiKey.PRODUCE, 9, produce(acks=0), expects_response=False))
+    connection.send(connection.frame(ApiKey.PRODUCE, 9, produce(acks=1)))
 
-    assert talk.channel.is_closed
-    assert base_offsets(talk.answers()) == [0]
+    assert base_offsets(connection.responses()) == [1]
+
+
+def test_an_error_with_acks_0_ends_the_connection(connection: Conversation) -> None:
+    connection.send(connection.frame(ApiKey.PRODUCE, 9, produce(acks=0, topic="nowhere"), expects_response=False))
+
+    assert connection.channel.is_closed
+    assert connection.responses() == []
+
+
+def test_what_was_answered_before_the_end_is_still_said(connection: Conversation) -> None:
+    connection.send(connection.frame(ApiKey.PRODUCE, 9, produce(acks=1)) + b"\xff\xff\xff\xff")
+
+    assert connection.channel.is_closed
+    assert base_offsets(connection.responses()) == [0]
 
 
 @pytest.mark.parametrize(
@@ -172,78 +176,78 @@ def test_what_was_answered_before_the_end_is_still_said(talk: Conversation) -> N
         "0000000a" + "0003" + "0001" + "00000000" + "ffff",  # Metadata v1 without a body
     ],
 )
-def test_what_is_no_request_ends_the_connection(talk: Conversation, frame: str) -> None:
-    talk.send(bytes.fromhex(frame))
+def test_what_is_no_request_ends_the_connection(connection: Conversation, frame: str) -> None:
+    connection.send(bytes.fromhex(frame))
 
-    assert talk.channel.is_closed
-    assert talk.answers() == []
+    assert connection.channel.is_closed
+    assert connection.responses() == []
 
 
 @pytest.mark.parametrize("version", [6, 99, 32767, -1])
-def test_api_versions_is_answered_in_every_version(talk: Conversation, version: int) -> None:
+def test_api_versions_is_answered_in_every_version(connection: Conversation, version: int) -> None:
     tags = b"\x00" if version > 0 else b""
     body = struct.pack(">hhih", 18, version, 0, -1) + tags
-    talk.send(struct.pack(">i", len(body)) + body)
+    connection.send(struct.pack(">i", len(body)) + body)
 
-    assert talk.channel.said[8:] == bytes.fromhex("002300000001001200000005")
-    assert not talk.channel.is_closed
-
-
-def test_a_waiting_fetch_is_answered_at_once_when_the_server_stops(talk: Conversation) -> None:
-    talk.send(talk.frame(ApiKey.FETCH, 12, fetch()))
-
-    talk.session.finish()
-
-    (answer,) = talk.answers()
-    assert isinstance(answer.message, FetchResponse)
-    assert talk.channel.is_closed
+    assert connection.channel.said[8:] == bytes.fromhex("002300000001001200000005")
+    assert not connection.channel.is_closed
 
 
-def test_a_lost_connection_leaves_nobody_waiting(talk: Conversation) -> None:
-    talk.send(talk.frame(ApiKey.FETCH, 12, fetch()))
+def test_a_waiting_fetch_is_answered_at_once_when_the_server_stops(connection: Conversation) -> None:
+    connection.send(connection.frame(ApiKey.FETCH, 12, fetch()))
 
-    talk.session.lost()
-    other = Conversation(talk.bench)
+    connection.session.finish()
+
+    (response,) = connection.responses()
+    assert isinstance(response.message, FetchResponse)
+    assert connection.channel.is_closed
+
+
+def test_a_lost_connection_leaves_nobody_waiting(connection: Conversation) -> None:
+    connection.send(connection.frame(ApiKey.FETCH, 12, fetch()))
+
+    connection.session.lost()
+    other = Conversation(connection.harness)
     other.send(other.frame(ApiKey.PRODUCE, 9, produce(acks=1)))
 
-    assert talk.channel.said == b""
-    assert base_offsets(other.answers()) == [0]
+    assert connection.channel.said == b""
+    assert base_offsets(other.responses()) == [0]
 
 
-def test_an_idle_session_is_closed_at_once_when_the_server_stops(talk: Conversation) -> None:
-    talk.session.finish()
+def test_an_idle_session_is_closed_at_once_when_the_server_stops(connection: Conversation) -> None:
+    connection.session.finish()
 
-    assert talk.channel.is_closed
+    assert connection.channel.is_closed
 
 
-def test_a_request_for_an_unserved_version_gets_no_answer(talk: Conversation) -> None:
-    frame = bytearray(talk.frame(ApiKey.LIST_OFFSETS, 1, ListOffsetsRequest(replica_id=-1)))
+def test_a_request_for_an_unserved_version_gets_no_answer(connection: Conversation) -> None:
+    frame = bytearray(connection.frame(ApiKey.LIST_OFFSETS, 1, ListOffsetsRequest(replica_id=-1)))
     frame[6:8] = struct.pack(">h", 12)
-    talk.send(bytes(frame))
+    connection.send(bytes(frame))
 
-    assert talk.channel.is_closed
+    assert connection.channel.is_closed
 
 
-def random_frames(talk: Conversation, dice: Random, count: int) -> list[bytes]:
+def random_frames(connection: Conversation, rng: Random, count: int) -> list[bytes]:
     """Requests of all kinds that a producer's connection may have in one read, most of them usual."""
     frames = []
     sequence = 0
     for _ in range(count):
-        kind = dice.choice(["plain"] * 8 + ["idempotent", "damaged", "offset", "unknown", "silent", "versions", "list"])
+        kind = rng.choice(["plain"] * 8 + ["idempotent", "damaged", "offset", "unknown", "silent", "versions", "list"])
         builder = BatchBuilder()
         if kind == "idempotent":
             builder = BatchBuilder(producer_id=9, producer_epoch=0, base_sequence=sequence)
             sequence += 1
-        for _ in range(dice.choice([1, 2, 30])):
-            builder.append(1_750_000_000_000 + dice.randrange(1000), None, b"v" * dice.choice([1, 50, 700]))
+        for _ in range(rng.choice([1, 2, 30])):
+            builder.append(1_750_000_000_000 + rng.randrange(1000), None, b"v" * rng.choice([1, 50, 700]))
         records = bytearray(builder.build())
         if kind == "damaged":
             records[-1] ^= 1
         elif kind == "offset":
             records[7] = 5
-        data = PartitionProduceData(index=dice.choice([0, 0, 0, 0, 1, 7]), records=bytes(records))
+        data = PartitionProduceData(index=rng.choice([0, 0, 0, 0, 1, 7]), records=bytes(records))
         topic = TopicProduceData(name="nowhere" if kind == "unknown" else TOPIC, partition_data=[data])
-        request: Message = ProduceRequest(acks=dice.choice([1, 1, 1, 1, -1]), timeout_ms=1000, topic_data=[topic])
+        request: Message = ProduceRequest(acks=rng.choice([1, 1, 1, 1, -1]), timeout_ms=1000, topic_data=[topic])
         key, version = ApiKey.PRODUCE, 9
         if kind == "silent":
             request = ProduceRequest(acks=0, timeout_ms=1000, topic_data=[topic])
@@ -254,7 +258,7 @@ def random_frames(talk: Conversation, dice: Random, count: int) -> list[bytes]:
             partition = ListOffsetsPartition(partition_index=0, timestamp=-1)
             listed = ListOffsetsTopic(name=TOPIC, partitions=[partition])
             key, version, request = ApiKey.LIST_OFFSETS, 5, ListOffsetsRequest(topics=[listed])
-        frames.append(talk.frame(key, version, request, expects_response=kind != "silent"))
+        frames.append(connection.frame(key, version, request, expects_response=kind != "silent"))
     return frames
 
 
@@ -273,27 +277,29 @@ def test_requests_of_one_read_have_the_same_effects_as_one_by_one(
     tmp_path: Path, seed: int, configs: dict[str, str]
 ) -> None:
     """Batches that come together go to the disk together, which nobody can tell."""
-    dice = Random(seed)
+    rng = Random(seed)
     said, kept = [], []
     settings = {"log.segment.bytes": "1048576", "log.index.interval.bytes": "200", "auto.create.topics.enable": "false"}
-    frames = random_frames(Conversation(HandlerHarness(tmp_path / "frames")), dice, 40)
+    frames = random_frames(Conversation(HandlerHarness(tmp_path / "frames")), rng, 40)
     for name, pieces in (("together", [b"".join(frames)]), ("one by one", frames)):
-        bench = HandlerHarness(tmp_path / name, None, **settings)
-        bench.controller.create_topics([TopicSpec(TOPIC, 2, 1, configs=tuple(configs.items()))])
-        talk = Conversation(bench)
+        harness = HandlerHarness(tmp_path / name, None, **settings)
+        harness.controller.create_topics([TopicSpec(TOPIC, 2, 1, configs=tuple(configs.items()))])
+        connection = Conversation(harness)
         for piece in pieces:
-            talk.send(piece)
-        said.append(bytes(talk.channel.said))
+            connection.send(piece)
+        said.append(bytes(connection.channel.said))
         logs = sorted((tmp_path / name).glob(f"{TOPIC}-*/*.log"))
         kept.append([log.read_bytes() for log in logs])
-        assert not talk.channel.is_closed
+        assert not connection.channel.is_closed
     assert said[0] == said[1]
     assert kept[0] == kept[1]
     assert len(kept[0]) >= 2
     assert all(kept[0])
 
 
-def test_pipelined_batches_of_one_partition_are_one_write(talk: Conversation, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pipelined_batches_of_one_partition_are_one_write(
+    connection: Conversation, monkeypatch: pytest.MonkeyPatch
+) -> None:
     writes: list[int] = []
     writev = os.writev
 
@@ -302,18 +308,18 @@ def test_pipelined_batches_of_one_partition_are_one_write(talk: Conversation, mo
         return writev(descriptor, parts)
 
     monkeypatch.setattr(os, "writev", note)
-    talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(acks=1)))
+    connection.send(connection.frame(ApiKey.PRODUCE, 9, produce(acks=1)))
 
-    talk.send(b"".join(talk.frame(ApiKey.PRODUCE, 9, produce(acks=1)) for _ in range(RUN_REQUESTS + 3)))
+    connection.send(b"".join(connection.frame(ApiKey.PRODUCE, 9, produce(acks=1)) for _ in range(RUN_REQUESTS + 3)))
 
     assert writes == [RUN_REQUESTS, 3]
-    assert base_offsets(talk.answers()) == list(range(RUN_REQUESTS + 4))
+    assert base_offsets(connection.responses()) == list(range(RUN_REQUESTS + 4))
 
 
 @pytest.mark.parametrize("version", [9, 13])
-def test_a_batch_that_is_refused_among_others_costs_nobody_else(talk: Conversation, version: int) -> None:
+def test_a_batch_that_is_refused_among_others_costs_nobody_else(connection: Conversation, version: int) -> None:
     """Those before it and behind it are appended in their order, whatever way they go."""
-    topic = talk.bench.broker.find_topic(TOPIC)
+    topic = connection.harness.broker.find_topic(TOPIC)
     assert topic is not None
     known: dict[str, Any] = {"topic_id": topic.topic_id} if version == 13 else {"name": TOPIC}
     frames = []
@@ -323,13 +329,13 @@ def test_a_batch_that_is_refused_among_others_costs_nobody_else(talk: Conversati
             records[-1] ^= 1
         data = PartitionProduceData(index=0, records=bytes(records))
         request = ProduceRequest(acks=1, timeout_ms=5, topic_data=[TopicProduceData(partition_data=[data], **known)])
-        frames.append(talk.frame(ApiKey.PRODUCE, version, request))
-    talk.send(b"".join(frames))
+        frames.append(connection.frame(ApiKey.PRODUCE, version, request))
+    connection.send(b"".join(frames))
 
     rows = []
-    for answer in talk.answers():
-        assert isinstance(answer.message, ProduceResponse)
-        row = answer.message.responses[0].partition_responses[0]
+    for response in connection.responses():
+        assert isinstance(response.message, ProduceResponse)
+        row = response.message.responses[0].partition_responses[0]
         rows.append((row.error_code, row.base_offset))
     assert rows == [(CorruptMessage.code, -1), (0, 0), (0, 1), (CorruptMessage.code, -1), (0, 2), (0, 3)]
 
@@ -351,19 +357,21 @@ class Acting(RecordingCarrier):
 
 
 @pytest.mark.parametrize("version", [9, 13])
-def test_a_topic_that_goes_while_a_run_is_appended_takes_no_more_of_it(talk: Conversation, version: int) -> None:
+def test_a_topic_that_goes_while_a_run_is_appended_takes_no_more_of_it(connection: Conversation, version: int) -> None:
     """The first append wakes a fetch, behind which its client may have asked to delete the topic and make another."""
-    bench = talk.bench
-    topic = bench.broker.find_topic(TOPIC)
+    harness = connection.harness
+    topic = harness.broker.find_topic(TOPIC)
     assert topic is not None
 
     def act() -> None:
-        bench.controller.delete_topics([TopicReference(name=TOPIC)])
-        bench.controller.create_topics([TopicSpec(TOPIC, 1, 1, configs=(("message.timestamp.type", "LogAppendTime"),))])
+        harness.controller.delete_topics([TopicReference(name=TOPIC)])
+        harness.controller.create_topics(
+            [TopicSpec(TOPIC, 1, 1, configs=(("message.timestamp.type", "LogAppendTime"),))]
+        )
 
-    other = Conversation(bench)
+    other = Conversation(harness)
     channel = Acting(act)
-    context = RequestContext(bench.broker, Peer("PLAINTEXT", "localhost", 50_000))
+    context = RequestContext(harness.broker, Peer("PLAINTEXT", "localhost", 50_000))
     other.session = KafkaSession(Router(), context, channel, FrameReader(ReceiveBuffers()))
     other.send(other.frame(ApiKey.FETCH, 12, fetch()))
     known: dict[str, Any] = {"topic_id": topic.topic_id} if version == 13 else {"name": TOPIC}
@@ -371,47 +379,47 @@ def test_a_topic_that_goes_while_a_run_is_appended_takes_no_more_of_it(talk: Con
     for number in range(3):
         data = PartitionProduceData(index=0, records=batch(b"%d" % number))
         request = ProduceRequest(acks=1, timeout_ms=5, topic_data=[TopicProduceData(partition_data=[data], **known)])
-        frames.append(talk.frame(ApiKey.PRODUCE, version, request))
-    talk.send(b"".join(frames))
+        frames.append(connection.frame(ApiKey.PRODUCE, version, request))
+    connection.send(b"".join(frames))
 
     assert channel.said, "the fetch was woken"
-    rows = [answer.message.responses[0].partition_responses[0] for answer in talk.answers()]  # type: ignore[attr-defined]
+    rows = [response.message.responses[0].partition_responses[0] for response in connection.responses()]  # type: ignore[attr-defined]
     if version == 13:
         assert [row.error_code for row in rows] == [0, UnknownTopicId.code, UnknownTopicId.code]
-        assert bench.broker.partition(TOPIC, 0).offsets().log_end_offset == 0
+        assert harness.broker.partition(TOPIC, 0).offsets().log_end_offset == 0
     else:
         assert [(row.error_code, row.base_offset) for row in rows] == [(0, 0), (0, 0), (0, 1)]
         assert [row.log_append_time_ms >= 0 for row in rows] == [False, True, True], "by the new topic's rules"
 
 
-def test_a_size_that_no_frame_has_ends_the_connection_after_what_came_before_it(talk: Conversation) -> None:
-    frames = [talk.frame(ApiKey.PRODUCE, 9, produce(acks=1)) for _ in range(3)]
-    talk.send(b"".join(frames) + struct.pack(">i", -5) + b"what follows")
+def test_a_size_that_no_frame_has_ends_the_connection_after_what_came_before_it(connection: Conversation) -> None:
+    frames = [connection.frame(ApiKey.PRODUCE, 9, produce(acks=1)) for _ in range(3)]
+    connection.send(b"".join(frames) + struct.pack(">i", -5) + b"what follows")
 
-    assert base_offsets(talk.answers()) == [0, 1, 2]
-    assert talk.channel.is_closed
+    assert base_offsets(connection.responses()) == [0, 1, 2]
+    assert connection.channel.is_closed
 
 
 def test_what_came_before_a_request_that_ends_the_connection_is_answered(tmp_path: Path) -> None:
     """With acks=0 an error is told by ending the connection, which is no answer to the request before."""
     disk = ManualOffload()
-    bench = HandlerHarness(tmp_path, disk)
-    bench.controller.create_topics([TopicSpec(TOPIC, 1, 1)])
-    talk = Conversation(bench)
+    harness = HandlerHarness(tmp_path, disk)
+    harness.controller.create_topics([TopicSpec(TOPIC, 1, 1)])
+    connection = Conversation(harness)
     refused = produce(acks=0, topic="nowhere")
-    talk.send(
-        talk.frame(ApiKey.PRODUCE, 9, produce())
-        + talk.frame(ApiKey.PRODUCE, 9, refused, expects_response=False)
-        + talk.frame(ApiKey.PRODUCE, 9, produce())
+    connection.send(
+        connection.frame(ApiKey.PRODUCE, 9, produce())
+        + connection.frame(ApiKey.PRODUCE, 9, refused, expects_response=False)
+        + connection.frame(ApiKey.PRODUCE, 9, produce())
     )
-    was_closed = [talk.channel.is_closed]
-    talk.send(b"\0\0")
+    was_closed = [connection.channel.is_closed]
+    connection.send(b"\0\0")
 
     disk.run_all()
 
-    assert base_offsets(talk.answers()) == [0]
-    assert [*was_closed, talk.channel.is_closed] == [False, True]
-    assert bench.broker.partition(TOPIC, 0).offsets().log_end_offset == 1
+    assert base_offsets(connection.responses()) == [0]
+    assert [*was_closed, connection.channel.is_closed] == [False, True]
+    assert harness.broker.partition(TOPIC, 0).offsets().log_end_offset == 1
 
 
 def test_the_responses_of_one_sync_share_a_write(tmp_path: Path) -> None:
@@ -433,37 +441,41 @@ def test_the_responses_of_one_sync_share_a_write(tmp_path: Path) -> None:
 def test_what_was_read_before_a_request_that_ends_the_connection_is_not_held(tmp_path: Path) -> None:
     """The disk may take its time, and files that were read from stay open until they were sent from."""
     disk = ManualOffload()
-    bench = HandlerHarness(tmp_path, disk)
-    bench.controller.create_topics([TopicSpec(TOPIC, 1, 1)])
-    writer, talk = Conversation(bench), Conversation(bench)
+    harness = HandlerHarness(tmp_path, disk)
+    harness.controller.create_topics([TopicSpec(TOPIC, 1, 1)])
+    writer, connection = Conversation(harness), Conversation(harness)
     writer.send(writer.frame(ApiKey.PRODUCE, 9, produce(bytes(SPAN_FROM_BYTES))))
     disk.run_all()
 
-    talk.send(talk.frame(ApiKey.FETCH, 12, fetch()) + talk.frame(ApiKey.PRODUCE, 9, produce()) + struct.pack(">i", -5))
+    connection.send(
+        connection.frame(ApiKey.FETCH, 12, fetch())
+        + connection.frame(ApiKey.PRODUCE, 9, produce())
+        + struct.pack(">i", -5)
+    )
 
-    (answer,) = talk.answers()
-    assert isinstance(answer.message, FetchResponse)
-    assert not talk.channel.is_closed
+    (response,) = connection.responses()
+    assert isinstance(response.message, FetchResponse)
+    assert not connection.channel.is_closed
     disk.run_all()
-    assert base_offsets(talk.answers()) == [1]
-    assert talk.channel.is_closed
+    assert base_offsets(connection.responses()) == [1]
+    assert connection.channel.is_closed
 
 
 def test_an_idempotent_gap_is_told_as_such_where_batches_get_their_time(tmp_path: Path) -> None:
-    bench = HandlerHarness(tmp_path)
-    bench.controller.create_topics([TopicSpec(TOPIC, 1, 1, configs=(("message.timestamp.type", "LogAppendTime"),))])
-    talk = Conversation(bench)
+    harness = HandlerHarness(tmp_path)
+    harness.controller.create_topics([TopicSpec(TOPIC, 1, 1, configs=(("message.timestamp.type", "LogAppendTime"),))])
+    connection = Conversation(harness)
     for sequence in (0, 1, 5):
         builder = BatchBuilder(producer_id=7, producer_epoch=0, base_sequence=sequence)
         builder.append(1_750_000_000_000, None, b"v")
         data = PartitionProduceData(index=0, records=bytes(builder.build()))
         request = ProduceRequest(acks=1, timeout_ms=5, topic_data=[TopicProduceData(name=TOPIC, partition_data=[data])])
-        talk.send(talk.frame(ApiKey.PRODUCE, 9, request))
+        connection.send(connection.frame(ApiKey.PRODUCE, 9, request))
 
     codes = []
-    for answer in talk.answers():
-        assert isinstance(answer.message, ProduceResponse)
-        codes.append(answer.message.responses[0].partition_responses[0].error_code)
+    for response in connection.responses():
+        assert isinstance(response.message, ProduceResponse)
+        codes.append(response.message.responses[0].partition_responses[0].error_code)
     assert codes == [0, 0, OutOfOrderSequenceNumber.code]
 
 
@@ -474,28 +486,28 @@ class Busy:
     """Two connections on a loop on which every look at the time takes some, and its turns."""
 
     def __init__(self, directory: Path, disk: ManualOffload | None = None, *, partitions: int = 1) -> None:
-        self.bench = HandlerHarness(directory, disk)
-        self.bench.controller.create_topics([TopicSpec(TOPIC, partitions, 1)])
+        self.harness = HandlerHarness(directory, disk)
+        self.harness.controller.create_topics([TopicSpec(TOPIC, partitions, 1)])
         self.clock = BusyClock()
-        self.bench.broker.time_slices = TimeSlices(self.bench.timers, self.clock)
-        self.one = Conversation(self.bench)
-        self.other = Conversation(self.bench)
+        self.harness.broker.time_slices = TimeSlices(self.harness.timers, self.clock)
+        self.one = Conversation(self.harness)
+        self.other = Conversation(self.harness)
 
     def turn(self) -> None:
-        self.bench.timers.run_due(self.clock.monotonic())
+        self.harness.timers.run_due(self.clock.monotonic())
 
     def until_answered(self, count: int) -> tuple[list[ReceivedResponse], int]:
         """Take turns until the one has so many answers; the other one asks in each and is answered at once."""
-        answers = self.one.answers()
+        responses = self.one.responses()
         turns = 0
-        while len(answers) < count:
+        while len(responses) < count:
             self.other.send(self.other.frame(ApiKey.API_VERSIONS, 0, ApiVersionsRequest()))
-            assert len(self.other.answers()) == 1
+            assert len(self.other.responses()) == 1
             self.turn()
-            answers += self.one.answers()
+            responses += self.one.responses()
             turns += 1
             assert turns < 10_000
-        return answers, turns
+        return responses, turns
 
 
 Begin = Callable[..., Busy]
@@ -512,8 +524,8 @@ def begin(tmp_path: Path) -> Iterator[Begin]:
 
     yield make
     for busy in made:
-        busy.bench.broker.time_slices.close()
-        busy.bench.controller.delete_topics([TopicReference(TOPIC)])
+        busy.harness.broker.time_slices.close()
+        busy.harness.controller.delete_topics([TopicReference(TOPIC)])
 
 
 def metadata_of(names: int) -> MetadataRequest:
@@ -534,11 +546,11 @@ def test_very_many_requests_of_one_read_are_answered_in_many_turns(begin: Begin,
     count = 3000 if key == ApiKey.PRODUCE else 500
     busy.one.send(b"".join(busy.one.frame(key, version, request) for _ in range(count)))
 
-    answers, turns = busy.until_answered(count)
+    responses, turns = busy.until_answered(count)
 
-    assert len(answers) == count and turns >= 4
+    assert len(responses) == count and turns >= 4
     if key == ApiKey.PRODUCE:
-        assert base_offsets(answers) == list(range(count))
+        assert base_offsets(responses) == list(range(count))
 
 
 def test_a_long_fetch_reads_its_socket_while_it_waits(begin):
@@ -551,7 +563,7 @@ def test_a_long_fetch_reads_its_socket_while_it_waits(begin):
     for _ in range(100):
         busy.turn()
 
-    assert busy.one.channel.is_reading and not busy.one.answers()
+    assert busy.one.channel.is_reading and not busy.one.responses()
 
 
 def test_what_waits_for_its_turn_is_received_no_further_than_it_may_be_held(begin: Begin) -> None:
@@ -585,20 +597,20 @@ def test_a_produce_for_many_partitions_is_appended_in_many_turns_and_in_order(be
     frames.append(busy.one.frame(ApiKey.PRODUCE, 9, produce(acks=acks)))
     busy.one.send(b"".join(frames))
 
-    answers: list[ReceivedResponse] = []
+    responses: list[ReceivedResponse] = []
     turns = 0
-    while len(answers) < 3:
+    while len(responses) < 3:
         busy.turn()
         disk.run_all()
-        answers += busy.one.answers()
+        responses += busy.one.responses()
         turns += 1
 
     assert turns > 2 * MANY / 5
-    for number, answer in enumerate(answers[:2]):
-        assert isinstance(answer.message, ProduceResponse)
-        rows = answer.message.responses[0].partition_responses
+    for number, response in enumerate(responses[:2]):
+        assert isinstance(response.message, ProduceResponse)
+        rows = response.message.responses[0].partition_responses
         assert [(row.index, row.base_offset, row.error_code) for row in rows] == [(n, number, 0) for n in range(MANY)]
-    assert base_offsets(answers[2:]) == [2]
+    assert base_offsets(responses[2:]) == [2]
 
 
 def test_what_refuses_the_whole_of_a_large_produce_is_what_is_found_first(begin: Begin) -> None:
@@ -611,10 +623,10 @@ def test_what_refuses_the_whole_of_a_large_produce_is_what_is_found_first(begin:
         request.topic_data.append(TopicProduceData(name=f"u{magic}", partition_data=[data]))
     busy.one.send(busy.one.frame(ApiKey.PRODUCE, 9, request))
 
-    (answer,), _ = busy.until_answered(1)
+    (response,), _ = busy.until_answered(1)
 
-    assert isinstance(answer.message, ProduceResponse)
-    rows = [row for topic in answer.message.responses for row in topic.partition_responses]
+    assert isinstance(response.message, ProduceResponse)
+    rows = [row for topic in response.message.responses for row in topic.partition_responses]
     assert {(row.error_code, row.error_message) for row in rows} == {
         (2, "invalid record batch magic 7 (expected 0 to 2)")
     }
@@ -625,7 +637,7 @@ def test_a_produce_without_an_answer_that_fails_ends_the_connection(begin: Begin
     busy.one.send(busy.one.frame(ApiKey.PRODUCE, 9, produce_to(MANY, acks=0), expects_response=False))
     for _ in range(1000):
         busy.turn()
-    assert busy.one.channel.is_closed and busy.bench.broker.partition(TOPIC, 1).offsets().log_end_offset == 1
+    assert busy.one.channel.is_closed and busy.harness.broker.partition(TOPIC, 1).offsets().log_end_offset == 1
 
 
 def test_more_elements_than_one_request_may_have_end_the_connection_after_earlier_answers(begin: Begin) -> None:
@@ -637,7 +649,7 @@ def test_more_elements_than_one_request_may_have_end_the_connection_after_earlie
     busy.one.send(struct.pack(">i", len(frame) + len(body)) + frame + body)
     for _ in range(10):
         busy.turn()
-    assert len(busy.one.answers()) == 1 and busy.one.channel.is_closed
+    assert len(busy.one.responses()) == 1 and busy.one.channel.is_closed
 
 
 def test_a_server_that_stops_finishes_a_long_request(begin: Begin) -> None:
@@ -646,20 +658,20 @@ def test_a_server_that_stops_finishes_a_long_request(begin: Begin) -> None:
     busy.one.session.finish()
     assert not busy.one.channel.is_closed
 
-    answers, _ = busy.until_answered(1)
+    responses, _ = busy.until_answered(1)
 
-    assert len(answers) == 1 and busy.one.channel.is_closed
+    assert len(responses) == 1 and busy.one.channel.is_closed
 
 
 def test_what_a_lost_connection_had_asked_for_is_done_to_its_end(begin: Begin) -> None:
     busy = begin(partitions=2)
     busy.one.send(busy.one.frame(ApiKey.PRODUCE, 9, produce_to(MANY)))
     busy.one.session.lost()
-    assert busy.bench.broker.partition(TOPIC, 1).offsets().log_end_offset == 0
+    assert busy.harness.broker.partition(TOPIC, 1).offsets().log_end_offset == 0
     for _ in range(1000):
         busy.turn()
-    assert busy.bench.broker.partition(TOPIC, 1).offsets().log_end_offset == 1
-    assert busy.one.channel.said == b"" and len(busy.bench.timers) == 0
+    assert busy.harness.broker.partition(TOPIC, 1).offsets().log_end_offset == 1
+    assert busy.one.channel.said == b"" and len(busy.harness.timers) == 0
 
 
 def test_a_long_request_that_fails_once_its_connection_is_lost_harms_nobody(begin: Begin) -> None:
@@ -668,8 +680,8 @@ def test_a_long_request_that_fails_once_its_connection_is_lost_harms_nobody(begi
     busy.one.session.lost()
     for _ in range(1000):
         busy.turn()
-    assert busy.bench.broker.partition(TOPIC, 1).offsets().log_end_offset == 1
-    assert busy.one.channel.said == b"" and len(busy.bench.timers) == 0
+    assert busy.harness.broker.partition(TOPIC, 1).offsets().log_end_offset == 1
+    assert busy.one.channel.said == b"" and len(busy.harness.timers) == 0
 
 
 def fetch_from(partitions: int, *, max_wait_ms: int, topic: str = TOPIC) -> FetchRequest:
@@ -689,19 +701,19 @@ def test_a_fetch_of_many_partitions_is_read_in_many_turns_before_and_after_its_w
     busy.one.send(busy.one.frame(ApiKey.FETCH, 12, fetch_from(MANY, max_wait_ms=500)))
     for _ in range(100):
         busy.turn()
-    assert busy.one.answers() == [] and len(busy.bench.timers) == 1, "it waits"
+    assert busy.one.responses() == [] and len(busy.harness.timers) == 1, "it waits"
 
     if ends_by == "append":
         busy.other.send(busy.other.frame(ApiKey.PRODUCE, 9, produce(acks=1)))
-        assert len(busy.other.answers()) == 1
+        assert len(busy.other.responses()) == 1
     elif ends_by == "time":
-        busy.bench.timers.run_due(busy.clock.monotonic() + 1)
+        busy.harness.timers.run_due(busy.clock.monotonic() + 1)
     else:
         busy.one.session.finish()
-    (answer,), turns = busy.until_answered(1)
+    (response,), turns = busy.until_answered(1)
 
-    assert turns > 0 and isinstance(answer.message, FetchResponse)  # idle partitions are encoded, not read again
-    rows = answer.message.responses[0].partitions
+    assert turns > 0 and isinstance(response.message, FetchResponse)  # idle partitions are encoded, not read again
+    rows = response.message.responses[0].partitions
     assert [row.partition_index for row in rows] == list(range(MANY))
     assert [bool(row.records) for row in rows] == [ends_by == "append"] + [False] * (MANY - 1)
     assert busy.one.channel.is_closed == (ends_by == "stop")
@@ -716,7 +728,7 @@ def test_what_was_read_for_a_lost_connection_is_given_back(begin: Begin, tmp_pat
     busy.one.session.lost()
     for _ in range(100):
         busy.turn()
-    busy.bench.controller.delete_topics([TopicReference(TOPIC)])
+    busy.harness.controller.delete_topics([TopicReference(TOPIC)])
 
     opened = [os.readlink(link) for link in Path("/proc/self/fd").iterdir() if link.is_symlink()]
     assert not [path for path in opened if str(tmp_path) in path and f"/{TOPIC}-" in path]
@@ -725,35 +737,35 @@ def test_what_was_read_for_a_lost_connection_is_given_back(begin: Begin, tmp_pat
 class Hold(Interceptor):
     """Yields one wait per request, without checking afterwards that it has ended."""
 
-    def __init__(self, talk):
+    def __init__(self, connection):
         self.resumers = []
-        talk.router.admission.attach(self)
+        connection.router.admission.attach(self)
 
     def on_request(self, exchange):
         yield self.resumers.append
         return (yield from run_handler(exchange))
 
 
-def test_a_wait_in_the_first_step_holds_back_later_requests(talk):
-    hold = Hold(talk)
-    talk.send(talk.frame(ApiKey.METADATA, 12, MetadataRequest()))
-    assert talk.channel.is_reading
-    talk.send(talk.frame(ApiKey.METADATA, 12, MetadataRequest()))
-    assert not talk.channel.is_reading
-    assert (len(hold.resumers), talk.answers()) == (1, [])
+def test_a_wait_in_the_first_step_holds_back_later_requests(connection):
+    hold = Hold(connection)
+    connection.send(connection.frame(ApiKey.METADATA, 12, MetadataRequest()))
+    assert connection.channel.is_reading
+    connection.send(connection.frame(ApiKey.METADATA, 12, MetadataRequest()))
+    assert not connection.channel.is_reading
+    assert (len(hold.resumers), connection.responses()) == (1, [])
     hold.resumers[0]()
     hold.resumers[1]()
-    assert len(talk.answers()) == 2
-    assert talk.channel.is_reading
+    assert len(connection.responses()) == 2
+    assert connection.channel.is_reading
 
 
-def test_a_disconnect_during_a_wait_releases_the_files_of_the_response(talk, tmp_path):
-    talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(bytes(SPAN_FROM_BYTES), acks=1)))
-    hold = Hold(talk)
-    talk.send(talk.frame(ApiKey.FETCH, 12, fetch()))
-    talk.session.lost()
+def test_a_disconnect_during_a_wait_releases_the_files_of_the_response(connection, tmp_path):
+    connection.send(connection.frame(ApiKey.PRODUCE, 9, produce(bytes(SPAN_FROM_BYTES), acks=1)))
+    hold = Hold(connection)
+    connection.send(connection.frame(ApiKey.FETCH, 12, fetch()))
+    connection.session.lost()
     hold.resumers[0]()
-    talk.bench.controller.delete_topics([TopicReference(name=TOPIC)])
+    connection.harness.controller.delete_topics([TopicReference(name=TOPIC)])
     assert not [path for path in open_files() if str(tmp_path) in path and f"/{TOPIC}-0" in path]
 
 
@@ -762,16 +774,16 @@ def test_a_disconnect_releases_the_files_of_a_response_that_awaits_its_write(tmp
     harness = HandlerHarness(tmp_path, disk)
     harness.controller.create_topics([TopicSpec(TOPIC, 1, 1)])
     disk.run_all()
-    talk, waiting = Conversation(harness), fetch()
+    connection, waiting = Conversation(harness), fetch()
     waiting.min_bytes = 1 << 20
     for _ in range(2):
-        talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(bytes(SPAN_FROM_BYTES))))
+        connection.send(connection.frame(ApiKey.PRODUCE, 9, produce(bytes(SPAN_FROM_BYTES))))
     while not harness.broker.partition(TOPIC, 0).offsets().high_watermark:
         disk.run_loop()
         disk.run_work()
-    talk.send(talk.frame(ApiKey.FETCH, 12, waiting))
-    talk.session.give_up_memory()
-    talk.session.lost()
+    connection.send(connection.frame(ApiKey.FETCH, 12, waiting))
+    connection.session.give_up_memory()
+    connection.session.lost()
     disk.run_all()
     harness.controller.delete_topics([TopicReference(name=TOPIC)])
     disk.run_all()
@@ -788,7 +800,7 @@ def test_large_requests_that_arrive_one_per_read_end_the_time_slice(begin):
     assert not busy.one.channel.is_reading
     busy.turn()
     assert busy.one.channel.is_reading
-    assert base_offsets(busy.one.answers()) == list(range(sent))
+    assert base_offsets(busy.one.responses()) == list(range(sent))
 
 
 def test_a_small_request_gives_way_between_slow_batches(tmp_path):
@@ -798,8 +810,8 @@ def test_a_small_request_gives_way_between_slow_batches(tmp_path):
     busy.one.send(busy.one.frame(ApiKey.PRODUCE, 9, request))
     busy.one.session.get_buffer()[:5000] = bytes(5000)  # the shared buffer is reused meanwhile
 
-    (answer,), turns = busy.until_answered(1)
+    (response,), turns = busy.until_answered(1)
 
-    rows = answer.message.responses[0].partition_responses
+    rows = response.message.responses[0].partition_responses
     assert [(row.index, row.error_code, row.base_offset) for row in rows] == [(index, 0, 0) for index in range(20)]
     assert turns >= 5

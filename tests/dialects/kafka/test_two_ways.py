@@ -43,10 +43,10 @@ class Side:
     def __init__(self, directory: Path, policy: str) -> None:
         self.directory = directory
         self.disk = ManualOffload()
-        bench = HandlerHarness(directory, self.disk if policy == "fsync" else None)
-        bench.controller.create_topics([TopicSpec(name, PARTITIONS, 1, configs=configs) for name, configs in TOPICS])
-        self.talk = Conversation(bench)
-        self.topic_ids = {topic: known.topic_id for topic, _ in TOPICS if (known := bench.broker.find_topic(topic))}
+        harness = HandlerHarness(directory, self.disk if policy == "fsync" else None)
+        harness.controller.create_topics([TopicSpec(name, PARTITIONS, 1, configs=configs) for name, configs in TOPICS])
+        self.connection = Conversation(harness)
+        self.topic_ids = {topic: known.topic_id for topic, _ in TOPICS if (known := harness.broker.find_topic(topic))}
 
     def frame(self, version: int, acks: int, topic: str, partition: int, *batches: bytes) -> bytes:
         """Further batches go to the following partitions."""
@@ -56,17 +56,17 @@ class Side:
         else:
             named = TopicProduceData(name=topic, partition_data=data)
         request = ProduceRequest(acks=acks, timeout_ms=5, topic_data=[named])
-        return self.talk.frame(ApiKey.PRODUCE, version, request, expects_response=acks != 0)
+        return self.connection.frame(ApiKey.PRODUCE, version, request, expects_response=acks != 0)
 
     def rows(self) -> list[tuple[Any, ...]]:
         """What was answered since the last call, without ids, which differ from side to side."""
         self.disk.run_all()
         rows = []
-        for answer in self.talk.answers():
-            assert isinstance(answer.message, ProduceResponse)
-            for topic in answer.message.responses:
+        for response in self.connection.responses():
+            assert isinstance(response.message, ProduceResponse)
+            for topic in response.message.responses:
                 assert topic.name or topic.topic_id in {*self.topic_ids.values(), b"id of no topic.."}
-                rows += [(answer.correlation_id, topic.name, repr(row)) for row in topic.partition_responses]
+                rows += [(response.correlation_id, topic.name, repr(row)) for row in topic.partition_responses]
         return rows
 
     def logs(self) -> dict[str, bytes]:
@@ -123,18 +123,18 @@ def test_both_ways_answer_and_append_alike(tmp_path: Path, seed: int) -> None:
     while len(expected) < 150:
         request = choose_request(random, next_sequence)
         stream += usual.frame(*request)
-        general.talk.send(tagged(general.frame(*request)))
+        general.connection.send(tagged(general.frame(*request)))
         expected += general.rows()
 
     while stream:
         size_bytes = random.choice((3, 100, 5_000, 100_000, 1_000_000))
-        usual.talk.send(bytes(stream[:size_bytes]))
+        usual.connection.send(bytes(stream[:size_bytes]))
         del stream[:size_bytes]
         if random.random() < 0.3:
             usual.disk.run_all()
 
     assert usual.rows() == expected
-    assert not usual.talk.channel.is_closed
+    assert not usual.connection.channel.is_closed
     assert usual.logs() == general.logs()
     assert sum("error_code=0" in row[2] for row in expected) > 50, "many were taken"
 
@@ -157,12 +157,14 @@ def test_the_fast_path_responds_after_the_flush_and_reports_its_failure(tmp_path
     results = []
     for fast_requests, mark in [(4, bytes), (0, tagged)]:
         side, counter = Side(tmp_path / str(fast_requests), "fsync"), PathCounter()
-        side.talk.session._admission.attach(counter)
+        side.connection.session._admission.attach(counter)
         side.disk.run_all()
         for _ in range(2):
-            side.talk.send(b"".join(mark(side.frame(9, acks, "plain", 0, bytes(builder.build()))) for _ in range(2)))
+            side.connection.send(
+                b"".join(mark(side.frame(9, acks, "plain", 0, bytes(builder.build()))) for _ in range(2))
+            )
         side.disk.run_loop()
-        assert (side.talk.answers(), counter.fast_requests) == ([], fast_requests)
+        assert (side.connection.responses(), counter.fast_requests) == ([], fast_requests)
         if flush_fails:
             side.disk.work.popleft()[1](OSError("the disk failed"))
         results.append(side.rows())
@@ -175,20 +177,20 @@ def test_the_fast_path_responds_after_the_flush_and_reports_its_failure(tmp_path
 @pytest.mark.parametrize("corrupt", [None, 0, 1, 2])
 def test_a_request_for_several_partitions_appends_each_batch_once(tmp_path, policy, corrupt):
     side, counter = Side(tmp_path, policy), PathCounter()
-    side.talk.session._admission.attach(counter)
+    side.connection.session._admission.attach(counter)
     batches = [bytes(writable_batch(b"value"))] * 3
-    side.talk.send(side.frame(13, -1, "plain", 0, *batches))  # first appends take the general path
+    side.connection.send(side.frame(13, -1, "plain", 0, *batches))  # first appends take the general path
     side.rows()
     counter.fast_requests = 0
     mixed = [records[:-1] + b"!" if at == corrupt else records for at, records in enumerate(batches)]
 
-    side.talk.send(side.frame(13, -1, "plain", 0, *mixed) + side.frame(13, -1, "plain", 0, *batches))
+    side.connection.send(side.frame(13, -1, "plain", 0, *mixed) + side.frame(13, -1, "plain", 0, *batches))
 
-    assert policy == "os" or side.talk.answers() == []
+    assert policy == "os" or side.connection.responses() == []
     side.disk.run_all()
     results = [
-        [(row.error_code, row.base_offset) for row in answer.message.responses[0].partition_responses]
-        for answer in side.talk.answers()
+        [(row.error_code, row.base_offset) for row in response.message.responses[0].partition_responses]
+        for response in side.connection.responses()
     ]
     assert results[0] == [(CorruptMessage.code, -1) if at == corrupt else (0, 1) for at in range(3)]
     assert results[1] == [(0, 1 if at == corrupt else 2) for at in range(3)]
@@ -198,31 +200,33 @@ def test_a_request_for_several_partitions_appends_each_batch_once(tmp_path, poli
 def test_slow_appends_to_several_partitions_yield_to_other_connections(tmp_path, monkeypatch):
     side = Side(tmp_path, "os")
     batches = [bytes(writable_batch(b"value"))] * PARTITIONS
-    side.talk.send(side.frame(13, -1, "plain", 0, *batches))
+    side.connection.send(side.frame(13, -1, "plain", 0, *batches))
     side.rows()
     write = os.write
-    monkeypatch.setattr(os, "write", lambda *arguments: side.talk.bench.clock.advance(1) or write(*arguments))
+    monkeypatch.setattr(os, "write", lambda *arguments: side.connection.harness.clock.advance(1) or write(*arguments))
 
-    side.talk.send(side.frame(13, -1, "plain", 0, *batches))
+    side.connection.send(side.frame(13, -1, "plain", 0, *batches))
 
-    assert side.talk.answers() == []
+    assert side.connection.responses() == []
     for _ in batches:
-        side.talk.bench.advance(0)
+        side.connection.harness.advance(0)
     assert ["base_offset=1," in row for _, _, row in side.rows()] == [True] * PARTITIONS
 
 
 @pytest.mark.parametrize("codec", [Codec.GZIP, Codec.SNAPPY, Codec.LZ4, Codec.ZSTD])
 def test_compressed_batches_take_the_fast_path_unless_they_are_large_or_the_version_is_old(tmp_path, codec):
     side, counter = Side(tmp_path, "os"), PathCounter()
-    side.talk.session._admission.attach(counter)
+    side.connection.session._admission.attach(counter)
     frames = b""
     for version, size_bytes in [(9, 100), (9, 100), (9, 1024 * 1024), (9, 100), (6, 100)]:
         builder = BatchBuilder(codec=codec)
         builder.append(1_750_000_000_000, None, bytes(size_bytes))
         frames += side.frame(version, -1, "plain", 0, bytes(builder.build()))
 
-    side.talk.send(frames)
+    side.connection.send(frames)
 
-    offsets = [answer.message.responses[0].partition_responses[0].base_offset for answer in side.talk.answers()]
+    offsets = [
+        response.message.responses[0].partition_responses[0].base_offset for response in side.connection.responses()
+    ]
     assert offsets == [0, 1, 2, 3, -1 if codec is Codec.ZSTD else 4]
     assert counter.fast_requests == 3

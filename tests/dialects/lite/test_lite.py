@@ -52,33 +52,33 @@ def append(running: RunningBroker, *values: bytes) -> None:
     append_values(running.broker, "events", *values, timestamp_ms=1000)
 
 
-async def ask(running: RunningBroker, text: str, *, ends: bool = False) -> str:
+async def exchange(running: RunningBroker, text: str, *, ends: bool = False) -> str:
     """Send hex text and return all that comes until the connection is closed."""
     reader, writer = await connect(running)
     writer.write(bytes.fromhex(text))
     if ends:
         writer.write_eof()
     try:
-        answer = await asyncio.wait_for(reader.read(), SECONDS)
+        response = await asyncio.wait_for(reader.read(), SECONDS)
     except ConnectionResetError:
-        answer = b""
+        response = b""
     writer.close()
-    return answer.hex()
+    return response.hex()
 
 
 def plain(text: str) -> str:
     return text.replace(" ", "")
 
 
-def error_code(answer: str) -> int:
-    data = bytes.fromhex(answer)
+def error_code(response: str) -> int:
+    data = bytes.fromhex(response)
     count, size, code = struct.unpack_from(">IIH", data)
     assert count == 0xFFFFFFFF
     assert size == len(data) - 8
     return int(code)
 
 
-ANSWERS = [
+RESPONSES = [
     (FETCH_1, FETCHED_1),
     (f"0002 {EVENTS} 00000000 0000000000000004", "00000000"),
     (f"0002 {EVENTS} 00000000 0000000000000003", "00000000"),
@@ -98,8 +98,8 @@ ANSWERS = [
 
 def test_one_answer_and_then_the_end(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
-        for text, answer in ANSWERS:
-            assert await ask(running, text) == plain(answer), text
+        for text, response in RESPONSES:
+            assert await exchange(running, text) == plain(response), text
 
     run(test)
 
@@ -129,7 +129,7 @@ MISTAKES = [
 def test_a_mistake_is_met_with_an_error_and_the_end(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         for text, code in MISTAKES:
-            assert error_code(await ask(running, text)) == code, text[:80]
+            assert error_code(await exchange(running, text)) == code, text[:80]
 
     run(test)
 
@@ -137,7 +137,7 @@ def test_a_mistake_is_met_with_an_error_and_the_end(run: Any) -> None:
 def test_nobody_writes_to_the_brokers_own_topics(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         run_to_completion(running.broker.metadata.create_internal_topic("__consumer_offsets"))
-        assert error_code(await ask(running, f"0001 {INTERNAL} 00000000 00000001 00000001 78")) == 42
+        assert error_code(await exchange(running, f"0001 {INTERNAL} 00000000 00000001 00000001 78")) == 42
 
     run(test)
 
@@ -145,8 +145,8 @@ def test_nobody_writes_to_the_brokers_own_topics(run: Any) -> None:
 def test_a_mistake_is_met_with_silence_where_that_is_wanted(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         for text, _ in MISTAKES:
-            assert await ask(running, text) == "", text[:80]
-        assert await ask(running, FETCH_1) == plain(FETCHED_1)
+            assert await exchange(running, text) == "", text[:80]
+        assert await exchange(running, FETCH_1) == plain(FETCHED_1)
 
     run(test, CLOSE)
 
@@ -154,14 +154,14 @@ def test_a_mistake_is_met_with_silence_where_that_is_wanted(run: Any) -> None:
 def test_half_a_request_and_then_the_end_is_met_with_silence(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         for text in ("", "00", "0002", "0002 0006 6576", FETCH_1[:-2], PRODUCE[:-8]):
-            assert await ask(running, text, ends=True) == "", text
+            assert await exchange(running, text, ends=True) == "", text
 
     run(test)
 
 
 def test_who_ends_his_sending_still_gets_the_answer(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
-        assert await ask(running, PRODUCE, ends=True) == "000000020000000000000003"
+        assert await exchange(running, PRODUCE, ends=True) == "000000020000000000000003"
 
     run(test, {**LISTENERS, "ottla.flush.policy": "fsync"})
 
@@ -173,7 +173,7 @@ def test_requests_byte_by_byte_while_others_are_served(run: Any) -> None:
         *slowly, last = bytes.fromhex(PRODUCE)
         for byte in slowly:
             writer.write(bytes([byte]))
-            assert await ask(running, FETCH_1) == plain(FETCHED_1)
+            assert await exchange(running, FETCH_1) == plain(FETCHED_1)
         writer.write(bytes([last]))
         assert (await asyncio.wait_for(reader.read(), SECONDS)).hex() == "000000020000000000000003"
         writer.close()
@@ -202,8 +202,8 @@ def test_many_requests_at_once_are_all_answered(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         reader, writer = await connect(running)
         writer.write(bytes.fromhex(f"0005 {EVENTS} 00000000") * 5000)
-        answers = await asyncio.wait_for(reader.readexactly(5000 * 16), SECONDS)
-        assert answers == bytes.fromhex("00000000000000000000000000000003") * 5000
+        responses = await asyncio.wait_for(reader.readexactly(5000 * 16), SECONDS)
+        assert responses == bytes.fromhex("00000000000000000000000000000003") * 5000
         writer.close()
 
     run(test, KEEP_ALIVE)
@@ -221,7 +221,7 @@ async def until_waiting(running: RunningBroker) -> None:
 
 def test_a_fetch_waits_for_as_many_records_as_it_wants(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
-        asked = asyncio.ensure_future(ask(running, WAIT_FOR_TWO))
+        asked = asyncio.ensure_future(exchange(running, WAIT_FOR_TWO))
         await until_waiting(running)
         append(running, b"one")
         await until_waiting(running)
@@ -233,15 +233,15 @@ def test_a_fetch_waits_for_as_many_records_as_it_wants(run: Any) -> None:
 
 def test_a_fetch_whose_time_is_over_gets_what_there_is(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
-        for values, answer in (([], "00000000"), ([b"one"], "00000001 00000003 6f6e65")):
-            asked = asyncio.ensure_future(ask(running, WAIT_FOR_TWO))
+        for values, response in (([], "00000000"), ([b"one"], "00000001 00000003 6f6e65")):
+            asked = asyncio.ensure_future(exchange(running, WAIT_FOR_TWO))
             await until_waiting(running)
             for value in values:
                 append(running, value)
             running.advance(4.9)
             await until_waiting(running)
             running.advance(0.2)
-            assert await asked == plain(answer)
+            assert await asked == plain(response)
 
     run(test, clock=ManualClock(START_WALL_MS))
 
@@ -250,7 +250,7 @@ def test_a_waiting_fetch_is_answered_when_the_server_stops(run: Any) -> None:
     asked: list[asyncio.Future[str]] = []
 
     async def test(running: RunningBroker) -> None:
-        asked.append(asyncio.ensure_future(ask(running, WAIT_FOR_TWO)))
+        asked.append(asyncio.ensure_future(exchange(running, WAIT_FOR_TWO)))
         await until_waiting(running)
         await running.server.listeners[1].drain(SECONDS)
         assert await asked[0] == "00000000"

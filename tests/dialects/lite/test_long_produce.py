@@ -18,25 +18,25 @@ MANY = Produce("t", 0, [b"v"] * (VALUES_PER_STEP + 1))
 
 
 def test_values_are_appended_by_the_rules_of_the_topic_that_is_there_at_their_end(tmp_path: Path) -> None:
-    bench = HandlerHarness(tmp_path)
-    bench.controller.create_topics([TopicSpec("t", 1, 1)])
-    steps = _append(MANY, bench.broker)
+    harness = HandlerHarness(tmp_path)
+    harness.controller.create_topics([TopicSpec("t", 1, 1)])
+    steps = _append(MANY, harness.broker)
     next(steps)
-    bench.controller.delete_topics([TopicReference("t")])
-    bench.controller.create_topics([TopicSpec("t", 1, 1, configs=(("message.timestamp.type", "LogAppendTime"),))])
+    harness.controller.delete_topics([TopicReference("t")])
+    harness.controller.create_topics([TopicSpec("t", 1, 1, configs=(("message.timestamp.type", "LogAppendTime"),))])
 
     ticket, _ = finish(steps)
 
     assert ticket.log_append_time_ms >= 0
-    assert bench.broker.partition("t", 0).offsets().log_end_offset == VALUES_PER_STEP + 1
+    assert harness.broker.partition("t", 0).offsets().log_end_offset == VALUES_PER_STEP + 1
 
 
 def test_values_for_a_topic_that_went_meanwhile_are_refused(tmp_path: Path) -> None:
-    bench = HandlerHarness(tmp_path)
-    bench.controller.create_topics([TopicSpec("t", 1, 1)])
-    steps = _append(MANY, bench.broker)
+    harness = HandlerHarness(tmp_path)
+    harness.controller.create_topics([TopicSpec("t", 1, 1)])
+    steps = _append(MANY, harness.broker)
     next(steps)
-    bench.controller.delete_topics([TopicReference("t")])
+    harness.controller.delete_topics([TopicReference("t")])
 
     with pytest.raises(UnknownTopicOrPartition):
         finish(steps)

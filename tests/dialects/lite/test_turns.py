@@ -46,23 +46,23 @@ async def turns_for(running: RunningBroker, request: bytes) -> tuple[bytes, int]
     writer.write(request)
     writer.write_eof()
     other_writer.write(OFFSETS)
-    answers = asyncio.ensure_future(reader.read())
+    responses = asyncio.ensure_future(reader.read())
     other = asyncio.ensure_future(other_reader.readexactly(16))
     turns = 0
-    while not answers.done():
+    while not responses.done():
         await asyncio.sleep(0)
         running.advance(0)
         turns += 1
     assert other.done()
     writer.close()
     other_writer.close()
-    return answers.result(), turns
+    return responses.result(), turns
 
 
 def test_many_requests_of_one_read_take_many_turns_and_the_peers_end_waits_for_them(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
-        answers, turns = await turns_for(running, OFFSETS * 200)
-        assert answers == bytes(16) * 200 and turns > 200 / 10
+        responses, turns = await turns_for(running, OFFSETS * 200)
+        assert responses == bytes(16) * 200 and turns > 200 / 10
 
     run(test)
 
@@ -71,8 +71,8 @@ def test_many_values_become_one_batch_in_many_turns(run: Any) -> None:
     values = [b"%d" % number for number in range(5000)]
 
     async def test(running: RunningBroker) -> None:
-        answers, turns = await turns_for(running, produce(*values) + OFFSETS)
-        assert answers == struct.pack(">IQQQ", 5000, 0, 0, 5000) and turns > 5000 / 256 / 5
+        responses, turns = await turns_for(running, produce(*values) + OFFSETS)
+        assert responses == struct.pack(">IQQQ", 5000, 0, 0, 5000) and turns > 5000 / 256 / 5
         assert read_values(running.broker.partition("t", 0), 0).values == values
 
     run(test)
@@ -80,8 +80,8 @@ def test_many_values_become_one_batch_in_many_turns(run: Any) -> None:
 
 def test_values_that_are_too_many_for_a_batch_leave_nothing(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
-        answers, _ = await turns_for(running, produce(*[b"x" * 10] * 100_000))
-        assert answers[:4] == b"\xff" * 4
+        responses, _ = await turns_for(running, produce(*[b"x" * 10] * 100_000))
+        assert responses[:4] == b"\xff" * 4
         assert running.broker.partition("t", 0).offsets().log_end_offset == 0
 
     run(test)

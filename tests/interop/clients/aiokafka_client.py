@@ -23,10 +23,10 @@ class AiokafkaClient(Client):
             await admin.start()
             try:
                 new = NewTopic(topic, num_partitions=1, replication_factor=1, topic_configs=dict(configs or {}))
-                answer = await admin.create_topics([new])
+                response = await admin.create_topics([new])
             finally:
                 await admin.close()
-            for _, code, *_ in answer.topic_errors:
+            for _, code, *_ in response.topic_errors:
                 if code:
                     raise for_code(code)
 

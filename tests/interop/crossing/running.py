@@ -8,8 +8,8 @@ from tests.support.wire import broker_at
 
 def run(broker, work, *arguments):
     async def connected():
-        async with broker_at(broker.address) as room:
-            await retrying(find_coordinators, room)
-            return await work(room, *arguments)
+        async with broker_at(broker.address) as wire_broker:
+            await retrying(find_coordinators, wire_broker)
+            return await work(wire_broker, *arguments)
 
     return asyncio.run(connected())

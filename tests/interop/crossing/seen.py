@@ -93,8 +93,8 @@ def count_records(address: str, topic: str) -> int:
     """Return how many records partition 0 has, markers not among them."""
 
     async def count() -> int:
-        async with broker_at(address) as room:
-            batches, _ = await _read_batches(room, topic, 0, (await room.bounds(topic))[0])
+        async with broker_at(address) as broker:
+            batches, _ = await _read_batches(broker, topic, 0, (await broker.bounds(topic))[0])
             return sum(one.count for one in batches if not one.is_control)
 
     return asyncio.run(count())
@@ -112,8 +112,8 @@ def count_offsets(address: str, topic: str) -> int:
 
 
 async def _look(address: str, groups: Sequence[str], timestamps_ms: Sequence[int]) -> Seen:
-    async with broker_at(address) as room:
-        metadata = await room.ask(MetadataRequest(topics=None), 12)
+    async with broker_at(address) as broker:
+        metadata = await broker.request(MetadataRequest(topics=None), 12)
         known = {row.name: row for row in metadata.topics if not row.is_internal}
         everything = [(name, one.partition_index) for name, row in known.items() for one in row.partitions]
         uncommitted = read_records(address, everything, "read_uncommitted")
@@ -124,33 +124,33 @@ async def _look(address: str, groups: Sequence[str], timestamps_ms: Sequence[int
             for one in row.partitions:
                 number = one.partition_index
                 rows = tuple(uncommitted[name, number]), tuple(committed[name, number])
-                partitions[number] = await _look_at_partition(room, name, number, timestamps_ms, *rows)
-            topics[name] = TopicSeen(row.topic_id, await _topic_configs(room, name), partitions)
+                partitions[number] = await _look_at_partition(broker, name, number, timestamps_ms, *rows)
+            topics[name] = TopicSeen(row.topic_id, await _topic_configs(broker, name), partitions)
         return Seen(
             metadata.cluster_id,
             topics,
-            {group: await _offsets_of(room, group) for group in groups},
-            await _quotas(room),
-            await _users(room),
+            {group: await _offsets_of(broker, group) for group in groups},
+            await _quotas(broker),
+            await _users(broker),
         )
 
 
 async def _look_at_partition(
-    room: WireBroker,
+    broker: WireBroker,
     topic: str,
     number: int,
     timestamps_ms: Sequence[int],
     uncommitted: tuple[RecordSeen, ...],
     committed: tuple[RecordSeen, ...],
 ) -> PartitionSeen:
-    start = (await room.list_offset(topic, EARLIEST_TIMESTAMP, partition=number)).offset
-    end = (await room.list_offset(topic, LATEST_TIMESTAMP, partition=number)).offset
-    stable = await room.list_offset(topic, LATEST_TIMESTAMP, partition=number, isolation_level=READ_COMMITTED)
+    start = (await broker.list_offset(topic, EARLIEST_TIMESTAMP, partition=number)).offset
+    end = (await broker.list_offset(topic, LATEST_TIMESTAMP, partition=number)).offset
+    stable = await broker.list_offset(topic, LATEST_TIMESTAMP, partition=number, isolation_level=READ_COMMITTED)
     times = []
     for asked in (MAX_TIMESTAMP, *timestamps_ms):
-        found = await room.list_offset(topic, asked, partition=number)
+        found = await broker.list_offset(topic, asked, partition=number)
         times.append((asked, found.offset, found.timestamp))
-    batches, aborted = await _read_batches(room, topic, number, start)
+    batches, aborted = await _read_batches(broker, topic, number, start)
     digests = [
         BatchSeen(one.base_offset, one.last_offset, hashlib.sha256(one.buffer).hexdigest()[:12]) for one in batches
     ]
@@ -161,14 +161,14 @@ async def _look_at_partition(
         tuple(times),
         tuple(digests),
         frozenset(aborted),
-        await _producers(room, topic, number),
+        await _producers(broker, topic, number),
         uncommitted,
         committed,
     )
 
 
 async def _read_batches(
-    room: WireBroker, topic: str, number: int, start: int
+    broker: WireBroker, topic: str, number: int, start: int
 ) -> tuple[list[Any], set[tuple[int, int]]]:
     """Return all batches up to the high watermark, and the aborted transactions that came with them."""
     batches: list[Any] = []
@@ -177,7 +177,7 @@ async def _read_batches(
     while True:
         wanted = fetch_request({topic: {number: position}}, max_bytes=FETCH_BYTES, partition_max_bytes=FETCH_BYTES)
         wanted.isolation_level = READ_COMMITTED
-        row = (await room.ask(wanted, 12)).responses[0].partitions[0]
+        row = (await broker.request(wanted, 12)).responses[0].partitions[0]
         assert row.error_code == 0, (topic, number, position, row.error_code)
         found = list(split_batches(bytes(row.records or b"")))
         if not found:
@@ -188,23 +188,27 @@ async def _read_batches(
         position = found[-1].next_offset
 
 
-async def _producers(room: WireBroker, topic: str, number: int) -> frozenset[tuple[int, int, int]]:
-    answer = await room.ask(DescribeProducersRequest(topics=[TopicRequest(name=topic, partition_indexes=[number])]), 0)
-    (row,) = answer.topics[0].partitions
+async def _producers(broker: WireBroker, topic: str, number: int) -> frozenset[tuple[int, int, int]]:
+    response = await broker.request(
+        DescribeProducersRequest(topics=[TopicRequest(name=topic, partition_indexes=[number])]), 0
+    )
+    (row,) = response.topics[0].partitions
     assert row.error_code == 0, (topic, number, row.error_message)
     return frozenset((one.producer_id, one.producer_epoch, one.last_sequence) for one in row.active_producers)
 
 
-async def _topic_configs(room: WireBroker, topic: str) -> tuple[tuple[str, str | None], ...]:
+async def _topic_configs(broker: WireBroker, topic: str) -> tuple[tuple[str, str | None], ...]:
     wanted = DescribeConfigsResource(resource_type=TOPIC_RESOURCE, resource_name=topic, configuration_keys=None)
-    answer = await room.ask(DescribeConfigsRequest(resources=[wanted]), 4)
-    found = answer.results[0].configs
+    response = await broker.request(DescribeConfigsRequest(resources=[wanted]), 4)
+    found = response.results[0].configs
     return tuple(sorted((one.name, one.value) for one in found if one.config_source == TOPIC_SOURCE))
 
 
-async def _offsets_of(room: WireBroker, group: str) -> dict[tuple[str, int], tuple[int, int, str | None]]:
-    answer = await room.ask(OffsetFetchRequest(groups=[OffsetFetchRequestGroup(group_id=group, topics=None)]), 9)
-    (found,) = answer.groups
+async def _offsets_of(broker: WireBroker, group: str) -> dict[tuple[str, int], tuple[int, int, str | None]]:
+    response = await broker.request(
+        OffsetFetchRequest(groups=[OffsetFetchRequestGroup(group_id=group, topics=None)]), 9
+    )
+    (found,) = response.groups
     assert found.error_code == 0, (group, found.error_code)
     return {
         (topic.name, one.partition_index): (one.committed_offset, one.committed_leader_epoch, one.metadata)
@@ -213,23 +217,23 @@ async def _offsets_of(room: WireBroker, group: str) -> dict[tuple[str, int], tup
     }
 
 
-async def _quotas(room: WireBroker) -> frozenset[Any]:
-    answer = await room.ask(DescribeClientQuotasRequest(), 1)
-    assert answer.error_code == 0, answer.error_message
+async def _quotas(broker: WireBroker) -> frozenset[Any]:
+    response = await broker.request(DescribeClientQuotasRequest(), 1)
+    assert response.error_code == 0, response.error_message
     return frozenset(
         (
             tuple(sorted((part.entity_type, part.entity_name) for part in entry.entity)),
             tuple(sorted((value.key, value.value) for value in entry.values)),
         )
-        for entry in answer.entries
+        for entry in response.entries
     )
 
 
-async def _users(room: WireBroker) -> frozenset[tuple[str, int, int]]:
-    answer = await room.ask(DescribeUserScramCredentialsRequest(users=None), 0)
-    assert answer.error_code == 0, answer.error_message
+async def _users(broker: WireBroker) -> frozenset[tuple[str, int, int]]:
+    response = await broker.request(DescribeUserScramCredentialsRequest(users=None), 0)
+    assert response.error_code == 0, response.error_message
     return frozenset(
-        (row.user, info.mechanism, info.iterations) for row in answer.results for info in row.credential_infos
+        (row.user, info.mechanism, info.iterations) for row in response.results for info in row.credential_infos
     )
 
 

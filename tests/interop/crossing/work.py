@@ -203,12 +203,12 @@ def describe_rules(address: str) -> set[str]:
 
 
 async def _set_quota(address: str) -> None:
-    async with broker_at(address) as room:
+    async with broker_at(address) as broker:
         entity = [EntityData(entity_type="user", entity_name="alice")]
         change = OpData(key="producer_byte_rate", value=1e9)
         entry = AlterClientQuotasRequestEntryData(entity=entity, ops=[change])
-        answer = await room.ask(AlterClientQuotasRequest(entries=[entry]), 1)
-        assert answer.entries[0].error_code == 0, answer.entries[0].error_message
+        response = await broker.request(AlterClientQuotasRequest(entries=[entry]), 1)
+        assert response.entries[0].error_code == 0, response.entries[0].error_message
 
 
 def administer(address: str, run: Callable[[Any], object]) -> None:

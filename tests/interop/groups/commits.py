@@ -21,12 +21,12 @@ def answered(*members: MemberProcess) -> dict[int, int]:
 def stored(address: str, group: str) -> dict[int, int]:
     """The offset of each partition that the broker has, of a group that reads one topic."""
 
-    async def ask() -> dict[int, int]:
+    async def request() -> dict[int, int]:
         async with Admin(address) as admin:
             found = await admin.groups.committed(group)
         return {tp.partition: one.offset for tp, one in found.items()}
 
-    return asyncio.run(ask())
+    return asyncio.run(request())
 
 
 def check_commits_are_kept(address: str, group: str, before: dict[int, int]) -> None:

@@ -53,12 +53,12 @@ def start_member(broker: Broker, topic: str) -> Iterator[Start]:
 def described(broker: Broker) -> GroupDescription | None:
     """The group as the broker describes it."""
 
-    async def ask() -> GroupDescription | None:
+    async def request() -> GroupDescription | None:
         async with Admin(broker.address) as admin:
             found = (await admin.groups.describe(["group"]))["group"]
         return found if isinstance(found, GroupDescription) else None
 
-    return asyncio.run(ask())
+    return asyncio.run(request())
 
 
 def type_of(broker: Broker) -> str:
@@ -70,12 +70,12 @@ def type_of(broker: Broker) -> str:
 def committed(broker: Broker) -> int:
     """How many records the group has committed, all partitions together."""
 
-    async def ask() -> int:
+    async def request() -> int:
         async with Admin(broker.address) as admin:
             found = await admin.groups.committed("group")
         return sum(one.offset for one in found.values())
 
-    return asyncio.run(ask())
+    return asyncio.run(request())
 
 
 def wait_for_members(broker: Broker, count: int, *members: MemberProcess) -> None:

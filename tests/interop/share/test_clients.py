@@ -54,8 +54,8 @@ def test_the_console_share_consumer(ottla):
 
 def test_the_share_group_tool_prints_the_same(ottla, kafka, tmp_path):
     async def transcript(address):
-        async with broker_at(address) as room:
-            queue = await Queue.create(room, name="tool", partitions=2)
+        async with broker_at(address) as broker:
+            queue = await Queue.create(broker, name="tool", partitions=2)
             await queue.add(5)
             await queue.heartbeat("a")
             with closing(ToolRunner(address, tmp_path / "log")) as tools:
@@ -76,20 +76,20 @@ def test_the_share_group_tool_prints_the_same(ottla, kafka, tmp_path):
 
 def test_dead_letters_equal_kafkas(ottla, kafka):
     async def letters(address):
-        async with broker_at(address) as room:
-            await room.create("dlq.dead", configs={"errors.deadletterqueue.group.enable": "true"})
+        async with broker_at(address) as broker:
+            await broker.create("dlq.dead", configs={"errors.deadletterqueue.group.enable": "true"})
             settings = {
                 "errors.deadletterqueue.topic.name": "dlq.dead",
                 "errors.deadletterqueue.copy.record.enable": True,
             }
-            queue = await Queue.create(room, settings | {"share.delivery.count.limit": 2}, name="dead")
-            await room.append("dead", b"a", b"b", keys=[b"k", None], headers=(("h", b"v"),))
+            queue = await Queue.create(broker, settings | {"share.delivery.count.limit": 2}, name="dead")
+            await broker.append("dead", b"a", b"b", keys=[b"k", None], headers=(("h", b"v"),))
             worker = await queue.worker()
             for acknowledgement in ((0, 1, REJECT, RELEASE), (1, 1, RELEASE)):
                 await worker.fetch(max_wait_ms=8000)
                 await worker.ack(acknowledgement)
             await queue.finished()
-            batches = batches_of(await room.fetch("dlq.dead", 0))
+            batches = batches_of(await broker.fetch("dlq.dead", 0))
             return {record.value: (record.key, record.headers) for batch in batches for record in batch.records()}
 
     ours = asyncio.run(letters(ottla.address))
@@ -105,12 +105,12 @@ def test_a_group_continues_when_its_directory_moves(tmp_path):
     ]
 
     async def step(address, queue, expected, acknowledgements):
-        async with broker_at(address) as room:
+        async with broker_at(address) as wire_broker:
             if queue is None:
-                queue = await Queue.create(room)
+                queue = await Queue.create(wire_broker)
                 await queue.add(6)
                 await queue.heartbeat("a")
-            queue.room = room
+            queue.broker = wire_broker
 
             async def is_still_member():
                 return (await queue.heartbeat("a", 2)).member_epoch == 2

@@ -12,37 +12,37 @@ from tests.support.wire import batches_of, broker_at
 TYPES = (ACCEPT, ACCEPT, RELEASE, RELEASE, RELEASE, RELEASE, REJECT, GAP, RENEW)
 
 
-async def create(room, name, settings=None):
+async def create(broker, name, settings=None):
     """Another group waits for the coordinator first, because a retry could change this one's epochs."""
-    queue = await Queue.create(room, settings, name=name, start=None)
+    queue = await Queue.create(broker, settings, name=name, start=None)
     await queue.start_at({0: 0}, group_id=f"{name}-probe")
     await queue.start_at({0: 0})
     return queue
 
 
-async def delivery(room, name, rng):
+async def delivery(broker, name, rng):
     settings = {
         "share.delivery.count.limit": rng.choice((2, 3, 5, 8)),
         "share.partition.max.record.locks": 100,
         "share.record.lock.duration.ms": 60_000,
     }
-    queue = await create(room, name, settings)
+    queue = await create(broker, name, settings)
     await queue.add(3)
     anchor = await queue.worker("anchor")  # keeps the share partition loaded
     yield await anchor.fetch(max_wait_ms=8000), await anchor.ack((0, 2, ACCEPT))
     held = {await queue.worker(member_id): set() for member_id in "abc"}
     for _ in range(150):
-        worker, dice = rng.choice(list(held)), rng.random()
-        if dice < 0.12:
+        worker, chance = rng.choice(list(held)), rng.random()
+        if chance < 0.12:
             await queue.add(*rng.choices((1, 2, 5, 16, 40), k=2))
-        elif dice < 0.5:
+        elif chance < 0.5:
             yield await random_fetch(worker, held[worker], rng)
-        elif dice < 0.92:
+        elif chance < 0.92:
             yield await random_acknowledgement(worker, held[worker], rng)
-        elif dice < 0.95:
+        elif chance < 0.95:
             yield "epoch", await worker.fetch(0, share_session_epoch=rng.choice((0, -2, worker.epoch + 1)))
         else:
-            if dice < 0.97:
+            if chance < 0.97:
                 held[worker].clear()
                 yield "close", worker.member_id, await worker.close()
                 await queue.progress()  # Kafka stores the release in the background
@@ -79,13 +79,13 @@ async def random_acknowledgement(worker, held, rng):
     return worker.member_id, batches, error
 
 
-async def membership(room, name, rng):
+async def membership(broker, name, rng):
     """Which member gets which partition depends on Kafka's hash order, so the topic has one."""
-    queue = await create(room, name)
+    queue = await create(broker, name)
     epochs = dict.fromkeys(("a", "b", " ", "x" * 37), 0)
     for _ in range(80):
-        (member_id,), dice = rng.choices(list(epochs), (10, 10, 1, 1)), rng.random()
-        if dice < 0.7:
+        (member_id,), chance = rng.choices(list(epochs), (10, 10, 1, 1)), rng.random()
+        if chance < 0.7:
             known = epochs[member_id]
             epoch = rng.choice((known, known, known, 0, -1, -1, -1, known - 1, known + 1, -2))
             topics = rng.choice((None, None, [name], [name, "missing"], ["missing"], []))
@@ -93,14 +93,14 @@ async def membership(room, name, rng):
             epochs[member_id] = known if it.error_code else max(0, it.member_epoch)
             assigned = it.assignment and [row.partitions for row in it.assignment.topic_partitions]
             yield member_id, epoch, topics, error_name(it.error_code), it.member_epoch, assigned
-        elif dice < 0.85:
+        elif chance < 0.85:
             it = await queue.describe()
             members = sorted(
                 (m.member_id, m.member_epoch, m.rack_id, set(m.subscribed_topic_names)) for m in it.members
             )
             yield it.error_code, it.group_state, it.group_epoch, it.assignment_epoch, members
         else:
-            if dice < 0.92:
+            if chance < 0.92:
                 yield "delete", await queue.delete(), await queue.progress()
             else:
                 it = await queue.call("DELETE_SHARE_GROUP_OFFSETS", topics=[{"topic_name": name}, {"topic_name": "no"}])
@@ -109,8 +109,8 @@ async def membership(room, name, rng):
             yield "reset", it.error_code, [row.error_code for topic in it.responses for row in topic.partitions]
 
 
-async def state(room, name, rng):
-    queue, epoch = await create(room, name), 1
+async def state(broker, name, rng):
+    queue, epoch = await create(broker, name), 1
     for step in range(80):
         values = {
             "partition": rng.choices((0, -1, 9), (30, 1, 1))[0],
@@ -134,11 +134,11 @@ async def state(room, name, rng):
 async def compare(sequence, seed, ottla, kafka):
     name = f"{sequence.__name__}-{seed}"
     async with (
-        broker_at(ottla.address) as our_room,
-        broker_at(kafka.address) as their_room,
-        aclosing(sequence(our_room, name, random.Random(seed))) as ours,
+        broker_at(ottla.address) as our_broker,
+        broker_at(kafka.address) as their_broker,
+        aclosing(sequence(our_broker, name, random.Random(seed))) as ours,
     ):
-        async for expected in sequence(their_room, name, random.Random(seed)):
+        async for expected in sequence(their_broker, name, random.Random(seed)):
             print(expected)
             assert await anext(ours) == expected
 

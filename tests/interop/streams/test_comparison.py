@@ -46,9 +46,9 @@ VARIATIONS = (
 @pytest.fixture(scope="module")
 def addresses(tmp_path_factory):
     async def set_up(address):
-        async with broker_at(address) as room:
-            await prepare(room, **TOPICS)
-            probe = Member(room, "probe", topology(subtopology(*TOPICS)))
+        async with broker_at(address) as wire_broker:
+            await prepare(wire_broker, **TOPICS)
+            probe = Member(wire_broker, "probe", topology(subtopology(*TOPICS)))
             await beat_while(probe, StatusCode.MISSING_SOURCE_TOPICS)
 
     settings = [f"{name}={value}" for name, value in SETTINGS.items()]
@@ -95,10 +95,10 @@ async def comparable_beat(member, fields):
     return response
 
 
-async def membership(room, rng, group):
+async def membership(broker, rng, group):
     """Two members, in one process or two, send valid and invalid requests in any order."""
     members = [
-        Member(room, name, group=group, instance_id=rng.choice([None, name]), process_id=rng.choice([name, "p"]))
+        Member(broker, name, group=group, instance_id=rng.choice([None, name]), process_id=rng.choice([name, "p"]))
         for name in "ab"
     ]
     for _ in range(80):
@@ -107,15 +107,15 @@ async def membership(room, rng, group):
         if chance < 0.15:
             yield await member.commit(rng.randrange(4), epoch=epoch, version=rng.choice([8, 9, 9, 9]))
         elif chance < 0.2:
-            yield await outcome(room.ask(DeleteGroupsRequest(groups_names=[group]), 2))
+            yield await outcome(broker.request(DeleteGroupsRequest(groups_names=[group]), 2))
         else:
             fields = {"member_epoch": epoch} if chance < 0.3 else rng.choice(VARIATIONS) if chance < 0.6 else {}
             yield member.identity, fields, await outcome(comparable_beat(member, fields))
-        described = await outcome(describe(room, group))
+        described = await outcome(describe(broker, group))
         yield described if isinstance(described, str) else described | {"topology": None}
 
 
-async def topologies(room, rng, group):
+async def topologies(broker, rng, group):
     """One member joins with a random graph of subtopologies, which may be invalid."""
     count = rng.choice([2, 3, 3, 4, 14])
     parts = [
@@ -129,20 +129,20 @@ async def topologies(room, rng, group):
     ]
     for number in range(1, count):
         rng.choice(parts).repartition_sink_topics.append(f"{group}-r{number}")
-    member = Member(room, "a", topology(*parts), group=group)
+    member = Member(broker, "a", topology(*parts), group=group)
     yield await outcome(member.beat())
     if member.epoch:
         await beat_while(member, StatusCode.MISSING_INTERNAL_TOPICS)
         await member.beat()
-        yield list(member.statuses), member.active, plain((await describe(room, group)).topology)
+        yield list(member.statuses), member.active, plain((await describe(broker, group)).topology)
 
 
 @pytest.mark.parametrize("seed", [*range(10), *(pytest.param(n, marks=pytest.mark.soak) for n in range(10, 60))])
 @pytest.mark.parametrize("scenario", [membership, topologies])
 def test_responses_are_kafkas(addresses, scenario, seed):
     async def transcript(address):
-        async with broker_at(address) as room:
-            return [step async for step in scenario(room, random.Random(seed), f"{scenario.__name__}-{seed}")]
+        async with broker_at(address) as broker:
+            return [step async for step in scenario(broker, random.Random(seed), f"{scenario.__name__}-{seed}")]
 
     ours, kafkas = (asyncio.run(transcript(address)) for address in addresses)
     for number, (actual, expected) in enumerate(zip(ours, kafkas, strict=True)):

@@ -26,48 +26,48 @@ class Application:
         self.members = []
         self.described = None
 
-    async def add_member(self, room):
-        self.members.append(Member(room, str(len(self.members)), self.topology, group=self.group))
+    async def add_member(self, broker):
+        self.members.append(Member(broker, str(len(self.members)), self.topology, group=self.group))
         async with asyncio.timeout(60):
             while (await retrying(self.members[-1].beat)).status:
                 await asyncio.sleep(0.05)
         await self.members[0].beat()
-        self.described = await describe(room, self.group)
+        self.described = await describe(broker, self.group)
 
-    async def resume(self, room):
-        found = await retrying(describe, room, self.group)
+    async def resume(self, broker):
+        found = await retrying(describe, broker, self.group)
         assert (found.group_state, found.members) == ("Reconciling", self.described.members)
         for member in self.members:
-            member.connection = room
+            member.connection = broker
         await settle(*self.members)
-        found = await describe(room, self.group)
+        found = await describe(broker, self.group)
         assert (found.group_state, found.group_epoch) == ("Stable", self.described.group_epoch)
         assert found.topology == self.described.topology
         assert [one.assignment for one in found.members] == [one.target_assignment for one in self.described.members]
-        await self.add_member(room)
+        await self.add_member(broker)
 
 
-async def create_and_delete(room, source):
+async def create_and_delete(broker, source):
     """Joining with another source would fail if the deleted group had returned."""
-    member = Member(room, "a", topology(subtopology(source)), group="deleted")
+    member = Member(broker, "a", topology(subtopology(source)), group="deleted")
     await retrying(member.beat)
     await member.beat(member_epoch=-1)
-    assert (await room.ask(DeleteGroupsRequest(groups_names=["deleted"]), 2)).results[0].error_code == 0
+    assert (await broker.request(DeleteGroupsRequest(groups_names=["deleted"]), 2)).results[0].error_code == 0
 
 
 @pytest.mark.soak
 def test_groups_move_from_kafka_to_ottla_and_back_without_a_new_epoch(tmp_path):
     applications = []
 
-    async def work(room):
+    async def work(wire_broker):
         if not applications:
-            await prepare(room, t=6)
+            await prepare(wire_broker, t=6)
         for application in applications:
-            await application.resume(room)
+            await application.resume(wire_broker)
         applications.append(Application(f"g{len(applications)}"))
         for _ in range(2):
-            await applications[-1].add_member(room)
-        await create_and_delete(room, applications[-1].group)
+            await applications[-1].add_member(wire_broker)
+        await create_and_delete(wire_broker, applications[-1].group)
 
     port = find_free_port(2)
     kafka, ottla = CrossedKafka(tmp_path, port, *SETTINGS), CrossedOttla(tmp_path, port, *SETTINGS)
@@ -83,15 +83,15 @@ def test_kafka_streams_groups_lists_describes_resets_and_deletes(start_broker, t
         None, "a", topology(subtopology("t", stores=["g-KSTREAM-AGGREGATE-STATE-STORE-0000000001-changelog"]))
     )
 
-    async def join(room):
-        member.connection = room
-        await prepare(room, t=1)
-        await room.append("t", b"1", b"2", b"3")
+    async def join(wire_broker):
+        member.connection = wire_broker
+        await prepare(wire_broker, t=1)
+        await wire_broker.append("t", b"1", b"2", b"3")
         await retrying(settle, member)
         assert await member.commit(0) == 0
 
-    async def leave(room):
-        member.connection = room
+    async def leave(wire_broker):
+        member.connection = wire_broker
         await member.beat(member_epoch=-1)
 
     broker = start_broker(*SETTINGS)

@@ -20,25 +20,31 @@ from tests.support.transactions import (
 )
 
 
-async def block_markers(room, producer):
+async def block_markers(broker, producer):
     """Make t-1 reject this coordinator's markers. A restart raises the coordinator's epoch, which unblocks them."""
-    epoch = (await room.list_offset(TRANSACTION_TOPIC, LATEST_TIMESTAMP)).leader_epoch
+    epoch = (await broker.list_offset(TRANSACTION_TOPIC, LATEST_TIMESTAMP)).leader_epoch
     marker = WritableTxnMarker(
         producer_id=producer.producer_id,
         producer_epoch=producer.epoch,
         topics=[WritableTxnMarkerTopic(name="t", partition_indexes=[1])],
         coordinator_epoch=epoch + 1,
     )
-    check((await room.ask(WriteTxnMarkersRequest(markers=[marker]), 1)).markers[0].topics[0].partitions[0].error_code)
+    check(
+        (await broker.request(WriteTxnMarkersRequest(markers=[marker]), 1))
+        .markers[0]
+        .topics[0]
+        .partitions[0]
+        .error_code
+    )
 
 
-async def leave_unfinished(room, label):
+async def leave_unfinished(broker, label):
     """Leave a transaction in each unfinished state and protocol. Prepared ones lack their marker in t-1."""
     producers = []
     for protocol in PROTOCOLS:
         for state in ("Ongoing", "PrepareCommit", "PrepareAbort"):
-            producer = await retrying(WireProducer(room, protocol, f"{label} {protocol} {state}").init)
-            await retrying(block_markers, room, producer)
+            producer = await retrying(WireProducer(broker, protocol, f"{label} {protocol} {state}").init)
+            await retrying(block_markers, broker, producer)
             for partition in (0, 1):
                 await retrying(producer.write, producer.transactional_id.encode(), partition)
             await retrying(producer.send_offset, 7)
@@ -50,14 +56,14 @@ async def leave_unfinished(room, label):
     return producers
 
 
-async def finish(room, producers):
+async def finish(broker, producers):
     for producer in producers:
-        producer.connection = room
+        producer.connection = broker
         if producer.transactional_id.endswith("Ongoing"):
             await retrying(producer.end, True)
         await retrying(producer.init)  # succeeds once the transaction is complete
         assert await retrying(producer.stable_offset) == (-1 if producer.transactional_id.endswith("Abort") else 7)
-    return [await committed(room, partition) for partition in (0, 1)]
+    return [await committed(broker, partition) for partition in (0, 1)]
 
 
 def outputs(producers):
@@ -72,7 +78,7 @@ def test_open_and_prepared_transactions_move_from_kafka_to_ottla_and_back(tmp_pa
         cleanup.callback(kafka.stop)
         cleanup.callback(ottla.stop)
         kafka.start()
-        run(kafka, lambda room: room.create("t", partitions=2))
+        run(kafka, lambda broker: broker.create("t", partitions=2))
         first = run(kafka, leave_unfinished, "kafka")
         kafka.stop()
 
@@ -86,10 +92,10 @@ def test_open_and_prepared_transactions_move_from_kafka_to_ottla_and_back(tmp_pa
 
 
 def test_kafka_transactions_lists_describes_finds_and_aborts(start_broker, tmp_path):
-    async def prepare(room):
-        await room.create("t", partitions=2)
-        await retrying((await retrying(WireProducer(room, KIP_98, "open").init)).write, b"value", 0)
-        await (await retrying(WireProducer(room, KIP_98, "hanging").init)).produce(b"never added", 1)
+    async def prepare(wire_broker):
+        await wire_broker.create("t", partitions=2)
+        await retrying((await retrying(WireProducer(wire_broker, KIP_98, "open").init)).write, b"value", 0)
+        await (await retrying(WireProducer(wire_broker, KIP_98, "hanging").init)).produce(b"never added", 1)
 
     broker = start_broker("transaction.partition.verification.enable=false")
     run(broker, prepare)

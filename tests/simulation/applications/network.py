@@ -10,7 +10,7 @@ from ottla.protocol.codec import decode
 from ottla.protocol.headers import decode_request_header
 from tests.simulation.loop import PROCESS
 from tests.simulation.network import Transport
-from tests.support.wire import read_answer
+from tests.support.wire import read_response
 
 KINDS = ("outage", "slow_network", "refused_logins")
 PLAIN_ADDRESS, SASL_ADDRESS = "127.0.0.1:9092", "127.0.0.1:9093"
@@ -163,7 +163,7 @@ class Socket(asyncio.Transport):
         self._world.digest.update(data)
         header, verdict = self._requests.popleft()
         if verdict is not None or self._world.is_traced:
-            response = read_answer(data, API[header.api_key].response, header.api_version, header.correlation_id)
+            response = read_response(data, API[header.api_key].response, header.api_version, header.correlation_id)
             self._world.trace(self._application, "<", response)
             if verdict is not None:
                 verdict(response)

@@ -547,21 +547,21 @@ def test_failing_disk_during_a_pass_leaves_the_originals(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("seed", range(4))
 def test_any_history_ends_in_the_newest_committed_values(tmp_path: Path, seed: int) -> None:
-    dice = random.Random(seed)
-    topic = Compacted(tmp_path, delete_retention_ms=dice.choice((0, 5_000, HOUR_MS)))
+    rng = random.Random(seed)
+    topic = Compacted(tmp_path, delete_retention_ms=rng.choice((0, 5_000, HOUR_MS)))
     model: dict[bytes, bytes | None] = {}
     pending: dict[int, dict[bytes, bytes | None]] = {}
     sequences = {1: 0, 2: 0}
     for step in range(300):
-        key = b"k%d" % dice.randrange(12)
-        value = None if dice.random() < 0.15 else b"%d" % step
-        codec = dice.choice(list(Codec))
-        chosen = dice.random()
+        key = b"k%d" % rng.randrange(12)
+        value = None if rng.random() < 0.15 else b"%d" % step
+        codec = rng.choice(list(Codec))
+        chosen = rng.random()
         if chosen < 0.5:
             topic.put((key, value), codec=codec)
             model[key] = value
         elif chosen < 0.8:
-            producer_id = dice.choice((1, 2))
+            producer_id = rng.choice((1, 2))
             own = b"p%d-" % producer_id + key
             topic.put(
                 (own, value),
@@ -575,12 +575,12 @@ def test_any_history_ends_in_the_newest_committed_values(tmp_path: Path, seed: i
             pending.setdefault(producer_id, {})[own] = value
         elif chosen < 0.9 and pending:
             producer_id, written = pending.popitem()
-            is_commit = dice.random() < 0.5
+            is_commit = rng.random() < 0.5
             topic.end(producer_id, ControlType.COMMIT if is_commit else ControlType.ABORT)
             if is_commit:
                 model.update(written)
         else:
-            topic.advance(dice.choice((1, 3, 10)))
+            topic.advance(rng.choice((1, 3, 10)))
     for producer_id in pending:
         topic.end(producer_id, ControlType.ABORT)
     topic.clean()

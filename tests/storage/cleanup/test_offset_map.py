@@ -22,10 +22,10 @@ def test_newest_offset_of_a_key_counts_whatever_its_length(size: int) -> None:
 
 
 def test_it_knows_what_a_dictionary_would() -> None:
-    dice, known = Random(5), dict[bytes, int]()
+    rng, known = Random(5), dict[bytes, int]()
     offsets = OffsetMap(1 << 20)
     for offset in range(30_000):
-        key = b"%d" % dice.randrange(9_000)
+        key = b"%d" % rng.randrange(9_000)
         offsets.put(key, offset)
         known[key] = offset
     assert len(offsets) == len(known)

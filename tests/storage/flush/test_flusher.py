@@ -29,7 +29,7 @@ from tests.storage.harness import (
 )
 
 
-class Bench(LogHarness):
+class Harness(LogHarness):
     """A manager under `fsync` with one partition whose first flush, which also makes its names durable, has run."""
 
     def __init__(self, directory: Path) -> None:
@@ -49,135 +49,135 @@ class Bench(LogHarness):
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Bench:
-    return Bench(tmp_path)
+def harness(tmp_path: Path) -> Harness:
+    return Harness(tmp_path)
 
 
-def test_append_is_durable_after_the_flush_only(bench: Bench) -> None:
-    ticket = bench.append()
-    before = (ticket.is_durable, bench.high_watermark)
+def test_append_is_durable_after_the_flush_only(harness: Harness) -> None:
+    ticket = harness.append()
+    before = (ticket.is_durable, harness.high_watermark)
 
-    bench.offload.run_all()
+    harness.offload.run_all()
 
     assert before == (False, 1)
-    assert (ticket.is_durable, bench.high_watermark) == (True, 2)
+    assert (ticket.is_durable, harness.high_watermark) == (True, 2)
 
 
-def test_appends_of_one_round_share_a_flush(bench: Bench) -> None:
-    tickets = [bench.append() for _ in range(10)]
-    bench.offload.run_all()
-    assert len(bench.files.paths("sync")) == 1
+def test_appends_of_one_round_share_a_flush(harness: Harness) -> None:
+    tickets = [harness.append() for _ in range(10)]
+    harness.offload.run_all()
+    assert len(harness.files.paths("sync")) == 1
     assert all(ticket.is_durable for ticket in tickets)
 
 
-def test_one_flush_runs_at_a_time_and_the_next_serves_all_that_came(bench: Bench) -> None:
-    first = bench.append()
-    bench.offload.run_loop()
-    later = [bench.append() for _ in range(5)]
-    bench.offload.run_loop()
-    assert len(bench.offload.work) == 1
+def test_one_flush_runs_at_a_time_and_the_next_serves_all_that_came(harness: Harness) -> None:
+    first = harness.append()
+    harness.offload.run_loop()
+    later = [harness.append() for _ in range(5)]
+    harness.offload.run_loop()
+    assert len(harness.offload.work) == 1
 
-    bench.offload.run_work()
-    bench.offload.run_loop()
+    harness.offload.run_work()
+    harness.offload.run_loop()
     assert first.is_durable
     assert not later[0].is_durable
-    assert len(bench.offload.work) == 1
+    assert len(harness.offload.work) == 1
 
-    bench.offload.run_work()
+    harness.offload.run_work()
     assert all(ticket.is_durable for ticket in later)
-    assert len(bench.files.paths("sync")) == 2
-    assert not bench.offload.work
+    assert len(harness.files.paths("sync")) == 2
+    assert not harness.offload.work
 
 
-def test_high_watermark_moves_before_the_tickets_report(bench: Bench) -> None:
+def test_high_watermark_moves_before_the_tickets_report(harness: Harness) -> None:
     seen: list[int] = []
-    bench.append().on_done(lambda: seen.append(bench.high_watermark))
-    bench.offload.run_all()
+    harness.append().on_done(lambda: seen.append(harness.high_watermark))
+    harness.offload.run_all()
     assert seen == [2]
 
 
-def test_callback_of_a_settled_ticket_runs_soon_and_not_at_once(bench: Bench) -> None:
-    ticket = bench.append()
-    bench.offload.run_all()
+def test_callback_of_a_settled_ticket_runs_soon_and_not_at_once(harness: Harness) -> None:
+    ticket = harness.append()
+    harness.offload.run_all()
     called: list[bool] = []
     ticket.on_done(lambda: called.append(True))
     assert not called
-    bench.offload.run_all()
+    harness.offload.run_all()
     assert called == [True]
 
 
-def test_every_callback_of_a_ticket_runs_once(bench: Bench) -> None:
-    ticket = bench.append()
+def test_every_callback_of_a_ticket_runs_once(harness: Harness) -> None:
+    ticket = harness.append()
     called: list[str] = []
     ticket.on_done(lambda: called.append("first"))
     ticket.on_done(lambda: called.append("second"))
-    bench.offload.run_all()
+    harness.offload.run_all()
     assert called == ["first", "second"]
 
 
-def test_a_log_is_read_only_after_a_failed_flush(bench: Bench) -> None:
+def test_a_log_is_read_only_after_a_failed_flush(harness: Harness) -> None:
     """The kernel may have dropped what it could not write, so a later sync that works proves nothing."""
-    ticket = bench.append()
+    ticket = harness.append()
     done: list[bool] = []
     ticket.on_done(lambda: done.append(True))
-    bench.files.fail("sync")
-    bench.offload.run_all()
+    harness.files.fail("sync")
+    harness.offload.run_all()
 
     assert isinstance(ticket.error, KafkaStorageError)
     assert done == [True]
     assert not ticket.is_durable
-    assert bench.high_watermark == 1
-    bench.files.heal()
+    assert harness.high_watermark == 1
+    harness.files.heal()
     with pytest.raises(KafkaStorageError):
-        bench.append()
-    assert bench.manager.read(TP, 0, ReadLimit(1000, 1, at_least_one_batch=True)).size_bytes > 0
+        harness.append()
+    assert harness.manager.read(TP, 0, ReadLimit(1000, 1, at_least_one_batch=True)).size_bytes > 0
 
 
-def test_appends_behind_a_failed_flush_fail_with_it(bench: Bench) -> None:
-    bench.append()
-    bench.offload.run_loop()
-    later = bench.append()
-    bench.files.fail("sync")
-    bench.offload.run_all()
+def test_appends_behind_a_failed_flush_fail_with_it(harness: Harness) -> None:
+    harness.append()
+    harness.offload.run_loop()
+    later = harness.append()
+    harness.files.fail("sync")
+    harness.offload.run_all()
     assert isinstance(later.error, KafkaStorageError)
 
 
-def test_repeat_of_an_append_that_is_not_durable_waits_too(bench: Bench) -> None:
-    bench.manager.begin_append(TP, make_batch(producer_id=1, producer_epoch=0, base_sequence=0), leader_epoch=0)
-    repeat = bench.manager.begin_append(
+def test_repeat_of_an_append_that_is_not_durable_waits_too(harness: Harness) -> None:
+    harness.manager.begin_append(TP, make_batch(producer_id=1, producer_epoch=0, base_sequence=0), leader_epoch=0)
+    repeat = harness.manager.begin_append(
         TP, make_batch(producer_id=1, producer_epoch=0, base_sequence=0), leader_epoch=0
     )
     assert repeat.is_duplicate
     assert repeat.base_offset == 1
     assert not repeat.is_durable
-    bench.offload.run_all()
+    harness.offload.run_all()
     assert repeat.is_durable
 
 
-def test_rolled_segment_is_synced_with_the_one_that_follows(bench: Bench) -> None:
-    bench.manager.configure(TP, LogConfig(internal_segment_bytes=150))
+def test_rolled_segment_is_synced_with_the_one_that_follows(harness: Harness) -> None:
+    harness.manager.configure(TP, LogConfig(internal_segment_bytes=150))
     for _ in range(3):
-        bench.append()
-    bench.offload.run_all()
-    assert len(bench.files.paths("sync")) == 2
-    assert bench.high_watermark == 4
+        harness.append()
+    harness.offload.run_all()
+    assert len(harness.files.paths("sync")) == 2
+    assert harness.high_watermark == 4
 
 
-def test_when_idle_waits_for_the_running_flush(bench: Bench) -> None:
+def test_when_idle_waits_for_the_running_flush(harness: Harness) -> None:
     called: list[bool] = []
-    bench.append()
-    bench.manager.when_idle(lambda: called.append(True))
+    harness.append()
+    harness.manager.when_idle(lambda: called.append(True))
     assert not called
-    bench.offload.run_all()
+    harness.offload.run_all()
     assert called == [True]
-    bench.manager.when_idle(lambda: called.append(True))
+    harness.manager.when_idle(lambda: called.append(True))
     assert called == [True, True]
 
 
-def test_stop_while_a_flush_runs_is_not_clean(bench: Bench, tmp_path: Path) -> None:
-    bench.append()
-    bench.offload.run_loop()
-    bench.manager.close()
+def test_stop_while_a_flush_runs_is_not_clean(harness: Harness, tmp_path: Path) -> None:
+    harness.append()
+    harness.offload.run_loop()
+    harness.manager.close()
     assert not (tmp_path / ".kafka_cleanshutdown").exists()
 
 
@@ -202,39 +202,39 @@ def test_os_policy_leaves_threads_alone(tmp_path: Path) -> None:
     assert not offload.work
 
 
-def test_a_log_deleted_before_its_flush_leaves_its_successor_alone(bench: Bench, tmp_path: Path) -> None:
-    bench.manager.begin_append(TP, make_batch(), leader_epoch=7)
-    bench.manager.delete(TP)
-    bench.manager.create(TP, TopicId(bytes(15) + b"\x08"), LogConfig())
+def test_a_log_deleted_before_its_flush_leaves_its_successor_alone(harness: Harness, tmp_path: Path) -> None:
+    harness.manager.begin_append(TP, make_batch(), leader_epoch=7)
+    harness.manager.delete(TP)
+    harness.manager.create(TP, TopicId(bytes(15) + b"\x08"), LogConfig())
 
-    bench.offload.run_all()
+    harness.offload.run_all()
 
-    assert bench.manager.open_file_count == 0
+    assert harness.manager.open_file_count == 0
     assert not (tmp_path / "t-0" / "leader-epoch-checkpoint").exists()
-    assert bench.append().base_offset == 0
+    assert harness.append().base_offset == 0
 
 
-def test_an_append_from_a_tickets_callback_gets_its_own_flush(bench: Bench) -> None:
+def test_an_append_from_a_tickets_callback_gets_its_own_flush(harness: Harness) -> None:
     """A connection whose request was acknowledged goes on with the next, within the call that told it so."""
     followed: list[Ticket] = []
-    bench.append().on_done(lambda: followed.append(bench.append()))
-    bench.offload.run_all()
+    harness.append().on_done(lambda: followed.append(harness.append()))
+    harness.offload.run_all()
     assert [ticket.is_durable for ticket in followed] == [True]
-    assert bench.high_watermark == 3
+    assert harness.high_watermark == 3
 
 
-def test_an_exception_in_a_listener_does_not_end_flushing(bench: Bench) -> None:
+def test_an_exception_in_a_listener_does_not_end_flushing(harness: Harness) -> None:
     def fail(_: TopicPartition) -> None:
         raise RuntimeError("a fault")
 
-    bench.manager.on_advance(fail)
-    first = bench.append()
+    harness.manager.on_advance(fail)
+    first = harness.append()
     with pytest.raises(RuntimeError):
-        bench.offload.run_all()
-    bench.manager.on_advance(lambda _: None)
+        harness.offload.run_all()
+    harness.manager.on_advance(lambda _: None)
 
-    second = bench.append()
-    bench.offload.run_all()
+    second = harness.append()
+    harness.offload.run_all()
 
     assert first.is_durable
     assert second.is_durable
@@ -293,22 +293,22 @@ class ShortOfDescriptors:
 
 @pytest.mark.parametrize("call", ["open", "sync_directory"])
 def test_a_flush_without_descriptors_waits_and_loses_nothing(call: str, caplog: pytest.LogCaptureFixture) -> None:
-    bench = ShortOfDescriptors(call)
-    ticket = bench.append()
-    assert bench.pauses == 3
+    harness = ShortOfDescriptors(call)
+    ticket = harness.append()
+    assert harness.pauses == 3
     assert ticket.is_durable
-    assert bench.log.failure is None
+    assert harness.log.failure is None
     assert caplog.text.count("flushes wait for file descriptors") == 1
 
 
 @pytest.mark.parametrize("call", ["open", "sync_directory"])
 def test_a_log_deleted_while_its_flush_waits_for_descriptors_ends_it(call: str) -> None:
-    bench = ShortOfDescriptors(call)
-    bench.at_pause = lambda: bench.log.discard(UnknownTopicOrPartition("t-0 was deleted"))
-    ticket = bench.append()
-    assert bench.pauses == 1
+    harness = ShortOfDescriptors(call)
+    harness.at_pause = lambda: harness.log.discard(UnknownTopicOrPartition("t-0 was deleted"))
+    ticket = harness.append()
+    assert harness.pauses == 1
     assert isinstance(ticket.error, UnknownTopicOrPartition)
-    assert not bench.log.active.file.is_open
+    assert not harness.log.active.file.is_open
 
 
 @pytest.mark.parametrize(

@@ -44,23 +44,23 @@ def contents(files: FileSystem) -> dict[str, bytes | None]:
     return found
 
 
-def change(files: FileSystem, dice: Random) -> None:
+def change(files: FileSystem, rng: Random) -> None:
     """Do one thing that storage does, chosen by the dice; what is not there cannot be changed."""
-    directory = dice.choice(DIRECTORIES[1:])
-    path, other = f"{directory}/{dice.choice(NAMES)}", f"{directory}/{dice.choice(NAMES)}"
-    number = dice.randrange(8)
+    directory = rng.choice(DIRECTORIES[1:])
+    path, other = f"{directory}/{rng.choice(NAMES)}", f"{directory}/{rng.choice(NAMES)}"
+    number = rng.randrange(8)
     if number == 0:
         files.make_directory(directory)
     elif number == 1:
         files.remove_tree(directory)
     elif number == 2 and files.exists(directory):
-        target = dice.choice(DIRECTORIES[1:])
+        target = rng.choice(DIRECTORIES[1:])
         if not files.exists(target):
             files.rename(directory, target)
     elif not files.exists(directory):
         return
     elif number == 3:
-        dice.choice([files.write, files.replace])(path, dice.randbytes(5))  # type: ignore[operator]  # both take these
+        rng.choice([files.write, files.replace])(path, rng.randbytes(5))  # type: ignore[operator]  # both take these
     elif number == 4:
         files.remove(path)
     elif number == 5 and files.exists(path) and path != other:
@@ -68,8 +68,8 @@ def change(files: FileSystem, dice: Random) -> None:
     else:
         file = files.open(path, create=True)
         if number == 6:
-            file.truncate(dice.randrange(file.size() + 1))
-        file.append(dice.randbytes(3) if dice.random() < 0.7 else b"")
+            file.truncate(rng.randrange(file.size() + 1))
+        file.append(rng.randbytes(3) if rng.random() < 0.7 else b"")
         assert file.pread(100, 2) == files.read(path)[2:102]
         file.close()
 

@@ -249,7 +249,7 @@ def test_a_log_that_cannot_be_opened_leaves_no_file_open(tmp_path, open_log, is_
 
 @pytest.mark.parametrize("seed", range(50))
 def test_readable_messages_keep_their_positions_after_power_cuts(seed: int) -> None:
-    dice = Random(seed)
+    rng = Random(seed)
     clock = ManualClock(wall_ms=1 << 41)
     files = MemoryFileSystem(clock)
     files.make_directory("/data")
@@ -261,14 +261,14 @@ def test_readable_messages_keep_their_positions_after_power_cuts(seed: int) -> N
         found = read_all(log)
         assert found.startswith(seen)
         assert log.next_kafka_offset == found.count(b"#")
-        for _ in range(dice.randrange(1, 30)):
-            log.append(b"#" + bytes(dice.randrange(1, 90)), 1, log.next_kafka_offset + 1)
-            if dice.random() < 0.5:
+        for _ in range(rng.randrange(1, 30)):
+            log.append(b"#" + bytes(rng.randrange(1, 90)), 1, log.next_kafka_offset + 1)
+            if rng.random() < 0.5:
                 offload.run_loop()
-            if dice.random() < 0.3 and offload.work:
+            if rng.random() < 0.3 and offload.work:
                 offload.run_work()
         seen = read_all(log)
-        files = files.cut_power(dice) if dice.random() < 0.7 else files.kill()
+        files = files.cut_power(rng) if rng.random() < 0.7 else files.kill()
 
 
 def read_all(log: JafkaLog) -> bytes:

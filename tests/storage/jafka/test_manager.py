@@ -237,7 +237,7 @@ def test_jafkas_files_stay_where_they_are(tmp_path: Path) -> None:
 @pytest.mark.parametrize("seed", range(50))
 def test_what_was_acknowledged_outlives_power_cuts_under_its_number(seed: int) -> None:
     """The file system tears what was not synced; a record that was acknowledged keeps its number and its value."""
-    dice = Random(seed)
+    rng = Random(seed)
     clock = ManualClock(wall_ms=1 << 41)
     files = MemoryFileSystem(clock)
     acknowledged: dict[int, bytes] = {}
@@ -253,16 +253,16 @@ def test_what_was_acknowledged_outlives_power_cuts_under_its_number(seed: int) -
         waiting: list[tuple[Ticket, bytes]] = []
         found = dict(enumerate(all_values(manager)))
         assert {number: found[number] for number in acknowledged} == acknowledged
-        for _ in range(dice.randrange(1, 30)):
-            value = dice.randbytes(dice.randrange(60))
+        for _ in range(rng.randrange(1, 30)):
+            value = rng.randbytes(rng.randrange(60))
             ticket = log.begin_append(TP, writable_batch(value), leader_epoch=0)
             waiting.append((ticket, value))
-            if dice.random() < 0.5:
+            if rng.random() < 0.5:
                 offload.run_loop()
-            if dice.random() < 0.3 and offload.work:
+            if rng.random() < 0.3 and offload.work:
                 offload.run_work()
         acknowledged |= {ticket.base_offset: value for ticket, value in waiting if ticket.is_durable}
-        files = files.cut_power(dice) if dice.random() < 0.7 else files.kill()
+        files = files.cut_power(rng) if rng.random() < 0.7 else files.kill()
 
 
 def all_values(manager: LogManager) -> list[bytes]:

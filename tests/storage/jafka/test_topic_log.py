@@ -128,17 +128,17 @@ def test_numbers_stay_over_segments_and_restarts(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_offsets_are_found_between_index_entries(tmp_path: Path, seed: int) -> None:
-    dice = Random(seed)
+    rng = Random(seed)
     log = open_topic_log(tmp_path, JafkaLogSettings(file_size_bytes=200_000, flush_messages=1))
     expected: list[bytes] = []
     while len(expected) < 2000:
-        payloads = [dice.randbytes(dice.choice((0, 7, 900))) for _ in range(dice.choice((1, 1, 1, 5)))]
+        payloads = [rng.randbytes(rng.choice((0, 7, 900))) for _ in range(rng.choice((1, 1, 1, 5)))]
         append(log, packed(*payloads) if len(payloads) > 1 else message(payloads[0]), len(payloads))
         expected += payloads
     for reader in (log, open_topic_log(tmp_path, is_clean=False)):
         assert reader.next_kafka_offset == len(expected)
         for _ in range(40):
-            offset = dice.randrange(len(expected))
+            offset = rng.randrange(len(expected))
             found = values(reader, offset, 5000)
             assert found == list(enumerate(expected[offset : offset + len(found)], offset))
     assert len(segments(tmp_path)) > 2
@@ -279,8 +279,8 @@ def test_times_find_what_was_flushed_since(tmp_path: Path) -> None:
     append(log, message(b"more"))
 
     def found(times: Sequence[int]) -> list[tuple[int, int] | None]:
-        answers = (log.find_since(time_ms) for time_ms in times)
-        return [None if answer is None else answer[:2] for answer in answers]
+        responses = (log.find_since(time_ms) for time_ms in times)
+        return [None if response is None else response[:2] for response in responses]
 
     times = (0, 2000, 2001, 3000, 4000, 4001, 5000, 5001)
     expected = [(2000, 0), (2000, 0), (3000, 1), (3000, 1), (4000, 2), (5000, 3), (5000, 3), None]

@@ -512,24 +512,24 @@ def test_the_recovery_point_is_written_again_after_an_error(tmp_path: Path) -> N
 @pytest.mark.parametrize("seed", range(60))
 def test_a_start_after_a_power_cut_has_all_that_was_acknowledged(seed: int) -> None:
     """And it starts, whatever the cut left of the rest."""
-    dice = Random(seed)
+    rng = Random(seed)
     memory, acknowledged = MemoryFileSystem(ManualClock(START_WALL_MS)), [b"level"]
     sent = 0
     for _ in range(3):
         directory = Path("/data")
-        faulty = FaultyFileSystem(memory, Faults(dice, dice.randrange(15, 60)))
+        faulty = FaultyFileSystem(memory, Faults(rng, rng.randrange(15, 60)))
         try:
             run = Run(directory, faulty)
             for _ in range(10):
-                for _ in range(dice.randrange(1, 5)):
+                for _ in range(rng.randrange(1, 5)):
                     sent += 1
-                    ticket = run.append(b"%d;" % sent * dice.randrange(1, 9))
+                    ticket = run.append(b"%d;" % sent * rng.randrange(1, 9))
                     ticket.on_done(partial(acknowledged.append, b"%d;" % sent))
-                if dice.random() < 2 / 3:
+                if rng.random() < 2 / 3:
                     run.flush()
         except PowerCut:
             pass
-        memory = memory.cut_power(dice)
+        memory = memory.cut_power(rng)
         _, log = start(Path("/data"), filesystem=memory)
         found = loaded(log)
         lost = [value for value in acknowledged if not any(one.startswith(value) for one in found)]

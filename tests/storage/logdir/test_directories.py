@@ -134,12 +134,12 @@ def is_found_by_us(case: str, manager: LogManager, partition: TopicPartition) ->
 def test_list_offsets_answers_are_kafkas(opened: tuple[str, LogManager, list[Path]]) -> None:
     """Epochs of the special timestamps are those after one more start of Kafka's, so they are left out."""
     case, manager, _ = opened
-    for name, answers in expectation(case)["list_offsets"].items():
+    for name, responses in expectation(case)["list_offsets"].items():
         topic, _, number = name.rpartition("-")
         partition = TopicPartition(topic, int(number))
         if (case, partition) in ADOPTED:
             continue
-        for asked, (offset, timestamp_ms, leader_epoch) in answers.items():
+        for asked, (offset, timestamp_ms, leader_epoch) in responses.items():
             if asked.endswith("_read_committed"):
                 continue  # the broker's own step: it lowers the answer to the last stable offset
             if 0 <= offset < manager.offsets(partition).log_start_offset:

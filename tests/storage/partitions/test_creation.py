@@ -25,7 +25,7 @@ MANY = MAX_INLINE_CREATIONS + 20
 MAKING_SECONDS = SLICE_SECONDS / 4
 
 
-class Bench(LogHarness):
+class Harness(LogHarness):
     """A manager that was asked for more partitions than are made at once."""
 
     def __init__(self, directory: Path) -> None:
@@ -61,89 +61,89 @@ LAST = partition(MANY - 1)
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Bench:
-    return Bench(tmp_path)
+def harness(tmp_path: Path) -> Harness:
+    return Harness(tmp_path)
 
 
-def test_many_directories_are_made_in_turns(bench: Bench) -> None:
-    bench.create()
-    assert bench.made() == MAX_INLINE_CREATIONS
-    assert set(bench.manager.partitions()) == {partition(number) for number in range(MANY)}
+def test_many_directories_are_made_in_turns(harness: Harness) -> None:
+    harness.create()
+    assert harness.made() == MAX_INLINE_CREATIONS
+    assert set(harness.manager.partitions()) == {partition(number) for number in range(MANY)}
 
-    bench.turn()
-    assert bench.made() == MAX_INLINE_CREATIONS + SLICE_SECONDS // MAKING_SECONDS
-    while bench.offload.callbacks:
-        bench.turn()
-    assert bench.made() == MANY
-
-
-def test_few_directories_are_there_at_once(bench: Bench) -> None:
-    bench.create(3)
-    assert bench.made() == 3
+    harness.turn()
+    assert harness.made() == MAX_INLINE_CREATIONS + SLICE_SECONDS // MAKING_SECONDS
+    while harness.offload.callbacks:
+        harness.turn()
+    assert harness.made() == MANY
 
 
-def test_a_log_that_has_no_directory_yet_takes_records_and_is_empty_before(bench: Bench) -> None:
-    bench.create()
-    assert bench.manager.contains(LAST)
-    assert bench.manager.size_bytes(LAST) == 0
-    assert LAST in bench.manager.directory_admin.describe_directories()[0].partitions
-    assert bench.manager.offsets(LAST) == LogOffsets(0, 0, 0, 0)
+def test_few_directories_are_there_at_once(harness: Harness) -> None:
+    harness.create(3)
+    assert harness.made() == 3
+
+
+def test_a_log_that_has_no_directory_yet_takes_records_and_is_empty_before(harness: Harness) -> None:
+    harness.create()
+    assert harness.manager.contains(LAST)
+    assert harness.manager.size_bytes(LAST) == 0
+    assert LAST in harness.manager.directory_admin.describe_directories()[0].partitions
+    assert harness.manager.offsets(LAST) == LogOffsets(0, 0, 0, 0)
 
     batch = make_batch(3)
-    assert bench.manager.begin_append(LAST, batch, leader_epoch=0).last_offset == 2
-    assert take_bytes(bench.manager.read(LAST, 0, ReadLimit(1000, 3, at_least_one_batch=True))) == bytes(batch)
-    while bench.offload.callbacks:
-        bench.turn()
-    assert bench.manager.offsets(LAST) == LogOffsets(0, 3, 3, 3)
+    assert harness.manager.begin_append(LAST, batch, leader_epoch=0).last_offset == 2
+    assert take_bytes(harness.manager.read(LAST, 0, ReadLimit(1000, 3, at_least_one_batch=True))) == bytes(batch)
+    while harness.offload.callbacks:
+        harness.turn()
+    assert harness.manager.offsets(LAST) == LogOffsets(0, 3, 3, 3)
 
 
-def test_what_is_deleted_before_its_turn_leaves_nothing(bench: Bench) -> None:
-    bench.create()
-    bench.manager.delete(LAST)
-    while bench.offload.callbacks:
-        bench.turn()
+def test_what_is_deleted_before_its_turn_leaves_nothing(harness: Harness) -> None:
+    harness.create()
+    harness.manager.delete(LAST)
+    while harness.offload.callbacks:
+        harness.turn()
 
-    assert bench.made() == MANY - 1
-    assert not list(bench.directory.glob(f"{LAST}*"))
+    assert harness.made() == MANY - 1
+    assert not list(harness.directory.glob(f"{LAST}*"))
     with pytest.raises(UnknownTopicOrPartition):
-        bench.manager.offsets(LAST)
-    bench.manager.create(LAST, TOPIC_ID, LogConfig())
-    assert bench.manager.offsets(LAST) == LogOffsets(0, 0, 0, 0)
+        harness.manager.offsets(LAST)
+    harness.manager.create(LAST, TOPIC_ID, LogConfig())
+    assert harness.manager.offsets(LAST) == LogOffsets(0, 0, 0, 0)
 
 
 def test_a_background_creation_on_a_full_disk_is_logged_and_repeated_on_use(
-    bench: Bench, caplog: pytest.LogCaptureFixture
+    harness: Harness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    bench.create()
-    bench.disk.fill("make_directory")
+    harness.create()
+    harness.disk.fill("make_directory")
     with caplog.at_level(logging.ERROR):
-        bench.turn()
+        harness.turn()
     assert f"{LAST} cannot be created" in caplog.text
     with pytest.raises(KafkaStorageError):
-        bench.manager.begin_append(LAST, make_batch(1), leader_epoch=0)
+        harness.manager.begin_append(LAST, make_batch(1), leader_epoch=0)
 
-    bench.disk.heal()
-    assert bench.manager.begin_append(LAST, make_batch(1), leader_epoch=0).base_offset == 0
+    harness.disk.heal()
+    assert harness.manager.begin_append(LAST, make_batch(1), leader_epoch=0).base_offset == 0
 
 
-def test_a_failed_creation_is_an_outage_and_is_repeated_on_use(bench: Bench) -> None:
-    bench.disk.fill("make_directory")
+def test_a_failed_creation_is_an_outage_and_is_repeated_on_use(harness: Harness) -> None:
+    harness.disk.fill("make_directory")
     with pytest.raises(KafkaStorageError):
-        bench.create(1)
-    assert bench.manager.health.offline_partitions() == {partition(0)}
+        harness.create(1)
+    assert harness.manager.health.offline_partitions() == {partition(0)}
 
-    bench.disk.heal()
-    assert bench.manager.offsets(partition(0)).log_end_offset == 0
-    assert not bench.manager.health.problems()
-    assert bench.made() == 1
+    harness.disk.heal()
+    assert harness.manager.offsets(partition(0)).log_end_offset == 0
+    assert not harness.manager.health.problems()
+    assert harness.made() == 1
 
 
-def test_a_stop_before_their_turn_leaves_the_others_to_the_next_start(bench: Bench) -> None:
-    bench.create()
-    bench.manager.prepare_close()
-    bench.manager.close()
+def test_a_stop_before_their_turn_leaves_the_others_to_the_next_start(harness: Harness) -> None:
+    harness.create()
+    harness.manager.prepare_close()
+    harness.manager.close()
 
-    again = start_manager(bench.directory)
+    again = start_manager(harness.directory)
     assert all(place.is_clean for place in again.loader.registry.by_partition.values())
     for number in range(MANY):
         again.create(partition(number), TOPIC_ID, LogConfig())

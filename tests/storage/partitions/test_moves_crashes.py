@@ -30,11 +30,9 @@ class Moving(Workload):
     """The workload of all crashes, in which logs move now and then."""
 
     def _step(self, step: int) -> None:
-        if self.dice.random() < 0.1:
-            self.manager.directory_admin.move_to_directory(
-                self.dice.choice(list(CONFIGS)), self.dice.choice(DIRECTORIES)
-            )
-        if self.dice.random() < 0.3 and self.offload.work:
+        if self.rng.random() < 0.1:
+            self.manager.directory_admin.move_to_directory(self.rng.choice(list(CONFIGS)), self.rng.choice(DIRECTORIES))
+        if self.rng.random() < 0.3 and self.offload.work:
             self.offload.run_work()
         super()._step(step)
 
@@ -42,21 +40,21 @@ class Moving(Workload):
 def crash(seed: int, steps: int, cut_at: int, *, is_power_cut: bool) -> None:
     """Run, crash at a call, restart and resume the moves, crash again, and check the logs."""
     clock = ManualClock(START_WALL_MS)
-    dice = Random(seed * 1_000_003 + cut_at)
+    rng = Random(seed * 1_000_003 + cut_at)
     memory = MemoryFileSystem(clock)
-    acknowledged = run_until_cut(FaultyFileSystem(memory, Faults(dice, cut_at)), clock, seed, steps, Moving)
-    left = memory.cut_power(dice) if is_power_cut else memory.kill()
-    faulty = FaultyFileSystem(left, Faults(dice, dice.randrange(120)))
+    acknowledged = run_until_cut(FaultyFileSystem(memory, Faults(rng, cut_at)), clock, seed, steps, Moving)
+    left = memory.cut_power(rng) if is_power_cut else memory.kill()
+    faulty = FaultyFileSystem(left, Faults(rng, rng.randrange(120)))
     try:
         offload = ManualOffload()
         manager = open_manager(faulty, clock, offload)
         resume_moves(manager, clock, offload)
     except PowerCut:
         pass
-    left = left.cut_power(dice) if is_power_cut else left.kill()
+    left = left.cut_power(rng) if is_power_cut else left.kill()
     offload = ManualOffload()
     manager = open_manager(left, clock, offload)
-    if dice.random() < 1 / 2:
+    if rng.random() < 1 / 2:
         resume_moves(manager, clock, offload)
         names = [name for path in DIRECTORIES for name in left.list(path) if name.endswith("-future")]
         assert not names, "a move is unfinished"

@@ -125,9 +125,9 @@ def test_the_record_brings_the_group_back() -> None:
 
 
 def test_replay_keeps_what_members_wait_for_and_drops_who_is_gone() -> None:
-    answers: list[object] = []
+    responses: list[object] = []
     stays, goes = member("stays"), member("goes")
-    stays.sync_reply = goes.sync_reply = answers.append
+    stays.sync_reply = goes.sync_reply = responses.append
     group = group_of(stays, goes)
     record = group_of(member("stays")).record({"stays": b"x"})
     assert isinstance(record.value, GroupMetadataValue)
@@ -135,8 +135,8 @@ def test_replay_keeps_what_members_wait_for_and_drops_who_is_gone() -> None:
     group.replay(record.value)
 
     assert list(group.members.values()) == [stays]
-    assert (stays.assignment, stays.sync_reply) == (b"x", answers.append)
-    assert len(answers) == 1
+    assert (stays.assignment, stays.sync_reply) == (b"x", responses.append)
+    assert len(responses) == 1
 
 
 def test_subscribed_topics_are_those_of_all_members() -> None:

@@ -23,41 +23,41 @@ from tests.broker.groups.harness import GroupHarness, Member, subscription
 
 
 @pytest.fixture
-def bench() -> GroupHarness:
+def harness() -> GroupHarness:
     return GroupHarness()
 
 
-def error_of(answer: object) -> type[KafkaError] | None:
-    error = answer if isinstance(answer, KafkaError) else getattr(answer, "error", None)
+def error_of(response: object) -> type[KafkaError] | None:
+    error = response if isinstance(response, KafkaError) else getattr(response, "error", None)
     return type(error) if isinstance(error, KafkaError) else None
 
 
 # -- the first generation ---------------------------------------------------------------------------------------------
 
 
-def test_a_newcomer_gets_its_id_first_and_joins_with_it(bench: GroupHarness) -> None:
-    member = bench.member(must_know_member_id=True).join()
+def test_a_newcomer_gets_its_id_first_and_joins_with_it(harness: GroupHarness) -> None:
+    member = harness.member(must_know_member_id=True).join()
     assert (error_of(member.joined), member.member_id) == (MemberIdRequired, "client-uuid1")
-    assert bench.states() == {"g": "Empty"}
+    assert harness.states() == {"g": "Empty"}
 
     member.join()
-    bench.advance(0)
+    harness.advance(0)
 
     assert (member.joined.error, member.joined.generation_id, member.joined.leader) == (None, 1, "client-uuid1")
     assert [one.member_id for one in member.joined.members] == ["client-uuid1"]
-    assert bench.states() == {"g": "CompletingRebalance"}
+    assert harness.states() == {"g": "CompletingRebalance"}
 
 
-def test_static_members_are_named_after_their_instance_and_join_at_once(bench: GroupHarness) -> None:
-    member = bench.member(instance_id="i1", must_know_member_id=True).join()
-    bench.advance(0)
+def test_static_members_are_named_after_their_instance_and_join_at_once(harness: GroupHarness) -> None:
+    member = harness.member(instance_id="i1", must_know_member_id=True).join()
+    harness.advance(0)
     assert (member.joined.error, member.member_id) == (None, "i1-uuid1")
 
 
-def test_the_leader_alone_sees_who_is_in_the_generation(bench: GroupHarness) -> None:
-    leader = bench.member(protocols=[("range", b"of the leader")]).join()
-    follower = bench.member(protocols=[("range", b"of the follower")], instance_id="i").join()
-    bench.advance(0)
+def test_the_leader_alone_sees_who_is_in_the_generation(harness: GroupHarness) -> None:
+    leader = harness.member(protocols=[("range", b"of the leader")]).join()
+    follower = harness.member(protocols=[("range", b"of the follower")], instance_id="i").join()
+    harness.advance(0)
 
     assert [tuple(one) for one in leader.joined.members] == [
         (leader.member_id, None, b"of the leader"),
@@ -67,30 +67,30 @@ def test_the_leader_alone_sees_who_is_in_the_generation(bench: GroupHarness) -> 
     assert {one.joined.protocol_name for one in (leader, follower)} == {"range"}
 
 
-def test_a_new_group_waits_for_more_members_while_they_come(bench: GroupHarness) -> None:
+def test_a_new_group_waits_for_more_members_while_they_come(harness: GroupHarness) -> None:
     """group.initial.rebalance.delay.ms again after each newcomer, no longer than the rebalance timeout in all."""
-    bench = GroupHarness(group_initial_rebalance_delay_ms="3000")
-    first = bench.member(rebalance_timeout_ms=8_000).join()
-    bench.advance(2.9)
-    second = bench.member(rebalance_timeout_ms=8_000).join()
-    bench.advance(0.1)
+    harness = GroupHarness(group_initial_rebalance_delay_ms="3000")
+    first = harness.member(rebalance_timeout_ms=8_000).join()
+    harness.advance(2.9)
+    second = harness.member(rebalance_timeout_ms=8_000).join()
+    harness.advance(0.1)
     assert not first.joins
-    bench.advance(2.9)
-    third = bench.member(rebalance_timeout_ms=8_000).join()
-    bench.advance(0.1)
+    harness.advance(2.9)
+    third = harness.member(rebalance_timeout_ms=8_000).join()
+    harness.advance(0.1)
     assert not first.joins
-    bench.advance(2)  # 8 seconds in all
+    harness.advance(2)  # 8 seconds in all
 
     assert [len(one.joins) for one in (first, second, third)] == [1, 1, 1]
-    assert bench.group().generation_id == 1
+    assert harness.group().generation_id == 1
 
 
 def test_a_new_group_waits_no_longer_than_the_delay_when_nobody_comes() -> None:
-    bench = GroupHarness(group_initial_rebalance_delay_ms="3000")
-    member = bench.member().join()
-    bench.advance(2.9)
+    harness = GroupHarness(group_initial_rebalance_delay_ms="3000")
+    member = harness.member().join()
+    harness.advance(2.9)
     assert not member.joins
-    bench.advance(0.1)
+    harness.advance(0.1)
     assert member.joined.error is None
 
 
@@ -106,56 +106,58 @@ def test_a_new_group_waits_no_longer_than_the_delay_when_nobody_comes() -> None:
         ({"member_id": "nobody"}, UnknownMemberId),
     ],
 )
-def test_who_asks_wrongly_makes_no_group(bench: GroupHarness, said: dict[str, object], error: type[KafkaError]) -> None:
-    member = bench.member(**said).join()
+def test_who_asks_wrongly_makes_no_group(
+    harness: GroupHarness, said: dict[str, object], error: type[KafkaError]
+) -> None:
+    member = harness.member(**said).join()
     assert error_of(member.joined) is error
-    assert (bench.states(), bench.store.records()) == ({}, [])
+    assert (harness.states(), harness.store.records()) == ({}, [])
 
 
 @pytest.mark.parametrize("said", [{"protocols": []}, {"protocol_type": ""}])
-def test_who_speaks_no_protocol_leaves_an_empty_group(bench: GroupHarness, said: dict[str, object]) -> None:
+def test_who_speaks_no_protocol_leaves_an_empty_group(harness: GroupHarness, said: dict[str, object]) -> None:
     """As on Kafka, where it is cleared away with the next check of offsets."""
-    assert error_of(bench.member(**said).join().joined) is InconsistentGroupProtocol
-    assert bench.states() == {"g": "Empty"}
-    bench.advance(600)
-    assert bench.states() == {}
+    assert error_of(harness.member(**said).join().joined) is InconsistentGroupProtocol
+    assert harness.states() == {"g": "Empty"}
+    harness.advance(600)
+    assert harness.states() == {}
 
 
-def test_an_unknown_member_is_sent_away_from_a_group_that_is_there(bench: GroupHarness) -> None:
-    bench.stable_group(1)
-    assert error_of(bench.member(member_id="nobody").join().joined) is UnknownMemberId
+def test_an_unknown_member_is_sent_away_from_a_group_that_is_there(harness: GroupHarness) -> None:
+    harness.stable_group(1)
+    assert error_of(harness.member(member_id="nobody").join().joined) is UnknownMemberId
 
 
 @pytest.mark.parametrize(
     "said", [{"protocols": [("roundrobin", b"")]}, {"protocol_type": "connect"}, {"protocols": []}]
 )
-def test_members_have_a_protocol_in_common(bench: GroupHarness, said: dict[str, object]) -> None:
-    bench.stable_group(2)
-    assert error_of(bench.member(**said).join().joined) is InconsistentGroupProtocol
-    assert bench.states() == {"g": "Stable"}
+def test_members_have_a_protocol_in_common(harness: GroupHarness, said: dict[str, object]) -> None:
+    harness.stable_group(2)
+    assert error_of(harness.member(**said).join().joined) is InconsistentGroupProtocol
+    assert harness.states() == {"g": "Stable"}
 
 
-def test_a_full_group_takes_nobody(bench: GroupHarness) -> None:
-    bench = GroupHarness(group_max_size="2")
-    bench.stable_group(2)
-    late = bench.member().join()
+def test_a_full_group_takes_nobody(harness: GroupHarness) -> None:
+    harness = GroupHarness(group_max_size="2")
+    harness.stable_group(2)
+    late = harness.member().join()
     assert (error_of(late.joined), late.joined.member_id) == (GroupMaxSizeReached, "")
-    assert bench.states() == {"g": "Stable"}
+    assert harness.states() == {"g": "Stable"}
 
 
-def test_in_a_rebalance_of_a_full_group_those_that_rejoin_first_stay(bench: GroupHarness) -> None:
-    bench = GroupHarness(group_max_size="2")
-    members = [bench.member().join() for _ in range(3)]
-    bench.advance(0)
+def test_in_a_rebalance_of_a_full_group_those_that_rejoin_first_stay(harness: GroupHarness) -> None:
+    harness = GroupHarness(group_max_size="2")
+    members = [harness.member().join() for _ in range(3)]
+    harness.advance(0)
     assert [error_of(one.joined) for one in members] == [None, None, GroupMaxSizeReached]
 
 
 # -- rebalances -------------------------------------------------------------------------------------------------------
 
 
-def test_a_second_member_makes_one_new_generation_in_which_both_are(bench: GroupHarness) -> None:
-    (first,) = bench.stable_group(1)
-    second = bench.member().join()
+def test_a_second_member_makes_one_new_generation_in_which_both_are(harness: GroupHarness) -> None:
+    (first,) = harness.stable_group(1)
+    second = harness.member().join()
     assert error_of(first.heartbeat()) is RebalanceInProgress
     assert not second.joins
 
@@ -171,103 +173,103 @@ def test_a_second_member_makes_one_new_generation_in_which_both_are(bench: Group
     assert [one.heartbeat() for one in (first, second)] == [None, None]
 
 
-def test_who_does_not_rejoin_within_the_rebalance_timeout_is_dropped(bench: GroupHarness) -> None:
-    quick, slow = bench.stable_group(2, rebalance_timeout_ms=5_000, session_timeout_ms=60_000)
-    newcomer = bench.member().join()
+def test_who_does_not_rejoin_within_the_rebalance_timeout_is_dropped(harness: GroupHarness) -> None:
+    quick, slow = harness.stable_group(2, rebalance_timeout_ms=5_000, session_timeout_ms=60_000)
+    newcomer = harness.member().join()
     quick.join()
-    bench.advance(59.9)
+    harness.advance(59.9)
     assert not newcomer.joins  # the newcomer lets everybody take 60 seconds
     slow.heartbeat()
-    bench.advance(0.1)
+    harness.advance(0.1)
 
     assert [one.joined.generation_id for one in (quick, newcomer)] == [2, 2]
     assert error_of(slow.heartbeat()) is UnknownMemberId
-    assert len(bench.group().members) == 2
+    assert len(harness.group().members) == 2
 
 
-def test_another_leads_when_the_leader_does_not_rejoin(bench: GroupHarness) -> None:
-    leader, follower = bench.stable_group(2, rebalance_timeout_ms=5_000)
-    bench.member(rebalance_timeout_ms=5_000).join()
+def test_another_leads_when_the_leader_does_not_rejoin(harness: GroupHarness) -> None:
+    leader, follower = harness.stable_group(2, rebalance_timeout_ms=5_000)
+    harness.member(rebalance_timeout_ms=5_000).join()
     follower.join()
-    bench.pass_time(5, leader)
+    harness.pass_time(5, leader)
     assert follower.is_leader
     assert len(follower.joined.members) == 2
 
 
-def test_static_members_that_do_not_rejoin_are_in_the_next_generation_all_the_same(bench: GroupHarness) -> None:
-    (static,) = bench.stable_group(1, instance_id="i", rebalance_timeout_ms=5_000, session_timeout_ms=20_000)
-    newcomer = bench.member(rebalance_timeout_ms=5_000).join()
-    bench.advance(5)
+def test_static_members_that_do_not_rejoin_are_in_the_next_generation_all_the_same(harness: GroupHarness) -> None:
+    (static,) = harness.stable_group(1, instance_id="i", rebalance_timeout_ms=5_000, session_timeout_ms=20_000)
+    newcomer = harness.member(rebalance_timeout_ms=5_000).join()
+    harness.advance(5)
     assert newcomer.joined.generation_id == 2
-    assert set(bench.group().members) == {static.member_id, newcomer.member_id}
+    assert set(harness.group().members) == {static.member_id, newcomer.member_id}
     assert newcomer.is_leader
     newcomer.sync(**{static.member_id: b"as before"})
     static.join().sync()
     assert static.syncs[-1].assignment == b"as before"
 
 
-def test_a_group_of_silent_static_members_waits_for_one_of_them(bench: GroupHarness) -> None:
-    first, second = (bench.member(instance_id=i, rebalance_timeout_ms=2_000, session_timeout_ms=30_000) for i in "ab")
+def test_a_group_of_silent_static_members_waits_for_one_of_them(harness: GroupHarness) -> None:
+    first, second = (harness.member(instance_id=i, rebalance_timeout_ms=2_000, session_timeout_ms=30_000) for i in "ab")
     first.join()
     second.join()
-    bench.advance(0)
+    harness.advance(0)
     first.sync()
     second.sync()
     first.leave()  # a rebalance that nobody takes part in
-    bench.advance(2)
-    assert bench.states() == {"g": "PreparingRebalance"}
+    harness.advance(2)
+    assert harness.states() == {"g": "PreparingRebalance"}
     second.join()
     assert (second.joined.error, second.joined.generation_id) == (None, 2)
 
 
-def test_an_unchanged_follower_hears_of_the_present_generation_again(bench: GroupHarness) -> None:
-    leader, follower = bench.stable_group(2)
+def test_an_unchanged_follower_hears_of_the_present_generation_again(harness: GroupHarness) -> None:
+    leader, follower = harness.stable_group(2)
     follower.join()
     assert (follower.joined.generation_id, follower.joined.members) == (1, ())
-    assert bench.states() == {"g": "Stable"}
+    assert harness.states() == {"g": "Stable"}
     leader.join()  # leaders rejoin to have partitions assigned anew
-    assert bench.states() == {"g": "PreparingRebalance"}
+    assert harness.states() == {"g": "PreparingRebalance"}
 
 
-def test_a_follower_that_wants_something_else_makes_a_rebalance(bench: GroupHarness) -> None:
-    _, follower = bench.stable_group(2)
+def test_a_follower_that_wants_something_else_makes_a_rebalance(harness: GroupHarness) -> None:
+    _, follower = harness.stable_group(2)
     follower.protocols = [("range", subscription("other"))]
     follower.join()
-    assert bench.states() == {"g": "PreparingRebalance"}
+    assert harness.states() == {"g": "PreparingRebalance"}
 
 
-def test_who_lost_the_answer_to_its_join_gets_it_again(bench: GroupHarness) -> None:
-    leader, follower = bench.member().join(), bench.member().join()
-    bench.advance(0)
+def test_who_lost_the_answer_to_its_join_gets_it_again(harness: GroupHarness) -> None:
+    leader, follower = harness.member().join(), harness.member().join()
+    harness.advance(0)
     for member in (leader, follower):
         first = member.joined
         member.join()
         assert member.joined == first
-    assert bench.states() == {"g": "CompletingRebalance"}
+    assert harness.states() == {"g": "CompletingRebalance"}
 
 
-def test_a_join_that_is_asked_again_gives_up_the_first(bench: GroupHarness) -> None:
-    first, _ = bench.stable_group(2)
+def test_a_join_that_is_asked_again_gives_up_the_first(harness: GroupHarness) -> None:
+    first, _ = harness.stable_group(2)
     first.join()
     first.join()
-    assert [error_of(answer) for answer in first.joins[1:]] == [RebalanceInProgress]
+    assert [error_of(response) for response in first.joins[1:]] == [RebalanceInProgress]
 
 
-def test_a_group_goes_on_counting_when_it_was_empty(bench: GroupHarness) -> None:
-    (member,) = bench.stable_group(1)
+def test_a_group_goes_on_counting_when_it_was_empty(harness: GroupHarness) -> None:
+    (member,) = harness.stable_group(1)
     member.leave()
-    assert bench.states() == {"g": "Empty"}
-    again = bench.member(protocol_type="connect", protocols=[("sessioned", b"")]).join()
-    bench.advance(0)
+    assert harness.states() == {"g": "Empty"}
+    again = harness.member(protocol_type="connect", protocols=[("sessioned", b"")]).join()
+    harness.advance(0)
     assert (again.joined.generation_id, again.joined.protocol_type) == (3, "connect")
 
 
 # -- SyncGroup --------------------------------------------------------------------------------------------------------
 
 
-def test_followers_wait_for_the_leaders_assignment(bench: GroupHarness) -> None:
-    leader, follower = bench.member().join(), bench.member().join()
-    bench.advance(0)
+def test_followers_wait_for_the_leaders_assignment(harness: GroupHarness) -> None:
+    leader, follower = harness.member().join(), harness.member().join()
+    harness.advance(0)
     follower.sync()
     assert not follower.syncs
     leader.sync(**{follower.member_id: b"for the follower"})
@@ -276,56 +278,56 @@ def test_followers_wait_for_the_leaders_assignment(bench: GroupHarness) -> None:
     assert follower.sync().syncs[1] == follower.syncs[0]
 
 
-def test_who_syncs_out_of_turn_is_refused(bench: GroupHarness) -> None:
-    (member,) = bench.stable_group(1)
-    stranger = bench.member(member_id="nobody")
+def test_who_syncs_out_of_turn_is_refused(harness: GroupHarness) -> None:
+    (member,) = harness.stable_group(1)
+    stranger = harness.member(member_id="nobody")
     stranger.joins = member.joins
     assert error_of(stranger.sync().syncs[0]) is UnknownMemberId
-    bench.member().join()
+    harness.member().join()
     assert error_of(member.sync().syncs[-1]) is RebalanceInProgress
     member.join()
     member.joins.append(member.joins[0])
     assert error_of(member.sync().syncs[-1]) is IllegalGeneration
 
 
-def test_an_assignment_is_told_when_it_is_durable(bench: GroupHarness) -> None:
-    bench.store.is_slow = True
-    leader, follower = bench.member().join(), bench.member().join()
-    bench.advance(0)
+def test_an_assignment_is_told_when_it_is_durable(harness: GroupHarness) -> None:
+    harness.store.is_slow = True
+    leader, follower = harness.member().join(), harness.member().join()
+    harness.advance(0)
     follower.sync()
     leader.sync()
-    late = Member(bench, member_id=follower.member_id, joins=follower.joins).sync()
+    late = Member(harness, member_id=follower.member_id, joins=follower.joins).sync()
     assert not (leader.syncs or follower.syncs or late.syncs)
-    bench.store.settle()
+    harness.store.settle()
     assert [one.syncs[0].error for one in (leader, follower, late)] == [None, None, None]
 
 
-def test_an_assignment_that_will_never_be_durable_sends_members_away(bench: GroupHarness) -> None:
-    leader = bench.member().join()
-    bench.advance(0)
-    bench.store.is_slow = True
+def test_an_assignment_that_will_never_be_durable_sends_members_away(harness: GroupHarness) -> None:
+    leader = harness.member().join()
+    harness.advance(0)
+    harness.store.is_slow = True
     leader.sync()
-    bench.store.settle(KafkaStorageError())
+    harness.store.settle(KafkaStorageError())
     assert error_of(leader.syncs[0]) is NotCoordinator
 
 
-def test_an_assignment_that_cannot_be_written_is_asked_for_again(bench: GroupHarness) -> None:
-    leader = bench.member().join()
-    bench.advance(0)
-    bench.store.failure = KafkaStorageError()
+def test_an_assignment_that_cannot_be_written_is_asked_for_again(harness: GroupHarness) -> None:
+    leader = harness.member().join()
+    harness.advance(0)
+    harness.store.failure = KafkaStorageError()
     leader.sync()
     assert error_of(leader.syncs[0]) is NotCoordinator
-    assert bench.states() == {"g": "PreparingRebalance"}
+    assert harness.states() == {"g": "PreparingRebalance"}
 
 
-def test_members_that_never_ask_for_their_assignment_are_dropped(bench: GroupHarness) -> None:
+def test_members_that_never_ask_for_their_assignment_are_dropped(harness: GroupHarness) -> None:
     """The time for that is the rebalance timeout (KAFKA-13790 and others: groups stuck in CompletingRebalance)."""
-    leader = bench.member(rebalance_timeout_ms=5_000).join()
-    silent = bench.member(rebalance_timeout_ms=5_000).join()
-    bench.advance(0)
+    leader = harness.member(rebalance_timeout_ms=5_000).join()
+    silent = harness.member(rebalance_timeout_ms=5_000).join()
+    harness.advance(0)
     leader.sync()
-    bench.pass_time(5, silent, leader)
-    assert set(bench.group().members) == {leader.member_id}
+    harness.pass_time(5, silent, leader)
+    assert set(harness.group().members) == {leader.member_id}
     assert error_of(silent.heartbeat()) is UnknownMemberId
     assert error_of(leader.heartbeat()) is RebalanceInProgress
 
@@ -333,8 +335,8 @@ def test_members_that_never_ask_for_their_assignment_are_dropped(bench: GroupHar
 # -- LeaveGroup -------------------------------------------------------------------------------------------------------
 
 
-def test_the_others_rebalance_when_a_member_leaves(bench: GroupHarness) -> None:
-    first, second = bench.stable_group(2)
+def test_the_others_rebalance_when_a_member_leaves(harness: GroupHarness) -> None:
+    first, second = harness.stable_group(2)
     assert second.leave() is None
     assert error_of(first.heartbeat()) is RebalanceInProgress
     first.join()
@@ -342,45 +344,45 @@ def test_the_others_rebalance_when_a_member_leaves(bench: GroupHarness) -> None:
     assert error_of(second.leave()) is UnknownMemberId
 
 
-def test_the_last_to_leave_empties_the_group(bench: GroupHarness) -> None:
-    (member,) = bench.stable_group(1)
-    bench.advance(2)
+def test_the_last_to_leave_empties_the_group(harness: GroupHarness) -> None:
+    (member,) = harness.stable_group(1)
+    harness.advance(2)
     member.leave()
-    group = bench.group()
+    group = harness.group()
     assert (group.state_name, group.generation_id, group.protocol_type) == ("Empty", 2, "consumer")
-    value = bench.store.records()[-1].value
+    value = harness.store.records()[-1].value
     assert isinstance(value, GroupMetadataValue)
-    assert (value.members, value.current_state_timestamp) == ([], bench.clock.wall_ms())
-    assert bench.restart().states() == {"g": "Empty"}
+    assert (value.members, value.current_state_timestamp) == ([], harness.clock.wall_ms())
+    assert harness.restart().states() == {"g": "Empty"}
 
 
-def test_who_leaves_while_it_waits_is_told_to_come_anew(bench: GroupHarness) -> None:
-    _, second = bench.stable_group(2)
+def test_who_leaves_while_it_waits_is_told_to_come_anew(harness: GroupHarness) -> None:
+    _, second = harness.stable_group(2)
     second.protocols = [("range", subscription("other"))]
     second.join()
     second.leave()
     assert (error_of(second.joined), second.joined.member_id) == (UnknownMemberId, "")
 
 
-def test_an_id_that_was_only_given_out_can_leave(bench: GroupHarness) -> None:
-    member = bench.member(must_know_member_id=True).join()
+def test_an_id_that_was_only_given_out_can_leave(harness: GroupHarness) -> None:
+    member = harness.member(must_know_member_id=True).join()
     assert member.leave() is None
     assert error_of(member.join().joined) is UnknownMemberId
 
 
-def test_a_leave_is_answered_when_the_empty_group_is_durable(bench: GroupHarness) -> None:
-    (member,) = bench.stable_group(1)
-    bench.store.is_slow = True
+def test_a_leave_is_answered_when_the_empty_group_is_durable(harness: GroupHarness) -> None:
+    (member,) = harness.stable_group(1)
+    harness.store.is_slow = True
     with pytest.raises(IndexError):
         member.leave()
-    bench.store.settle()
+    harness.store.settle()
 
 
 # -- static members ---------------------------------------------------------------------------------------------------
 
 
-def test_a_static_member_that_comes_back_has_its_assignment_and_disturbs_nobody(bench: GroupHarness) -> None:
-    leader, static = bench.stable_group(1)[0], bench.member(instance_id="i")
+def test_a_static_member_that_comes_back_has_its_assignment_and_disturbs_nobody(harness: GroupHarness) -> None:
+    leader, static = harness.stable_group(1)[0], harness.member(instance_id="i")
     static.join()
     leader.join()
     leader.sync()
@@ -393,7 +395,7 @@ def test_a_static_member_that_comes_back_has_its_assignment_and_disturbs_nobody(
     assert static.member_id != old_id
     assert static.sync().syncs[-1].assignment == assignment
     assert leader.heartbeat() is None
-    old = bench.member(instance_id="i", member_id=old_id, joins=static.joins)
+    old = harness.member(instance_id="i", member_id=old_id, joins=static.joins)
     assert error_of(old.heartbeat()) is FencedInstanceId
     assert error_of(old.sync().syncs[-1]) is FencedInstanceId
     assert error_of(old.join().joined) is FencedInstanceId
@@ -401,8 +403,8 @@ def test_a_static_member_that_comes_back_has_its_assignment_and_disturbs_nobody(
 
 
 @pytest.mark.parametrize("can_skip_assignment", [True, False])
-def test_a_static_leader_that_comes_back_need_not_assign(bench: GroupHarness, can_skip_assignment: bool) -> None:
-    (leader,) = bench.stable_group(1, instance_id="i", can_skip_assignment=can_skip_assignment)
+def test_a_static_leader_that_comes_back_need_not_assign(harness: GroupHarness, can_skip_assignment: bool) -> None:
+    (leader,) = harness.stable_group(1, instance_id="i", can_skip_assignment=can_skip_assignment)
     old_id, leader.member_id = leader.member_id, ""
     leader.join()
     assert leader.joined.skip_assignment is can_skip_assignment
@@ -410,29 +412,29 @@ def test_a_static_leader_that_comes_back_need_not_assign(bench: GroupHarness, ca
     assert bool(leader.joined.members) is can_skip_assignment
 
 
-def test_a_static_member_that_comes_back_during_a_rebalance_takes_part(bench: GroupHarness) -> None:
-    other, static = bench.member().join(), bench.member(instance_id="i").join()
-    bench.advance(0)
-    old = Member(bench, instance_id="i", member_id=static.member_id, joins=list(static.joins)).sync()
+def test_a_static_member_that_comes_back_during_a_rebalance_takes_part(harness: GroupHarness) -> None:
+    other, static = harness.member().join(), harness.member(instance_id="i").join()
+    harness.advance(0)
+    old = Member(harness, instance_id="i", member_id=static.member_id, joins=list(static.joins)).sync()
     static.member_id = ""
     static.join()  # the leader was told of the old id
     assert error_of(old.syncs[0]) is FencedInstanceId
-    assert bench.states() == {"g": "PreparingRebalance"}
+    assert harness.states() == {"g": "PreparingRebalance"}
     other.join()
     assert static.joined.generation_id == 2
 
 
-def test_a_second_process_of_an_instance_takes_the_place_of_one_that_waits(bench: GroupHarness) -> None:
-    first = bench.member(instance_id="i").join()
-    second = bench.member(instance_id="i").join()
+def test_a_second_process_of_an_instance_takes_the_place_of_one_that_waits(harness: GroupHarness) -> None:
+    first = harness.member(instance_id="i").join()
+    second = harness.member(instance_id="i").join()
     assert (error_of(first.joined), first.joined.member_id) == (FencedInstanceId, "i-uuid1")
-    bench.advance(0)
+    harness.advance(0)
     assert second.joined.error is None
-    assert len(bench.group().members) == 1
+    assert len(harness.group().members) == 1
 
 
-def test_a_static_member_with_other_protocols_makes_a_rebalance_when_these_decide(bench: GroupHarness) -> None:
-    (member,) = bench.stable_group(1, instance_id="i", protocols=[("a", b""), ("b", b"")])
+def test_a_static_member_with_other_protocols_makes_a_rebalance_when_these_decide(harness: GroupHarness) -> None:
+    (member,) = harness.stable_group(1, instance_id="i", protocols=[("a", b""), ("b", b"")])
     member.member_id = ""
     member.protocols = [("b", b"")]
     member.join()
@@ -440,102 +442,102 @@ def test_a_static_member_with_other_protocols_makes_a_rebalance_when_these_decid
     assert member.joined.generation_id == 2
 
 
-def test_an_administrator_removes_a_static_member_by_its_instance(bench: GroupHarness) -> None:
-    bench.stable_group(1, instance_id="i")
-    assert bench.member(instance_id="i").leave() is None
-    assert error_of(bench.member(instance_id="i").leave()) is UnknownMemberId
-    assert bench.states() == {"g": "Empty"}
+def test_an_administrator_removes_a_static_member_by_its_instance(harness: GroupHarness) -> None:
+    harness.stable_group(1, instance_id="i")
+    assert harness.member(instance_id="i").leave() is None
+    assert error_of(harness.member(instance_id="i").leave()) is UnknownMemberId
+    assert harness.states() == {"g": "Empty"}
 
 
-def test_a_returning_static_member_is_remembered_over_a_restart(bench: GroupHarness) -> None:
+def test_a_returning_static_member_is_remembered_over_a_restart(harness: GroupHarness) -> None:
     """KAFKA-10284: who came last is stored at once, not with the next rebalance."""
-    (member,) = bench.stable_group(1, instance_id="i")
+    (member,) = harness.stable_group(1, instance_id="i")
     old_id, member.member_id = member.member_id, ""
     member.join()
-    member.bench = bench.restart()
+    member.harness = harness.restart()
     assert member.heartbeat() is None
-    old = Member(member.bench, instance_id="i", member_id=old_id, joins=member.joins)
+    old = Member(member.harness, instance_id="i", member_id=old_id, joins=member.joins)
     assert error_of(old.heartbeat()) is FencedInstanceId
 
 
 # -- sessions ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_member_that_is_not_heard_of_is_dropped(bench: GroupHarness) -> None:
-    beating, silent = bench.stable_group(2, session_timeout_ms=6_000)
-    bench.pass_time(5, beating)
-    assert len(bench.group().members) == 2
-    bench.pass_time(1, beating)
-    assert set(bench.group().members) == {beating.member_id}
+def test_a_member_that_is_not_heard_of_is_dropped(harness: GroupHarness) -> None:
+    beating, silent = harness.stable_group(2, session_timeout_ms=6_000)
+    harness.pass_time(5, beating)
+    assert len(harness.group().members) == 2
+    harness.pass_time(1, beating)
+    assert set(harness.group().members) == {beating.member_id}
     assert error_of(silent.heartbeat()) is UnknownMemberId
 
 
-def test_the_last_silent_member_leaves_the_group_empty(bench: GroupHarness) -> None:
-    bench.stable_group(1, session_timeout_ms=6_000)
-    bench.advance(6)
-    assert bench.states() == {"g": "Empty"}
-    assert len(bench.timers) == bench.coordinator.shards.partition_count  # the check of offsets
+def test_the_last_silent_member_leaves_the_group_empty(harness: GroupHarness) -> None:
+    harness.stable_group(1, session_timeout_ms=6_000)
+    harness.advance(6)
+    assert harness.states() == {"g": "Empty"}
+    assert len(harness.timers) == harness.coordinator.shards.partition_count  # the check of offsets
 
 
-def test_a_member_that_waits_for_us_is_not_silent(bench: GroupHarness) -> None:
-    first, second = bench.stable_group(2, session_timeout_ms=6_000, rebalance_timeout_ms=60_000)
+def test_a_member_that_waits_for_us_is_not_silent(harness: GroupHarness) -> None:
+    first, second = harness.stable_group(2, session_timeout_ms=6_000, rebalance_timeout_ms=60_000)
     first.join()
-    bench.pass_time(30, second)
-    assert first.member_id in bench.group().members
+    harness.pass_time(30, second)
+    assert first.member_id in harness.group().members
     second.join()
     second.sync()
-    bench.pass_time(5, second)
+    harness.pass_time(5, second)
     assert first.heartbeat() is None
 
 
-def test_who_joins_for_the_first_time_has_five_minutes(bench: GroupHarness) -> None:
+def test_who_joins_for_the_first_time_has_five_minutes(harness: GroupHarness) -> None:
     """It cannot send heartbeats and may be gone; it would hold up rebalances for ever (KAFKA-7610)."""
-    (member,) = bench.stable_group(1, rebalance_timeout_ms=3_600_000)
-    ghost = bench.member(session_timeout_ms=1000, rebalance_timeout_ms=3_600_000).join()
-    bench.pass_time(299, member)
+    (member,) = harness.stable_group(1, rebalance_timeout_ms=3_600_000)
+    ghost = harness.member(session_timeout_ms=1000, rebalance_timeout_ms=3_600_000).join()
+    harness.pass_time(299, member)
     assert not ghost.joins
-    bench.pass_time(1, member)
+    harness.pass_time(1, member)
     assert error_of(ghost.joined) is UnknownMemberId
-    assert len(bench.group().members) == 1
+    assert len(harness.group().members) == 1
 
 
-def test_an_id_that_nobody_comes_back_with_is_forgotten(bench: GroupHarness) -> None:
-    bench.stable_group(1)
-    pending = bench.member(must_know_member_id=True, session_timeout_ms=6_000).join()
-    bench.advance(6)
+def test_an_id_that_nobody_comes_back_with_is_forgotten(harness: GroupHarness) -> None:
+    harness.stable_group(1)
+    pending = harness.member(must_know_member_id=True, session_timeout_ms=6_000).join()
+    harness.advance(6)
     assert error_of(pending.join().joined) is UnknownMemberId
 
 
-def test_a_rebalance_waits_for_ids_that_were_given_out(bench: GroupHarness) -> None:
-    (member,) = bench.stable_group(1, session_timeout_ms=60_000)
-    pending = bench.member(must_know_member_id=True, session_timeout_ms=6_000).join()
+def test_a_rebalance_waits_for_ids_that_were_given_out(harness: GroupHarness) -> None:
+    (member,) = harness.stable_group(1, session_timeout_ms=60_000)
+    pending = harness.member(must_know_member_id=True, session_timeout_ms=6_000).join()
     member.join()
     assert len(member.joins) == 1
-    bench.advance(6)
+    harness.advance(6)
     assert member.joined.generation_id == 2
     assert error_of(pending.join().joined) is UnknownMemberId
 
 
-def test_commits_keep_a_session_alive(bench: GroupHarness) -> None:
-    (member,) = bench.stable_group(1, session_timeout_ms=6_000)
+def test_commits_keep_a_session_alive(harness: GroupHarness) -> None:
+    (member,) = harness.stable_group(1, session_timeout_ms=6_000)
     for _ in range(4):
-        bench.advance(5)
-        assert bench.commit(("t", 0, 1), claim=member.claim) == [None]
-    assert bench.states() == {"g": "Stable"}
+        harness.advance(5)
+        assert harness.commit(("t", 0, 1), claim=member.claim) == [None]
+    assert harness.states() == {"g": "Stable"}
 
 
-def test_a_loop_that_was_held_up_expels_nobody(bench: GroupHarness) -> None:
-    members = bench.stable_group(3, session_timeout_ms=6_000)
-    bench.advance(60, lag_seconds=54)
+def test_a_loop_that_was_held_up_expels_nobody(harness: GroupHarness) -> None:
+    members = harness.stable_group(3, session_timeout_ms=6_000)
+    harness.advance(60, lag_seconds=54)
     assert [member.heartbeat() for member in members] == [None, None, None]
-    assert bench.states() == {"g": "Stable"}
+    assert harness.states() == {"g": "Stable"}
 
 
-def test_after_a_restart_members_have_a_new_session(bench: GroupHarness) -> None:
-    beating, silent = bench.stable_group(2, session_timeout_ms=6_000)
-    bench.advance(5)
-    restarted = bench.restart()
-    beating.bench = silent.bench = restarted
+def test_after_a_restart_members_have_a_new_session(harness: GroupHarness) -> None:
+    beating, silent = harness.stable_group(2, session_timeout_ms=6_000)
+    harness.advance(5)
+    restarted = harness.restart()
+    beating.harness = silent.harness = restarted
     assert restarted.states() == {"g": "Stable"}
     restarted.pass_time(5, beating)
     assert len(restarted.group().members) == 2
@@ -543,18 +545,18 @@ def test_after_a_restart_members_have_a_new_session(bench: GroupHarness) -> None
     assert set(restarted.group().members) == {beating.member_id}
 
 
-def test_after_a_restart_a_group_above_the_allowed_size_rebalances(bench: GroupHarness) -> None:
-    bench.stable_group(3)
-    assert bench.restart(group_max_size="2").states() == {"g": "PreparingRebalance"}
+def test_after_a_restart_a_group_above_the_allowed_size_rebalances(harness: GroupHarness) -> None:
+    harness.stable_group(3)
+    assert harness.restart(group_max_size="2").states() == {"g": "PreparingRebalance"}
 
 
 # -- where there is no coordinator ------------------------------------------------------------------------------------
 
 
-def test_without_shards_members_are_sent_to_look_for_their_coordinator(bench: GroupHarness) -> None:
-    waiting = bench.stable_group(2)[0].join()
-    bench.coordinator.shards.close()
+def test_without_shards_members_are_sent_to_look_for_their_coordinator(harness: GroupHarness) -> None:
+    waiting = harness.stable_group(2)[0].join()
+    harness.coordinator.shards.close()
     assert error_of(waiting.joined) is NotCoordinator
     assert error_of(waiting.heartbeat()) is NotCoordinator
-    assert error_of(bench.member().join().joined) is NotCoordinator
-    assert len(bench.timers) == 0
+    assert error_of(harness.member().join().joined) is NotCoordinator
+    assert len(harness.timers) == 0

@@ -26,22 +26,22 @@ from ottla.errors import (
     UnsupportedVersion,
 )
 from ottla.model import TopicPartition
-from tests.broker.groups.consumer_harness import Consumer, ConsumerBench, owners
+from tests.broker.groups.consumer_harness import Consumer, ConsumerHarness, owners
 from tests.support.turns import start
 
 
 @pytest.fixture
-def bench() -> ConsumerBench:
-    made = ConsumerBench()
+def harness() -> ConsumerHarness:
+    made = ConsumerHarness()
     made.topic("t", 4)
     return made
 
 
-def pair(bench: ConsumerBench) -> tuple[Consumer, Consumer]:
+def pair(harness: ConsumerHarness) -> tuple[Consumer, Consumer]:
     """Two members that share topic t."""
-    first = bench.consumer("a", "t").join()
-    second = bench.consumer("b", "t").join()
-    bench.beat(first, second)
+    first = harness.consumer("a", "t").join()
+    second = harness.consumer("b", "t").join()
+    harness.beat(first, second)
     assert owners([first, second], "t") == {0: "a", 1: "a", 2: "b", 3: "b"}
     return first, second
 
@@ -49,19 +49,19 @@ def pair(bench: ConsumerBench) -> tuple[Consumer, Consumer]:
 # -- joining ----------------------------------------------------------------------------------------------------------
 
 
-def test_the_first_member_gets_everything_in_epoch_two(bench: ConsumerBench) -> None:
-    member = bench.consumer("a", "t").join()
+def test_the_first_member_gets_everything_in_epoch_two(harness: ConsumerHarness) -> None:
+    member = harness.consumer("a", "t").join()
 
-    assert member.answer.member_epoch == 2
-    assert member.answer.heartbeat_interval_ms == 5000
+    assert member.response.member_epoch == 2
+    assert member.response.heartbeat_interval_ms == 5000
     assert member.reads("t") == [0, 1, 2, 3]
-    assert bench.consumer_group().state is GroupState.STABLE
+    assert harness.consumer_group().state is GroupState.STABLE
 
 
-def test_a_second_member_waits_until_the_first_has_given_up(bench: ConsumerBench) -> None:
-    first = bench.consumer("a", "t").join()
-    second = bench.consumer("b", "t").join()
-    assert second.answer.assigned == set()
+def test_a_second_member_waits_until_the_first_has_given_up(harness: ConsumerHarness) -> None:
+    first = harness.consumer("a", "t").join()
+    second = harness.consumer("b", "t").join()
+    assert second.response.assigned == set()
 
     first.send(owned=first.owned)
     assert (first.epoch, first.reads("t")) == (2, [0, 1])
@@ -71,18 +71,18 @@ def test_a_second_member_waits_until_the_first_has_given_up(bench: ConsumerBench
     second.beat()
 
     assert second.reads("t") == [2, 3]
-    assert bench.consumer_group().state is GroupState.STABLE
+    assert harness.consumer_group().state is GroupState.STABLE
 
 
-def test_who_joins_says_all_there_is_to_say(bench: ConsumerBench) -> None:
+def test_who_joins_says_all_there_is_to_say(harness: ConsumerHarness) -> None:
     """B74: partitions that are owned already, or a missing list of them, are refused."""
     complete = {"rebalance_timeout_ms": 1000, "subscribed_topics": ["t"], "owned": frozenset[object]()}
     for lacking in complete:
         said = {**complete, lacking: None}
-        assert isinstance(bench.consumer("a").send(**said).error, InvalidRequest), lacking
-    owner = bench.consumer("x", "t").join()
-    assert isinstance(bench.consumer("a").send(**{**complete, "owned": owner.owned}).error, InvalidRequest)
-    assert bench.consumer("a").send(**complete).answer.member_epoch == 3
+        assert isinstance(harness.consumer("a").send(**said).error, InvalidRequest), lacking
+    owner = harness.consumer("x", "t").join()
+    assert isinstance(harness.consumer("a").send(**{**complete, "owned": owner.owned}).error, InvalidRequest)
+    assert harness.consumer("a").send(**complete).response.member_epoch == 3
 
 
 @pytest.mark.parametrize(
@@ -97,76 +97,76 @@ def test_who_joins_says_all_there_is_to_say(bench: ConsumerBench) -> None:
         {"member_epoch": 5, "member_id": ""},
     ],
 )
-def test_senseless_heartbeats_are_refused(bench: ConsumerBench, said: dict[str, object]) -> None:
-    assert isinstance(bench.consumer("a", "t").send(**said).error, InvalidRequest)
+def test_senseless_heartbeats_are_refused(harness: ConsumerHarness, said: dict[str, object]) -> None:
+    assert isinstance(harness.consumer("a", "t").send(**said).error, InvalidRequest)
 
 
-def test_members_from_before_own_ids_are_given_one(bench: ConsumerBench) -> None:
-    member = bench.consumer("", "t", brings_own_id=False).join()
+def test_members_from_before_own_ids_are_given_one(harness: ConsumerHarness) -> None:
+    member = harness.consumer("", "t", brings_own_id=False).join()
 
     assert member.member_id == "AAAAAAAAAAAAAAAAAAAAAQ"
-    assert member.beat().answer.member_id == member.member_id
+    assert member.beat().response.member_id == member.member_id
 
 
-def test_strangers_and_wrong_epochs_are_told_so(bench: ConsumerBench) -> None:
+def test_strangers_and_wrong_epochs_are_told_so(harness: ConsumerHarness) -> None:
     """B74."""
-    stranger = bench.consumer("a", "t", epoch=5)
+    stranger = harness.consumer("a", "t", epoch=5)
     assert isinstance(stranger.beat().error, GroupIdNotFound)
-    member = bench.consumer("b", "t").join()
+    member = harness.consumer("b", "t").join()
     assert isinstance(stranger.beat().error, UnknownMemberId)
     assert isinstance(stranger.leave().error, UnknownMemberId)
     assert isinstance(member.send(member_epoch=7).error, FencedMemberEpoch)
-    assert member.beat().answer.member_epoch == 2
+    assert member.beat().response.member_epoch == 2
 
 
-def test_an_answer_that_got_lost_is_given_again(bench: ConsumerBench) -> None:
+def test_an_answer_that_got_lost_is_given_again(harness: ConsumerHarness) -> None:
     """A member that is one epoch behind, and owns nothing that it does not have, is brought up to date."""
-    first, second = pair(bench)
+    first, second = pair(harness)
     assert isinstance(first.send(member_epoch=2, owned=None).error, FencedMemberEpoch)
     assert isinstance(first.send(member_epoch=2, owned=second.owned).error, FencedMemberEpoch)
 
-    assert first.send(member_epoch=2, owned=first.owned).answer.member_epoch == 3
+    assert first.send(member_epoch=2, owned=first.owned).response.member_epoch == 3
 
 
-def test_a_member_that_joins_again_is_told_everything_again(bench: ConsumerBench) -> None:
-    member = bench.consumer("a", "t").join()
+def test_a_member_that_joins_again_is_told_everything_again(harness: ConsumerHarness) -> None:
+    member = harness.consumer("a", "t").join()
 
     assert member.join().reads("t") == [0, 1, 2, 3]
-    assert bench.consumer_group().group_epoch == 2
+    assert harness.consumer_group().group_epoch == 2
 
 
 def test_a_full_group_takes_nobody_in() -> None:
-    bench = ConsumerBench(group_consumer_max_size="1")
-    bench.topic("t", 1)
-    member = bench.consumer("a", "t").join()
+    harness = ConsumerHarness(group_consumer_max_size="1")
+    harness.topic("t", 1)
+    member = harness.consumer("a", "t").join()
 
-    assert isinstance(bench.consumer("b", "t").join().error, GroupMaxSizeReached)
-    assert member.join().answer.member_epoch == 2
-
-
-def test_the_assignor_that_most_want_is_used(bench: ConsumerBench) -> None:
-    assert isinstance(bench.consumer("a", "t", assignor="none").join().error, UnsupportedAssignor)
-    bench.consumer("a", "t", assignor="range").join()
-    assert bench.coordinator.describe_consumer("g").assignor_name == "range"
-    bench.consumer("b", "t", assignor="uniform").join()
-    bench.consumer("c", "t", assignor="uniform").join()
-
-    assert bench.coordinator.describe_consumer("g").assignor_name == "uniform"
+    assert isinstance(harness.consumer("b", "t").join().error, GroupMaxSizeReached)
+    assert member.join().response.member_epoch == 2
 
 
-def test_another_assignor_is_a_new_epoch(bench: ConsumerBench) -> None:
-    member = bench.consumer("a", "t").join()
-    assert member.send(server_assignor="uniform").answer.member_epoch == 2  # it was that already
+def test_the_assignor_that_most_want_is_used(harness: ConsumerHarness) -> None:
+    assert isinstance(harness.consumer("a", "t", assignor="none").join().error, UnsupportedAssignor)
+    harness.consumer("a", "t", assignor="range").join()
+    assert harness.coordinator.describe_consumer("g").assignor_name == "range"
+    harness.consumer("b", "t", assignor="uniform").join()
+    harness.consumer("c", "t", assignor="uniform").join()
 
-    assert member.send(server_assignor="range").answer.member_epoch == 3
+    assert harness.coordinator.describe_consumer("g").assignor_name == "uniform"
 
 
-def test_a_member_that_has_more_to_give_up_stays_in_its_epoch(bench: ConsumerBench) -> None:
-    first = bench.consumer("a", "t").join()
-    bench.consumer("b", "t").join()
+def test_another_assignor_is_a_new_epoch(harness: ConsumerHarness) -> None:
+    member = harness.consumer("a", "t").join()
+    assert member.send(server_assignor="uniform").response.member_epoch == 2  # it was that already
+
+    assert member.send(server_assignor="range").response.member_epoch == 3
+
+
+def test_a_member_that_has_more_to_give_up_stays_in_its_epoch(harness: ConsumerHarness) -> None:
+    first = harness.consumer("a", "t").join()
+    harness.consumer("b", "t").join()
     first.send(owned=first.owned)
-    bench.consumer("c", "t").join()
-    bench.consumer("d", "t").join()
+    harness.consumer("c", "t").join()
+    harness.consumer("d", "t").join()
 
     first.beat()
     assert (first.epoch, first.reads("t")) == (2, [0])
@@ -176,39 +176,39 @@ def test_a_member_that_has_more_to_give_up_stays_in_its_epoch(bench: ConsumerBen
 
 
 def test_without_the_feature_nobody_joins() -> None:
-    bench = ConsumerBench(group_coordinator_rebalance_protocols="classic")
-    bench.topic("t", 1)
+    harness = ConsumerHarness(group_coordinator_rebalance_protocols="classic")
+    harness.topic("t", 1)
 
-    assert isinstance(bench.consumer("a", "t").join().error, UnsupportedVersion)
+    assert isinstance(harness.consumer("a", "t").join().error, UnsupportedVersion)
 
 
 # -- what members want ------------------------------------------------------------------------------------------------
 
 
-def test_members_get_only_topics_that_they_want(bench: ConsumerBench) -> None:
-    bench.topic("u", 2)
-    first = bench.consumer("a", "t").join()
-    second = bench.consumer("b", "t", "u").join()
-    bench.beat(first, second)
+def test_members_get_only_topics_that_they_want(harness: ConsumerHarness) -> None:
+    harness.topic("u", 2)
+    first = harness.consumer("a", "t").join()
+    second = harness.consumer("b", "t", "u").join()
+    harness.beat(first, second)
 
     assert second.reads("u") == [0, 1]
     assert len(first.reads("t")) == 3
     assert set(owners([first, second], "t")) == {0, 1, 2, 3}
 
 
-def test_a_topic_that_appears_later_is_assigned_at_the_next_heartbeat(bench: ConsumerBench) -> None:
+def test_a_topic_that_appears_later_is_assigned_at_the_next_heartbeat(harness: ConsumerHarness) -> None:
     """B75."""
-    member = bench.consumer("a", "t", "later").join()
-    bench.topic("later", 2)
+    member = harness.consumer("a", "t", "later").join()
+    harness.topic("later", 2)
 
     assert member.beat().reads("later") == [0, 1]
     assert member.epoch == 3
 
 
-def test_partitions_that_are_added_are_shared_without_a_double_owner(bench: ConsumerBench) -> None:
+def test_partitions_that_are_added_are_shared_without_a_double_owner(harness: ConsumerHarness) -> None:
     """B75."""
-    first, second = pair(bench)
-    bench.topic("t", 8)
+    first, second = pair(harness)
+    harness.topic("t", 8)
     for _ in range(4):
         first.beat()
         owners([first, second], "t")
@@ -216,35 +216,35 @@ def test_partitions_that_are_added_are_shared_without_a_double_owner(bench: Cons
         owners([first, second], "t")
 
     assert len(owners([first, second], "t")) == 8
-    assert bench.consumer_group().state is GroupState.STABLE
+    assert harness.consumer_group().state is GroupState.STABLE
 
 
-def test_a_deleted_topic_is_taken_away_and_one_of_its_name_is_another(bench: ConsumerBench) -> None:
-    bench.topic("u", 1)
-    member = bench.consumer("a", "t", "u").join()
-    bench.delete_topic("u")
-    bench.beat(member)
-    assert {one.topic_id for one in member.owned} == {bench.topic_ids["t"]}
+def test_a_deleted_topic_is_taken_away_and_one_of_its_name_is_another(harness: ConsumerHarness) -> None:
+    harness.topic("u", 1)
+    member = harness.consumer("a", "t", "u").join()
+    harness.delete_topic("u")
+    harness.beat(member)
+    assert {one.topic_id for one in member.owned} == {harness.topic_ids["t"]}
 
-    bench.topic("u", 2, number=77)
-    bench.beat(member)
+    harness.topic("u", 2, number=77)
+    harness.beat(member)
 
     assert member.reads("u") == [0, 1]
 
 
-def test_a_new_subscription_takes_effect_at_once(bench: ConsumerBench) -> None:
-    bench.topic("u", 1)
-    member = bench.consumer("a", "t").join()
+def test_a_new_subscription_takes_effect_at_once(harness: ConsumerHarness) -> None:
+    harness.topic("u", 1)
+    member = harness.consumer("a", "t").join()
 
     member.send(subscribed_topics=["u"], owned=member.owned)
 
     assert member.reads("t") == []
-    bench.beat(member)
+    harness.beat(member)
     assert member.reads("u") == [0]
 
 
-def test_a_member_without_topics_is_in_the_group_and_owns_nothing(bench: ConsumerBench) -> None:
-    member = bench.consumer("a").join()
+def test_a_member_without_topics_is_in_the_group_and_owns_nothing(harness: ConsumerHarness) -> None:
+    member = harness.consumer("a").join()
 
     assert (member.epoch, member.owned) == (1, frozenset())
 
@@ -252,182 +252,182 @@ def test_a_member_without_topics_is_in_the_group_and_owns_nothing(bench: Consume
 # -- patterns ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_pattern_is_matched_soon_and_again_when_topics_are_new(bench: ConsumerBench) -> None:
+def test_a_pattern_is_matched_soon_and_again_when_topics_are_new(harness: ConsumerHarness) -> None:
     """B75: also when the topic appears after joining."""
-    member = bench.consumer("a", pattern="(t|u).*").join()
+    member = harness.consumer("a", pattern="(t|u).*").join()
     assert member.owned == frozenset()
-    bench.beat(member)
+    harness.beat(member)
     assert member.reads("t") == [0, 1, 2, 3]
 
-    bench.topic("u2", 1)
-    bench.topic("other", 1)
-    bench.advance(11)
-    bench.beat(member)
+    harness.topic("u2", 1)
+    harness.topic("other", 1)
+    harness.advance(11)
+    harness.beat(member)
 
     assert member.reads("u2") == [0]
     assert member.reads("other") == []
 
 
-def test_patterns_rest_between_two_looks(bench: ConsumerBench) -> None:
-    member = bench.consumer("a", pattern="u.*").join()
-    bench.beat(member)
-    bench.topic("u1", 1)
+def test_patterns_rest_between_two_looks(harness: ConsumerHarness) -> None:
+    member = harness.consumer("a", pattern="u.*").join()
+    harness.beat(member)
+    harness.topic("u1", 1)
 
-    bench.advance(9)
-    bench.beat(member)
+    harness.advance(9)
+    harness.beat(member)
     assert member.owned == frozenset()
-    bench.advance(2)
-    bench.beat(member)
+    harness.advance(2)
+    harness.beat(member)
 
     assert member.reads("u1") == [0]
 
 
-def test_a_pattern_that_nobody_has_any_more_is_forgotten(bench: ConsumerBench) -> None:
-    member = bench.consumer("a", pattern="t").join()
-    bench.beat(member)
-    assert set(bench.consumer_group().patterns) == {"t"}
+def test_a_pattern_that_nobody_has_any_more_is_forgotten(harness: ConsumerHarness) -> None:
+    member = harness.consumer("a", pattern="t").join()
+    harness.beat(member)
+    assert set(harness.consumer_group().patterns) == {"t"}
 
     member.send(subscribed_pattern="", owned=member.owned)
-    bench.beat(member)
+    harness.beat(member)
 
-    assert (bench.consumer_group().patterns, member.owned) == ({}, frozenset())
+    assert (harness.consumer_group().patterns, member.owned) == ({}, frozenset())
 
 
-def test_another_pattern_takes_away_what_it_does_not_match(bench: ConsumerBench) -> None:
-    bench.topic("u", 1)
-    member = bench.consumer("a", pattern="t").join()
-    bench.beat(member)
+def test_another_pattern_takes_away_what_it_does_not_match(harness: ConsumerHarness) -> None:
+    harness.topic("u", 1)
+    member = harness.consumer("a", pattern="t").join()
+    harness.beat(member)
 
     member.send(subscribed_pattern="u", owned=member.owned)
     assert member.owned == frozenset()
-    bench.beat(member)
+    harness.beat(member)
 
     assert (member.reads("t"), member.reads("u")) == ([], [0])
 
 
-def test_a_pattern_that_is_none_is_refused(bench: ConsumerBench) -> None:
-    assert isinstance(bench.consumer("a", pattern="(?=a)").join().error, InvalidRegularExpression)
+def test_a_pattern_that_is_none_is_refused(harness: ConsumerHarness) -> None:
+    assert isinstance(harness.consumer("a", pattern="(?=a)").join().error, InvalidRegularExpression)
     with pytest.raises(GroupIdNotFound):
-        bench.consumer_group()
+        harness.consumer_group()
 
 
 # -- static members ---------------------------------------------------------------------------------------------------
 
 
-def test_an_instance_has_one_member_until_it_lets_go(bench: ConsumerBench) -> None:
-    member = bench.consumer("a", "t", instance_id="i").join()
+def test_an_instance_has_one_member_until_it_lets_go(harness: ConsumerHarness) -> None:
+    member = harness.consumer("a", "t", instance_id="i").join()
 
-    assert isinstance(bench.consumer("b", "t", instance_id="i").join().error, UnreleasedInstanceId)
-    assert isinstance(bench.consumer("a", "t", instance_id="other", epoch=2).beat().error, UnknownMemberId)
-    assert member.beat().answer.member_epoch == 2
+    assert isinstance(harness.consumer("b", "t", instance_id="i").join().error, UnreleasedInstanceId)
+    assert isinstance(harness.consumer("a", "t", instance_id="other", epoch=2).beat().error, UnknownMemberId)
+    assert member.beat().response.member_epoch == 2
 
 
-def test_a_static_member_comes_back_to_what_it_had(bench: ConsumerBench) -> None:
-    member = bench.consumer("a", "t", instance_id="i").join()
-    other = bench.consumer("b", "t").join()
-    bench.beat(member, other)
-    had, epoch = member.reads("t"), bench.consumer_group().group_epoch
+def test_a_static_member_comes_back_to_what_it_had(harness: ConsumerHarness) -> None:
+    member = harness.consumer("a", "t", instance_id="i").join()
+    other = harness.consumer("b", "t").join()
+    harness.beat(member, other)
+    had, epoch = member.reads("t"), harness.consumer_group().group_epoch
     member.leave(-2)
-    bench.beat(other)
+    harness.beat(other)
 
-    returned = bench.consumer("c", "t", instance_id="i").join()
+    returned = harness.consumer("c", "t", instance_id="i").join()
 
     assert returned.reads("t") == had
-    assert bench.consumer_group().group_epoch == epoch
+    assert harness.consumer_group().group_epoch == epoch
     assert isinstance(member.send(member_epoch=epoch).error, FencedInstanceId)
     assert owners([returned, other], "t").keys() == {0, 1, 2, 3}
 
 
-def test_a_static_member_that_does_not_come_back_is_removed(bench: ConsumerBench) -> None:
-    bench.consumer("a", "t", instance_id="i").join().leave(-2)
-    other = bench.consumer("b", "t").join()
+def test_a_static_member_that_does_not_come_back_is_removed(harness: ConsumerHarness) -> None:
+    harness.consumer("a", "t", instance_id="i").join().leave(-2)
+    other = harness.consumer("b", "t").join()
     for _ in range(10):
-        bench.advance(5)
-        bench.beat(other, rounds=1)
+        harness.advance(5)
+        harness.beat(other, rounds=1)
 
     assert other.reads("t") == [0, 1, 2, 3]
-    assert list(bench.consumer_group().members) == ["b"]
+    assert list(harness.consumer_group().members) == ["b"]
 
 
 # -- leaving and time -------------------------------------------------------------------------------------------------
 
 
-def test_a_group_that_all_have_left_is_empty_and_keeps_its_epoch(bench: ConsumerBench) -> None:
-    member = bench.consumer("a", "t").join()
-    assert member.leave().answer.member_epoch == -1
+def test_a_group_that_all_have_left_is_empty_and_keeps_its_epoch(harness: ConsumerHarness) -> None:
+    member = harness.consumer("a", "t").join()
+    assert member.leave().response.member_epoch == -1
 
-    group = bench.consumer_group()
+    group = harness.consumer_group()
     assert (group.state, group.group_epoch, group.assignment_epoch) == (GroupState.EMPTY, 3, 3)
-    assert bench.consumer("b", "t").join().epoch == 4
+    assert harness.consumer("b", "t").join().epoch == 4
 
 
-def test_a_silent_member_is_removed_when_its_session_is_over(bench: ConsumerBench) -> None:
-    first, second = pair(bench)
+def test_a_silent_member_is_removed_when_its_session_is_over(harness: ConsumerHarness) -> None:
+    first, second = pair(harness)
     for _ in range(44):
-        bench.advance(1)
+        harness.advance(1)
         first.beat()
-    assert len(bench.consumer_group().members) == 2
-    bench.advance(1.1)
-    bench.beat(first)
+    assert len(harness.consumer_group().members) == 2
+    harness.advance(1.1)
+    harness.beat(first)
 
     assert first.reads("t") == [0, 1, 2, 3]
     assert isinstance(second.beat().error, UnknownMemberId)
 
 
-def test_a_session_may_be_the_groups_own_setting(bench: ConsumerBench) -> None:
-    bench.set_group_config("g", "consumer.session.timeout.ms", "50000")
-    bench.set_group_config("g", "consumer.heartbeat.interval.ms", "7000")
-    member = bench.consumer("a", "t").join()
-    assert member.answer.heartbeat_interval_ms == 7000
+def test_a_session_may_be_the_groups_own_setting(harness: ConsumerHarness) -> None:
+    harness.set_group_config("g", "consumer.session.timeout.ms", "50000")
+    harness.set_group_config("g", "consumer.heartbeat.interval.ms", "7000")
+    member = harness.consumer("a", "t").join()
+    assert member.response.heartbeat_interval_ms == 7000
 
-    bench.advance(49)
-    assert bench.consumer_group().members
-    bench.advance(2)
+    harness.advance(49)
+    assert harness.consumer_group().members
+    harness.advance(2)
 
-    assert not bench.consumer_group().members
+    assert not harness.consumer_group().members
 
 
-def test_a_groups_own_setting_counts_as_far_as_the_broker_allows_it_now(bench: ConsumerBench) -> None:
+def test_a_groups_own_setting_counts_as_far_as_the_broker_allows_it_now(harness: ConsumerHarness) -> None:
     """It was set while the broker's bounds were others: the session at least 45 s, the heartbeat at most 15 s."""
-    bench.set_group_config("g", "consumer.session.timeout.ms", "1000")
-    bench.set_group_config("g", "consumer.heartbeat.interval.ms", "600000")
-    member = bench.consumer("a", "t").join()
-    assert member.answer.heartbeat_interval_ms == 15_000
+    harness.set_group_config("g", "consumer.session.timeout.ms", "1000")
+    harness.set_group_config("g", "consumer.heartbeat.interval.ms", "600000")
+    member = harness.consumer("a", "t").join()
+    assert member.response.heartbeat_interval_ms == 15_000
 
-    bench.advance(44)
-    assert bench.consumer_group().members
-    bench.advance(2)
+    harness.advance(44)
+    assert harness.consumer_group().members
+    harness.advance(2)
 
-    assert not bench.consumer_group().members
+    assert not harness.consumer_group().members
 
 
-def test_who_does_not_give_partitions_up_in_time_is_removed(bench: ConsumerBench) -> None:
-    first = bench.consumer("a", "t", rebalance_timeout_ms=20_000).join()
+def test_who_does_not_give_partitions_up_in_time_is_removed(harness: ConsumerHarness) -> None:
+    first = harness.consumer("a", "t", rebalance_timeout_ms=20_000).join()
     held = first.owned
-    second = bench.consumer("b", "t").join()
+    second = harness.consumer("b", "t").join()
     for _ in range(19):
-        bench.advance(1)
+        harness.advance(1)
         first.send(owned=held)
         second.beat()
     assert second.owned == frozenset()
-    bench.advance(2)
-    bench.beat(second)
+    harness.advance(2)
+    harness.beat(second)
 
     assert second.reads("t") == [0, 1, 2, 3]
     assert isinstance(first.beat().error, UnknownMemberId)
 
 
 def test_targets_are_computed_at_most_once_per_interval() -> None:
-    bench = ConsumerBench(group_consumer_assignment_interval_ms="1000")
-    bench.topic("t", 2)
-    first = bench.consumer("a", "t").join()
-    second = bench.consumer("b", "t").join()
-    group = bench.consumer_group()
+    harness = ConsumerHarness(group_consumer_assignment_interval_ms="1000")
+    harness.topic("t", 2)
+    first = harness.consumer("a", "t").join()
+    second = harness.consumer("b", "t").join()
+    group = harness.consumer_group()
     assert (group.state, group.group_epoch, group.assignment_epoch) == (GroupState.ASSIGNING, 3, 2)
     assert (second.epoch, second.owned) == (2, frozenset())
 
-    bench.advance(1)
-    bench.beat(first, second)
+    harness.advance(1)
+    harness.beat(first, second)
 
     assert owners([first, second], "t") == {0: "a", 1: "b"}
 
@@ -435,17 +435,17 @@ def test_targets_are_computed_at_most_once_per_interval() -> None:
 # -- offsets ----------------------------------------------------------------------------------------------------------
 
 
-def commit(bench: ConsumerBench, claim: MemberClaim, *partitions: int) -> list[KafkaError | None]:
-    answers: list[KafkaError | None] = []
-    offsets = [OffsetToCommit(TopicPartition("t", one), 7, -1, "", bench.topic_ids["t"]) for one in partitions]
-    start(bench.coordinator.commit_offsets("g", claim, offsets), answers.extend)
-    return answers
+def commit(harness: ConsumerHarness, claim: MemberClaim, *partitions: int) -> list[KafkaError | None]:
+    responses: list[KafkaError | None] = []
+    offsets = [OffsetToCommit(TopicPartition("t", one), 7, -1, "", harness.topic_ids["t"]) for one in partitions]
+    start(harness.coordinator.commit_offsets("g", claim, offsets), responses.extend)
+    return responses
 
 
-def test_members_commit_in_their_epoch(bench: ConsumerBench) -> None:
-    member = bench.consumer("a", "t").join()
+def test_members_commit_in_their_epoch(harness: ConsumerHarness) -> None:
+    member = harness.consumer("a", "t").join()
 
-    assert commit(bench, member.claim, 0) == [None]
+    assert commit(harness, member.claim, 0) == [None]
     for claim, refusal in [
         (member.claim._replace(epoch=9), StaleMemberEpoch),
         (member.claim._replace(knows_member_epochs=False), UnsupportedVersion),
@@ -453,90 +453,90 @@ def test_members_commit_in_their_epoch(bench: ConsumerBench) -> None:
         (MemberClaim(), UnknownMemberId),
     ]:
         with pytest.raises(refusal):
-            commit(bench, claim, 0)
+            commit(harness, claim, 0)
 
 
-def test_a_commit_of_an_earlier_epoch_is_good_for_partitions_that_were_kept(bench: ConsumerBench) -> None:
+def test_a_commit_of_an_earlier_epoch_is_good_for_partitions_that_were_kept(harness: ConsumerHarness) -> None:
     """KIP-1251: a commit that was under way while the epoch rose is no mistake of the member."""
-    first, second = pair(bench)
+    first, second = pair(harness)
     assert first.epoch == 3
 
-    assert commit(bench, first.claim._replace(epoch=2), 0, 1) == [None, None]
+    assert commit(harness, first.claim._replace(epoch=2), 0, 1) == [None, None]
     for claim, partitions in [
         (first.claim._replace(epoch=2), (0, 3)),
         (first.claim._replace(epoch=1), (0,)),
         (second.claim._replace(epoch=2), (2,)),
     ]:
         with pytest.raises(StaleMemberEpoch):
-            commit(bench, claim, *partitions)
+            commit(harness, claim, *partitions)
 
 
-def test_members_read_offsets_in_their_epoch_and_others_without_one(bench: ConsumerBench) -> None:
-    member = bench.consumer("a", "t").join()
+def test_members_read_offsets_in_their_epoch_and_others_without_one(harness: ConsumerHarness) -> None:
+    member = harness.consumer("a", "t").join()
 
-    bench.coordinator.check_offset_fetch("g", member.claim)
-    bench.coordinator.check_offset_fetch("g", MemberClaim())
+    harness.coordinator.check_offset_fetch("g", member.claim)
+    harness.coordinator.check_offset_fetch("g", MemberClaim())
     with pytest.raises(StaleMemberEpoch):
-        bench.coordinator.check_offset_fetch("g", member.claim._replace(epoch=1))
+        harness.coordinator.check_offset_fetch("g", member.claim._replace(epoch=1))
     with pytest.raises(UnknownMemberId):
-        bench.coordinator.check_offset_fetch("g", MemberClaim("nobody", 1))
+        harness.coordinator.check_offset_fetch("g", MemberClaim("nobody", 1))
 
 
-def test_an_empty_group_takes_offsets_from_anybody_and_can_be_deleted(bench: ConsumerBench) -> None:
-    member = bench.consumer("a", "t").join()
-    assert isinstance(bench.delete_group()[0], NonEmptyGroup)
+def test_an_empty_group_takes_offsets_from_anybody_and_can_be_deleted(harness: ConsumerHarness) -> None:
+    member = harness.consumer("a", "t").join()
+    assert isinstance(harness.delete_group()[0], NonEmptyGroup)
     member.leave()
-    assert commit(bench, MemberClaim(), 0) == [None]
+    assert commit(harness, MemberClaim(), 0) == [None]
 
-    assert bench.delete_group() == [None]
+    assert harness.delete_group() == [None]
 
-    assert bench.coordinator.find("g") is None
-    assert bench.restarted().coordinator.find("g") is None
+    assert harness.coordinator.find("g") is None
+    assert harness.restarted().coordinator.find("g") is None
 
 
 # -- restarts ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_restart_forgets_nothing(bench: ConsumerBench) -> None:
-    first, second = pair(bench)
-    bench.consumer("c", "t", instance_id="i", group_id="other", rack_id="r").join().leave(-2)
-    bench.consumer("d", pattern="t", group_id="by-pattern").join()
-    bench.advance(0)
+def test_a_restart_forgets_nothing(harness: ConsumerHarness) -> None:
+    first, second = pair(harness)
+    harness.consumer("c", "t", instance_id="i", group_id="other", rack_id="r").join().leave(-2)
+    harness.consumer("d", pattern="t", group_id="by-pattern").join()
+    harness.advance(0)
 
-    again = bench.restarted()
+    again = harness.restarted()
 
     for group_id in ("g", "other", "by-pattern"):
-        before, after = bench.consumer_group(group_id), again.consumer_group(group_id)
+        before, after = harness.consumer_group(group_id), again.consumer_group(group_id)
         before.hashed_version = after.hashed_version
         assert [getattr(after, name) for name in before.__slots__] == [
             getattr(before, name) for name in before.__slots__
         ]
-    first.bench = second.bench = again
+    first.harness = second.harness = again
     again.beat(first, second)
     assert owners([first, second], "t") == {0: "a", 1: "a", 2: "b", 3: "b"}
     assert again.consumer_group().group_epoch == 3
 
 
-def test_members_have_a_new_session_after_a_restart(bench: ConsumerBench) -> None:
-    first, second = pair(bench)
-    bench.clock.advance(40)
-    again = bench.restarted()
-    first.bench = second.bench = again
+def test_members_have_a_new_session_after_a_restart(harness: ConsumerHarness) -> None:
+    first, second = pair(harness)
+    harness.clock.advance(40)
+    again = harness.restarted()
+    first.harness = second.harness = again
 
     again.advance(40)
-    assert first.beat().answer.member_epoch == 3
+    assert first.beat().response.member_epoch == 3
     again.advance(6)
 
     assert list(again.consumer_group().members) == ["a"]
 
 
-def test_who_was_giving_partitions_up_at_a_restart_still_has_to(bench: ConsumerBench) -> None:
-    first = bench.consumer("a", "t", rebalance_timeout_ms=5000).join()
+def test_who_was_giving_partitions_up_at_a_restart_still_has_to(harness: ConsumerHarness) -> None:
+    first = harness.consumer("a", "t", rebalance_timeout_ms=5000).join()
     held = first.owned
-    second = bench.consumer("b", "t").join()
+    second = harness.consumer("b", "t").join()
     first.send(owned=held)
-    again = bench.restarted()
-    second.bench = again
+    again = harness.restarted()
+    second.harness = again
     assert again.consumer_group().members["a"].state is MemberState.UNREVOKED_PARTITIONS
 
     again.advance(6)
@@ -545,23 +545,23 @@ def test_who_was_giving_partitions_up_at_a_restart_still_has_to(bench: ConsumerB
     assert second.reads("t") == [0, 1, 2, 3]
 
 
-def test_an_answer_waits_until_what_it_says_is_durable(bench: ConsumerBench) -> None:
-    bench.store.is_slow = True
-    member = bench.consumer("a", "t").join()
-    assert member.answers == []
+def test_an_answer_waits_until_what_it_says_is_durable(harness: ConsumerHarness) -> None:
+    harness.store.is_slow = True
+    member = harness.consumer("a", "t").join()
+    assert member.responses == []
 
-    bench.store.settle()
+    harness.store.settle()
 
-    assert member.answer.member_epoch == 2
+    assert member.response.member_epoch == 2
 
 
-def test_a_heartbeat_that_changes_nothing_writes_nothing(bench: ConsumerBench) -> None:
-    first, second = pair(bench)
-    written = len(bench.store.records())
+def test_a_heartbeat_that_changes_nothing_writes_nothing(harness: ConsumerHarness) -> None:
+    first, second = pair(harness)
+    written = len(harness.store.records())
 
-    bench.beat(first, second)
+    harness.beat(first, second)
 
-    assert len(bench.store.records()) == written
+    assert len(harness.store.records()) == written
 
 
 # -- any order of events ----------------------------------------------------------------------------------------------
@@ -571,36 +571,36 @@ def test_a_heartbeat_that_changes_nothing_writes_nothing(bench: ConsumerBench) -
 def test_no_partition_ever_has_two_owners_and_in_the_end_each_has_one(seed: int) -> None:
     """Members join, leave, fall silent and come back in any order, over restarts, while topics grow."""
     chance = random.Random(seed)
-    bench = ConsumerBench()
+    harness = ConsumerHarness()
     sizes = {"t": 3, "u": 2}
     for name, size in sizes.items():
-        bench.topic(name, size)
+        harness.topic(name, size)
     consumers: dict[str, Consumer] = {}
     for step in range(120):
         match chance.randrange(12):
             case 0 | 1 if len(consumers) < 5:
                 name = f"m{step}"
-                consumers[name] = bench.consumer(name, *chance.choice([["t"], ["u"], ["t", "u"]])).join()
+                consumers[name] = harness.consumer(name, *chance.choice([["t"], ["u"], ["t", "u"]])).join()
             case 2 if consumers:
                 consumers.pop(chance.choice(list(consumers))).leave()
             case 3 if consumers:  # killed: its session decides
                 consumers.pop(chance.choice(list(consumers)))
                 for _ in range(10):
-                    bench.advance(5)
-                    bench.beat(*consumers.values(), rounds=1)
+                    harness.advance(5)
+                    harness.beat(*consumers.values(), rounds=1)
             case 4:
                 name = chance.choice(["t", "u"])
                 sizes[name] = min(sizes[name] + 1, 6)
-                bench.topic(name, sizes[name])
+                harness.topic(name, sizes[name])
             case 5:
-                bench = bench.restarted()
+                harness = harness.restarted()
                 for consumer in consumers.values():
-                    consumer.bench = bench
+                    consumer.harness = harness
             case _ if consumers:
                 chance.choice(list(consumers.values())).beat()
         for topic in sizes:
             owners(list(consumers.values()), topic)
-    bench.beat(*consumers.values(), rounds=8)
+    harness.beat(*consumers.values(), rounds=8)
     for topic, size in sizes.items():
         wanted = any(topic in consumer.topics for consumer in consumers.values())
         assert len(owners(list(consumers.values()), topic)) == (size if wanted else 0)

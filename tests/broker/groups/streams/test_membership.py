@@ -35,23 +35,23 @@ BOTH = {"0_0", "0_1"}
 FIRST = TopicPartition("t", 0)
 
 
-async def first_member(room, **named):
-    await prepare(room, t=2, log=2)
-    member = Member(room, "a", **named)
+async def first_member(broker, **named):
+    await prepare(broker, t=2, log=2)
+    member = Member(broker, "a", **named)
     await member.beat()
     return member
 
 
 @on_broker(STANDBY)
-async def test_a_task_moves_after_its_revocation_and_changes_roles_in_place(room):
-    a, b = await first_member(room), Member(room, "b")
+async def test_a_task_moves_after_its_revocation_and_changes_roles_in_place(broker):
+    a, b = await first_member(broker), Member(broker, "b")
     await b.beat()
     await a.beat()
     await b.beat()
     assert (a.active, a.standby, b.active, b.standby) == ({"0_0"}, {"0_1"}, set(), {"0_0"})
     await a.beat()
     await b.beat()
-    assert (b.active, (await describe(room)).group_state) == ({"0_1"}, "Stable")
+    assert (b.active, (await describe(broker)).group_state) == ({"0_1"}, "Stable")
     await a.beat(member_epoch=-1)
     await b.beat()
     assert (b.active, b.standby) == (BOTH, set())
@@ -59,10 +59,10 @@ async def test_a_task_moves_after_its_revocation_and_changes_roles_in_place(room
 
 @pytest.mark.parametrize("seed", range(2))
 @on_broker(STANDBY)
-async def test_no_task_has_two_owners_despite_lost_responses(room, seed):
-    await prepare(room, t=6, log=6)
+async def test_no_task_has_two_owners_despite_lost_responses(broker, seed):
+    await prepare(broker, t=6, log=6)
     rng = random.Random(seed)
-    members = [Member(room, name, process_id=name[0]) for name in ("a1", "a2", "b1", "b2", "c1")]
+    members = [Member(broker, name, process_id=name[0]) for name in ("a1", "a2", "b1", "b2", "c1")]
     running = dict.fromkeys(members, (set(), set()))  # revoked tasks run until the member's next request
     for step in range(180):
         member, chance = (rng.choice(members), rng.random()) if step < 150 else (members[step % 5], 1)
@@ -78,12 +78,12 @@ async def test_no_task_has_two_owners_despite_lost_responses(room, seed):
         owners = [task for tasks, _ in running.values() for task in tasks]
         hosts = [(one.on_join["process_id"], task) for one, both in running.items() for task in set.union(*both)]
         assert (len(set(owners)), len(set(hosts))) == (len(owners), len(hosts))
-    assert (len(owners), len(hosts), (await describe(room)).group_state) == (6, 12, "Stable")
+    assert (len(owners), len(hosts), (await describe(broker)).group_state) == (6, 12, "Stable")
 
 
 @on_broker(NO_DELAYS)
-async def test_a_lost_assignment_is_sent_again(room):
-    a, b = await first_member(room), Member(room, "b")
+async def test_a_lost_assignment_is_sent_again(broker):
+    a, b = await first_member(broker), Member(broker, "b")
     await settle(a, b)
     await b.beat(member_epoch=-1)
     await a.send()
@@ -93,9 +93,9 @@ async def test_a_lost_assignment_is_sent_again(room):
 
 
 @on_broker({**NO_DELAYS, "group.streams.max.size": "1"})
-async def test_rejected_heartbeats_change_nothing(room):
-    a = await first_member(room)
-    before = await describe(room)
+async def test_rejected_heartbeats_change_nothing(broker):
+    a = await first_member(broker)
+    before = await describe(broker)
     for fields, error in [
         ({"member_epoch": 9}, FencedMemberEpoch),
         ({"member_id": "b" * 32_767}, UnknownMemberId),
@@ -108,18 +108,18 @@ async def test_rejected_heartbeats_change_nothing(room):
     ]:
         assert (await a.send(rack_id="new", shutdown_application=True, **fields)).error_code == error.code
     await a.beat()
-    assert (a.statuses, await describe(room)) == ({}, before)
+    assert (a.statuses, await describe(broker)) == ({}, before)
 
 
 @on_broker({**NO_DELAYS, "group.coordinator.rebalance.protocols": "classic,consumer"})
-async def test_the_protocol_can_be_disabled(room):
+async def test_the_protocol_can_be_disabled(broker):
     with pytest.raises(UnsupportedVersion):
-        await first_member(room)
+        await first_member(broker)
 
 
 @on_broker({**NO_DELAYS, "group.streams.max.size": "1"})
-async def test_a_static_member_restarts_without_a_rebalance(room):
-    old, new = await first_member(room, instance_id="i"), Member(room, "new", instance_id="i", process_id="a")
+async def test_a_static_member_restarts_without_a_rebalance(broker):
+    old, new = await first_member(broker, instance_id="i"), Member(broker, "new", instance_id="i", process_id="a")
     epoch = old.epoch
     assert (await new.send()).error_code == UnreleasedInstanceId.code
     await old.send(member_epoch=-2, shutdown_application=True)
@@ -132,36 +132,36 @@ async def test_a_static_member_restarts_without_a_rebalance(room):
     {"group.streams.initial.rebalance.delay.ms": "3000", "group.streams.assignment.interval.ms": "1000"},
     clock=ManualClock,
 )
-async def test_assignments_wait_for_the_initial_delay_and_the_interval(room):
-    a, b = await first_member(room), Member(room, "b")
+async def test_assignments_wait_for_the_initial_delay_and_the_interval(broker):
+    a, b = await first_member(broker), Member(broker, "b")
     await settle(a, b)
     assert (a.active, list(a.statuses)) == (set(), [StatusCode.ASSIGNMENT_DELAYED])
-    room.running.advance(3)
-    assert (await describe(room)).group_state == "Reconciling"
+    broker.running.advance(3)
+    assert (await describe(broker)).group_state == "Reconciling"
     await b.beat(member_epoch=-1)
     await a.beat()
     assert (a.active, list(a.statuses)) == ({"0_0"}, [StatusCode.ASSIGNMENT_DELAYED])
-    room.running.advance(1)
+    broker.running.advance(1)
     await a.beat()
     assert (a.active, a.statuses) == (BOTH, {})
 
 
 @on_broker(NO_DELAYS, clock=ManualClock)
-async def test_members_that_do_not_revoke_or_heartbeat_are_removed(room):
-    a, b = await first_member(room), Member(room, "b")
+async def test_members_that_do_not_revoke_or_heartbeat_are_removed(broker):
+    a, b = await first_member(broker), Member(broker, "b")
     await b.beat()
     for _ in range(2):
         assert not (await a.send()).error_code
-        room.running.advance(15)
+        broker.running.advance(15)
     await b.beat()
     assert b.active == BOTH
-    room.running.advance(45)
-    assert (await describe(room)).group_state == "Empty"
+    broker.running.advance(45)
+    assert (await describe(broker)).group_state == "Empty"
 
 
 @on_broker(NO_DELAYS)
-async def test_a_shutdown_request_lasts_until_the_group_is_empty(room):
-    a, b = await first_member(room), Member(room, "b")
+async def test_a_shutdown_request_lasts_until_the_group_is_empty(broker):
+    a, b = await first_member(broker), Member(broker, "b")
     await b.beat()
     await a.beat(member_epoch=-1, shutdown_application=True)
     await b.beat()
@@ -172,16 +172,16 @@ async def test_a_shutdown_request_lasts_until_the_group_is_empty(room):
 
 
 @on_broker({**NO_DELAYS, "group.streams.rack.aware.assignment.tags": "zone"})
-async def test_missing_client_tags_are_reported_from_version_1(room):
-    a = await first_member(room)
+async def test_missing_client_tags_are_reported_from_version_1(broker):
+    a = await first_member(broker)
     assert "client.tag.zone" in a.statuses[StatusCode.MISSING_CLIENT_TAGS]
     assert (await a.send(version=0)).status == []
     assert (await a.send(client_tags=[KeyValue(key="zone", value="1")])).status == []
 
 
 @on_broker(STANDBY)
-async def test_endpoints_are_sent_when_they_change(room):
-    a, b = await first_member(room), Member(room, "b")
+async def test_endpoints_are_sent_when_they_change(broker):
+    a, b = await first_member(broker), Member(broker, "b")
     await settle(a, b)
     await b.beat(user_endpoint=Endpoint(host="b", port=80))
     (hosted,) = (await a.beat()).partitions_by_user_endpoint
@@ -192,8 +192,8 @@ async def test_endpoints_are_sent_when_they_change(room):
 
 
 @on_broker(NO_DELAYS)
-async def test_an_old_epoch_commits_only_tasks_that_were_owned_throughout(room):
-    a, b = await first_member(room), Member(room, "b")
+async def test_an_old_epoch_commits_only_tasks_that_were_owned_throughout(broker):
+    a, b = await first_member(broker), Member(broker, "b")
     old = a.epoch
     await settle(a, b)
     assert [await a.commit(number, epoch=old) for number in (0, 1)] == [0, StaleMemberEpoch.code]
@@ -203,31 +203,31 @@ async def test_an_old_epoch_commits_only_tasks_that_were_owned_throughout(room):
 
 
 @on_broker(NO_DELAYS)
-async def test_an_empty_group_changes_its_protocol_and_keeps_its_offsets(room):
-    await prepare(room, t=2, log=2)
-    a = Member(room, "a")
-    assert await Member(room, "").commit(0, epoch=-1) == 0
+async def test_an_empty_group_changes_its_protocol_and_keeps_its_offsets(broker):
+    await prepare(broker, t=2, log=2)
+    a = Member(broker, "a")
+    assert await Member(broker, "").commit(0, epoch=-1) == 0
     await a.beat()
     await a.beat(member_epoch=-1)
     protocols = [JoinGroupRequestProtocol(name="stream")]
     join = JoinGroupRequest(group_id="g", session_timeout_ms=30_000, protocol_type="consumer", protocols=protocols)
-    assert (await room.ask(join, 0)).error_code == 0
+    assert (await broker.request(join, 0)).error_code == 0
     assert (await a.send()).error_code == GroupIdNotFound.code
-    async with Admin(room.address) as admin:
+    async with Admin(broker.address) as admin:
         assert list(await admin.groups.committed("g")) == [FIRST]
 
 
 def test_a_rebalance_and_a_deletion_survive_restarts(tmp_path):
     async def run(settings):
-        async with open_broker(settings) as room:
-            a, b = await first_member(room), Member(room, "b")
+        async with open_broker(settings) as broker:
+            a, b = await first_member(broker), Member(broker, "b")
             await b.beat()
             await a.beat()
-            before = await describe(room)
-        async with open_broker(settings) as room, Admin(room.address) as admin:
-            a.connection = b.connection = room
+            before = await describe(broker)
+        async with open_broker(settings) as broker, Admin(broker.address) as admin:
+            a.connection = b.connection = broker
             await b.beat()
-            assert await describe(room) == before
+            assert await describe(broker) == before
             await settle(a, b)
             assert b.active == names(before.members[1].target_assignment.active_tasks) == {"0_1"}
             assert type((await admin.groups.delete(["g"]))["g"]) is NonEmptyGroup
@@ -235,22 +235,22 @@ def test_a_rebalance_and_a_deletion_survive_restarts(tmp_path):
             for member in a, b:
                 await member.beat(member_epoch=-1)
             assert await admin.groups.delete(["g"]) == {"g": None}
-        async with open_broker(settings) as room, Admin(room.address) as admin:
+        async with open_broker(settings) as broker, Admin(broker.address) as admin:
             assert await admin.groups.list_groups() == []
 
     asyncio.run(run({**STANDBY, "log.dirs": str(tmp_path)}))
 
 
 @on_broker(STANDBY)
-async def test_the_command_line_shows_tasks_partitions_and_lag(room):
+async def test_the_command_line_shows_tasks_partitions_and_lag(broker):
     async def ottla(*words):
-        command = [sys.executable, "-m", "ottla", "groups", *words, "-b", room.address]
+        command = [sys.executable, "-m", "ottla", "groups", *words, "-b", broker.address]
         return await asyncio.to_thread(subprocess.check_output, command, text=True)
 
-    await prepare(room, t=2, short=1)
-    a, b = (Member(room, name, topology(subtopology("t", "short", stores=["log"]))) for name in "ab")
+    await prepare(broker, t=2, short=1)
+    a, b = (Member(broker, name, topology(subtopology("t", "short", stores=["log"]))) for name in "ab")
     await settle(a, b)
-    await room.append("t", b"1", b"2", b"3")
+    await broker.append("t", b"1", b"2", b"3")
     await a.commit(0)
 
     (group,) = json.loads(await ottla("describe", "g", "--json"))

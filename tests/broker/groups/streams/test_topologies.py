@@ -20,8 +20,8 @@ AUTHORIZER = {
 
 
 @on_broker(NO_DELAYS)
-async def test_internal_topics_are_sized_created_and_recreated(room):
-    await prepare(room, t=2, u=3)
+async def test_internal_topics_are_sized_created_and_recreated(broker):
+    await prepare(broker, t=2, u=3)
     chain = topology(
         subtopology(reads={"second": 0}, writes=["joined", "fixed"]),
         subtopology(reads={"first": 0}, writes=["second"]),
@@ -29,12 +29,12 @@ async def test_internal_topics_are_sized_created_and_recreated(room):
         subtopology("u", reads={"joined": 0}, stores=["log"], joined=True),
         subtopology(reads={"fixed": 5}),
     )
-    member = Member(room, "a", chain)
+    member = Member(broker, "a", chain)
     await settle(member)
-    found = room.running.server.broker.find_topic
+    found = broker.running.server.broker.find_topic
     expected = {"first": 2, "second": 2, "joined": 3, "log": 3, "fixed": 5}
     assert {name: len(found(name).partitions) for name in expected} == expected
-    async with Admin(room.address) as admin:
+    async with Admin(broker.address) as admin:
         (configs,) = (await admin.describe_configs([ConfigResource.topic("log")])).values()
         assert configs["cleanup.policy"].value == "compact"
         await admin.delete_topics(["log"])
@@ -45,8 +45,8 @@ async def test_internal_topics_are_sized_created_and_recreated(room):
 
 
 @on_broker(NO_DELAYS)
-async def test_topic_problems_are_reported_until_they_are_fixed(room):
-    await prepare(room, t=2, u=3)
+async def test_topic_problems_are_reported_until_they_are_fixed(broker):
+    await prepare(broker, t=2, u=3)
     replicated = Subtopology(source_topics=["t"], state_changelog_topics=[TopicInfo(name="l", replication_factor=3)])
     for wanted, code, detail in [
         (subtopology("t", "u", joined=True), StatusCode.INCORRECTLY_PARTITIONED_TOPICS, "t has 2, u has 3"),
@@ -56,19 +56,19 @@ async def test_topic_problems_are_reported_until_they_are_fixed(room):
         (subtopology(reads={"r": 2**31 - 1}), StatusCode.MISSING_INTERNAL_TOPICS, "failed to create r ("),
         (subtopology("late"), StatusCode.MISSING_SOURCE_TOPICS, "late"),
     ]:
-        member = Member(room, "a", topology(wanted), group=detail)
+        member = Member(broker, "a", topology(wanted), group=detail)
         await settle(member)
         assert detail in member.statuses[code]
-        assert ((await describe(room, detail)).group_state, member.active) == ("NotReady", set())
-    await room.create("late")
+        assert ((await describe(broker, detail)).group_state, member.active) == ("NotReady", set())
+    await broker.create("late")
     await member.beat()
     assert (member.statuses, member.active) == ({}, {"0_0"})
 
 
 @on_broker(NO_DELAYS)
-async def test_an_invalid_topology_creates_no_group(room, monkeypatch):
+async def test_an_invalid_topology_creates_no_group(broker, monkeypatch):
     monkeypatch.setattr(layout, "MAX_TASKS", 3)
-    await prepare(room, t=2)
+    await prepare(broker, t=2)
     for invalid in [
         topology(subtopology()),
         topology(subtopology("a b")),
@@ -83,28 +83,28 @@ async def test_an_invalid_topology_creates_no_group(room, monkeypatch):
         topology(subtopology(*["t"] * 10_001)),
         topology(subtopology("t"), subtopology("t")),
     ]:
-        assert (await Member(room, "a", invalid).send()).error_code == StreamsInvalidTopology.code
+        assert (await Member(broker, "a", invalid).send()).error_code == StreamsInvalidTopology.code
     with pytest.raises(GroupIdNotFound):
-        await describe(room)
+        await describe(broker)
 
 
 @on_broker(NO_DELAYS)
-async def test_a_later_member_needs_the_same_topology_or_an_older_epoch(room):
-    await prepare(room, t=2)
-    await Member(room, "a", topology(subtopology("t"), epoch=1)).beat()
+async def test_a_later_member_needs_the_same_topology_or_an_older_epoch(broker):
+    await prepare(broker, t=2)
+    await Member(broker, "a", topology(subtopology("t"), epoch=1)).beat()
     for changed in topology(subtopology("u"), epoch=1), topology(subtopology("t"), epoch=2):
         with pytest.raises(InvalidRequest):
-            await Member(room, "b", changed).beat()
-    stale = Member(room, "b", topology(subtopology("u")))
+            await Member(broker, "b", changed).beat()
+    stale = Member(broker, "b", topology(subtopology("u")))
     await stale.beat()
     assert list(stale.statuses) == [StatusCode.STALE_TOPOLOGY]
 
 
 @on_broker(AUTHORIZER)
-async def test_internal_topics_need_the_members_permissions(room):
-    await prepare(room, t=2)
-    member = Member(room, "a")
-    async with Admin(room.address) as admin:
+async def test_internal_topics_need_the_members_permissions(broker):
+    await prepare(broker, t=2)
+    member = Member(broker, "a")
+    async with Admin(broker.address) as admin:
         only_alter = Acl("User:*", Operation.ALTER, Resource.CLUSTER, "kafka-cluster")
         await admin.acls.create([only_alter, Acl("User:*", Operation.DESCRIBE, Resource.TOPIC, "log")])
         await settle(member)
@@ -113,6 +113,6 @@ async def test_internal_topics_need_the_members_permissions(room):
         await settle(member)
         assert len(member.active) == 2
         await admin.acls.create([Acl("User:*", Operation.DESCRIBE, Resource.TOPIC, "log", permission=Permission.DENY)])
-    assert (await Member(room, "b").send()).error_code == TopicAuthorizationFailed.code
+    assert (await Member(broker, "b").send()).error_code == TopicAuthorizationFailed.code
     with pytest.raises(TopicAuthorizationFailed):
-        await describe(room)
+        await describe(broker)

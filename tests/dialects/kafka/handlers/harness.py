@@ -59,19 +59,19 @@ class HandlerHarness:
         self.clock.advance(seconds)
         self.timers.run_due(self.clock.monotonic())
 
-    def ask(self, module: Any, request: Message, version: int) -> Any:
+    def request(self, module: Any, request: Message, version: int) -> Any:
         """Return the response of a handler's module; what waits for the disk gets it."""
-        answer = self.begin(module.handle(request, self.context(version)))
-        if isinstance(answer, DeferredResponse):
+        response = self.begin(module.handle(request, self.context(version)))
+        if isinstance(response, DeferredResponse):
             self.store.tickets[-1].settle()
-            return answer.response if (steps := answer.take_steps()) is None else self.begin(steps)
-        if isinstance(answer, (FetchResponse, MetadataResponse)):  # their arrays are already encoded
-            return decode(type(answer), version, encode(answer, version))
-        return answer
+            return response.response if (steps := response.take_steps()) is None else self.begin(steps)
+        if isinstance(response, (FetchResponse, MetadataResponse)):  # their arrays are already encoded
+            return decode(type(response), version, encode(response, version))
+        return response
 
-    def begin(self, answer: Any) -> Any:
+    def begin(self, response: Any) -> Any:
         """Return what a handler comes to, which may still have to wait; what goes in steps is done in one turn."""
-        return finish(answer, self._flush)[0] if isinstance(answer, Generator) else answer
+        return finish(response, self._flush)[0] if isinstance(response, Generator) else response
 
     def _flush(self):
         assert not self.store.tickets[-1].is_durable, "the steps wait for something other than the metadata log"

@@ -29,10 +29,10 @@ NOT_ASKED, TOPIC_OPERATIONS = -(2**31), 3576
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> HandlerHarness:
-    bench = HandlerHarness(tmp_path)
-    bench.controller.create_topics([TopicSpec("a", 2, 1), TopicSpec("b", 3, 1)])
-    return bench
+def harness(tmp_path: Path) -> HandlerHarness:
+    harness = HandlerHarness(tmp_path)
+    harness.controller.create_topics([TopicSpec("a", 2, 1), TopicSpec("b", 3, 1)])
+    return harness
 
 
 def names(*wanted: str, create: bool = False) -> MetadataRequest:
@@ -42,106 +42,108 @@ def names(*wanted: str, create: bool = False) -> MetadataRequest:
 
 @pytest.mark.parametrize(("version", "count"), [(0, 2), (1, 0), (13, 0)])
 def test_asking_for_nothing_means_everything_in_the_first_version_only(
-    bench: HandlerHarness, version: int, count: int
+    harness: HandlerHarness, version: int, count: int
 ) -> None:
-    assert len(bench.ask(metadata, names(), version).topics) == count
+    assert len(harness.request(metadata, names(), version).topics) == count
 
 
-def test_a_missing_topic_is_made_and_known_the_next_time(bench: HandlerHarness) -> None:
-    assert [row.error_code for row in bench.ask(metadata, names("new", create=True), 9).topics] == [UNKNOWN_TOPIC]
-    assert [row.error_code for row in bench.ask(metadata, names("new"), 9).topics] == [NONE]
+def test_a_missing_topic_is_made_and_known_the_next_time(harness: HandlerHarness) -> None:
+    assert [row.error_code for row in harness.request(metadata, names("new", create=True), 9).topics] == [UNKNOWN_TOPIC]
+    assert [row.error_code for row in harness.request(metadata, names("new"), 9).topics] == [NONE]
 
 
 @pytest.mark.parametrize("name", ["..", "__cluster_metadata"])
-def test_what_cannot_be_a_topic_is_not_made(bench: HandlerHarness, name: str) -> None:
-    bench.ask(metadata, names(name, create=True), 9)
-    assert sorted(bench.broker.image.topic_names()) == ["a", "b"]
+def test_what_cannot_be_a_topic_is_not_made(harness: HandlerHarness, name: str) -> None:
+    harness.request(metadata, names(name, create=True), 9)
+    assert sorted(harness.broker.image.topic_names()) == ["a", "b"]
 
 
 def test_topics_are_not_made_where_the_broker_forbids_it(tmp_path: Path) -> None:
-    bench = HandlerHarness(tmp_path, auto_create_topics_enable="false")
-    bench.ask(metadata, names("new", create=True), 9)
-    assert bench.broker.find_topic("new") is None
+    harness = HandlerHarness(tmp_path, auto_create_topics_enable="false")
+    harness.request(metadata, names("new", create=True), 9)
+    assert harness.broker.find_topic("new") is None
 
 
-def test_operations_are_told_of_unknown_names_and_not_of_unknown_ids(bench: HandlerHarness) -> None:
+def test_operations_are_told_of_unknown_names_and_not_of_unknown_ids(harness: HandlerHarness) -> None:
     """Seen on a running 4.4.0."""
     by_name = names("nope")
     by_id = MetadataRequest(topics=[MetadataRequestTopic(topic_id=bytes(15) + b"\x07", name=None)])
     by_name.include_topic_authorized_operations = by_id.include_topic_authorized_operations = True
     by_id.allow_auto_topic_creation = False
-    (named,) = bench.ask(metadata, by_name, 12).topics
-    (with_id,) = bench.ask(metadata, by_id, 12).topics
+    (named,) = harness.request(metadata, by_name, 12).topics
+    (with_id,) = harness.request(metadata, by_id, 12).topics
     assert (named.error_code, named.topic_authorized_operations) == (UNKNOWN_TOPIC, TOPIC_OPERATIONS)
     assert (with_id.error_code, with_id.topic_authorized_operations) == (UNKNOWN_ID, NOT_ASKED)
 
 
 @pytest.mark.parametrize("version", [10, 11, 12, 13])
-def test_a_topic_without_name_and_id_makes_the_request_invalid(bench: HandlerHarness, version: int) -> None:
+def test_a_topic_without_name_and_id_makes_the_request_invalid(harness: HandlerHarness, version: int) -> None:
     """Kafka answers UNKNOWN_SERVER_ERROR from version 12 on; we say what is wrong."""
-    response = bench.ask(metadata, MetadataRequest(topics=[MetadataRequestTopic(name=None)]), version)
+    response = harness.request(metadata, MetadataRequest(topics=[MetadataRequestTopic(name=None)]), version)
     assert (response.brokers, response.cluster_id, response.controller_id) == ([], None, -1)
     assert [row.error_code for row in response.topics] == [INVALID_REQUEST]
     assert response.error_code == (INVALID_REQUEST if version >= 13 else NONE)  # older versions lack the field
 
 
-def test_replicas_on_brokers_that_are_gone_are_offline(bench: HandlerHarness) -> None:
-    view = bench.broker.image
+def test_replicas_on_brokers_that_are_gone_are_offline(harness: HandlerHarness) -> None:
+    view = harness.broker.image
     topic = view.topic("a")
     assert topic is not None
-    assert offline_replicas(topic.partitions[0], live_brokers(bench.broker.image)) == []
+    assert offline_replicas(topic.partitions[0], live_brokers(harness.broker.image)) == []
     elsewhere = type(topic.partitions[0])(0, 1, 0, 0, (1, 7), (1,))
-    assert offline_replicas(elsewhere, live_brokers(bench.broker.image)) == [7]
+    assert offline_replicas(elsewhere, live_brokers(harness.broker.image)) == [7]
 
 
 def page(
-    bench: HandlerHarness, limit: int, cursor: Cursor | None, *wanted: str
+    harness: HandlerHarness, limit: int, cursor: Cursor | None, *wanted: str
 ) -> tuple[list[tuple[str, int, int]], object]:
     request = DescribeTopicPartitionsRequest(
         topics=[TopicRequest(name=name) for name in wanted], response_partition_limit=limit, cursor=cursor
     )
-    response = bench.ask(describe_topic_partitions, request, 0)
+    response = harness.request(describe_topic_partitions, request, 0)
     rows = [(row.name, row.error_code, len(row.partitions)) for row in response.topics]
     return rows, response.next_cursor
 
 
-def test_pages_follow_each_other_without_gap(bench: HandlerHarness) -> None:
-    assert page(bench, 2, None) == ([("a", NONE, 2)], Cursor(topic_name="b", partition_index=0))
-    assert page(bench, 2, Cursor(topic_name="b", partition_index=0)) == (
+def test_pages_follow_each_other_without_gap(harness: HandlerHarness) -> None:
+    assert page(harness, 2, None) == ([("a", NONE, 2)], Cursor(topic_name="b", partition_index=0))
+    assert page(harness, 2, Cursor(topic_name="b", partition_index=0)) == (
         [("b", NONE, 2)],
         Cursor(topic_name="b", partition_index=2),
     )
-    assert page(bench, 2, Cursor(topic_name="b", partition_index=2)) == ([("b", NONE, 1)], None)
+    assert page(harness, 2, Cursor(topic_name="b", partition_index=2)) == ([("b", NONE, 1)], None)
 
 
-def test_a_full_page_points_at_the_next_topic_even_when_it_is_unknown(bench: HandlerHarness) -> None:
+def test_a_full_page_points_at_the_next_topic_even_when_it_is_unknown(harness: HandlerHarness) -> None:
     """Seen on a running 4.4.0, as is the code of an impossible name."""
-    assert page(bench, 2, None, "..", "a", "zzz") == (
+    assert page(harness, 2, None, "..", "a", "zzz") == (
         [("..", INVALID_TOPIC, 0), ("a", NONE, 2)],
         Cursor(topic_name="zzz", partition_index=0),
     )
 
 
 def test_no_page_is_larger_than_the_broker_allows(tmp_path: Path) -> None:
-    bench = HandlerHarness(tmp_path, max_request_partition_size_limit="1")
-    bench.controller.create_topics([TopicSpec("a", 2, 1)])
-    assert page(bench, 2_000, None)[0] == [("a", NONE, 1)]
+    harness = HandlerHarness(tmp_path, max_request_partition_size_limit="1")
+    harness.controller.create_topics([TopicSpec("a", 2, 1)])
+    assert page(harness, 2_000, None)[0] == [("a", NONE, 1)]
 
 
-def test_a_cursor_into_all_topics_need_not_name_one_that_is_there(bench: HandlerHarness) -> None:
-    assert page(bench, 9, Cursor(topic_name="aa", partition_index=1)) == ([("b", NONE, 3)], None)
-    assert page(bench, 9, Cursor(topic_name="a", partition_index=-1)) == ([], None)
+def test_a_cursor_into_all_topics_need_not_name_one_that_is_there(harness: HandlerHarness) -> None:
+    assert page(harness, 9, Cursor(topic_name="aa", partition_index=1)) == ([("b", NONE, 3)], None)
+    assert page(harness, 9, Cursor(topic_name="a", partition_index=-1)) == ([], None)
 
 
-def test_the_cluster_is_told_with_its_only_broker(bench: HandlerHarness) -> None:
-    response = bench.ask(describe_cluster, DescribeClusterRequest(), 2)
+def test_the_cluster_is_told_with_its_only_broker(harness: HandlerHarness) -> None:
+    response = harness.request(describe_cluster, DescribeClusterRequest(), 2)
     assert (response.cluster_id, response.controller_id) == ("a-cluster", 1)
     assert [(row.broker_id, row.host, row.port) for row in response.brokers] == [(1, "localhost", 9092)]
 
 
-def test_a_new_producer_waits_for_its_block_and_the_next_ones_do_not(bench: HandlerHarness) -> None:
-    first = bench.ask(init_producer_id, InitProducerIdRequest(transactional_id=None), 4)
-    second = run_to_completion(init_producer_id.handle(InitProducerIdRequest(transactional_id=None), bench.context(4)))
+def test_a_new_producer_waits_for_its_block_and_the_next_ones_do_not(harness: HandlerHarness) -> None:
+    first = harness.request(init_producer_id, InitProducerIdRequest(transactional_id=None), 4)
+    second = run_to_completion(
+        init_producer_id.handle(InitProducerIdRequest(transactional_id=None), harness.context(4))
+    )
     assert isinstance(second, InitProducerIdResponse), "it did not wait"
     assert (first.error_code, first.producer_id, first.producer_epoch) == (NONE, 0, 0)
     assert (second.producer_id, second.producer_epoch) == (1, 0)
@@ -158,9 +160,9 @@ def test_a_new_producer_waits_for_its_block_and_the_next_ones_do_not(bench: Hand
     ],
 )
 def test_a_producer_id_is_refused_as_by_kafka(
-    bench: HandlerHarness, request_: InitProducerIdRequest, code: int
+    harness: HandlerHarness, request_: InitProducerIdRequest, code: int
 ) -> None:
-    response = bench.ask(init_producer_id, request_, 4)
+    response = harness.request(init_producer_id, request_, 4)
     assert (response.error_code, response.producer_id, response.producer_epoch) == (code, -1, -1)
 
 
@@ -174,8 +176,8 @@ def test_a_producer_id_is_refused_as_by_kafka(
     ],
 )
 def test_invalid_coordinator_keys_are_refused(
-    bench: HandlerHarness, key_type: int, key: str, version: int, code: int
+    harness: HandlerHarness, key_type: int, key: str, version: int, code: int
 ) -> None:
     request = FindCoordinatorRequest(key_type=key_type, coordinator_keys=[key])
-    (row,) = bench.ask(find_coordinator, request, version).coordinators
+    (row,) = harness.request(find_coordinator, request, version).coordinators
     assert (row.key, row.error_code, row.node_id, row.host, row.port) == (key, code, -1, "", -1)

@@ -19,22 +19,22 @@ Row = tuple[str, int, int, int]
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> HandlerHarness:
-    bench = HandlerHarness(tmp_path)
+def harness(tmp_path: Path) -> HandlerHarness:
+    harness = HandlerHarness(tmp_path)
     policies = {"plain": "delete", "compacted": "compact", "both": "compact,delete", "kept": ""}
     for name, policy in policies.items():
-        bench.controller.create_topics([TopicSpec(name, 2, 1, configs=[("cleanup.policy", policy)])])
-        bench.broker.append(bench.broker.partition(name, 0), memoryview(make_batch(3)))
-    return bench
+        harness.controller.create_topics([TopicSpec(name, 2, 1, configs=[("cleanup.policy", policy)])])
+        harness.broker.append(harness.broker.partition(name, 0), memoryview(make_batch(3)))
+    return harness
 
 
-def delete(bench: HandlerHarness, *asked: tuple[str, int, int], timeout_ms: int = 5000) -> list[Row]:
+def delete(harness: HandlerHarness, *asked: tuple[str, int, int], timeout_ms: int = 5000) -> list[Row]:
     """Ask with a topic of its own for each partition; the rows as (topic, partition, low watermark, error)."""
     topics = [
         DeleteRecordsTopic(name=name, partitions=[DeleteRecordsPartition(partition_index=number, offset=offset)])
         for name, number, offset in asked
     ]
-    response = bench.ask(delete_records, DeleteRecordsRequest(topics=topics, timeout_ms=timeout_ms), 2)
+    response = harness.request(delete_records, DeleteRecordsRequest(topics=topics, timeout_ms=timeout_ms), 2)
     return [
         (topic.name, row.partition_index, row.low_watermark, row.error_code)
         for topic in response.topics
@@ -42,21 +42,21 @@ def delete(bench: HandlerHarness, *asked: tuple[str, int, int], timeout_ms: int 
     ]
 
 
-def test_topics_that_stand_twice_get_one_row_and_of_a_partition_the_last_counts(bench: HandlerHarness) -> None:
-    assert delete(bench, ("plain", 0, 9), ("plain", 1, 0), ("plain", 0, 2)) == [
+def test_topics_that_stand_twice_get_one_row_and_of_a_partition_the_last_counts(harness: HandlerHarness) -> None:
+    assert delete(harness, ("plain", 0, 9), ("plain", 1, 0), ("plain", 0, 2)) == [
         ("plain", 0, 2, NONE),
         ("plain", 1, 0, NONE),
     ]
 
 
-def test_a_topic_without_partitions_gets_no_row(bench: HandlerHarness) -> None:
+def test_a_topic_without_partitions_gets_no_row(harness: HandlerHarness) -> None:
     request = DeleteRecordsRequest(topics=[DeleteRecordsTopic(name="plain")], timeout_ms=5000)
-    assert bench.ask(delete_records, request, 2).topics == []
+    assert harness.request(delete_records, request, 2).topics == []
 
 
 @pytest.mark.parametrize("timeout_ms", [0, -1])
-def test_the_timeout_does_not_matter(bench: HandlerHarness, timeout_ms: int) -> None:
-    assert delete(bench, ("plain", 0, 1), timeout_ms=timeout_ms) == [("plain", 0, 1, NONE)]
+def test_the_timeout_does_not_matter(harness: HandlerHarness, timeout_ms: int) -> None:
+    assert delete(harness, ("plain", 0, 1), timeout_ms=timeout_ms) == [("plain", 0, 1, NONE)]
 
 
 @pytest.mark.parametrize(
@@ -75,18 +75,20 @@ def test_the_timeout_does_not_matter(bench: HandlerHarness, timeout_ms: int) -> 
         ("__cluster_metadata", 0, -1, UNKNOWN_TOPIC),
     ],
 )
-def test_one_partition(bench: HandlerHarness, topic: str, offset: int, low_watermark: int, error: int) -> None:
-    assert delete(bench, (topic, 0, offset)) == [(topic, 0, low_watermark, error)]
+def test_one_partition(harness: HandlerHarness, topic: str, offset: int, low_watermark: int, error: int) -> None:
+    assert delete(harness, (topic, 0, offset)) == [(topic, 0, low_watermark, error)]
 
 
-def test_records_of_the_brokers_own_topics_stay(bench: HandlerHarness) -> None:
-    run_to_completion(bench.controller.auto_create_topics_in_steps(["__consumer_offsets"]))
-    assert delete(bench, ("__consumer_offsets", 0, 0)) == [("__consumer_offsets", 0, -1, INVALID_TOPIC)]
-    assert delete(bench, ("__consumer_offsets", 99, 0)) == [("__consumer_offsets", 99, -1, UNKNOWN_TOPIC)]
+def test_records_of_the_brokers_own_topics_stay(harness: HandlerHarness) -> None:
+    run_to_completion(harness.controller.auto_create_topics_in_steps(["__consumer_offsets"]))
+    assert delete(harness, ("__consumer_offsets", 0, 0)) == [("__consumer_offsets", 0, -1, INVALID_TOPIC)]
+    assert delete(harness, ("__consumer_offsets", 99, 0)) == [("__consumer_offsets", 99, -1, UNKNOWN_TOPIC)]
 
 
-def test_a_change_of_policy_counts_at_once(bench: HandlerHarness) -> None:
+def test_a_change_of_policy_counts_at_once(harness: HandlerHarness) -> None:
     run_to_completion(
-        bench.broker.administration.alter_configs([ConfigAlteration(2, "compacted", [("cleanup.policy", 0, "delete")])])
+        harness.broker.administration.alter_configs(
+            [ConfigAlteration(2, "compacted", [("cleanup.policy", 0, "delete")])]
+        )
     )
-    assert delete(bench, ("compacted", 0, 2)) == [("compacted", 0, 2, NONE)]
+    assert delete(harness, ("compacted", 0, 2)) == [("compacted", 0, 2, NONE)]

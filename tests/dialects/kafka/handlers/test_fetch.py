@@ -50,9 +50,9 @@ class Consumer:
     """Fetches topic `t` through the handler."""
 
     def __init__(self, directory, partitions=3):
-        self.bench = HandlerHarness(directory)
-        self.broker = self.bench.broker
-        self.bench.controller.create_topics([TopicSpec("t", partitions, 1)])
+        self.harness = HandlerHarness(directory)
+        self.broker = self.harness.broker
+        self.harness.controller.create_topics([TopicSpec("t", partitions, 1)])
         self.log = ObservedLog(self.broker.partition("t", 0)._log)
         for partition in self.broker.find_topic("t").partitions:
             partition._log = self.log
@@ -76,12 +76,12 @@ class Consumer:
         for name, value in fields.items():
             setattr(request, name, value)
         self.epoch += self.epoch >= 0
-        return self.bench.begin(fetch.handle(request, self.bench.context(12)))
+        return self.harness.begin(fetch.handle(request, self.harness.context(12)))
 
     def result(self, response):
         if isinstance(response, DeferredResponse):
             assert response.is_complete
-            response = response.response or self.bench.begin(response.take_steps())
+            response = response.response or self.harness.begin(response.take_steps())
         response = decode(messages.FetchResponse, 12, encode(response, 12))
         assert response.error_code == 0
         self.session_id = response.session_id
@@ -144,10 +144,10 @@ def test_a_session_reports_every_partition_of_a_deleted_topic_and_follows_its_su
     consumer = Consumer(tmp_path).open_session()
     waiting = consumer.send({}, max_wait_ms=500)
 
-    consumer.bench.controller.delete_topics([TopicReference("t")])
+    consumer.harness.controller.delete_topics([TopicReference("t")])
     assert [row.error_code for row in consumer.result(waiting).values()] == [UnknownTopicOrPartition.code] * 3
 
-    consumer.bench.controller.create_topics([TopicSpec("t", 3, 1)])
+    consumer.harness.controller.create_topics([TopicSpec("t", 3, 1)])
     waiting = consumer.send({}, max_wait_ms=500)
     consumer.append(1)
     assert [row.high_watermark for row in consumer.result(waiting).values()] == [0, 1, 0]
@@ -185,7 +185,7 @@ def test_a_session_stays_in_step_with_the_logs(tmp_path, seed):
             moved[toggled], known[toggled] = positions[toggled], None
         limits = {"min_bytes": draw.choice([1, 150]), "max_bytes": draw.choice([1, 10_000])}
         response = consumer.send(moved, forget, max_wait_ms=500, isolation_level=int(draw.random() < 0.1), **limits)
-        for step in (change, change, lambda: consumer.bench.advance(1)):
+        for step in (change, change, lambda: consumer.harness.advance(1)):
             if isinstance(response, DeferredResponse) and not response.is_complete:
                 step()
         is_behind = any(consumer.broker.partition("t", n).offsets().high_watermark > positions[n] for n in known)
@@ -234,7 +234,7 @@ def test_a_pending_read_does_not_delay_other_partitions(loading):
 
 def test_a_load_outlives_the_fetch_that_started_it(loading):
     expired = loading.send({0: 0}, max_wait_ms=500)
-    loading.bench.advance(1)
+    loading.harness.advance(1)
     assert not batches_of(loading.result(expired)[0])
 
     waiting = loading.send({} if loading.session_id else {0: 0}, max_wait_ms=500)

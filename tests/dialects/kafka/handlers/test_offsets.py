@@ -17,27 +17,31 @@ FENCED_LEADER_EPOCH = 74
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> HandlerHarness:
-    bench = HandlerHarness(tmp_path)
-    bench.controller.create_topics([TopicSpec("t", 1, 1)])
-    return bench
+def harness(tmp_path: Path) -> HandlerHarness:
+    harness = HandlerHarness(tmp_path)
+    harness.controller.create_topics([TopicSpec("t", 1, 1)])
+    return harness
 
 
-def test_a_topic_without_partitions_is_not_answered(bench: HandlerHarness) -> None:
+def test_a_topic_without_partitions_is_not_answered(harness: HandlerHarness) -> None:
     asked = [ListOffsetsPartition(partition_index=0, timestamp=LATEST)]
     topics = [ListOffsetsTopic(name="nope"), ListOffsetsTopic(name="t", partitions=asked)]
 
-    response = bench.ask(list_offsets, ListOffsetsRequest(topics=topics), 6)
+    response = harness.request(list_offsets, ListOffsetsRequest(topics=topics), 6)
 
     assert [topic.name for topic in response.topics] == ["t"]
 
 
 @pytest.mark.parametrize("epoch", [-2, -(1 << 31)])
-def test_an_epoch_below_zero_is_none_for_fetches_only(bench: HandlerHarness, epoch: int) -> None:
+def test_an_epoch_below_zero_is_none_for_fetches_only(harness: HandlerHarness, epoch: int) -> None:
     partition = FetchPartition(current_leader_epoch=epoch, last_fetched_epoch=epoch, partition_max_bytes=100)
-    fetched = bench.ask(fetch, FetchRequest(topics=[FetchTopic(topic="t", partitions=[partition])], max_wait_ms=0), 12)
+    fetched = harness.request(
+        fetch, FetchRequest(topics=[FetchTopic(topic="t", partitions=[partition])], max_wait_ms=0), 12
+    )
     asked = ListOffsetsPartition(current_leader_epoch=epoch, timestamp=LATEST)
-    listed = bench.ask(list_offsets, ListOffsetsRequest(topics=[ListOffsetsTopic(name="t", partitions=[asked])]), 6)
+    listed = harness.request(
+        list_offsets, ListOffsetsRequest(topics=[ListOffsetsTopic(name="t", partitions=[asked])]), 6
+    )
 
     assert fetched.responses[0].partitions[0].error_code == 0
     assert listed.topics[0].partitions[0].error_code == FENCED_LEADER_EPOCH

@@ -37,14 +37,14 @@ def test_a_batch_for_a_log_that_cannot_be_opened_is_answered(
 
     async def scenario(*, is_damaged: bool) -> None:
         async with running_broker({"log.dirs": str(tmp_path)}) as running:
-            room = WireBroker(running.address, await Peer.connect(running.address), running)
+            broker = WireBroker(running.address, await Peer.connect(running.address), running)
             if not is_damaged:
-                await room.create("t", configs={"cleanup.policy": "compact"})
-                await room.append("t", b"v", keys=[b"k"])
+                await broker.create("t", configs={"cleanup.policy": "compact"})
+                await broker.append("t", b"v", keys=[b"k"])
             else:
-                row = await room.produce("t", batch(b"v", keys=keys))
+                row = await broker.produce("t", batch(b"v", keys=keys))
                 assert (row.error_code, row.base_offset, row.log_start_offset) == (code, NO_OFFSET, NO_OFFSET)
-            await room.close()
+            await broker.close()
 
     asyncio.run(scenario(is_damaged=False))
     log = tmp_path / "t-0" / f"{0:020d}.log"
@@ -116,18 +116,18 @@ def request_for(topic: str, kinds: str, *, acks: int, is_topic_repeated: bool = 
 @pytest.mark.parametrize("acks", [1, ACKS_ALL])
 @on_broker()
 async def test_a_partition_that_is_named_several_times_gets_kafkas_answer(
-    room: WireBroker, acks: int, is_topic_repeated: bool
+    broker: WireBroker, acks: int, is_topic_repeated: bool
 ) -> None:
     for number, (kinds, code, kept) in enumerate(SEVERAL_AND_WHAT_KAFKA_SAYS):
         topic = f"t{number}"
-        await room.create(topic)
+        await broker.create(topic)
         request = request_for(topic, kinds, acks=acks, is_topic_repeated=is_topic_repeated)
 
-        answer = await room.ask(request, BEFORE_ZSTD)
+        response = await broker.request(request, BEFORE_ZSTD)
 
-        ((row,),) = [topic.partition_responses for topic in answer.responses]
+        ((row,),) = [topic.partition_responses for topic in response.responses]
         assert (row.index, row.error_code, row.base_offset) == (0, code, NO_OFFSET if code else 0), kinds
-        assert [value for _, value in await room.read_all(topic)] == ([] if kept is None else [kept]), kinds
+        assert [value for _, value in await broker.read_all(topic)] == ([] if kept is None else [kept]), kinds
 
 
 @pytest.mark.parametrize(
@@ -135,41 +135,41 @@ async def test_a_partition_that_is_named_several_times_gets_kafkas_answer(
 )
 @on_broker()
 async def test_an_earlier_error_ends_the_connection_of_who_wants_no_answer(
-    room: WireBroker, kinds: str, is_ended: bool
+    broker: WireBroker, kinds: str, is_ended: bool
 ) -> None:
-    await room.create("t")
-    peer = await room.connect()
+    await broker.create("t")
+    peer = await broker.connect()
 
     peer.send(request_for("t", kinds, acks=0), LAST_WITH_NAMES)
     peer.send(fetch_request({"t": {0: 0}}), LAST_WITH_NAMES)
 
     assert await peer.is_ended() == is_ended
-    assert len(await room.read_all("t")) == 1
+    assert len(await broker.read_all("t")) == 1
 
 
 @on_broker()
-async def test_an_earlier_error_of_the_request_comes_before_wrong_acks(room: WireBroker) -> None:
-    await room.create("t")
+async def test_an_earlier_error_of_the_request_comes_before_wrong_acks(broker: WireBroker) -> None:
+    await broker.create("t")
 
     codes = []
     for kinds in ("good good", "old good", "good old"):
-        answer = await room.ask(request_for("t", kinds, acks=2), LAST_WITH_NAMES)
-        codes += [row.error_code for topic in answer.responses for row in topic.partition_responses]
+        response = await broker.request(request_for("t", kinds, acks=2), LAST_WITH_NAMES)
+        codes += [row.error_code for topic in response.responses for row in topic.partition_responses]
 
     assert codes == [INVALID_REQUIRED_ACKS, INVALID_RECORD, INVALID_RECORD]
-    assert await room.read_all("t") == []
+    assert await broker.read_all("t") == []
 
 
 @pytest.mark.parametrize("acks", [1, -1])
 def test_a_record_is_flushed_and_visible_before_it_is_acknowledged(tmp_path, acks):
     disk = ManualOffload()
-    bench = HandlerHarness(tmp_path, disk)
-    bench.controller.create_topics([TopicSpec(conversation.TOPIC, 1, 1)])
-    talk = conversation.Conversation(bench)
+    harness = HandlerHarness(tmp_path, disk)
+    harness.controller.create_topics([TopicSpec(conversation.TOPIC, 1, 1)])
+    connection = conversation.Conversation(harness)
 
-    talk.send(talk.frame(ApiKey.PRODUCE, 9, conversation.produce(acks=acks)))
-    assert talk.answers() == []
+    connection.send(connection.frame(ApiKey.PRODUCE, 9, conversation.produce(acks=acks)))
+    assert connection.responses() == []
 
     disk.run_all()
-    assert conversation.base_offsets(talk.answers()) == [0]
-    assert bench.broker.partition(conversation.TOPIC, 0).offsets().high_watermark == 1
+    assert conversation.base_offsets(connection.responses()) == [0]
+    assert harness.broker.partition(conversation.TOPIC, 0).offsets().high_watermark == 1

@@ -33,31 +33,31 @@ def creation(
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> HandlerHarness:
+def harness(tmp_path: Path) -> HandlerHarness:
     return HandlerHarness(tmp_path)
 
 
-def test_a_creation_is_answered_when_it_is_durable(bench: HandlerHarness) -> None:
+def test_a_creation_is_answered_when_it_is_durable(harness: HandlerHarness) -> None:
     responses = []
-    start(create_topics.handle(creation("t"), bench.context(7)), responses.append)
-    assert bench.broker.find_topic("t") is not None, "it is there at once"
+    start(create_topics.handle(creation("t"), harness.context(7)), responses.append)
+    assert harness.broker.find_topic("t") is not None, "it is there at once"
     assert not responses
-    bench.store.tickets[-1].settle()
+    harness.store.tickets[-1].settle()
     assert isinstance(responses[0], CreateTopicsResponse)
 
 
-def test_a_creation_that_cannot_be_written_is_a_storage_error_in_every_row(bench: HandlerHarness) -> None:
+def test_a_creation_that_cannot_be_written_is_a_storage_error_in_every_row(harness: HandlerHarness) -> None:
     responses = []
-    start(create_topics.handle(creation("t", "u"), bench.context(7)), responses.append)
-    bench.store.tickets[-1].settle(KafkaStorageError("the disk is gone"))
+    start(create_topics.handle(creation("t", "u"), harness.context(7)), responses.append)
+    harness.store.tickets[-1].settle(KafkaStorageError("the disk is gone"))
     (response,) = responses
     assert [row.error_code for row in response.topics] == [STORAGE_ERROR, STORAGE_ERROR]
 
 
-def test_settings_are_answered_as_they_were_written_with_their_source(bench: HandlerHarness) -> None:
+def test_settings_are_answered_as_they_were_written_with_their_source(harness: HandlerHarness) -> None:
     request = creation("t")
     request.topics[0].configs = [CreatableTopicConfig(name="cleanup.policy", value=" compact , delete ")]
-    (row,) = bench.ask(create_topics, request, 7).topics
+    (row,) = harness.request(create_topics, request, 7).topics
     entries = {entry.name: (entry.value, entry.config_source) for entry in row.configs}
     assert entries["cleanup.policy"] == (" compact , delete ", 1)
     assert entries["min.insync.replicas"] == ("1", 3)
@@ -76,59 +76,59 @@ def test_settings_are_answered_as_they_were_written_with_their_source(bench: Han
     ],
 )
 def test_a_timeout_that_is_over_creates_nothing(
-    bench: HandlerHarness, names: tuple[str, ...], codes: list[int]
+    harness: HandlerHarness, names: tuple[str, ...], codes: list[int]
 ) -> None:
     """Seen on a running 4.4.0: rows that fail before the controller is asked are told so."""
-    response = bench.ask(create_topics, creation(*names, timeout_ms=0), 7)
+    response = harness.request(create_topics, creation(*names, timeout_ms=0), 7)
     assert [row.error_code for row in response.topics] == codes
-    assert list(bench.broker.image.topic_names()) == []
+    assert list(harness.broker.image.topic_names()) == []
 
 
-def test_a_creation_that_is_too_large_is_refused_row_by_row(bench: HandlerHarness) -> None:
-    response = bench.ask(create_topics, creation("m1", "m2", num_partitions=6_000, validate_only=True), 7)
+def test_a_creation_that_is_too_large_is_refused_row_by_row(harness: HandlerHarness) -> None:
+    response = harness.request(create_topics, creation("m1", "m2", num_partitions=6_000, validate_only=True), 7)
     assert [row.error_code for row in response.topics] == [POLICY_VIOLATION, POLICY_VIOLATION]
 
 
 @pytest.mark.parametrize(("version", "code"), [(2, INVALID_REQUEST), (3, DELETION_DISABLED), (6, DELETION_DISABLED)])
 def test_deletion_can_be_forbidden(tmp_path: Path, version: int, code: int) -> None:
-    bench = HandlerHarness(tmp_path, delete_topic_enable="false")
-    bench.ask(create_topics, creation("t"), 7)
+    harness = HandlerHarness(tmp_path, delete_topic_enable="false")
+    harness.request(create_topics, creation("t"), 7)
     request = DeleteTopicsRequest(topic_names=["t"], topics=[DeleteTopicState(name="t")], timeout_ms=1_000)
-    (row,) = bench.ask(delete_topics, request, version).responses
+    (row,) = harness.request(delete_topics, request, version).responses
     assert row.error_code == code
-    assert bench.broker.find_topic("t") is not None
+    assert harness.broker.find_topic("t") is not None
 
 
-def test_a_deletion_whose_timeout_is_over_deletes_nothing_and_says_no_more(bench: HandlerHarness) -> None:
-    bench.ask(create_topics, creation("t"), 7)
+def test_a_deletion_whose_timeout_is_over_deletes_nothing_and_says_no_more(harness: HandlerHarness) -> None:
+    harness.request(create_topics, creation("t"), 7)
     request = DeleteTopicsRequest(topics=[DeleteTopicState(name="t")], timeout_ms=0)
-    (row,) = bench.ask(delete_topics, request, 6).responses
+    (row,) = harness.request(delete_topics, request, 6).responses
     assert (row.name, row.error_code, row.error_message) == ("t", TIMED_OUT, None)
-    assert bench.broker.find_topic("t") is not None
+    assert harness.broker.find_topic("t") is not None
 
 
-def test_a_deleted_topic_is_gone_for_everybody(bench: HandlerHarness) -> None:
-    bench.ask(create_topics, creation("t"), 7)
-    (row,) = bench.ask(delete_topics, DeleteTopicsRequest(topic_names=["t"], timeout_ms=1_000), 5).responses
+def test_a_deleted_topic_is_gone_for_everybody(harness: HandlerHarness) -> None:
+    harness.request(create_topics, creation("t"), 7)
+    (row,) = harness.request(delete_topics, DeleteTopicsRequest(topic_names=["t"], timeout_ms=1_000), 5).responses
     assert row.error_code == NONE
-    assert bench.broker.find_topic("t") is None
+    assert harness.broker.find_topic("t") is None
 
 
-def test_growth_reaches_the_partitions_that_are_served(bench: HandlerHarness) -> None:
-    bench.ask(create_topics, creation("t"), 7)
+def test_growth_reaches_the_partitions_that_are_served(harness: HandlerHarness) -> None:
+    harness.request(create_topics, creation("t"), 7)
     request = CreatePartitionsRequest(
         topics=[CreatePartitionsTopic(name="t", count=3, assignments=None)], timeout_ms=1_000
     )
-    (row,) = bench.ask(create_partitions, request, 3).results
+    (row,) = harness.request(create_partitions, request, 3).results
     assert (row.error_code, row.error_message) == (NONE, None)
-    topic = bench.broker.find_topic("t")
+    topic = harness.broker.find_topic("t")
     assert topic is not None
     assert len(topic.partitions) == 3
 
 
 @pytest.mark.parametrize(("counts", "code"), [([3], TIMED_OUT), ([3, 4], INVALID_REQUEST)])
-def test_growth_whose_timeout_is_over(bench: HandlerHarness, counts: list[int], code: int) -> None:
-    bench.ask(create_topics, creation("t"), 7)
+def test_growth_whose_timeout_is_over(harness: HandlerHarness, counts: list[int], code: int) -> None:
+    harness.request(create_topics, creation("t"), 7)
     topics = [CreatePartitionsTopic(name="t", count=count, assignments=None) for count in counts]
-    (row,) = bench.ask(create_partitions, CreatePartitionsRequest(topics=topics, timeout_ms=0), 3).results
+    (row,) = harness.request(create_partitions, CreatePartitionsRequest(topics=topics, timeout_ms=0), 3).results
     assert row.error_code == code
