@@ -3,7 +3,6 @@
 import asyncio
 import subprocess
 from contextlib import ExitStack, closing
-from pathlib import Path
 
 import pytest
 
@@ -14,16 +13,16 @@ from ottla.cluster.tools.check import check_cluster
 from ottla.cluster.tools.store_move import move_store
 from tests.cluster.brokers import Cluster
 from tests.cluster.numbers import NUMBERED_PARTITIONS, TOPIC, Numbers, spawn
-from tests.released.snapshot import RELEASES, SETTINGS, contents, facts_of, without_new_fields
+from tests.released.history import LATEST, MissingHistory, extract
+from tests.released.snapshot import RELEASES, SETTINGS, contents, facts_of, unpack, without_new_fields
 from tests.support.polling import wait_until
 from tests.support.process import command, refused
 from tests.support.web import serve_with_http
 
-PREVIOUS_RELEASES = [
-    pytest.param("84b6a1f183b4b9925c551d8db902324030304f0a", id="latest"),
-    pytest.param("8d2c52781de9b49b9b7800a78ee786acd1533615", id="0.2.0", marks=pytest.mark.soak),
-]
 CLUSTER_RELEASES = [release for release in RELEASES if "cluster" in facts_of(release)["stored"]]
+PREVIOUS_RELEASES = [
+    pytest.param(release.name, marks=() if release.name == LATEST else pytest.mark.soak) for release in CLUSTER_RELEASES
+]
 COLLECT_AT_ONCE = {"ottla.cluster.delete.delay.ms": "0", "log.initial.task.delay.ms": "1000"}
 
 
@@ -47,15 +46,23 @@ def move_into_database(database_url, store_url):
     asyncio.run(move())
 
 
+def restore(dump, database_url):
+    subprocess.run(["psql", "-Xq", "-v", "ON_ERROR_STOP=1", "-f", dump, database_url], check=True)
+
+
+def applied_migrations(postgres, database_url):
+    return set(postgres.sql("select name from ottla.migration", database_url).split())
+
+
 @pytest.mark.parametrize("release", CLUSTER_RELEASES, ids=lambda path: path.name)
 def test_a_released_cluster_opens_intact(release, postgres, database_url, tmp_path):
-    subprocess.run(["tar", "xzf", release / "data.tar.gz", "-C", tmp_path], check=True)
-    subprocess.run(["psql", "-Xq", "-v", "ON_ERROR_STOP=1", "-f", tmp_path / "cluster.sql", database_url], check=True)
+    unpack(release / "data.tar.gz", tmp_path)
+    restore(tmp_path / "cluster.sql", database_url)
     recorded, store_url = facts_of(release)["stored"]["cluster"], (tmp_path / "store").as_uri()
     services = {"ottla.cluster.database": database_url, "ottla.cluster.store": store_url}
     with serve_with_http(tmp_path / "cache", settings=SETTINGS | COLLECT_AT_ONCE | services) as broker:
         assert without_new_fields(contents(broker, recorded), recorded) == recorded
-    assert set(postgres.sql("select name from ottla.migration", database_url).split()) == set(MIGRATIONS)
+    assert applied_migrations(postgres, database_url) == set(MIGRATIONS)
     assert findings(database_url, store_url) == []
 
     move_into_database(database_url, store_url)
@@ -64,17 +71,32 @@ def test_a_released_cluster_opens_intact(release, postgres, database_url, tmp_pa
         assert without_new_fields(contents(broker, recorded), recorded) == recorded
 
 
-@pytest.fixture(params=PREVIOUS_RELEASES)
-def previous_source(tmp_path, request):
-    git = ["git", "-C", Path(__file__).parents[2], "archive", request.param, "src"]
-    archive = subprocess.run(git, capture_output=True, check=False)
-    if archive.returncode:
-        pytest.skip("needs a clone with the previous release's commit")
-    subprocess.run(["tar", "x", "-C", tmp_path], input=archive.stdout, check=True)
+@pytest.mark.parametrize(
+    "release", [one for one in RELEASES if "database" in facts_of(one)["stored"]], ids=lambda path: path.name
+)
+def test_a_released_cluster_with_its_objects_in_the_database_opens_intact(release, database_url, tmp_path):
+    unpack(release / "data.tar.gz", tmp_path)
+    restore(tmp_path / "database.sql", database_url)
+    recorded = facts_of(release)["stored"]["database"]
+    services = {"ottla.cluster.database": database_url, "ottla.cluster.store": "database"}
+    with serve_with_http(tmp_path / "cache", settings=SETTINGS | COLLECT_AT_ONCE | services) as broker:
+        assert without_new_fields(contents(broker, recorded), recorded) == recorded
+    assert findings(database_url, "database") == []
+
+
+@pytest.fixture
+def previous_source(tmp_path, version):
+    try:
+        extract(version, tmp_path, "src")
+    except MissingHistory as error:
+        pytest.skip(str(error))
     return tmp_path / "src"
 
 
-def test_the_previous_release_refuses_a_cluster_whose_objects_have_moved(database_url, previous_source, tmp_path):
+@pytest.mark.parametrize("version", ["0.3.0", pytest.param("0.2.0", marks=pytest.mark.soak)])
+def test_a_release_without_the_database_store_refuses_a_cluster_whose_objects_have_moved(
+    database_url, previous_source, tmp_path
+):
     (store := tmp_path / "store").mkdir()
     move_into_database(database_url, store.as_uri())
     serve = command(
@@ -85,6 +107,7 @@ def test_the_previous_release_refuses_a_cluster_whose_objects_have_moved(databas
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.parametrize("version", PREVIOUS_RELEASES)
 def test_a_rolling_upgrade_under_load_loses_nothing(postgres, seaweedfs, cluster_settings, previous_source, tmp_path):
     def wait_for_writes():
         """Wait until all brokers lead partitions, and have sealed a segment of each."""
@@ -111,7 +134,7 @@ def test_a_rolling_upgrade_under_load_loses_nothing(postgres, seaweedfs, cluster
         wait_for_writes()
 
         replace(first, first.stop, None)
-        assert "applied the schema migration" in first.printed
+        assert applied_migrations(postgres, database_url) == set(MIGRATIONS)
         replace(first, first.kill, previous_source)  # old brokers fence a new one, and one starts on the new tables
         for node in cluster.nodes:
             replace(node, node.stop, None)

@@ -1,0 +1,33 @@
+"""The commits of the releases, and their files from git."""
+
+import subprocess
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+COMMITS = {  # newest first
+    "0.4.0": "e3ba6b8f77e178344da658f6d6ce77c99079b03f",
+    "0.3.0": "84b6a1f183b4b9925c551d8db902324030304f0a",
+    "0.2.0": "8d2c52781de9b49b9b7800a78ee786acd1533615",
+    "0.1.0": "6db3e2dc07b732002dc9a67af34d0fbb0ba7cb3d",
+}
+LATEST = next(iter(COMMITS))
+
+
+class MissingHistory(Exception):
+    """Git cannot provide a release's files."""
+
+
+def extract(version, directory, *paths):
+    """Write the files of a release, or only those under `paths`, into `directory`."""
+    commit = COMMITS[version]
+    needs = f"release {version} is read from git, as commit {commit[:8]}"
+    if not (ROOT / ".git").exists():
+        raise MissingHistory(f"{needs}, but {ROOT} is not a clone. An sdist has no history: clone the repository")
+    try:
+        archive = subprocess.run(["git", "-C", ROOT, "archive", commit, *paths], capture_output=True, check=False)
+    except FileNotFoundError:
+        raise MissingHistory(f"{needs}, but git is not installed") from None
+    if archive.returncode:
+        reason = archive.stderr.decode().strip()
+        raise MissingHistory(f"{needs}, but git failed ({reason}). In a shallow clone, run `git fetch --unshallow`")
+    subprocess.run(["tar", "x", "-C", directory], input=archive.stdout, check=True)
