@@ -84,6 +84,7 @@ def test_a_delayed_response_keeps_its_order(connect):
     assert not connection.responses()
 
     connection.harness.advance(2)
+    connection.harness.broker.offload.run_loop()
     assert base_offsets(connection.responses()) == [0, 1]
 
 

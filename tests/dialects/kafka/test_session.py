@@ -82,6 +82,7 @@ def test_a_fetch_that_waits_holds_back_what_came_after_it(connection: Conversati
 
     other = Conversation(connection.harness)
     other.send(other.frame(ApiKey.PRODUCE, 9, produce(acks=1)))
+    connection.harness.broker.offload.run_loop()
 
     first, second = connection.responses()
     assert isinstance(first.message, FetchResponse)
@@ -504,6 +505,7 @@ class Busy:
             self.other.send(self.other.frame(ApiKey.API_VERSIONS, 0, ApiVersionsRequest()))
             assert len(self.other.responses()) == 1
             self.turn()
+            self.harness.broker.offload.run_loop()
             responses += self.one.responses()
             turns += 1
             assert turns < 10_000
@@ -754,6 +756,7 @@ def test_a_wait_in_the_first_step_holds_back_later_requests(connection):
     assert not connection.channel.is_reading
     assert (len(hold.resumers), connection.responses()) == (1, [])
     hold.resumers[0]()
+    connection.harness.broker.offload.run_loop()
     hold.resumers[1]()
     assert len(connection.responses()) == 2
     assert connection.channel.is_reading

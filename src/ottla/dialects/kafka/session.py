@@ -577,7 +577,10 @@ class KafkaSession:
             return
         if self._is_advancing or self._is_gathering:
             return
-        if self._out and self._slots:  # the same sync may complete more, and each write wakes the client
+        may_complete_more = bool(self._out and self._slots)  # by the same sync; each write wakes the client
+        # The caller may be halfway through a change of state, such as a rebalance, which no request may see.
+        has_next_request = self._parked is not None or self._reader.pending_bytes > 0
+        if may_complete_more or has_next_request:
             self._is_gathering = True
             self._context.broker.offload.call_soon(self._continue)
         else:
