@@ -1,10 +1,30 @@
 """One Kafka connection: decodes requests, passes them through admission to handlers, and sends responses in order.
 
 Requests are handled one at a time, as in Kafka. The exception is Produce: several may be appended and waiting for a
-flush at once. While a request waits, or the client does not read its responses, received frames are buffered; beyond
-`HELD_BYTES` the socket is no longer read.
+flush at once. A response that cannot be sent yet keeps its place in the queue `_pending`. Large requests are decoded,
+handled and encoded in steps, and the connection lets the others run when its time slice ends.
 
-A connection yields to the others when its time slice ends. Large requests are decoded, handled and encoded in steps.
+The session handles received frames until one of these reasons makes it wait (`_must_wait`). Whatever clears a reason
+then calls `_advance`, which continues with the buffered frames.
+
+| Reason to wait | Set when | Cleared when | Socket is read |
+| --- | --- | --- | --- |
+| `_blocks_later_requests` | A request other than Produce waits | `_pending` is empty | Yes |
+| The same, with `_response_in_steps` | Steps wait or outlast the slice | They end, and as above | Only if idle |
+| `_parked_frame` | A frame must follow pending responses | `_pending` is empty | Yes |
+| `_is_authenticating` | The authenticator gets a frame | It has responded | Yes |
+| `_awaits_time_slice` | The time slice has ended | The next slice begins | No |
+| `_throttle_timer` | A response has a throttle time | That time has passed | No |
+| `_delay_timer` | An injected fault delays a response | The delay has passed | Yes |
+| `Channel.is_congested` | The client is slow to read | The output is sent | Yes |
+| `_held_bytes` over the exempt size | The broker's response memory is full | A pending response is sent | Yes |
+| `MAX_IN_FLIGHT` | So many requests are pending | A pending response is sent | Yes |
+| `_is_finishing` | Shutdown, or an error after pending requests | Never | Yes |
+| `_is_closed` | Either side closes the connection | Never | No |
+
+"Yes" means until more than `HELD_BYTES` are buffered; reading on is how the session notices a disconnect. Steps are
+idle while they only wait, for example for a flush. The socket is then read until more bytes arrive, unless the request
+is larger than `LARGE_REQUEST_BYTES`.
 
 A malformed or unsupported request closes the connection, as in Kafka. Only ApiVersions gets a response in any version.
 """
@@ -40,19 +60,21 @@ from ottla.protocol.headers import (
 )
 
 HELD_BYTES: Final = 64 * 1024
+"""While the session waits, it stops reading the socket once more than this is buffered."""
 MAX_IN_FLIGHT: Final = 1000
 """Produce requests that may wait for a flush before the connection stops processing more."""
 FLUSH_PARTS: Final = 16
+"""Output is written once it has this many parts, even if more requests are buffered."""
 GENERAL_COST: Final = 8
 """The approximate cost of a request on the general path, in batches on the fast path."""
 CHECK_SLICE_AFTER: Final = 2 * GENERAL_COST
-"""Work done before the time slice is checked. A client that sends one request at a time never reaches it."""
+"""The cost after which the time slice is checked. A client that sends one request at a time never reaches it."""
 CHECK_SLICE_AFTER_BYTES: Final = 512 * 1024
-"""The same in received bytes. They add up across reads, of which one event-loop iteration can make many."""
+"""Receiving this much also causes a check. The bytes add up across reads, because one loop iteration can make many."""
 MAX_INLINE_ELEMENTS: Final = 256
 """A request with more array elements in total is processed in steps."""
 MAX_INLINE_FETCH_ELEMENTS: Final = 4096
-"""The same for Fetch, whose flat codec is faster and whose reads are split into steps regardless."""
+"""The limit for Fetch. It is higher because its codec is faster, and its reads are split into steps anyway."""
 MAX_INLINE_BYTES: Final = 1024 * 1024
 """A larger request is processed in steps. This is the default max.request.size of Kafka's producer."""
 MAX_ELEMENTS: Final = 1_000_000
@@ -66,8 +88,11 @@ _log = logging.getLogger(__name__)
 
 
 @final
-class Slot:
-    """The position in request order of one response, or of the responses to a fast-path run."""
+class PendingResponse:
+    """A response that keeps its place in request order until it is complete and the earlier ones are sent.
+
+    A run of Produce requests on the fast path shares one. `extra_requests` counts the run's requests after the first.
+    """
 
     __slots__ = ("deferred", "exchange", "extra_requests")
 
@@ -83,32 +108,32 @@ class KafkaSession:
     __slots__ = (
         "_admission",
         "_api_key",
+        "_awaits_time_slice",
+        "_blocks_later_requests",
         "_channel",
         "_context",
-        "_delay",
+        "_delay_timer",
         "_extra_requests",
         "_fast_exchange",
         "_held_bytes",
         "_is_advancing",
         "_is_authenticating",
         "_is_closed",
-        "_is_exclusive",
+        "_is_continue_scheduled",
         "_is_finishing",
-        "_is_gathering",
-        "_is_waiting",
-        "_is_yielding",
-        "_mute",
         "_out",
-        "_parked",
+        "_parked_frame",
+        "_pending",
         "_reader",
+        "_request_bytes_in_steps",
+        "_response_in_steps",
         "_responses",
         "_router",
         "_routes",
-        "_slots",
+        "_steps_are_idle",
+        "_throttle_timer",
         "_time_slices",
         "_unchecked_bytes",
-        "_work",
-        "_work_bytes",
     )
 
     def __init__(self, router: Router, context: RequestContext, channel: Channel, reader: FrameReader) -> None:
@@ -118,26 +143,26 @@ class KafkaSession:
         self._context = context
         self._channel = channel
         self._reader = reader
-        self._out: list[Part] = []
-        self._slots: deque[Slot] = deque()
-        self._extra_requests = 0  # of all slots, beyond the first request of each
+        self._out: list[Part] = []  # encoded responses that `_flush` has not written yet
+        self._pending: deque[PendingResponse] = deque()
+        self._extra_requests = 0  # the sum over `_pending`
         self._fast_exchange = Exchange(context, _FAST_PATH_HEADER, 0)  # shared by all runs; no interceptor sees it
-        self._parked: memoryview | None = None  # a frame that waits for all earlier responses
+        self._parked_frame: memoryview | None = None  # handled once all earlier responses are sent
         self._time_slices = context.broker.time_slices
         self._responses = context.broker.responses
-        self._held_bytes = 0  # of all slots
-        self._work_bytes = 0  # the size of the request that is processed in steps
-        self._api_key = -1  # of the latest request on either path
-        self._unchecked_bytes = 0
-        self._is_yielding = False  # until the next event-loop iteration
-        self._work: DeferredResponse | None = None  # of the request that is processed in steps
-        self._is_waiting = False  # those steps have only waited so far
-        self._mute: Timer | None = None  # ends the throttle time
-        self._delay: Timer | None = None  # ends the delay of the last request's response
-        self._is_exclusive = False  # the request in progress is not pipelined
-        self._is_authenticating = False  # the authenticator is working on a frame
-        self._is_advancing = False
-        self._is_gathering = False  # responses wait for the end of this event-loop iteration
+        self._held_bytes = 0  # the memory that the pending responses keep
+        self._api_key = -1  # of the latest request, on the fast or the general path
+        self._unchecked_bytes = 0  # received since the time slice was last checked
+        self._awaits_time_slice = False
+        self._response_in_steps: DeferredResponse | None = None  # reserved in `_pending` for the unfinished steps
+        self._request_bytes_in_steps = 0  # the size of the request that those steps handle
+        self._steps_are_idle = False  # the steps have only waited so far, and have not needed a second time slice
+        self._throttle_timer: Timer | None = None
+        self._delay_timer: Timer | None = None
+        self._blocks_later_requests = False
+        self._is_authenticating = False
+        self._is_advancing = False  # `_advance` is running, and must not be entered again
+        self._is_continue_scheduled = False  # `_continue` will write `_out` and handle the next requests
         self._is_finishing = False
         self._is_closed = False
         self._admission.on_connect(context)
@@ -153,7 +178,7 @@ class KafkaSession:
         self._advance()
 
     def buffered_bytes(self) -> int:
-        return self._reader.allocated_bytes + self._work_bytes
+        return self._reader.allocated_bytes + self._request_bytes_in_steps
 
     def ended(self) -> bool:
         """Kafka clients never half-close, so end of input means that the client is gone."""
@@ -164,26 +189,26 @@ class KafkaSession:
 
     def finish(self) -> None:
         self._is_finishing = True
-        for slot in list(self._slots):
-            slot.exchange.delay_seconds = 0.0
-            if slot.deferred.finish_now is not None and not slot.deferred.is_complete:
-                slot.deferred.finish_now()
-        if self._delay is not None:
+        for pending in list(self._pending):
+            pending.exchange.delay_seconds = 0.0
+            if pending.deferred.finish_now is not None and not pending.deferred.is_complete:
+                pending.deferred.finish_now()
+        if self._delay_timer is not None:
             self._settle()
         self._maybe_close()
 
     def lost(self) -> None:
         self._is_closed = True
         self._hold(-self._held_bytes)
-        slots, self._slots = self._slots, deque()
-        for slot in slots:
-            _discard(slot.exchange, slot.deferred)
+        abandoned, self._pending = self._pending, deque()
+        for pending in abandoned:
+            _discard(pending.exchange, pending.deferred)
         gathered, self._out = self._out, []
         _release(gathered)
-        for timer in (self._mute, self._delay):
+        for timer in (self._throttle_timer, self._delay_timer):
             if timer is not None:
                 timer.cancel()
-        self._parked = None
+        self._parked_frame = None
         self._reader.close()
         if self._context.authenticator is not None:
             self._context.authenticator.close()
@@ -195,12 +220,13 @@ class KafkaSession:
     # -- memory and stalls ----------------------------------------------------------------------------------------
 
     def give_up_memory(self) -> None:
-        """Respond to a waiting Fetch now. Other waits end with their flush."""
-        for slot in list(self._slots):
-            if slot.deferred.finish_now is not None and not slot.deferred.is_complete:
-                slot.deferred.finish_now()
+        """Free memory by responding to a waiting Fetch now. A waiting Produce frees its memory when its flush ends."""
+        for pending in list(self._pending):
+            if pending.deferred.finish_now is not None and not pending.deferred.is_complete:
+                pending.deferred.finish_now()
 
     def _hold(self, more_bytes: int) -> None:
+        """Count memory that pending responses keep, or release it if `more_bytes` is negative."""
         if more_bytes and self._held_bytes + more_bytes >= 0:  # a lost connection has released everything
             before = self._held_bytes
             self._held_bytes += more_bytes
@@ -216,18 +242,19 @@ class KafkaSession:
     # -- requests -------------------------------------------------------------------------------------------------
 
     def _must_wait(self) -> bool:
+        """True if the next frame must not be handled yet. The table at the top of the module has the reasons."""
         return (
-            self._is_exclusive
+            self._blocks_later_requests
             or self._is_authenticating
-            or self._is_yielding
+            or self._awaits_time_slice
             or self._is_finishing
             or self._is_closed
-            or self._mute is not None
-            or self._delay is not None
+            or self._throttle_timer is not None
+            or self._delay_timer is not None
             or self._channel.is_congested
-            or (self._parked is not None and bool(self._slots))
+            or (self._parked_frame is not None and bool(self._pending))
             or (self._held_bytes > self._responses.exempt_bytes and self._responses.is_full)
-            or len(self._slots) + self._extra_requests >= MAX_IN_FLIGHT
+            or len(self._pending) + self._extra_requests >= MAX_IN_FLIGHT
         )
 
     def _advance(self) -> None:
@@ -261,29 +288,31 @@ class KafkaSession:
                 self._unchecked_bytes = 0
                 unchecked = CHECK_SLICE_AFTER - GENERAL_COST
                 if self._time_slices.is_over():
-                    self._is_yielding = True
+                    self._awaits_time_slice = True
                     self._time_slices.wait(self._next_slice)
         reader = self._reader
         self._flush()
         reader.hold()
-        # Pausing the socket would cost two system calls in each short wait.
-        is_busy = self._work is not None and (
-            not self._is_waiting or reader.pending_bytes > 0 or self._work_bytes > LARGE_REQUEST_BYTES
+        # The socket is not paused for idle steps, because that would cost two system calls in each short wait.
+        is_busy = self._response_in_steps is not None and (
+            not self._steps_are_idle or reader.pending_bytes > 0 or self._request_bytes_in_steps > LARGE_REQUEST_BYTES
         )
         if self._is_closed:
             reader.close()
-        elif self._is_yielding or is_busy or self._mute is not None or reader.pending_bytes > HELD_BYTES:
+        elif (
+            self._awaits_time_slice or is_busy or self._throttle_timer is not None or reader.pending_bytes > HELD_BYTES
+        ):
             self._channel.pause_reading()  # also keeps end of input from overtaking the buffered requests
-        elif self._is_exclusive and not reader.pending_bytes:
+        elif self._blocks_later_requests and not reader.pending_bytes:
             self._channel.resume_reading()  # to notice a disconnect during the wait
 
     def _next_slice(self) -> None:
-        self._is_yielding = False
+        self._awaits_time_slice = False
         self._advance()
 
     def _handle_next(self) -> int:
-        """Handle the next frames, or begin to. Returns their cost; 0 if no complete frame is buffered."""
-        frame, self._parked = self._parked, None
+        """Start the next request, or a run of Produce requests. Returns the cost; 0 if no whole frame is buffered."""
+        frame, self._parked_frame = self._parked_frame, None
         authenticator = self._context.authenticator
         if authenticator is not None and not authenticator.is_authenticated():
             return self._authenticate(authenticator, self._reader.next_frame() if frame is None else frame)
@@ -306,8 +335,8 @@ class KafkaSession:
     def _authenticate(self, authenticator: Authenticator, frame: memoryview | None) -> int:
         if frame is None:
             return 0
-        if self._slots:
-            self._parked = memoryview(bytes(frame))
+        if self._pending:
+            self._parked_frame = memoryview(bytes(frame))
         else:
             self._flush()  # the authenticator writes to the channel itself
             self._is_authenticating = True
@@ -323,7 +352,7 @@ class KafkaSession:
         pending_bytes = reader.pending_bytes
         if not pending_bytes or context.api_key == _FETCH:  # after a Fetch, another one is far more likely
             return None
-        max_requests = min(RUN_REQUESTS, MAX_IN_FLIGHT - len(self._slots) - self._extra_requests)
+        max_requests = min(RUN_REQUESTS, MAX_IN_FLIGHT - len(self._pending) - self._extra_requests)
         if not admission.watches_fast_path:
             return append_run(reader, context, max_requests)
         if not admission.allows_fast_path(context):
@@ -337,23 +366,27 @@ class KafkaSession:
         return run
 
     def _respond_to_run(self, run: AppendedRun) -> None:
-        if not self._slots and run.is_settled():
+        if not self._pending and run.is_settled():
             self._out.append(run.encode())
             return
         deferred = run.defer()
         deferred.listen(self._settle)
-        self._slots.append(Slot(self._fast_exchange, deferred, run.count - 1))
+        self._pending.append(PendingResponse(self._fast_exchange, deferred, run.count - 1))
         self._extra_requests += run.count - 1
         self._hold(deferred.held_bytes)
 
     def _handle_general(self, frame: memoryview, appended: Sequence[Ticket]) -> None:
-        """`appended` has the tickets of a Produce request's first batches, if the fast path got only that far."""
+        """Decode a request and call its handler.
+
+        The fast path can stop in the middle of a Produce request. `appended` then has the tickets of the batches that
+        it has appended, so that the handler does not append them again.
+        """
         header, body_at = decode_request_header(frame)
         route = self._routes.get(header.api_key) or self._router.find(header.api_key)
         if route is None:
             raise CloseConnection
-        if self._slots and not route.is_pipelined:
-            self._parked = memoryview(bytes(frame))
+        if self._pending and not route.is_pipelined:
+            self._parked_frame = memoryview(bytes(frame))
             return
         if not route.min_version <= header.api_version <= route.max_version:
             self._respond_unsupported(header)
@@ -382,7 +415,7 @@ class KafkaSession:
         self._accept(exchange, route, self._dispatch(exchange, route, request))
 
     def _try_direct_fetch(self, exchange: Exchange, route: Route, frame: memoryview, body_at: int) -> bool:
-        """Handle a Fetch without a request message, unless an interceptor or the request needs one."""
+        """Handle a Fetch straight from its bytes. Returns False if it must be decoded, as for an interceptor."""
         if self._admission.watches_fast_path:
             return False
         context, header = self._context, exchange.header
@@ -396,7 +429,8 @@ class KafkaSession:
         return True
 
     def _accept(self, exchange: Exchange, route: Route, result: HandlerResult) -> None:
-        if isinstance(result, DeferredResponse) and result.frame:  # a Fetch, so no earlier response is pending
+        if isinstance(result, DeferredResponse) and result.frame:
+            assert not self._pending, "a direct Fetch would overtake earlier responses"
             self._send(exchange, None, result.frame)
         elif result is None or isinstance(result, (Message, DeferredResponse)):
             self._respond(exchange, route, result)
@@ -410,7 +444,7 @@ class KafkaSession:
             response = self._admission.on_request(exchange, request)
             if exchange.delay_seconds:
                 deadline = exchange.started_at + exchange.delay_seconds
-                self._delay = self._context.broker.timers.call_at(deadline, partial(self._end_delay, exchange))
+                self._delay_timer = self._context.broker.timers.call_at(deadline, partial(self._end_delay, exchange))
             return exchange.handle() if response is None else response
         return route.handle(request, self._context)
 
@@ -437,20 +471,22 @@ class KafkaSession:
     # -- requests that are processed in steps ---------------------------------------------------------------------
 
     def _run_steps(self, exchange: Exchange, route: Route, steps: Steps[Settled]) -> None:
-        """Run the latest request's steps. If they outlast the time slice, later requests wait."""
+        """Run the latest request's steps. If they wait or outlast the time slice, later requests wait for them."""
+        assert self._response_in_steps is None, "only one request at a time is handled in steps"
         if not self._start(exchange, route, steps).is_over:
-            self._work = self._new_slot(exchange)
-            self._work_bytes = exchange.request_bytes
-            self._is_exclusive = True
+            self._response_in_steps = self._reserve_response(exchange)
+            self._request_bytes_in_steps = exchange.request_bytes
+            self._blocks_later_requests = True
 
     def _start(self, exchange: Exchange, route: Route, steps: Steps[Settled]) -> LongWork:
         done = partial(self._on_steps_done, exchange, route)
         return self._time_slices.run(self._responses.meter(steps), done, self._on_steps_failed, self._report_stall)
 
-    def _new_slot(self, exchange: Exchange) -> DeferredResponse:
+    def _reserve_response(self, exchange: Exchange) -> DeferredResponse:
+        """Keep a place in request order. Completing the returned object fills that place."""
         deferred = DeferredResponse()
         deferred.listen(self._settle)
-        self._slots.append(Slot(exchange, deferred))
+        self._pending.append(PendingResponse(exchange, deferred))
         return deferred
 
     def _handle_large(self, exchange: Exchange, route: Route, frame: memoryview, body_at: int) -> Steps[Settled]:
@@ -462,16 +498,20 @@ class KafkaSession:
         return (yield from self._encode(exchange, result))
 
     def _after_first_step(self, exchange: Exchange, steps: Steps[Settled], wait: object) -> Steps[Settled]:
-        """Pass on the handler's waits. If it never offers to end a time slice, its response is encoded at once."""
+        """Run the rest of a handler whose first step yielded `wait`.
+
+        A handler that only waits has a small response, which is encoded in one piece. A bare `yield` shows that the
+        handler does long work, so its response is encoded in steps too.
+        """
         result: Settled = None
-        self._is_waiting = True
+        self._steps_are_idle = True
         try:
             while wait is not None:
                 yield wait
                 wait = next(steps)
         except StopIteration as end:
             result = end.value
-        self._is_waiting = False
+        self._steps_are_idle = False
         if wait is None:
             result = yield from steps
         elif isinstance(result, Message):
@@ -486,7 +526,7 @@ class KafkaSession:
         """Encode a response in steps too, if building it took more than one time slice."""
         while isinstance(result, DeferredResponse) and (steps := result.take_steps()) is not None:
             result = yield from steps  # the wait has already ended
-        if self._work is None or not isinstance(result, Message):
+        if self._response_in_steps is None or not isinstance(result, Message):
             return result
         if exchange.is_observed and not self._is_closed:
             self._admission.on_response(exchange, result)
@@ -500,52 +540,55 @@ class KafkaSession:
         return encoded
 
     def _on_steps_done(self, exchange: Exchange, route: Route, result: Settled) -> None:
-        slot, self._work = self._work, None
-        self._work_bytes = 0
+        reserved, self._response_in_steps = self._response_in_steps, None
+        self._request_bytes_in_steps = 0
         if self._is_closed:
             if isinstance(result, DeferredResponse):
                 _discard(exchange, result)
             else:
                 _release(_frame_of(exchange, result))
         elif isinstance(result, DeferredResponse) and not result.is_complete:
-            self._wait_for(exchange, route, result, slot or self._new_slot(exchange))
-        elif slot is None:
+            self._wait_for(exchange, route, result, reserved or self._reserve_response(exchange))
+        elif reserved is None:
             self._respond(exchange, route, result)
         elif isinstance(result, DeferredResponse):
-            slot.frame = result.frame
-            slot.complete(result.response)
+            reserved.frame = result.frame
+            reserved.complete(result.response)
         else:
-            slot.complete(result)
+            reserved.complete(result)
 
-    def _wait_for(self, exchange: Exchange, route: Route, result: DeferredResponse, slot: DeferredResponse) -> None:
-        """The steps ended in a deferred response."""
-        self._is_exclusive = not route.is_pipelined
-        slot.cancel, slot.finish_now = result.cancel, result.finish_now
-        slot.held_bytes += result.held_bytes
+    def _wait_for(self, exchange: Exchange, route: Route, result: DeferredResponse, reserved: DeferredResponse) -> None:
+        """The steps returned a `result` that is not complete yet. Pass it on to `reserved` once it is."""
+        self._blocks_later_requests = not route.is_pipelined
+        reserved.cancel, reserved.finish_now = result.cancel, result.finish_now
+        reserved.held_bytes += result.held_bytes
         self._hold(result.held_bytes)
-        result.listen(partial(self._after_wait, exchange, route, result, slot))
-        if self._is_finishing and slot.finish_now is not None:
-            slot.finish_now()
+        result.listen(partial(self._after_wait, exchange, route, result, reserved))
+        if self._is_finishing and reserved.finish_now is not None:
+            reserved.finish_now()
         else:
             self._advance()
 
-    def _after_wait(self, exchange: Exchange, route: Route, result: DeferredResponse, slot: DeferredResponse) -> None:
+    def _after_wait(
+        self, exchange: Exchange, route: Route, result: DeferredResponse, reserved: DeferredResponse
+    ) -> None:
         remaining = result.take_steps()
         if remaining is None:
-            slot.complete(result.response)
+            reserved.complete(result.response)
             return
-        self._work = slot
-        slot.cancel = slot.finish_now = None
-        self._hold(-slot.held_bytes)  # the steps claim it again, and must not wait for themselves
-        slot.held_bytes = 0
+        assert self._response_in_steps is None, "only one request at a time is handled in steps"
+        self._response_in_steps = reserved
+        reserved.cancel = reserved.finish_now = None
+        self._hold(-reserved.held_bytes)  # the steps claim this memory again, and would wait for themselves
+        reserved.held_bytes = 0
         self._start(exchange, route, self._remaining_steps(exchange, remaining))
 
     def _on_steps_failed(self, error: Exception) -> None:
-        if self._work is not None:
-            self._work = None
-            self._work_bytes = 0
-            if self._slots:  # empty if the connection was lost
-                self._slots.pop()
+        if self._response_in_steps is not None:
+            self._response_in_steps = None
+            self._request_bytes_in_steps = 0
+            if self._pending:  # empty if the connection was lost
+                self._pending.pop()
         self._close_because(error, after_responses=True)
 
     # -- responses ------------------------------------------------------------------------------------------------
@@ -553,16 +596,16 @@ class KafkaSession:
     def _respond(self, exchange: Exchange, route: Route, result: Settled) -> None:
         """Send a handler's result, or queue it until it is complete and next in order."""
         if isinstance(result, DeferredResponse) and not result.is_complete:
-            self._slots.append(Slot(exchange, result))
-            self._is_exclusive = not route.is_pipelined
+            self._pending.append(PendingResponse(exchange, result))
+            self._blocks_later_requests = not route.is_pipelined
             self._hold(result.held_bytes)
             result.listen(self._settle)
             return
         response = result.response if isinstance(result, DeferredResponse) else result
-        if response is not None and (self._slots or exchange.delay_seconds):
+        if response is not None and (self._pending or exchange.delay_seconds):
             deferred = DeferredResponse()
             deferred.complete(response)
-            self._slots.append(Slot(exchange, deferred))
+            self._pending.append(PendingResponse(exchange, deferred))
         else:
             self._send(exchange, response, ())
 
@@ -575,36 +618,37 @@ class KafkaSession:
         except Exception as error:
             self._close_because(error)
             return
-        if self._is_advancing or self._is_gathering:
+        if self._is_advancing or self._is_continue_scheduled:
             return
-        may_complete_more = bool(self._out and self._slots)  # by the same sync; each write wakes the client
+        may_complete_more = bool(self._out and self._pending)  # by the same fsync; each write wakes the client
         # The caller may be halfway through a change of state, such as a rebalance, which no request may see.
-        has_next_request = self._parked is not None or self._reader.pending_bytes > 0
+        has_next_request = self._parked_frame is not None or self._reader.pending_bytes > 0
         if may_complete_more or has_next_request:
-            self._is_gathering = True
+            self._is_continue_scheduled = True
             self._context.broker.offload.call_soon(self._continue)
         else:
             self._continue()
 
     def _continue(self) -> None:
-        self._is_gathering = False
+        self._is_continue_scheduled = False
         if not self._is_closed:
             self._flush()
             self._advance()
             self._maybe_close()
 
     def _send_completed(self) -> None:
-        slots = self._slots
-        while slots and slots[0].deferred.is_complete and not slots[0].exchange.delay_seconds:
-            slot = slots.popleft()
-            self._extra_requests -= slot.extra_requests
-            self._hold(-slot.deferred.held_bytes)
-            self._send(slot.exchange, slot.deferred.response, slot.deferred.frame)
-        if not slots:
-            self._is_exclusive = False
+        queue = self._pending
+        while queue and queue[0].deferred.is_complete and not queue[0].exchange.delay_seconds:
+            pending = queue.popleft()
+            self._extra_requests -= pending.extra_requests
+            self._hold(-pending.deferred.held_bytes)
+            self._send(pending.exchange, pending.deferred.response, pending.deferred.frame)
+        if not queue:
+            assert not self._extra_requests, "requests count as in flight although none is pending"
+            self._blocks_later_requests = False
 
     def _send(self, exchange: Exchange, response: Message | None, frame: Sequence[Part]) -> None:
-        """Queue a response for the next flush. `frame` is empty unless it is encoded already."""
+        """Add a response to the output that `_flush` writes. `frame` is its encoding, or empty if it has none yet."""
         if not frame:
             if exchange.is_observed:
                 self._admission.on_response(exchange, response)
@@ -621,17 +665,17 @@ class KafkaSession:
     def _throttle(self, throttle_ms: int) -> None:
         broker = self._context.broker
         deadline = broker.clock.monotonic() + throttle_ms / 1000
-        if self._mute is not None:
-            deadline = max(deadline, self._mute.deadline)
-            self._mute.cancel()
-        self._mute = broker.timers.call_at(deadline, self._end_throttle)
+        if self._throttle_timer is not None:
+            deadline = max(deadline, self._throttle_timer.deadline)
+            self._throttle_timer.cancel()
+        self._throttle_timer = broker.timers.call_at(deadline, self._end_throttle)
 
     def _end_throttle(self) -> None:
-        self._mute = None
+        self._throttle_timer = None
         self._advance()
 
     def _end_delay(self, exchange: Exchange) -> None:
-        self._delay = None
+        self._delay_timer = None
         exchange.delay_seconds = 0.0
         self._settle()
 
@@ -647,20 +691,21 @@ class KafkaSession:
             self._channel.write_parts(out)
 
     def _maybe_close(self) -> None:
-        if self._is_finishing and not self._slots and not self._is_closed:
+        if self._is_finishing and not self._pending and not self._is_closed:
             self._close()
 
     def _close_because(self, error: Exception, *, after_responses: bool = False) -> None:
         """Close the connection after a malformed request, a `CloseConnection` or an internal error.
 
-        With `after_responses`, earlier requests get their responses first: Kafka would not have read further yet.
+        With `after_responses`, earlier requests get their responses first. Kafka would have sent those responses
+        before it read the bad request.
         """
         peer = self._context.peer.host
         if isinstance(error, (InvalidFrame, DecodeError)):
             _log.info("connection ended: %s", error, extra={"peer": peer})
         elif not isinstance(error, CloseConnection):
             _log.error("connection ended: internal error in a request", exc_info=error, extra={"peer": peer})
-        if after_responses and self._slots:
+        if after_responses and self._pending:
             self._flush()  # finished responses must not wait, nor hold their spans if the client disconnects first
             self._is_finishing = True
         else:

@@ -2,7 +2,7 @@
 
 A flush starts after the event loop's current callbacks, so appends of one iteration share it and flushes of several
 logs are submitted together. Appends that arrive while it runs share the next one. Deferred flushes, for which no
-request waits, have a queue of their own and take only some of the slots, so neither kind holds up the other.
+request waits, have a queue of their own and an eighth of the concurrent flushes, so neither kind holds up the other.
 
 Most flushes sync one open file and go to the kernel (`Offload.sync`); the others run on a thread. A flush that cannot
 open a file is retried after a pause. A failed sync is passed to the log.

@@ -28,7 +28,7 @@ from ottla.storage.partitions.future_log import segment_bases
 
 @dataclass
 class Extent:
-    """Consecutive entries of one segment."""
+    """Consecutive entries of one segment, joined: `data` belongs at `position` of the segment's file."""
 
     position: int
     data: bytearray
@@ -81,7 +81,10 @@ def is_replaced(filesystem: FileSystem, directory: str, base_offset: int, extent
 
 
 def continues(file: File, base_offset: int, extent: Extent) -> bool:
-    """True if the batches before the extent lead up to it. A log that has restarted empty has later leader epochs."""
+    """True if the segment's batches end where the extent starts, with lower offsets and no later leader epoch.
+
+    The epoch exposes a log that was lost and has restarted empty: its new batches can end at the same position.
+    """
     first, last = RecordBatch(bytes(extent.data[:HEADER_BYTES])), None
     with suppress(KafkaError):  # an invalid batch header
         for span in walk_batches(file, 0, extent.position):

@@ -1,7 +1,8 @@
 """Decides when a frame waits for the rest of one producer's requests.
 
-A producer that saturates one partition keeps five requests in flight. If the first starts a sync, the other four need
-a second one, and the split repeats in every round. Waiting until all five are back takes one sync instead.
+A producer that saturates one partition keeps five requests in flight. If the first request starts a sync, the other
+four need a second sync. Their responses then leave in two groups, so the next five requests arrive in two groups as
+well. If the frame waits until all five have arrived, each round takes one sync instead of two.
 """
 
 from __future__ import annotations
@@ -9,16 +10,23 @@ from __future__ import annotations
 from typing import Final, final
 
 MAX_WAIT_SECONDS: Final = 0.002
-"""Loop timers count whole milliseconds, so this is between one and two."""
+"""The longest wait. Loop timers count whole milliseconds, so it really lasts between one and two."""
 MAX_WINDOW: Final = 5
-"""An idempotent producer's limit. With more requests in flight, appending some while others are synced is faster."""
+"""The most requests that a frame waits for, which is an idempotent producer's limit of requests in flight.
+
+With more in flight, it is faster to append some of them while the others are synced.
+"""
 MIN_PAUSE_FRAMES: Final = 4
 MAX_PAUSE_FRAMES: Final = 4096
 
 
 @final
 class Gathering:
-    """Counts appends around each frame. After a wait in vain, ever more frames go without one."""
+    """Estimates the producer's requests in flight: the appends in the last frame, and those that came during its sync.
+
+    If a wait times out, the next frames are written at once. That pause doubles with each further timeout, and shrinks
+    again with each wait that gets all its appends.
+    """
 
     __slots__ = ("_appends", "_expected", "_frame_appends", "_is_gathered", "_next_pause", "_pause", "waits")
 
@@ -26,10 +34,10 @@ class Gathering:
         self.waits = 0
         """Numbers the waits, so that the timer of an earlier one does not end the current one."""
         self._appends = 0  # since the last frame was taken
-        self._frame_appends = 0
-        self._expected = 0  # while waiting
-        self._is_gathered = False  # the last wait got all its appends, and no frame has gone without one since
-        self._pause = 0
+        self._frame_appends = 0  # in the last frame
+        self._expected = 0  # the number of appends that ends the current wait; 0 if there is no wait
+        self._is_gathered = False  # the last frame waited, and got all its appends
+        self._pause = 0  # the number of frames that are still written without a wait
         self._next_pause = MIN_PAUSE_FRAMES
 
     def note_frame(self) -> None:

@@ -23,7 +23,7 @@ _log = logging.getLogger(__name__)
 
 
 class Journals:
-    """Call `replay` before anything else modifies the directories."""
+    """One `Journal` for each log directory. Call `replay` before anything else modifies the directories."""
 
     def __init__(
         self, registry: PartitionRegistry, context: LogContext, background: BackgroundTasks, config: BrokerConfig
@@ -65,7 +65,7 @@ class Journals:
             self._context.health.report(Problem(ProblemKind.DATA_LOSS, path, f"{path} {replayed.problem}"), _log)
 
     def note_replayed(self) -> None:
-        """Tell recovery how far the replayed logs were acknowledged, once the registry has found them for good."""
+        """Tell recovery how far the replayed logs were acknowledged. Call it once the logs' locations are final."""
         for partition, end_offset in self._end_offsets.items():
             location = self._registry.location(partition)
             location.acknowledged_offset, location.is_clean = end_offset, False
@@ -78,7 +78,8 @@ class Journals:
         if journal is not None and location.topic_id != ZERO_TOPIC_ID:
             log.journal = JournaledLog(journal, log, location.topic_id)
         if self._context.syncs_appends:
-            # An earlier run may have left it unsynced. Replay needs it, and a later topic adopts a log without it.
+            # An earlier run may have left the topic id unsynced. Replay identifies the log by that id, and a later
+            # topic of the same name would adopt a log that has none.
             log.pending_flush.add_created([f"{log.directory}/{PARTITION_METADATA}"], [log.directory])
 
     def observe(self, observer: Callable[[float], None]) -> None:

@@ -122,7 +122,7 @@ class _Replay:
         self._header = header
         self._is_waiting = header.quorum_epoch == WAITING
         self._is_late = self._is_waiting or path.endswith(UNAPPLIED_SUFFIX)
-        """True if a broker may have run since the entries were written."""
+        """True for a file that was set aside. A broker may have run, and changed the logs, since it was written."""
         self._quorum_epoch = read_quorum_epoch(filesystem, directories)
         self._result = Replayed()
         self._problems: list[str] = []
@@ -152,7 +152,10 @@ class _Replay:
         return self._result
 
     def _is_stale(self) -> bool:
-        """Brokers only raise the epoch. A lower one is that of a restored metadata log."""
+        """True if another broker has used the directory since the journal was written, and so has ignored it.
+
+        Every startup raises the quorum epoch. An epoch below the journal's only means that the metadata was restored.
+        """
         if self._filesystem.exists(f"{self._directory.path}/{CLEAN_SHUTDOWN}"):
             return True
         return self._quorum_epoch > self._header.quorum_epoch
@@ -176,7 +179,10 @@ class _Replay:
                 self._missing.append(segment)
 
     def _was_removed(self, target: _Target) -> bool:
-        """True if the broker has deleted the segment, whose name was durable before any entry."""
+        """True if a missing segment was deleted by the broker, so that its entries can be dropped.
+
+        A power cut cannot have removed it, because a segment gets entries only after its name is durable.
+        """
         if self._is_late:  # this may be another log, which has restarted empty
             return False
         if not _is_served(target) or self._filesystem.exists(target.path + DELETED_SUFFIX):
@@ -233,7 +239,7 @@ class _Replay:
         return not may_be_compacted and continues(file, base_offset, extent)
 
     def _prepare_recovery(self, target: _Target) -> None:
-        """The brokers that ran meanwhile have recorded a state without these records."""
+        """Force a recovery of the log. The brokers that ran meanwhile wrote checkpoints that lack these records."""
         if target.log_directory not in self._reopened:
             self._reopened.add(target.log_directory)
             target.log_directory.require_recovery()

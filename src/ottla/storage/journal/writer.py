@@ -1,7 +1,12 @@
 """Commits appends through the journal of their log directory, and checkpoints it so that its space can be reused.
 
-An entry copies a segment's bytes from the end of what is durable to the end of the file. The segment already has them,
-so whenever the journal is missing, full or failing, the log is simply flushed instead.
+Syncing each log separately costs several disk writes per partition. Instead, the new bytes of each log are copied into
+an *entry*, and the entries of all logs are written to the journal as one *frame*, with one sync. The segments already
+have those bytes, so whenever the journal is missing, full or failing, the log is simply flushed instead.
+
+The file has two halves, and one pass through a half is a *generation*. A *checkpoint* switches to the other half and
+flushes the logs that have entries in the old one. The old generation is then *released*: startup no longer replays it,
+and its half may be overwritten. docs/design/journal.md has the rules.
 """
 
 from __future__ import annotations
@@ -30,13 +35,17 @@ from ottla.storage.logdir.directory import LocalLogDirectory
 _log = logging.getLogger(__name__)
 
 MAX_ENTRY_BYTES = 128 * 1024  # not `Final`: the simulation lowers it
-"""Writing more than this twice costs more than syncing the segment. Five batches of the default size fit."""
+"""A log with more new bytes is flushed, which is cheaper than writing them twice. Five batches of default size fit."""
 MAX_COPIED_BYTES = 4 * 1024 * 1024  # not `Final`: the simulation lowers it
 """Limits the memory that appends take until their frame is written. Beyond it, they are read back from the segment."""
 MAX_UNFLUSHED_BYTES = 1024 * 1024  # not `Final`: the simulation lowers it
-"""A log with more in entries is flushed in the background, so that no checkpoint blocks the disk for long."""
+"""A log with more bytes in entries is flushed ahead of the checkpoint, which would otherwise block the disk."""
 BYTES_PER_FLUSH: Final = 256 * 1024
-"""Filling this much of a new journal costs about one flush. It is created once flushes have cost as much as it will."""
+"""Filling this much of a new journal with zeros costs about as much as one flush.
+
+The file is created only once the flushes that it would have saved have cost as much as filling it. A broker that gets
+few appends therefore never creates it.
+"""
 
 
 class JournaledLog(JournalLink):
@@ -65,16 +74,18 @@ class JournaledLog(JournalLink):
         self.topic_id = topic_id
         self.key = encode_key(log.partition, topic_id)
         self.segment: Segment | None = None
-        """The last segment that a flush covered, so that its name and all earlier segments are durable."""
+        """The last segment that a flush covered. Only it gets entries: its name and all earlier data are durable."""
         self.position = 0
         """Where the next entry for `segment` starts."""
         self.journaled_offset = 0
+        """The log end offset as of the latest entry."""
         self.synced_offset = 0
+        """The log end offset as of the latest successful flush. Entries below it are no longer needed."""
         self.unflushed_bytes = 0
         """The size of the entries since the last flush began."""
         self.is_queued = False
         self.copies: list[bytes] = []
-        """The latest appends, while the log is queued."""
+        """The batches appended since the log was queued for a frame, so that they need not be read back."""
         self.copied_bytes = 0
         self.is_discarded = False
         self._journal = journal
@@ -130,11 +141,11 @@ class JournaledLog(JournalLink):
 
 
 Written = deque[tuple[JournaledLog, int]]
-"""The logs that have an entry in a frame, each with the offset where that ends."""
+"""The logs that have an entry in a frame, each with the end offset of its entry."""
 
 
 class Generation:
-    """One use of one half of the file."""
+    """One pass through one half of the file. Its next frame is written at `position`."""
 
     __slots__ = ("end", "is_closed", "number", "position", "segments")
 
@@ -182,13 +193,15 @@ class Journal:
         self._unsynced: dict[JournaledLog, int] = {}
         """The logs that the checkpoint waits for, with the offset that their flush must reach."""
         self._early: JournaledLog | None = None
-        """The log whose early flush has not succeeded yet."""
+        """The log that is being flushed ahead of the checkpoint; see `_flush_early`."""
         self._is_writing = False
         """True while a frame is scheduled, waits for more appends or is being synced."""
+        self._is_frame_in_flight = False
+        """True from the write of a frame to the end of its sync."""
         self._is_busy = False
         """True while a thread creates the file or releases a generation."""
         self._is_suspended = False
-        """True from an error until the next `maintain`."""
+        """True from an error until the next `maintain`. Logs are flushed separately meanwhile."""
         self._is_checkpoint_requested = False
 
     # ---- commits
@@ -227,6 +240,11 @@ class Journal:
             link.drop_copies()
 
     def _write_frame(self) -> None:
+        """Write and sync one frame for the queued logs.
+
+        Frames are written one at a time, so that a power cut can tear only the last one. Replay relies on that.
+        """
+        assert self._is_writing and not self._is_frame_in_flight, "the previous frame is not durable yet"
         file, generation = self._file, self.generations[-1]
         assert file is not None
         frame = FrameBuilder(0 if generation.is_closed else generation.end - generation.position)
@@ -237,6 +255,8 @@ class Journal:
             return
         parts = frame.build(file.journal_id, generation.number)
         done = partial(self._on_frame_synced, written, time.perf_counter())
+        assert generation.position + frame.size_bytes <= generation.end, "the frame would overrun its half"
+        self._is_frame_in_flight = True
         try:
             file.frames.pwrite_all(parts, generation.position)
         except OSError as error:
@@ -268,7 +288,7 @@ class Journal:
             self._is_checkpoint_requested = True
             return False
         parts = link.copies
-        if link.copied_bytes != size_bytes:  # both end with the log, so equal sizes mean equal bytes
+        if link.copied_bytes != size_bytes:  # the copies end where the log ends, so if the sizes match, the bytes do
             try:
                 parts = [active.file.get().pread(size_bytes, link.position)]
             except OSError:  # the flush retries or reports it
@@ -283,6 +303,7 @@ class Journal:
         return True
 
     def _on_frame_synced(self, written: Written, started_at: float, error: BaseException | None) -> None:
+        self._is_frame_in_flight = False
         if self.observer is not None:
             self.observer(time.perf_counter() - started_at)
         if error is not None:
@@ -321,7 +342,10 @@ class Journal:
                 self._after_acknowledgements(is_gathering)
 
     def _after_acknowledgements(self, is_gathering: bool) -> None:
-        """Unless `Gathering` starts the next frame, do so after the responses: producers then work meanwhile."""
+        """Start the next frame, unless it waits for more appends (`is_gathering`).
+
+        The frame starts only after the responses are sent, so that producers prepare their next requests meanwhile.
+        """
         if not is_gathering and self._queue:
             self._context.offload.call_soon(self._end_frame)
         elif not is_gathering:
@@ -339,19 +363,20 @@ class Journal:
     # ---- checkpoints
 
     def _flush_early(self, link: JournaledLog) -> None:
-        """Flush a log ahead of the checkpoint. Logs take turns, because frames wait behind them in the disk's queue."""
+        """Flush a log ahead of the checkpoint. Only one log at a time, because frames queue behind it in the disk."""
         if link.log.flush_state == IDLE and (self._early is None or self._early.log.flush_state == IDLE):
             self._early = link
             self._context.defer_flush(link.log)
 
     def checkpoint(self) -> None:
-        """Start flushing the logs that have entries, and then release those."""
+        """Start flushing the logs that have entries. Once all are flushed, their generation is released."""
         self._is_checkpoint_requested = self._file is not None
         if not self._is_writing:
             self._begin_checkpoint()
 
     def _begin_checkpoint(self) -> None:
-        """Switch to the other half, if that is requested and it is free. No frame may be in flight."""
+        """Switch to the other half, if a checkpoint is requested and that half is free. No frame may be in flight."""
+        assert not self._is_frame_in_flight, "a generation would end before its last frame is durable"
         if not self._is_checkpoint_requested or self._file is None or len(self.generations) > 1:
             return
         self._is_checkpoint_requested = False
@@ -381,9 +406,10 @@ class Journal:
             self._background.submit(partial(self._release, full.number, self._deleted_paths(full)), self._on_released)
 
     def _deleted_paths(self, generation: Generation) -> list[str]:
-        """Return the possible paths of deleted segments, in the order of renaming.
+        """Return every path that a deleted segment with entries may have now, in the order in which it is renamed.
 
-        No flush covers them any more, but a power cut can bring them back, and they must not be torn then.
+        No flush covers a deleted segment, but a power cut can undo the deletion. The segment must be complete then, so
+        it is synced before its entries are released.
         """
         paths: list[str] = []
         for link, base_offsets in generation.segments.items():
@@ -395,7 +421,7 @@ class Journal:
         return paths
 
     def _release(self, generation: int, deleted_paths: list[str]) -> None:
-        """Runs on a thread."""
+        """Record durably that a generation must no longer be replayed. Runs on a thread."""
         assert self._file is not None
         sync_deleted(self._context.filesystem, deleted_paths)
         self._file.release(generation)
@@ -405,6 +431,7 @@ class Journal:
         if error is not None:
             self._suspend(error)
             return
+        assert len(self.generations) == 2, "the current generation was released"
         del self.generations[0]
         if not self._is_writing:
             self._begin_checkpoint()
@@ -412,6 +439,7 @@ class Journal:
     # ---- the file
 
     def _create_when_worthwhile(self) -> None:
+        """Count a flush that a journal would have saved, and create the file after enough; see `BYTES_PER_FLUSH`."""
         self._avoidable_flushes += 1
         if self._is_busy or self._background.is_stopping:
             return

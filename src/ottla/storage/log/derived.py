@@ -62,25 +62,25 @@ def truncate_epochs(log: LoadingLog, end_offset: int) -> None:
 
 def rebuild_missing_indexes(log: LoadingLog, count: int) -> None:
     """Rebuild the missing indexes of the first `count` segments."""
-    for slot, segment in enumerate(log.segments[:count]):
+    for segment_index, segment in enumerate(log.segments[:count]):
         if not all(log.has_file(segment.base_offset, suffix) for suffix in (OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX)):
             if not len(segment.txn_index):  # it may have been deleted with the other indexes
-                _rebuild_txn_index(log, slot)
+                _rebuild_txn_index(log, segment_index)
             segment.load_indexes()
             sync_indexes(log, segment)
 
 
 def rebuild_corrupt_txn_indexes(log: LoadingLog, count: int) -> None:
     """Rebuild the corrupt transaction indexes of the first `count` segments."""
-    for slot in map(log.segments.index, log.corrupt_txn_indexes):
-        if slot < count:
-            _rebuild_txn_index(log, slot)
+    for segment_index in map(log.segments.index, log.corrupt_txn_indexes):
+        if segment_index < count:
+            _rebuild_txn_index(log, segment_index)
 
 
-def _rebuild_txn_index(log: LoadingLog, slot: int) -> None:
-    segment = log.segments[slot]
+def _rebuild_txn_index(log: LoadingLog, segment_index: int) -> None:
+    segment = log.segments[segment_index]
     segment.txn_index.clear()
-    replay_alone(log, slot, indexed=segment)
+    replay_alone(log, segment_index, indexed=segment)
     if segment.txn_index.sync():
         log.filesystem.sync_directory(log.directory)
 
@@ -94,23 +94,23 @@ def sync_indexes(log: LoadingLog, segment: Segment) -> None:
 # ---- producers
 
 
-def load_producers(log: LoadingLog, producers: ProducerStates, slot: int) -> None:
-    """Restore producer state up to the segment at `slot`, from a snapshot and the batches after it."""
-    earlier = log.segments[:slot]
+def load_producers(log: LoadingLog, producers: ProducerStates, segment_index: int) -> None:
+    """Restore producer state up to the segment at `segment_index`, from a snapshot and the batches after it."""
+    earlier = log.segments[:segment_index]
     first_offset = log.segments[0].base_offset if log.segments else 0
     end_offset = earlier[-1].next_offset if earlier else first_offset
     from_offset = _load_snapshot(log, producers, first_offset, end_offset)
     for segment in earlier:
         if segment.next_offset > from_offset:
             _replay_producers(log, producers, segment, from_offset, None)
-    if any(from_offset < segment.base_offset for segment in log.segments[: slot + 1]):  # may be compacted
-        drop_compacted_transactions(log, producers, slot, end_offset)
+    if any(from_offset < segment.base_offset for segment in log.segments[: segment_index + 1]):  # may be compacted
+        drop_compacted_transactions(log, producers, segment_index, end_offset)
 
 
-def replay_alone(log: LoadingLog, slot: int, *, indexed: Segment | None = None) -> ProducerStates:
+def replay_alone(log: LoadingLog, segment_index: int, *, indexed: Segment | None = None) -> ProducerStates:
     """Return the producer state after one segment, leaving the log's own alone. `indexed` receives its aborts."""
-    producers, segment = ProducerStates(_NEVER_MS), log.segments[slot]
-    load_producers(log, producers, slot)
+    producers, segment = ProducerStates(_NEVER_MS), log.segments[segment_index]
+    load_producers(log, producers, segment_index)
     _replay_producers(log, producers, segment, segment.base_offset, indexed)
     return producers
 

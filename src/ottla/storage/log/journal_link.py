@@ -35,4 +35,4 @@ class JournalLink(ABC):
 
     @abstractmethod
     def release_soon(self) -> None:
-        """Start releasing the log's entries."""
+        """Start a checkpoint if the log has entries, so that its segments can soon be compacted or moved."""

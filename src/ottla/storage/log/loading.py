@@ -82,12 +82,12 @@ class LoadingLog:
         self.has_unwritten_epochs = False
         self.truncated_bytes = 0
 
-    def slot_of(self, offset: int) -> int:
+    def segment_index_of(self, offset: int) -> int:
         """Return the index of the segment that contains an offset."""
-        slot = 0
-        while slot + 1 < len(self.segments) and self.segments[slot + 1].base_offset <= offset:
-            slot += 1
-        return slot
+        segment_index = 0
+        while segment_index + 1 < len(self.segments) and self.segments[segment_index + 1].base_offset <= offset:
+            segment_index += 1
+        return segment_index
 
     def has_file(self, base_offset: int, suffix: str) -> bool:
         return f"{format_offset(base_offset)}{suffix}" in self.names

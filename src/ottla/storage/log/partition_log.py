@@ -484,6 +484,8 @@ class PartitionLog:
 
     def move_to(self, directory: str) -> None:
         """Switch to a complete copy of the files in another directory. Leased files stay readable."""
+        assert self.first_journaled_offset is None, "the journal of the old directory still has entries of this log"
+        assert not self.is_compacting, "the cleaner is rewriting the old files"
         for segment in self._segments.all:
             old = segment.file
             segment.set_directory(directory)
@@ -590,6 +592,7 @@ class PartitionLog:
             self.fail_flush(error)
             return
         end_offset = work.end_offset
+        assert end_offset <= self.log_end_offset, "the flush covers offsets that were never appended"
         if self.journal is not None:
             self.journal.end_flush(end_offset)
         if work.lacks_replacement:  # keep the recovery point, so that recovery rebuilds the epochs
@@ -647,6 +650,7 @@ class PartitionLog:
         return self.log_start_offset
 
     def _raise_start(self, offset: int) -> None:
+        assert offset <= self.log_end_offset, "the log would start after its end"
         if offset > self.log_start_offset:
             self.log_start_offset = offset
             self._context.notify_soon(self.partition)
@@ -664,7 +668,10 @@ class PartitionLog:
 
     def replace_segments(self, old: Sequence[Segment], new: Sequence[Segment]) -> None:
         """Replace consecutive inactive segments with compacted ones, or with none."""
+        journaled_offset = self.first_journaled_offset if new else None  # deleting a segment with entries is safe
         for segment in old:
+            assert segment is not self.active, "the active segment cannot be replaced"
+            assert journaled_offset is None or segment.base_offset < journaled_offset, "a replay would corrupt the copy"
             self.pending_flush.forget(segment)
         self._segments.replace(old, new)
 
@@ -708,6 +715,7 @@ class PartitionLog:
 
     def share_files(self, open_files: OpenFiles) -> None:
         """Move the segment files to another descriptor cache. None may be leased."""
+        assert self._flushing is None, "a flush has leased the files"
         for segment in self._segments.all:
             segment.file.move_to(open_files)
 

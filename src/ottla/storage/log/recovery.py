@@ -47,9 +47,9 @@ from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA
 
 
 class _Scope(NamedTuple):
-    """What is validated: the segments from `slot` on, without the batches before `resume`. The others are trusted."""
+    """Recovery validates the segments from `segment_index` on, except batches before `resume`. It trusts the rest."""
 
-    slot: int
+    segment_index: int
     resume: ResumePoint | None = None
     is_synced: bool = False
     """True if it is all on disk already, and its indexes may stay in memory."""
@@ -109,12 +109,12 @@ def _choose_scope(log: LoadingLog) -> _Scope:
     if not log.last_run.needs_validation:
         return _Scope(len(log.segments))
     # A segment that ends at the recovery point counts too: only the flush after its roll syncs its indexes.
-    slot = log.slot_of(log.recovery_point - 1)
-    resume = _find_resume_point(log, log.segments[slot:])
+    segment_index = log.segment_index_of(log.recovery_point - 1)
+    resume = _find_resume_point(log, log.segments[segment_index:])
     if resume is not None:
-        slot = log.slot_of(resume.base_offset)
+        segment_index = log.segment_index_of(resume.base_offset)
     # The active segment's indexes may stay in memory, as in normal operation. Those of other segments may not.
-    return _Scope(slot, resume, is_synced=log.last_run.is_synced and slot == len(log.segments) - 1)
+    return _Scope(segment_index, resume, is_synced=log.last_run.is_synced and segment_index == len(log.segments) - 1)
 
 
 def _find_resume_point(log: LoadingLog, unsynced: list[Segment]) -> ResumePoint | None:
@@ -139,10 +139,10 @@ def _load_trusted(log: LoadingLog, scope: _Scope) -> None:
     derived.load_epochs(log)
     if log.segments and not log.last_run.needs_validation:
         _find_end(log, log.segments[-1])
-    derived.rebuild_missing_indexes(log, scope.slot)
+    derived.rebuild_missing_indexes(log, scope.segment_index)
     if scope.resume is None:
-        derived.load_producers(log, log.producers, scope.slot)
-    derived.rebuild_corrupt_txn_indexes(log, scope.slot)
+        derived.load_producers(log, log.producers, scope.segment_index)
+    derived.rebuild_corrupt_txn_indexes(log, scope.segment_index)
 
 
 def _find_end(log: LoadingLog, active: Segment) -> None:
@@ -169,25 +169,26 @@ def _find_end(log: LoadingLog, active: Segment) -> None:
 def _validate(log: LoadingLog, scope: _Scope) -> None:
     """Replay the scope's batches, truncate a torn tail, and write the derived files."""
     may_lack_batches = log.last_run.was_corrupt
-    for slot in range(scope.slot, len(log.segments)):
-        segment = log.segments[slot]
-        may_lack_batches |= _validate_segment(log, slot, scope.resume if slot == scope.slot else None)
+    for segment_index in range(scope.segment_index, len(log.segments)):
+        segment = log.segments[segment_index]
+        resume = scope.resume if segment_index == scope.segment_index else None
+        may_lack_batches |= _validate_segment(log, segment_index, resume)
         if segment is log.segments[-1]:  # possibly because the later ones were just removed
             if not scope.is_synced or log.truncated_bytes:
                 write_if_space(segment.store_indexes)
             return
         segment.store_indexes()
         if may_lack_batches:
-            derived.replace_snapshot(log, log.segments[slot + 1].base_offset)
+            derived.replace_snapshot(log, log.segments[segment_index + 1].base_offset)
 
 
-def _validate_segment(log: LoadingLog, slot: int, resume: ResumePoint | None) -> bool:
+def _validate_segment(log: LoadingLog, segment_index: int, resume: ResumePoint | None) -> bool:
     """Replay one segment and deal with its end. Returns True if offsets are missing before the next one."""
-    segment, later = log.segments[slot], log.segments[slot + 1 :]
+    segment, later = log.segments[segment_index], log.segments[segment_index + 1 :]
     size_bytes, following = segment.size_bytes, later[0].base_offset if later else NO_FOLLOWING
     replay_segment(segment, log.producers, log.epochs, following, resume)
     if later:
-        derived.drop_compacted_transactions(log, log.producers, slot + 1, following)
+        derived.drop_compacted_transactions(log, log.producers, segment_index + 1, following)
     has_gap = bool(later) and segment.next_offset < following
     if segment.size_bytes == size_bytes:
         if has_gap:
@@ -204,7 +205,7 @@ def _validate_segment(log: LoadingLog, slot: int, resume: ResumePoint | None) ->
 
 def _sync_validated(log: LoadingLog, scope: _Scope, stored_epochs: list[EpochEntry]) -> int | None:
     """Make the validated records durable. Returns the offset from which that is left to the log's next flush."""
-    validated = log.segments[scope.slot :]
+    validated = log.segments[scope.segment_index :]
     if not validated:
         return None
     end_offset = validated[-1].next_offset
@@ -228,7 +229,7 @@ def _sync_validated(log: LoadingLog, scope: _Scope, stored_epochs: list[EpochEnt
 def _write_again_from(log: LoadingLog, offset: int, resume: ResumePoint | None) -> None:
     """The killed process may have had no time to record that its last fsync failed."""
     write_file_again(log.filesystem, f"{log.directory}/{PARTITION_METADATA}")
-    for segment in log.segments[log.slot_of(max(offset, resume.base_offset if resume else 0)) :]:
+    for segment in log.segments[log.segment_index_of(max(offset, resume.base_offset if resume else 0)) :]:
         if segment.next_offset > offset:
             start = max(segment.position_from(offset), _skipped_bytes(segment, resume))
             write_again(segment.file.get(), start, segment.size_bytes)
@@ -266,10 +267,10 @@ def _check_trusted_boundaries(log: LoadingLog, scope: _Scope) -> None:
     """Look for lost transaction markers after each trusted segment, unless that is unlikely to be needed."""
     if not log.has_lost_segment and (log.config.is_compacted or not _has_used_transactions(log)):
         return
-    for slot, segment in enumerate(log.segments[:-1][: scope.slot]):
+    for segment_index, segment in enumerate(log.segments[:-1][: scope.segment_index]):
         if ends_early(log.filesystem, segment):
-            producers = derived.replay_alone(log, slot)
-            derived.drop_compacted_transactions(log, producers, slot + 1, segment.next_offset)
+            producers = derived.replay_alone(log, segment_index)
+            derived.drop_compacted_transactions(log, producers, segment_index + 1, segment.next_offset)
             if problem := find_lost_marker(log.filesystem, log.directory, producers, segment.next_offset):
                 raise log.corrupt(problem)
 

@@ -36,12 +36,12 @@ class SegmentList:
         if offset >= self._bases[-1]:
             yield self.active
             return
-        for slot in range(self._slot(offset), len(self.all)):
-            segment = self.all[slot]
+        for index in range(self._index_of(offset), len(self.all)):
+            segment = self.all[index]
             self.keep_warm(segment)
             yield segment
 
-    def _slot(self, offset: int) -> int:
+    def _index_of(self, offset: int) -> int:
         return max(bisect_right(self._bases, offset) - 1, 0)
 
     def keep_warm(self, segment: Segment) -> None:
@@ -61,13 +61,13 @@ class SegmentList:
         """True if the segment that contains `offset`, or a later one, has an aborted transaction."""
         if offset >= self._bases[-1]:
             return len(self.active.txn_index) > 0
-        return any(len(self.all[slot].txn_index) for slot in range(self._slot(offset), len(self.all)))
+        return any(len(self.all[index].txn_index) for index in range(self._index_of(offset), len(self.all)))
 
     def aborted_transactions(self, first_offset: int, up_to_offset: int) -> Sequence[AbortedTransaction]:
         """Return the aborted transactions that overlap [first_offset, up_to_offset), in marker order."""
         aborted: list[AbortedTransaction] = []
-        for slot in range(self._slot(first_offset), len(self.all)):
-            collected = self.all[slot].txn_index.collect(first_offset, up_to_offset)
+        for index in range(self._index_of(first_offset), len(self.all)):
+            collected = self.all[index].txn_index.collect(first_offset, up_to_offset)
             aborted += [AbortedTransaction(txn.producer_id, txn.first_offset) for txn in collected.aborted]
             if collected.is_complete:
                 break
