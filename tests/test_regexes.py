@@ -70,6 +70,12 @@ def test_both_engines_accept_and_match_the_same(monkeypatch, count):
         r"[\pL\pN\pZ_.]{1,50}",
         r"\p{Latin}{1,255}|\p{Yi}|\p{Any}",
         r"\pN{1,100}",
+        r"^[^\p{Cc}]{1,255}$",
+        r"\P{C}{1,500}",
+        r"[^\p{Cc}\p{Cf}\p{Co}\p{Zl}\p{Zp}<>]{0,400}",
+        r"[\p{Han}\p{Hiragana}\p{Katakana}a]{1,255}",
+        r"\p{Nd}{1,500}",
+        r"[a-zA-ZàáâãäåæçèéêëìíîïðñòóôõöøùúûüýÿÀÁÂÃÄÅÆÇÈÉÊË]{1,1000}",
     ],
 )
 def test_patterns_that_are_common_in_json_schemas_need_no_re2(monkeypatch, pattern):

@@ -12,10 +12,15 @@ from typing import Final, NamedTuple
 _MAX_REPEAT: Final = 1000
 """RE2's limit for a count, and for the product of nested counts."""
 _ANY_SIZE: Final = 8
-_LETTERS_SIZE: Final = 1200
-_CATEGORY_SIZE: Final = 600
-_SCRIPT_SIZE: Final = 200
-"""Roughly the instructions that RE2 needs for `.`, for `\\pL`, for a smaller category and for a script."""
+_UNICODE_SIZES: Final = {
+    **{"L": 1200, "Lo": 930, "Ll": 820, "Lu": 790, "Mn": 570, "M": 550, "S": 440, "So": 360, "Common": 350},
+    **{"P": 330, "Po": 310, "Mc": 310, "N": 230, "No": 150, "Lm": 130, "Ps": 120, "Pe": 110, "Sm": 110, "Nd": 85},
+}
+_OTHER_UNICODE_SIZE: Final = 40
+"""The instructions that RE2 needs for `.`, for the large Unicode classes, and for a typical other one.
+
+An estimate that is too high refuses a valid pattern, so these err on the low side. The crate has its own limit.
+"""
 _SURROGATES: Final = range(0xD800, 0xE000)
 _NOTHING: Final = "[a&&b]"
 """Stands for surrogates, which the crate rejects and no text contains."""
@@ -144,9 +149,8 @@ def _read_class(pattern: str, position: int) -> tuple[_Term, int]:
         if high < low:
             raise InvalidPattern(f"invalid character class range: {item[0]}")
         terms.append(_span(low, high))
-    whole = _joined([*terms, _Term("]")])
-    large = sorted(term.size for term in terms if term.size >= _SCRIPT_SIZE)
-    return whole._replace(size=whole.size - sum(large[:-1])), position + 1  # a union shares most instructions
+    whole, largest = _joined([*terms, _Term("]")]), max(term.size for term in terms)
+    return whole._replace(size=largest + (whole.size - largest) // 4), position + 1  # a union shares most instructions
 
 
 def _span(low: int, high: int) -> _Term:
@@ -171,9 +175,12 @@ def _named_class(text: str) -> _Term:
 def _unicode_class(letter: str, name: str) -> _Term:
     if name == "Cs":
         return _Term(_NOTHING if letter == "p" else f"[^{_NOTHING}]", _ANY_SIZE)
+    size = _UNICODE_SIZES.get(name, _OTHER_UNICODE_SIZE)
+    if name == "C":  # the crate's includes the unassigned code points
+        return _Term(rf"[{'^' * (letter == 'P')}\p{{Cc}}\p{{Cf}}\p{{Co}}]", size)
     if re.fullmatch(r"[CLMNPSZ][a-z]?|Any", name):
-        return _Term(rf"\{letter}{{{name}}}", _LETTERS_SIZE if name in ("C", "Cn", "L", "Lo") else _CATEGORY_SIZE)
-    return _Term(rf"\{letter}{{sc={name}}}", _SCRIPT_SIZE)  # RE2 lacks the crate's other properties
+        return _Term(rf"\{letter}{{{name}}}", size)
+    return _Term(rf"\{letter}{{sc={name}}}", size)  # RE2 lacks the crate's other properties
 
 
 def _code_point(text: str) -> int:
