@@ -1,8 +1,8 @@
 """Follows how members find their positions, so that none misses a record produced after `wait_for_stable_group`.
 
 A member that is assigned a partition sends OffsetFetch and, without a usable committed offset, ListOffsets. Only the
-first names the group, so the two are related by client id. Under a library's default id, which a lag monitor
-would share, an OffsetFetch counts only on a member's own connection.
+first names the group, so one rule relates them: a request is the member's if it carries the member's client id, but
+under a library's default id, which a lag monitor would share, the OffsetFetch must also use the member's connection.
 
 A member that does not poll, or reuses a position, sends neither. After two seconds, the ends of its partitions are
 therefore marked, and its later ListOffsets gets those.
@@ -40,7 +40,10 @@ from ottla.testing.topics import get_partitions, user_topics
 
 _MEMBER_APIS: Final = (ApiKey.SYNC_GROUP, ApiKey.HEARTBEAT, ApiKey.CONSUMER_GROUP_HEARTBEAT)
 _DEFAULT_CLIENT_IDS: Final = ("rdkafka", "aiokafka-", "kafka-python-")
-"""Prefixes. Ottla's client is absent: it heartbeats on a separate connection, and its `Admin` names no partitions."""
+"""Prefixes, for libraries that send OffsetFetch on the connection of their heartbeats. Others, like Ottla's, do not.
+
+Do not extend this list. A test that runs a monitor of another library gives it a client id of its own.
+"""
 
 
 class _Committed(Enum):
