@@ -17,6 +17,7 @@ from ottla.protocol.apis import ApiKey
 from ottla.testing.cluster import broker_in_thread
 from tests.client.scripted import BOOTSTRAP, T0, TOPIC, silence
 from tests.client.scripted_group import GroupCluster
+from tests.support.polling import wait_until
 
 FINISHED, UNFINISHED = 3, 2
 """The committed offset after three records were read."""
@@ -132,6 +133,30 @@ async def polls_after_leaving_a_batch(consumer):
     await consumer.next_record()
 
 
+async def closes_with_gather(consumer):
+    await read(consumer)
+    await asyncio.gather(consumer.close())
+
+
+async def commits_before_gather(consumer):
+    await read(consumer)
+    await consumer.commit()
+    await asyncio.gather(consumer.close())
+
+
+async def searches_a_batch(consumer, when):
+    records = (await consumer.next_batch(max_records=3)).records
+
+    def search(now):
+        for _ in range(200 * (now == when)):
+            assert any(record.offset == 0 for record in records)
+
+    search("before")
+    for _ in records:
+        search("within")
+    search("after")
+
+
 async def pickles_a_batch(consumer):
     batch = await consumer.next_batch(max_records=3)
     assert pickle.loads(pickle.dumps(batch)) == batch
@@ -161,9 +186,29 @@ async def pickles_a_batch(consumer):
         (partial(leaves_a_batch, last=4), 5),
         (polls_after_leaving_a_batch, FINISHED),
         (pickles_a_batch, FINISHED),
+        (closes_with_gather, UNFINISHED),
+        *((partial(searches_a_batch, when=when), FINISHED) for when in ("before", "within", "after")),
     ],
 )
 def test_an_asyncio_program(start, program, offset):
+    assert run(program, start) == offset
+
+
+@pytest.mark.parametrize(
+    ("program", "warning"),
+    [
+        *((program, None) for program in (closes, awaits_its_worker, partial(searches_a_batch, when="before"))),
+        (commits_before_gather, None),
+        *((program, "t-0 will be read again from offset 2") for program in (closes_with_gather, exits, leaves_a_batch)),
+        (partial(searches_a_batch, when="after"), "is committed because a loop reached its end"),
+    ],
+)
+def test_an_unclear_ending_draws_one_warning_that_names_the_remedy(caplog, program, warning):
+    run(program, "subscribe")
+    assert [warning in message and "call commit()" in message for message in caplog.messages] == [True] * bool(warning)
+
+
+def run(program, start):
     cluster = GroupCluster(partitions=1)
     cluster.fill(0, *[b"v"] * 5)
 
@@ -174,7 +219,7 @@ def test_an_asyncio_program(start, program, offset):
         await consumer.close()
 
     cluster.run(work)
-    assert cluster.committed[0][0] == offset
+    return cluster.committed[0][0]
 
 
 def test_close_gives_up_on_a_silent_coordinator_and_says_so(caplog):
@@ -296,11 +341,12 @@ def handler_that_deletes_its_arguments(consumer):
         (partial(is_signalled, make_handler=handler_that_deletes_its_arguments), UNFINISHED),
     ],
 )
-def test_a_blocking_program(address, topic, program, offset):
+def test_a_blocking_program(address, topic, caplog, program, offset):
     with sync.Consumer(address, group=topic, auto_offset_reset="earliest") as consumer:
         consumer.subscribe(topic)
         program(consumer)
         assert committed(address, topic) == offset
+        wait_until(lambda: ("will be read again" in caplog.text) == (offset == UNFINISHED))
 
 
 EXIT_HANDLER = """

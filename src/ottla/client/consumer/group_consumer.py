@@ -135,7 +135,11 @@ class GroupConsumer:
             self.note_own_start()
 
     def note_own_start(self) -> None:
-        """Turn auto-commit off if an assigned consumer has not polled yet."""
+        """Apply the rule that an assigned consumer which chooses its own start does not auto-commit.
+
+        It chooses one if, before its first poll, it seeks in a partition that has a committed offset or calls
+        `seek_to_committed`. Such a program replays records or manages its offsets, so they must not move under it.
+        """
         is_starting = self._gate.polls == self._polls_before_assign and self._commit_timer is not None
         if is_starting and not self.is_subscribed and not self._keeps_own_offsets:
             self._keeps_own_offsets = True

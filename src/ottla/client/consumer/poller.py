@@ -16,10 +16,9 @@ from ottla.client.consumer.fetcher import Fetcher
 from ottla.client.consumer.loan import Loan
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
 from ottla.client.consumer.subscription import PartitionState, Subscription
-from ottla.client.consumer.unfinished import has_task_finished
+from ottla.client.consumer.unfinished import has_task_finished, warn_if_unclear
 from ottla.client.deserializing import Deserializers, Preparations
 from ottla.client.errors import ClientClosed, NotAssigned
-from ottla.client.logs import client_logger
 from ottla.clock import real_monotonic
 from ottla.errors import OffsetOutOfRange
 from ottla.model import TopicPartition
@@ -27,8 +26,6 @@ from ottla.records.reading import NO_LIMIT
 
 if TYPE_CHECKING:
     from ottla.client.consumer.group_consumer import GroupConsumer
-
-_log = client_logger(__name__)
 
 T = TypeVar("T")
 Borrowed = tuple[ConsumerRecord, Deserializers | None, Loan | None]
@@ -204,25 +201,19 @@ class Poller:
         collector = self._collector
         collector.recall()
         if collector.last_returned is not None and collector.last_returned[0].partition not in kept:
-            if not is_finished or self._has_left_batch():
+            unreached = [] if collector.last_batch is None else collector.last_batch.unreached
+            self._warn_of_last(is_finished, unreached)
+            if not is_finished or min(unreached, default=0):
                 collector.unread_last()
                 self._fetcher.kick_soon()
             collector.acknowledge()
 
-    def _has_left_batch(self) -> bool:
-        """Return whether the application has stopped within the last batch. Logs what that does to commits."""
-        last, records = self._collector.last_returned, self._collector.last_batch
-        if last is None or records is None or not records.unreached:
-            return False
-        state, seek_count, offset = last
-        if state.seek_count == seek_count and self.group is not None and self.group.auto_commits:
-            _log.warning(
-                "%s will be read again from offset %d, because a loop over its last batch ended %d records early",
-                state.partition,
-                offset,
-                records.unreached,
-            )
-        return True
+    def _warn_of_last(self, is_finished: bool, unreached: list[int]) -> None:
+        """Say what auto-commit does with the last result, unless it has plainly been processed."""
+        if self._collector.last_returned is not None and self.group is not None and self.group.auto_commits:
+            state, seek_count, offset = self._collector.last_returned
+            if state.seek_count == seek_count:
+                warn_if_unclear(state.partition, offset, unreached, is_finished=is_finished)
 
 
 def check_position(state: PartitionState) -> None:

@@ -1,8 +1,10 @@
 """Decides whether the application has finished with its last record or batch when it closes a consumer.
 
-A poll or a commit confirms the earlier records. Closing confirms them only if it comes from the code that polled, in
-its normal flow, and no loop over the batch has ended early. In any other case they stay uncommitted, since repeating a
-record is better than losing it.
+A poll or a commit confirms all earlier records. For the last result there is one rule: closing commits it only if the
+code that polled also closes, in its normal flow, and has not left every loop over the batch early.
+
+Any other case is unclear and takes the safe side, since repeating a record is better than losing it. A warning then
+tells the application to call `commit`, which settles the question. Add no further clue here.
 """
 
 from __future__ import annotations
@@ -14,29 +16,62 @@ import threading
 from collections.abc import Iterator
 from operator import length_hint
 from types import FrameType
+from typing import Final
 
 from ottla.client.logs import client_logger
+from ottla.model import TopicPartition
 from ottla.records.record import Record
 
 _log = client_logger(__name__)
 
+_MAX_LOOPS: Final = 100
+"""Bounds the memory of a batch that is kept and searched again and again. The latest loop is always remembered."""
+
 
 class WatchedRecords(list[Record]):
-    """A batch's records. Their iterator reveals a `break`, or an exception that was dismissed before closing."""
+    """A batch's records. Their iterators reveal a `break`, or an exception that was dismissed before closing."""
 
-    _iterator: Iterator[Record] | None = None
+    _loops: tuple[Iterator[Record], ...] = ()
 
     def __iter__(self) -> Iterator[Record]:
-        self._iterator = super().__iter__()  # the list's own, so a loop costs nothing extra
-        return self._iterator
+        iterator = super().__iter__()  # the list's own, so a loop costs nothing extra
+        self._loops = (*self._loops[:_MAX_LOOPS], iterator)
+        return iterator
 
     def __reduce__(self) -> tuple[type[list[Record]], tuple[list[Record]]]:
         return list, (self[:],)
 
     @property
-    def unreached(self) -> int:
-        """The number of records that the latest loop has not reached; 0 if there was none."""
-        return length_hint(self._iterator)
+    def unreached(self) -> list[int]:
+        """For each loop, in the order in which they began, the number of records that it has not reached."""
+        return [length_hint(iterator) for iterator in self._loops]
+
+
+def warn_if_unclear(partition: TopicPartition, offset: int, unreached: list[int], *, is_finished: bool) -> None:
+    """Warn if the result that starts at `offset` stays uncommitted, or is committed although its last loop was left."""
+    if not is_finished:
+        _log.warning(
+            "%s will be read again from offset %d, because the consumer was closed or reassigned during an exception, "
+            "or by another task (as in asyncio.gather), thread or handler than the one that polled; "
+            "if those records have been processed, call commit() first",
+            partition,
+            offset,
+        )
+    elif early := min(unreached, default=0):
+        _log.warning(
+            "%s will be read again from offset %d, because a loop over its last batch ended %d records early; "
+            "if those records have been processed, call commit() first",
+            partition,
+            offset,
+            early,
+        )
+    elif unreached and unreached[-1]:
+        _log.warning(
+            "the last batch of %s, from offset %d, is committed because a loop reached its end, although a later "
+            "loop ended early; call commit() first to confirm that, or seek() to the first unprocessed record",
+            partition,
+            offset,
+        )
 
 
 def has_task_finished(reader: asyncio.Task[object] | None, subscriber: asyncio.Task[object] | None) -> bool:
