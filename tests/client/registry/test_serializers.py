@@ -222,3 +222,21 @@ def test_the_decoder_gives_reasons_and_does_not_ask_again_for_each_record():
         server.failure = None
         clock.advance(30)
         assert decode(number(2, 5)).value == 5
+
+
+@pytest.mark.parametrize(("prefixed_bytes", "price", "warnings"), [(False, "2641.34", 2), (True, "19.90", 0)])
+def test_a_decimal_that_starts_with_its_length_warns_once(ottla_broker, caplog, prefixed_bytes, price, warnings):
+    money = Schema('{"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}')
+
+    async def work():
+        registry = RegistryClient(ottla_broker.registry_url)
+        header = b"\0" + (await registry.register("t-value", money)).to_bytes(4)
+        plain, prefixed = header + b"\x07\xc6", header + b"\x04\x07\xc6"
+        reader = RegistryDeserializer(registry, as_json=True, prefixed_bytes=prefixed_bytes)
+        decoder = RecordDecoder(registry, prefixed_bytes=prefixed_bytes)
+        await reader.prepare(plain)
+        for data, expected, count in [(plain, "19.90", 0), (prefixed, price, warnings), (prefixed, price, warnings)]:
+            assert reader.prepared(data)(data) == (await decoder.decode(data)).value == expected
+            assert caplog.text.count("pass prefixed_bytes=True") == count
+
+    asyncio.run(work())

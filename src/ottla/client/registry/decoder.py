@@ -9,6 +9,7 @@ from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
 from ottla.client.json_lines import Explained, json_field
+from ottla.client.logs import client_logger
 from ottla.client.registry.cache import Cache
 from ottla.client.registry.client import ReadySchema, RegistryClient, cached_schema, context_prefix, load_schema
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
@@ -18,6 +19,8 @@ from ottla.config.values import INT32_MAX
 from ottla.records.record import Headers, Record
 from ottla.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, SchemaType
 from ottla.schemas.wire import unframe
+
+_log = client_logger(__name__)
 
 NO_SCHEMA_ID: Final = "it has no schema id"
 
@@ -53,6 +56,25 @@ class _Reading(NamedTuple):
     decoded: Decoded
     schema: ParsedSchema
     payload: bytes
+
+
+class LengthWarning:
+    """Warns, once for each schema, of a value that may have the length that Ottla 0.3.0 wrote before Avro's "bytes".
+
+    Such a value is also valid without a length, as another number, so only the application can tell which is meant.
+    """
+
+    def __init__(self) -> None:
+        self._warned: set[int | str] = set()
+
+    def check(self, schema_id: int | str, schema: ParsedSchema, payload: bytes) -> None:
+        if len(schema.without_length(payload)) < len(payload) and schema_id not in self._warned:
+            self._warned.add(schema_id)
+            _log.warning(
+                "a value of schema %s starts with its own length; if Ottla 0.3.0 wrote it, it is read wrongly "
+                "unless you pass prefixed_bytes=True, or --prefixed-bytes to ottla consume",
+                schema_id,
+            )
 
 
 def named_schema(
@@ -107,6 +129,7 @@ class RecordDecoder:
         prefixed_bytes: bool = False,
     ) -> None:
         self._prefixed_bytes = prefixed_bytes
+        self._length_warning = LengthWarning()
         self._registry = registry
         self._context = context_prefix(context)
         self._retry_after = retry_after_ms / 1000
@@ -134,7 +157,11 @@ class RecordDecoder:
             The value, or the reason why there is none.
         """
         found = await self._read(data, headers, is_key)
-        return found if isinstance(found, Undecoded) else found.decoded
+        if isinstance(found, Undecoded):
+            return found
+        if not self._prefixed_bytes:
+            self._length_warning.check(found.decoded.schema_id, found.schema, found.payload)
+        return found.decoded
 
     async def _read(
         self, data: bytes | None, headers: Iterable[tuple[str, bytes | None]], is_key: bool
