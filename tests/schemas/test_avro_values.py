@@ -175,6 +175,16 @@ def test_surplus_decimals_of_a_second_are_dropped_with_one_warning(caplog):
     assert "keeps only 3 decimals of '1970-01-01T00:00:00.001999Z'" in warning
 
 
+@pytest.mark.parametrize("name", ["timestamp-millis", "timestamp-micros", "local-timestamp-millis"])
+@pytest.mark.parametrize("number", [86_400_000, 1772619300, 20260304])
+def test_a_timestamp_in_1970_is_stored_as_given_with_one_warning(caplog, name, number):
+    schema = avro([logical("long", name), "double"])
+    for _ in range(2):
+        assert schema.encode(number, from_json=True) == b"\0" + avro("long").encode(number)
+    (warning,) = caplog.messages
+    assert f"{number} is in 1970" in warning
+
+
 def test_a_double_takes_a_subclass_of_int():
     assert avro("double").encode(HTTPStatus.OK) == avro("double").encode(200.0)
 
@@ -221,9 +231,6 @@ def test_a_tuple_names_the_branch_of_a_python_value():
             for text in ("£19.90", "½", "£", "1_0", "1\0", "\x80 5", "\1" * 4)
         ),
         (logical("fixed", "uuid", size=16) | {"name": "U"}, ID[:16], "expected a UUID"),
-        (MOMENT, 1772619300, "is in 1970"),
-        (MOMENT, 20260304, "is in 1970"),
-        (logical("long", "timestamp-micros"), 1772619300000, "is in 1970"),
         (logical("int", "time-millis"), "1230", "ISO 8601"),
         (logical("long", "local-timestamp-millis"), "1701011200000", "ISO 8601"),
         (logical("long", "local-timestamp-millis"), "2024-01-02T03:04+01:00", "has a time zone"),

@@ -264,8 +264,8 @@ def test_a_replay_keeps_each_records_version_unless_one_is_selected(ottla, ottla
     for file in ("order.avsc", "order2.avsc"):
         ottla(f"produce t -i csv --key-field name --key-schema text.avsc --schema {file}", CSV)
     ottla("schemas delete t-value 1")
-    for words in ("t --encode", "copy --encode", "copy", "new --subject t-value:latest"):
-        assert replay(ottla, words) == (0, "", "")
+    for words in ("t --encode", "copy --encode", "copy --encode", "new --subject t-value:latest"):
+        assert replay(ottla, f"{words} --encode-key") == (0, "", "")
     first, second, *replayed = [(each.key, each.value) for each in ottla_broker.records("t")]
     assert replayed == [first, second]
     assert [(each.key, each.value) for each in ottla_broker.records("copy")] == [first, second] * 4
@@ -289,7 +289,7 @@ def test_a_replay_keeps_the_context_the_message_and_a_guid_header(ottla, ottla_b
     ottla("produce t --schema order.proto --subject :.shop:t-value --message Order", '{"name": "a"}')
     guid = UUID(json.loads(ottla("schemas show :.shop:t-value --json").out)["guid"])
     ottla_broker.produce("t", b"\x12\x01b", headers=[("__value_schema_id", b"\x01" + guid.bytes + b"\x02\x02")])
-    assert ottla("produce c -i json -q", ottla("consume t -u end --context shop --json").out) == (0, "", "")
+    assert ottla("produce c -i json -q", ottla("consume t -u end --context shop --json").out).code == 0
     original, copy = ([(each.value, each.headers) for each in ottla_broker.records(topic)] for topic in "tc")
     assert copy == original
 
@@ -298,6 +298,20 @@ def test_what_was_not_decoded_is_not_encoded_twice(ottla, ottla_broker):
     ottla_broker.produce("t", b"\0\0\0\0\x63x")
     refused = replay(ottla, "c --schema text.avsc")
     assert (refused.code, "was not decoded" in refused.err) == (1, True)
+
+
+def test_a_replay_warns_that_it_encodes_unless_it_is_told_to(ottla, ottla_broker):
+    ottla("produce t --schema text.avsc", "hello")
+    lines = ottla("consume t -u end --decode --json").out
+    assert ottla("produce c -i json -q", lines * 2).err.count("remove that field to store plain JSON") == 1
+    assert ottla("produce c -i json -q --encode", lines) == (0, "", "")
+    assert {each.value for each in ottla_broker.records("c")} == {ottla_broker.records("t")[0].value}
+
+
+def test_a_line_may_be_any_stored_timestamp(ottla):
+    Path("moment.avsc").write_text('{"type": "long", "logicalType": "timestamp-millis"}')
+    assert "86400000 is in 1970" in ottla("produce t --schema moment.avsc", "86400000").err
+    assert decoded(ottla)[0]["value"] == "1970-01-02T00:00:00.000Z"
 
 
 def test_a_replay_without_a_registry_says_that_it_sends_json(ottla, monkeypatch):

@@ -30,7 +30,7 @@ class AvroEncoder:
         self._defaults: AvroEncoder = self if form is ValueForm.DEFAULT else AvroEncoder(ValueForm.DEFAULT)
         self._writers: dict[int, Writer] = {}
         self._unions: dict[int, Union] = {}
-        self._has_warned = False
+        self._warned: set[str] = set()
 
     def encode(self, type_: Any, value: Any) -> bytes:
         """Return the encoding of `value`. Raises `InvalidValue`."""
@@ -41,9 +41,10 @@ class AvroEncoder:
             raise error.public() from None
         except RecursionError:
             raise InvalidValue("the value is nested too deeply for this schema's unions") from None
-        if out.truncation and not self._has_warned:
-            self._has_warned = True
-            _log.warning("%s; later times are truncated without a warning", out.truncation)
+        for kind, problem in out.doubts.items() if out.doubts else ():
+            if kind not in self._warned:
+                self._warned.add(kind)
+                _log.warning("%s; further %s get no warning", problem, kind)
         return bytes(out)
 
     def writer(self, type_: Any) -> Writer:

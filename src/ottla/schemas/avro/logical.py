@@ -54,11 +54,12 @@ _CONTROL: Final = re.compile(r"[\x00-\x08\x0e-\x1f]")
 _DIGIT: Final = re.compile(r"[0-9]")
 
 
-class TooPrecise(Exception):
-    """Text has more decimals of a second than its type keeps. `stored` is the value without them."""
+class Doubtful(Exception):
+    """A value is written as `stored`, with a warning that is given once for each `kind` of doubt."""
 
-    def __init__(self, problem: str, stored: Any) -> None:
+    def __init__(self, kind: str, problem: str, stored: Any) -> None:
         super().__init__(problem)
+        self.kind = kind
         self.stored = stored
 
 
@@ -106,7 +107,7 @@ def _moment(name: str, value: Any, as_json: bool) -> Any:
 
 
 def converter(type_: Any, name: str, *, from_json: bool) -> Callable[[Any], Any]:
-    """Return a function from a logical value, or its text, to the stored one. It raises `Mismatch` or `TooPrecise`.
+    """Return a function from a logical value, or its text, to the stored one. It raises `Mismatch` or `Doubtful`.
 
     Other values pass unchanged, to be checked against the underlying type.
     """
@@ -152,16 +153,18 @@ class _Moments:
             raise Mismatch(f"{shown(text)} has a time zone, which a {self._name} cannot keep; leave it out")
         digits = 3 if self._unit == _MILLISECOND else 6
         if found.lastindex and found[1][digits:].strip("0"):
-            raise TooPrecise(f"a {self._name} keeps only {digits} decimals of {shown(text)}", self.stored(moment))
+            problem = f"a {self._name} keeps only {digits} decimals of {shown(text)}"
+            raise Doubtful("truncated times", problem, self.stored(moment))
         return moment
 
     def _check_unit(self, number: float) -> None:
         """YYYYMMDD, and the present in a coarser unit, would land in the first months of 1970."""
         if 10**7 <= number < timedelta(seconds=10**7) // self._unit:
-            raise Mismatch(
-                f"as a {self._name}, {shown(number)} is in 1970, so it may have another unit; use ISO 8601, "
+            problem = (
+                f"as a {self._name}, {shown(number)} is in 1970; if it has another unit, use ISO 8601, "
                 "such as 2026-03-04T10:15:00Z"
             )
+            raise Doubtful("times in 1970", problem, number)
 
 
 def _stored_uuid(type_: Any, value: Any) -> Any:

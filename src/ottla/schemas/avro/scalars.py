@@ -8,7 +8,7 @@ from collections.abc import Callable
 from decimal import Decimal
 from typing import Any, Final, TypeAlias
 
-from ottla.schemas.avro.logical import TooPrecise, converter, logical_type
+from ottla.schemas.avro.logical import Doubtful, converter, logical_type
 from ottla.schemas.floats import FLOAT, NOT_FINITE
 from ottla.schemas.json_text import exact, shortened, shown
 from ottla.schemas.limits import MAX_EXPANSION
@@ -34,12 +34,12 @@ class Output(bytearray):
         allowance: The values that defaults may still add.
         choices: What each union made of each object or array. Without it, every level of nested unions of records
             would double the attempts.
-        truncation: What a time lost, if any had more decimals than its type.
+        doubts: The warnings about its times, by their kind.
     """
 
     allowance = MAX_EXPANSION
     choices: dict[tuple[int, int], Any] | None = None
-    truncation = ""
+    doubts: dict[str, str] | None = None
 
 
 Writer: TypeAlias = Callable[[Output, Any, int], None]
@@ -85,8 +85,8 @@ def scalar_writer(type_: Any, form: ValueForm) -> Writer:
     def write_logical(out: Output, value: Any, depth: int) -> None:
         try:
             value = convert(value)
-        except TooPrecise as error:
-            value, out.truncation = error.stored, str(error)
+        except Doubtful as doubt:
+            value, out.doubts = doubt.stored, {doubt.kind: str(doubt), **(out.doubts or {})}
         write(out, value, depth)
 
     return write_logical

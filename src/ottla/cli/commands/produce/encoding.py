@@ -30,6 +30,7 @@ class SchemaEncoder:
         self._shape = shape
         self._numbers = Numbers(decimal_mark)
         self._by_spelling = {_spelling(name): name for name in shape.fields}
+        self._is_timestamp = bool(shape.kinds & (Kind.MILLISECONDS | Kind.MICROSECONDS)) and not _takes_text(shape)
         self._has_warned = False
 
     @property
@@ -45,7 +46,9 @@ class SchemaEncoder:
         """Encode a JSON document. For a schema that takes a string, a date or a number, quotes are optional."""
         is_quoted = len(text) > 1 and text[0] == text[-1] == '"'
         is_null = text == "null" and Kind.NULL in self._shape.kinds
-        return self.from_cell(text, ",") if self.is_scalar and not (is_quoted or is_null) else self.from_json(text)
+        is_stored_time = self._is_timestamp and text.isascii() and text.isdecimal()  # unlike a cell, any number will do
+        is_json = is_quoted or is_null or is_stored_time or not self.is_scalar
+        return self.from_json(text) if is_json else self.from_cell(text, ",")
 
     def from_cell(self, text: str, separator: str) -> bytes:
         """Encode one cell as the whole key or value."""

@@ -52,6 +52,7 @@ class Replayer:
         self._choices = {"key": options.key, "value": options.value}
         self._prepared = prepared
         self._targets: Cache[tuple[str, WriterSchema], _TargetSchema] = Cache(_CAPACITY)
+        self._warned: set[str] = set()
 
     async def encode(self, name: str, text: str, writer: WriterSchema) -> tuple[bytes, tuple[str, bytes] | None]:
         """Return the "key" or "value", and the header that it needs, if any. Raises `InvalidValue` or `Refused`."""
@@ -76,6 +77,12 @@ class Replayer:
                 schema_id, schema = self._prepared[name].schema_id, self._prepared[name].schema
             else:
                 schema_id, schema = await _choose(registry, name, subject, writer)
+            if self._choices[name] is None and name not in self._warned:  # Ottla 0.3.0 stored such a line as JSON
+                self._warned.add(name)
+                warn(
+                    f"the {name} is encoded with the {schema.type} schema in {name}_schema; remove that field to "
+                    f"store plain JSON, or confirm with {'--encode-key' if name == 'key' else '--encode'}"
+                )
             return _TargetSchema(schema_id, schema, await registry.parse(schema, subject=subject))
 
 
