@@ -1,4 +1,6 @@
-"""A time in the wrong unit is refused wherever one is accepted."""
+"""A time in the wrong unit is refused on the command line, and draws a warning from the client."""
+
+from datetime import UTC, datetime
 
 import pytest
 
@@ -12,7 +14,7 @@ SECONDS = NOW_MS // 1000
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        (SECONDS, f"looks like seconds; use milliseconds, {NOW_MS}, or 2026-05-04T12:00"),
+        (SECONDS, f"looks like seconds; use milliseconds, {NOW_MS}; write a date as 2026-05-04"),
         (SECONDS * 10**6, f"looks like microseconds; use milliseconds, {NOW_MS}"),
         (SECONDS * 10**9, f"looks like nanoseconds; use milliseconds, {NOW_MS}"),
         *((digits, "looks like a date") for digits in (2026, 202612, 20261226, 202612261200, 20261226120000)),
@@ -20,8 +22,6 @@ SECONDS = NOW_MS // 1000
         ("04052026093000", "looks like a date"),
         (NOW_MS * 10, "implausible"),
         (NOW_MS // 100, "implausible"),
-        ("0226-12-26", "in the year 226"),
-        ("2206-12-26", "in the year 2206"),
     ],
 )
 def test_an_implausible_time_is_refused(text, reason):
@@ -44,20 +44,28 @@ def test_the_ends_of_the_calendar_mean_no_limit(text, expected_ms):
     assert parse_time(text, NOW_MS) == expected_ms
 
 
-def test_a_lookup_refuses_other_units_unless_the_time_is_exact(ottla_broker):
-    partition = TopicPartition("t", 0)
-    ottla_broker.produce("t", b"written with seconds", timestamp_ms=SECONDS)
-    with sync.Admin(ottla_broker.address) as admin:
-        for wrong in (SECONDS, float(SECONDS), SECONDS * 10**6, 20261226, 202612261200, 20261226120000):
-            with pytest.raises(ValueError, match="expected milliseconds"):
-                admin.list_offsets({partition: wrong})
-        for exact in (
-            ExactTime(SECONDS),
-            parse_time("1970-01-21", NOW_MS),
-            ExactTime(20261226),
-            0,
-            2026,
-            202612,
-            20_101_000,
-        ):
-            assert admin.list_offsets({partition: exact})[partition].offset == 0
+@pytest.mark.parametrize("year", [226, 2206, 3000])
+def test_a_date_in_a_distant_year_is_accepted_with_a_warning(caplog, year):
+    assert parse_time(f"{year:04}-12-26", NOW_MS) == max(datetime(year, 12, 26, tzinfo=UTC).timestamp() * 1000, 0)
+    assert f"in the year {year}" in caplog.text
+
+
+def test_a_lookup_by_a_doubtful_time_works_and_warns(ottla_broker, caplog):
+    partition, stored = TopicPartition("t", 0), [20261226, SECONDS, 202612261200]
+    for timestamp_ms in stored:
+        ottla_broker.produce("t", b"v", timestamp_ms=timestamp_ms)
+    with sync.Admin(ottla_broker.address) as admin, sync.Consumer(ottla_broker.address) as consumer:
+        consumer.assign([partition])
+
+        def look_up(timestamp_ms):
+            caplog.clear()
+            consumer.seek_to_time(timestamp_ms)
+            found = (lookup({partition: timestamp_ms}) for lookup in (admin.list_offsets, consumer.offsets_for_times))
+            offsets = {consumer.position(partition), *(one[partition].offset for one in found)}
+            return offsets, caplog.text.count("pass it as ottla.times.ExactTime")
+
+        for offset, timestamp_ms in enumerate(stored):
+            assert look_up(timestamp_ms) == look_up(float(timestamp_ms)) == ({offset}, 3)
+            assert look_up(ExactTime(timestamp_ms)) == ({offset}, 0)
+        assert look_up(60_000) == ({0}, 0)
+        assert look_up(parse_time("1970-01-21", NOW_MS)) == ({1}, 0)

@@ -7,11 +7,15 @@ import re
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, TypeAlias
 
+from ottla.client.logs import client_logger
 from ottla.client.serializers import as_bytes
 from ottla.client.validation import conform, wrong_type
 from ottla.config.values import INT32_MAX
 from ottla.model import TopicPartition
 from ottla.records.record import Headers
+from ottla.times import MAX_TIMESTAMP_MS, ExactTime, doubt_about
+
+_log = client_logger(__name__)
 
 Topics: TypeAlias = str | Collection[str]
 Partitions: TypeAlias = TopicPartition | Collection[TopicPartition]
@@ -80,3 +84,16 @@ def poll_timeout_ms(timeout_ms: float | None) -> int | None:
     if type(timeout_ms) is not int:
         conform("timeout_ms", timeout_ms, float)
     return None if timeout_ms > INT32_MAX else math.ceil(timeout_ms) if timeout_ms > 0 else 0
+
+
+def warn_of_doubtful_time(timestamps_ms: Iterable[int]) -> None:
+    """Warn of the first time to look up that may be in another unit. Records can have any timestamp, so it is used."""
+    for timestamp_ms in timestamps_ms:
+        is_plain = 0 <= timestamp_ms <= MAX_TIMESTAMP_MS and not isinstance(timestamp_ms, ExactTime)
+        if is_plain and (doubt := doubt_about(f"{timestamp_ms:d}")):
+            _log.warning(
+                "the time to look up, %d, %s; if it is meant as milliseconds, pass it as ottla.times.ExactTime",
+                timestamp_ms,
+                doubt,
+            )
+            return

@@ -8,7 +8,7 @@ from typing import Final
 import click
 
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option, parse_time
-from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, run, say
+from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, run, say, warn
 from ottla.client.admin.admin import Admin
 from ottla.client.results import all_or_raise
 from ottla.clock import SystemClock
@@ -17,7 +17,7 @@ from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 from ottla.times import format_time
 
 MAX_AHEAD_MS: Final = 86_400_000
-"""How far a time may be in the future, which allows for time zones and wrong clocks."""
+"""How far a time may be in the future without a warning, which allows for time zones and wrong clocks."""
 
 
 @click.command(
@@ -50,8 +50,8 @@ MAX_AHEAD_MS: Final = 86_400_000
 def trim(name: str, before: str, partitions: tuple[int, ...], dry_run: bool, as_json: bool, bootstrap: str) -> None:
     """Permanently delete the records before an offset or a time.
 
-    Nothing is deleted if the offset is past the end of any selected partition, or if the time is more than a day
-    ahead and later than every record.
+    Nothing is deleted if the offset is past the end of any selected partition. A time that is more than a day ahead
+    and later than every record deletes them all, with a warning.
     """
     timestamp_ms = parse_time(before[1:], SystemClock().wall_ms()) if before.startswith("@") else None
     if timestamp_ms is None and before != "end" and not before.isdecimal():
@@ -98,9 +98,7 @@ async def _targets(
     if timestamp_ms is not None:
         found = await _offsets(admin, partitions, timestamp_ms)
         if timestamp_ms > SystemClock().wall_ms() + MAX_AHEAD_MS and all(offset < 0 for offset in found.values()):
-            raise Refused(
-                f"{format_time(timestamp_ms)} is in the future; nothing was deleted. Use --before end to delete all"
-            )
+            warn(f"{format_time(timestamp_ms)} is in the future, so every record is before it")
         return {partition: offset if offset >= 0 else ends[partition] for partition, offset in found.items()}
     if before == "end":
         return ends

@@ -23,6 +23,7 @@ from ottla.client.admin.configs import (
     describe_rows,
 )
 from ottla.client.admin.controller import ask_controller, known_node, named_error, only
+from ottla.client.arguments import warn_of_doubtful_time
 from ottla.client.cluster import Cluster, ClusterSettings
 from ottla.client.connection import Connection
 from ottla.client.errors import raise_error
@@ -61,7 +62,6 @@ from ottla.protocol.messages.incremental_alter_configs import (
 )
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from ottla.protocol.messages.list_config_resources import ListConfigResourcesRequest, ListConfigResourcesResponse
-from ottla.times import check_timestamp
 
 if TYPE_CHECKING:
     from ottla.client.admin.acls import Acls
@@ -394,12 +394,8 @@ class Admin:
 
         Returns:
             Each partition's offset or error.
-
-        Raises:
-            ValueError: A timestamp looks like seconds, microseconds or nanoseconds.
         """
-        for partition, timestamp_ms in timestamps_ms.items():
-            check_timestamp(f"timestamps_ms[{partition}]", timestamp_ms)
+        warn_of_doubtful_time(timestamps_ms.values())
         return await list_offsets(self._cluster, timestamps_ms, isolation_level)
 
     async def delete_records(

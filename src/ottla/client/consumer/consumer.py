@@ -26,6 +26,7 @@ from ottla.client.arguments import (
     flatten_partitions,
     flatten_topics,
     subscribed_topics,
+    warn_of_doubtful_time,
 )
 from ottla.client.cluster import Cluster, ClusterSettings
 from ottla.client.consumer.fetch_buffer import FetchBuffer
@@ -46,7 +47,6 @@ from ottla.config.offset_reset import NO_RESET, OffsetReset
 from ottla.errors import KafkaError, OffsetOutOfRange
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ZERO_TOPIC_ID, IsolationLevel, TopicPartition
 from ottla.records.reading import NO_LIMIT
-from ottla.times import check_timestamp
 
 if TYPE_CHECKING:
     from ottla.client.consumer.group_consumer import GroupConsumer
@@ -127,7 +127,7 @@ class Consumer:
         """Auto-commit if enabled, leave the group and disconnect.
 
         The last record or batch is committed only if the task that read it closes the consumer, is not handling
-        an exception, and has not left a loop over the batch early.
+        an exception, and has not left every loop over the batch early. Otherwise it is read again, with a warning.
 
         Iteration ends in all tasks, and other pending calls raise `ClientClosed`. An exception from the rebalance
         listener is raised after the consumer has closed. Later offset lookups and commits reconnect.
@@ -421,9 +421,8 @@ class Consumer:
 
         Raises:
             NotAssigned: A partition is not assigned.
-            ValueError: The time seems to be in another unit.
         """
-        check_timestamp("timestamp_ms", timestamp_ms)
+        warn_of_doubtful_time([timestamp_ms])
         self._seek_to_time(partitions, timestamp_ms)
 
     def _seek_to_time(self, partitions: Sequence[Partitions], timestamp_ms: int) -> None:
@@ -519,10 +518,8 @@ class Consumer:
 
         Raises:
             KafkaError: A lookup failed.
-            ValueError: A time seems to be in another unit.
         """
-        for partition, timestamp_ms in timestamps_ms.items():
-            check_timestamp(f"the timestamp of {partition}", timestamp_ms)
+        warn_of_doubtful_time(timestamps_ms.values())
         results = await require_offsets(self._cluster, timestamps_ms, self._settings.isolation_level)
         return {partition: result if result.offset >= 0 else None for partition, result in results.items()}
 
