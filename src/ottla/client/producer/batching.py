@@ -9,7 +9,7 @@ from struct import Struct
 from typing import Final
 
 from ottla.errors import KafkaError
-from ottla.model import NO_OFFSET, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP_MS, TopicPartition
+from ottla.model import NO_OFFSET, NO_SEQUENCE, NO_TIMESTAMP_MS, TopicPartition
 from ottla.records.batch import ATTRIBUTES_AT, CRC_AT, HEADER_BYTES, PRODUCER_ID_AT, RecordBatch
 from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
@@ -157,23 +157,16 @@ class PartitionQueue:
     """
 
     __slots__ = (
-        "confirmed_sequence",
-        "confirmed_until",
         "failed",
-        "has_sequence_gap",
         "in_flight",
         "is_draining",
         "is_due",
         "last_error",
-        "next_sequence",
         "open",
         "partition",
-        "producer_epoch",
-        "producer_id",
         "retry_at",
         "sent_count",
         "topic_id",
-        "unresolved",
         "waiting",
     )
 
@@ -183,25 +176,14 @@ class PartitionQueue:
         self.waiting: deque[ProducerBatch] = deque()
         self.in_flight: list[ProducerBatch] = []
         self.failed: list[ProducerBatch] = []
-        self.unresolved: list[ProducerBatch] = []
-        """Batches that may be in the log. The response to a later one decides."""
         self.is_due = False
         """The open batch has lingered long enough, or is being flushed."""
         self.is_draining = False
-        self.has_sequence_gap = False
-        """A batch failed permanently, so the partition needs a new producer epoch."""
-        self.confirmed_until = 0.0
-        """The loop time until which the leader is taken to know the producer's sequence."""
         self.topic_id: bytes = b""
-        """The id under which the latest batch was sent."""
+        """The id that the topic had when the router last found this partition in it."""
         self.retry_at = 0.0
         self.last_error: KafkaError | None = None
         """Why the latest attempt failed, until one succeeds."""
-        self.producer_id = NO_PRODUCER_ID
-        self.producer_epoch = NO_PRODUCER_EPOCH
-        self.next_sequence = 0
-        self.confirmed_sequence = 0
-        """The sequence number after the last batch that is known to be written."""
         self.sent_count = 0
 
     @property
@@ -229,12 +211,30 @@ class PartitionQueue:
         batch = self.waiting[0] if self.waiting else self.open
         return 0 if batch is None else batch.size_bytes
 
+    def mark_sent(self, batch: ProducerBatch) -> None:
+        """Put a batch in flight. Its first send fixes its place in the order of retries."""
+        if not batch.rank:
+            batch.rank = (self.sent_count,)
+            self.sent_count += 1
+        self.in_flight.append(batch)
+
+    def acknowledge(self, batch: ProducerBatch) -> None:
+        """Remove a batch in flight that was written."""
+        self.in_flight.remove(batch)
+        self.last_error = None
+
+    def take_back(self, batch: ProducerBatch) -> None:
+        """Remove a batch in flight that has failed, and stop sending until `requeue_failed`."""
+        self.in_flight.remove(batch)
+        self.is_draining = True
+
     def has_sent_before(self, batch: ProducerBatch) -> bool:
         """Return whether an earlier batch is still incomplete."""
         return any(other.rank < batch.rank for other in (*self.in_flight, *self.failed))
 
     def requeue_failed(self) -> None:
-        """Move failed batches to the front of the queue, in their original order."""
+        """Move failed batches to the front of the queue, in their original order, and resume sending."""
+        self.is_draining = False
         self.waiting.extendleft(sorted(self.failed, key=lambda batch: batch.rank, reverse=True))
         self.failed.clear()
 
@@ -247,8 +247,6 @@ class PartitionQueue:
             self.waiting.remove(batch)
         elif batch in self.failed:
             self.failed.remove(batch)
-        elif batch in self.unresolved:
-            self.unresolved.remove(batch)
 
     def close_open(self) -> None:
         """Move the open batch to the waiting queue."""

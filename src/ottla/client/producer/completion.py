@@ -1,45 +1,24 @@
-"""Decides whether a batch succeeds, is retried, is split or fails, as Kafka's `Sender.completeBatch` does.
+"""Completes, retries, splits or fails a batch, as Kafka's `Sender.completeBatch` does.
 
-Failed batches are requeued in order once their partition has nothing in flight. After a sequence gap, an idempotent
-producer continues with a new epoch (KIP-360), while a transactional producer must abort.
-
-A broker that has restarted from a snapshot recognizes only a producer's last batch as a duplicate, and rejects earlier
-ones as out of order. Renumbering could repeat those, so they stay unresolved until a later batch shows their outcome.
+`verdict.py` decides between a retry and a failure. Failed batches are requeued in order once their partition has
+nothing in flight.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from itertools import islice, pairwise
-from typing import Final
 
 from ottla.client.cluster import Cluster
 from ottla.client.errors import DeliveryExpired, RefusedWithBatch, about_partition
 from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.idempotence import Sequencing
+from ottla.client.producer.verdict import Cause, Verdict, cause_of
 from ottla.client.retry import Reaction, reaction_to
-from ottla.errors import (
-    InvalidProducerEpoch,
-    InvalidRecord,
-    KafkaError,
-    NotEnoughReplicas,
-    OutOfOrderSequenceNumber,
-    UnknownProducerId,
-    UnknownTopicId,
-    UnknownTopicOrPartition,
-)
-from ottla.model import NO_OFFSET, NO_SEQUENCE
+from ottla.errors import InvalidRecord, KafkaError, OutOfOrderSequenceNumber
+from ottla.model import NO_OFFSET
 from ottla.protocol.messages.produce import BatchIndexAndErrorMessage
-from ottla.records.record import add_sequence
-
-MAX_FENCED_ATTEMPTS: Final = 3
-"""How often a batch is retried with a new epoch after INVALID_PRODUCER_EPOCH."""
-CONFIRMED_SECONDS: Final = 60.0
-"""How long after an acknowledgement the leader surely has the producer's state, which expires after a day."""
-NOT_WRITTEN: Final = (NotEnoughReplicas, OutOfOrderSequenceNumber, UnknownTopicId, UnknownTopicOrPartition)
-"""Errors that show that an attempt has left nothing in the log."""
 
 
 class BatchCompletion:
@@ -64,15 +43,12 @@ class BatchCompletion:
 
     def succeed(self, batch: ProducerBatch, base_offset: int) -> None:
         """Complete a written batch. `base_offset` is -1 if unknown."""
-        batch.queue.in_flight.remove(batch)
-        batch.queue.last_error = None
-        batch.queue.confirmed_until = asyncio.get_running_loop().time() + CONFIRMED_SECONDS
-        if batch.queue.unresolved:
-            self._resolve(batch.queue, is_later_accepted=True)
-        batch.queue.confirmed_sequence = add_sequence(batch.base_sequence, batch.count)
-        if not batch.done.done():  # it may have expired in flight
-            self._settle(batch, base_offset)
-        self._maybe_drained(batch.queue)
+        queue = batch.queue
+        queue.acknowledge(batch)
+        for earlier, is_written in self._sequencing.on_written(batch, asyncio.get_running_loop().time()):
+            self._settle(earlier, NO_OFFSET if is_written else _outcome_unknown(queue))
+        self._settle(batch, base_offset)
+        self._maybe_drained(queue)
 
     def fail(
         self,
@@ -84,95 +60,47 @@ class BatchCompletion:
     ) -> None:
         """Retry or fail a batch. `has_moved` skips the backoff, because the new leader is known."""
         queue = batch.queue
-        queue.in_flight.remove(batch)
-        queue.is_draining = True
+        queue.take_back(batch)
         queue.last_error = error
-        queue.confirmed_until = 0.0
         batch.attempts += 1
-        batch.is_in_doubt |= not isinstance(error, NOT_WRITTEN)
-        now = asyncio.get_running_loop().time()
+        self._sequencing.on_failed_attempt(batch, error)
         if reaction_to(error) is Reaction.REFRESH and not has_moved:
             self._refresh()
-        if batch.done.done():
-            _note_gap(batch)
-        elif self._may_be_forgotten(batch, error):
-            queue.unresolved.append(batch)
-            _note_gap(batch)  # in case the later batches have failed for good
-        elif self._can_retry(batch, error) and now < batch.deadline:
-            delay = 0.0 if has_moved else self._cluster.retry_delay_seconds(batch.attempts)
-            queue.retry_at = max(queue.retry_at, now + delay)
-            queue.failed.append(batch)
-        else:
-            _note_gap(batch)
-            self._settle(batch, about_partition(queue.partition, error), record_errors)
+        now = asyncio.get_running_loop().time()
+        cause = Cause.PERMANENT if batch.done.done() or now >= batch.deadline else cause_of(error)
+        match verdict := self._sequencing.judge(batch, cause):
+            case Verdict.RETRY | Verdict.RETRY_IN_NEW_EPOCH:
+                if verdict is Verdict.RETRY_IN_NEW_EPOCH and cause is Cause.OUT_OF_ORDER:
+                    queue.failed += self._sequencing.take_unwritten(batch)
+                queue.failed.append(batch)
+                delay = 0.0 if has_moved else self._cluster.retry_delay_seconds(batch.attempts)
+                queue.retry_at = max(queue.retry_at, now + delay)
+            case Verdict.FAIL | Verdict.FAIL_AND_RENEW_EPOCH:
+                is_unknown = isinstance(error, OutOfOrderSequenceNumber) and batch.is_in_doubt
+                reported = _outcome_unknown(queue) if is_unknown else about_partition(queue.partition, error)
+                self._settle(batch, reported, record_errors)
+            case Verdict.AWAIT_LATER_BATCH:
+                pass  # `Sequencing` returns the batch when its outcome is decided
         self._maybe_drained(queue)
 
     def split(self, batch: ProducerBatch) -> None:
         """Resend an oversized batch as two, keeping its sequence numbers."""
         queue = batch.queue
-        queue.in_flight.remove(batch)
-        queue.is_draining = True
+        queue.take_back(batch)
         queue.failed += self._accumulator.replace(batch)
         self._maybe_drained(queue)
 
-    def _may_be_forgotten(self, batch: ProducerBatch, error: KafkaError) -> bool:
-        """Return whether a batch may be in the log although the broker has rejected it as out of order."""
-        return (
-            isinstance(error, OutOfOrderSequenceNumber)
-            and not self._sequencing.is_transactional
-            and batch.is_in_doubt
-            and batch.base_sequence != NO_SEQUENCE
-            and not batch.queue.has_sent_before(batch)
-            and add_sequence(batch.base_sequence, batch.count) != batch.queue.next_sequence
-        )
-
-    def _resolve(self, queue: PartitionQueue, *, is_later_accepted: bool) -> None:
-        """Complete the unresolved batches.
-
-        Only one that follows a written batch counts as written. Behind a failed batch there may be a real gap, and a
-        broker that has since lost the producer's state accepts the later batch regardless.
-        """
-        batches, queue.unresolved = queue.unresolved, []
-        for batch in batches:
-            if is_later_accepted and batch.base_sequence == queue.confirmed_sequence:
-                queue.confirmed_sequence = add_sequence(batch.base_sequence, batch.count)
-                self._settle(batch, NO_OFFSET)
-            else:
-                self._settle(
-                    batch, OutOfOrderSequenceNumber(f"{queue.partition}: the record may or may not be written")
-                )
-
-    def _renew_epoch(self, queue: PartitionQueue) -> None:
-        self._resolve(queue, is_later_accepted=False)  # no batch of the new epoch says anything about them
-        self._sequencing.renew_epoch(queue)
-
-    def _can_retry(self, batch: ProducerBatch, error: KafkaError) -> bool:
-        """Return whether to retry, and record a sequence mismatch with the broker."""
-        queue = batch.queue
-        if self._sequencing.is_transactional:
-            return error.retriable or (isinstance(error, OutOfOrderSequenceNumber) and queue.has_sent_before(batch))
-        if isinstance(error, OutOfOrderSequenceNumber) and batch.base_sequence != NO_SEQUENCE:
-            if not queue.has_sent_before(batch):  # otherwise the earlier batch explains the gap
-                queue.has_sequence_gap = True
-                if _are_consecutive([*queue.unresolved, batch]):  # the broker has recognized none of them
-                    queue.failed += queue.unresolved
-                    queue.unresolved.clear()
-            return True
-        if isinstance(error, UnknownProducerId | InvalidProducerEpoch):
-            queue.has_sequence_gap = True
-            return isinstance(error, UnknownProducerId) or batch.attempts <= MAX_FENCED_ATTEMPTS
-        return reaction_to(error) is not Reaction.GIVE_UP
-
     def _maybe_drained(self, queue: PartitionQueue) -> None:
         """Requeue the failed batches once nothing is in flight."""
-        if not queue.is_draining or queue.in_flight:
-            return
-        queue.is_draining = False
-        queue.requeue_failed()
-        if queue.has_sequence_gap:
-            self._renew_epoch(queue)
-        if queue.has_due:
-            self._accumulator.mark_due(queue)
+        if queue.is_draining and not queue.in_flight:
+            queue.requeue_failed()
+            self._close_gap(queue)
+            if queue.has_due:
+                self._accumulator.mark_due(queue)
+
+    def _close_gap(self, queue: PartitionQueue) -> None:
+        for batch in self._sequencing.close_gap(queue):
+            self._settle(batch, _outcome_unknown(queue))
 
     # ---- batches in any state
 
@@ -199,14 +127,21 @@ class BatchCompletion:
             if is_blocked and batch.deadline <= deadline:
                 self._drop(batch, error)
 
+    def fail_partition(self, queue: PartitionQueue, error: KafkaError) -> None:
+        """Fail a partition's batches that are not in flight."""
+        for batch in self._accumulator.unsettled:
+            if batch.queue is queue and batch not in queue.in_flight:
+                self._drop(batch, error)
+
     def _drop(self, batch: ProducerBatch, error: KafkaError) -> None:
+        """Fail a batch without a response. If it is in flight, its response will still reach `succeed` or `fail`."""
         queue = batch.queue
+        self._settle(batch, error)
         if batch not in queue.in_flight:
             queue.remove(batch)
-            _note_gap(batch)
-            if queue.has_sequence_gap and not queue.in_flight:
-                self._renew_epoch(queue)
-        self._settle(batch, error)
+            self._sequencing.judge(batch, Cause.PERMANENT)
+            if not queue.in_flight:
+                self._close_gap(queue)
 
     def give_up_all(self, error: KafkaError) -> None:
         """Fail all batches and reject new records."""
@@ -231,24 +166,15 @@ class BatchCompletion:
         result: int | KafkaError,
         record_errors: Mapping[int, KafkaError] | None = None,
     ) -> None:
+        if batch.done.done():  # for example, it has expired in flight
+            return
         self._accumulator.settle(batch, result, record_errors)
         if isinstance(result, KafkaError):
             self._on_failure(batch)
 
 
-def _are_consecutive(batches: Sequence[ProducerBatch]) -> bool:
-    return all(add_sequence(one.base_sequence, one.count) == after.base_sequence for one, after in pairwise(batches))
-
-
-def _note_gap(batch: ProducerBatch) -> None:
-    """Have the epoch renewed after a failed batch, unless other batches already have sequence numbers.
-
-    Those may have been written, and new numbers would duplicate them. If there is a gap, the broker rejects them.
-    """
-    queue = batch.queue
-    others = (*queue.in_flight, *queue.failed, *islice(queue.waiting, 1))  # retries are at the front
-    if batch.base_sequence != NO_SEQUENCE and all(other.base_sequence == NO_SEQUENCE for other in others):
-        queue.has_sequence_gap = True
+def _outcome_unknown(queue: PartitionQueue) -> KafkaError:
+    return OutOfOrderSequenceNumber(f"{queue.partition}: the record may or may not be written")
 
 
 def errors_of_records(

@@ -78,6 +78,8 @@ class TopicQueues:
         self.info = info
         self.count = len(info.partitions)
         self.queues += [PartitionQueue(TopicPartition(info.name, at)) for at in range(len(self.queues), self.count)]
+        for queue in self.queues[: self.count]:
+            queue.topic_id = info.topic_id
         if self.sticky.partition >= self.count:
             self.draw()
 

@@ -2,7 +2,8 @@
 
 A request carries at most one batch per partition, and a connection at most `max_in_flight` requests. With idempotence,
 sequence numbers keep retries ordered and free of duplicates (KIP-98); without it, each partition has one batch in
-flight. `Readiness` obtains leaders, connections and the producer id in the background. `completion` decides on retries.
+flight. `Readiness` obtains leaders, connections and the producer id in the background.
+`BatchCompletion` acts on the result of each batch.
 """
 
 from __future__ import annotations
@@ -23,7 +24,14 @@ from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.completion import BatchCompletion, errors_of_records, refused_with
 from ottla.client.producer.idempotence import Sequencing
 from ottla.client.retry import REFUSED_LOGIN, Reaction, reaction_to
-from ottla.errors import DuplicateSequenceNumber, KafkaError, MessageTooLarge, UnknownServerError, error_for_code
+from ottla.errors import (
+    DuplicateSequenceNumber,
+    KafkaError,
+    MessageTooLarge,
+    UnknownServerError,
+    UnknownTopicOrPartition,
+    error_for_code,
+)
 from ottla.model import NO_OFFSET, ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
@@ -285,7 +293,10 @@ class Sender:
                 later = queue.retry_at if later is None else min(later, queue.retry_at)
             elif not self._must_wait(queue, now):
                 connection = self._readiness.connection_to_leader(queue.partition)
-                if connection is None or self._in_flight[connection] >= self._settings.max_in_flight:
+                if connection is None:
+                    self._fail_if_gone(queue)
+                    continue
+                if self._in_flight[connection] >= self._settings.max_in_flight:
                     continue
                 if sizes[connection] and sizes[connection] + queue.next_size_bytes > self._settings.max_request_size:
                     continue
@@ -295,6 +306,20 @@ class Sender:
                 requests.setdefault(connection, []).append(batch)
         return requests, later
 
+    def _fail_if_gone(self, queue: PartitionQueue) -> None:
+        """Fail the batches of a partition that its topic no longer has since it was deleted and created again.
+
+        Under the same topic id a missing partition only means stale metadata, because a topic never shrinks.
+        """
+        name, index = queue.partition
+        info = self._cluster.topics.get(name)
+        if info is not None and info.topic_id != queue.topic_id and 0 < len(info.partitions) <= index:
+            error = UnknownTopicOrPartition(
+                f"{queue.partition} no longer exists: the topic was created again with {len(info.partitions)} "
+                "partitions; send the record again"
+            )
+            self._completion.fail_partition(queue, error)
+
     def _must_wait(self, queue: PartitionQueue, now: float) -> bool:
         if self._transactions is not None and not self._transactions.admits(queue.partition):
             return True
@@ -302,11 +327,8 @@ class Sender:
             return False
         if not self._settings.is_idempotent:
             return queue.is_draining or self._settings.acks != 0
-        # A broker without producer state accepts any sequence, so a second batch could overtake a rejected first one.
-        if queue.is_draining or queue.in_flight[0].base_sequence == 0 or now >= queue.confirmed_until:
-            return True
         info = self._cluster.topics.get(queue.partition.topic)
-        return info is None or info.topic_id != queue.topic_id  # a topic that was created again has no state either
+        return queue.is_draining or info is None or not self._sequencing.may_pipeline(queue, info.topic_id, now)
 
     def _send(self, connection: Connection, batches: list[ProducerBatch]) -> None:
         topics: dict[str, TopicProduceData] = {}
@@ -317,13 +339,9 @@ class Sender:
                 info = self._cluster.topics.get(name)
                 topic_id = info.topic_id if info is not None else ZERO_TOPIC_ID
                 topic = topics[name] = TopicProduceData(name=name, topic_id=topic_id, partition_data=[])
-            if batch.queue.topic_id != topic.topic_id:
-                batch.queue.topic_id, batch.queue.confirmed_until = topic.topic_id, 0.0
-            topic.partition_data.append(PartitionProduceData(index=index, records=self._sequencing.sealed(batch)))
-            if not batch.rank:
-                batch.rank = (batch.queue.sent_count,)
-                batch.queue.sent_count += 1
-            batch.queue.in_flight.append(batch)
+            records = self._sequencing.sealed(batch, topic.topic_id)
+            topic.partition_data.append(PartitionProduceData(index=index, records=records))
+            batch.queue.mark_sent(batch)
         request = ProduceRequest(
             transactional_id=self._settings.transactional_id,
             acks=self._settings.acks,
