@@ -2,8 +2,10 @@
 
 Metadata is refreshed on demand and periodically. The client returns to the bootstrap addresses when no known broker is
 reachable (KIP-899), when a broker requests it, or after a long time without metadata (KIP-1102). A broker that changes
-its address gets a new connection. Only a bootstrap address decides which cluster the client belongs to: an advertised
-address that leads to another counts as unreachable.
+its address gets a new connection.
+
+Only a bootstrap address decides which cluster the client belongs to. If an advertised address leads to a different
+cluster, that broker counts as unreachable.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from ottla.client.connection import Connection, ConnectionSettings, Dialer, Expe
 from ottla.client.errors import ClientClosed, ClusterUnreachable, ConnectionLost
 from ottla.client.logs import client_logger
 from ottla.client.loop_guard import LoopGuard
-from ottla.client.metadata import BrokerAddress, TopicInfo, newest_epochs, parse_bootstrap, topic_info
+from ottla.client.metadata import BrokerAddress, PartitionInfo, TopicInfo, newest_epochs, parse_bootstrap, topic_info
 from ottla.client.retry import REFUSED_LOGIN, Backoff, Reaction, reaction_to
 from ottla.client.validation import NON_NEGATIVE, check_settings
 from ottla.config.values import ConfigError
@@ -31,7 +33,7 @@ from ottla.errors import (
     UnknownTopicOrPartition,
     error_for_code,
 )
-from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
+from ottla.model import NO_LEADER_EPOCH, ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
 from ottla.protocol.messages.metadata import (
@@ -49,7 +51,7 @@ MAX_STRING_BYTES: Final = 32_767
 SHORT_BACKOFF_MS: Final = 2
 """The first retry delay for conditions that normally pass within milliseconds, such as a topic being created."""
 MIN_REFRESH_MS: Final = 100
-"""The shortest wait of a periodic refresh for one that is still running."""
+"""If a refresh is still running when the next periodic one is due, that one is postponed by at least this long."""
 USE_BOOTSTRAP_ADVICE: Final = (
     "for a forwarded or remapped port, pass --use-bootstrap-address or set ClusterSettings.use_bootstrap_address"
 )
@@ -119,7 +121,7 @@ class Cluster:
         self.topics: dict[str, TopicInfo] = {}
         self.topic_errors: dict[str, KafkaError] = {}
         self.idle_topics: Callable[[float], Iterable[str]] = lambda now: ()
-        """Given the loop time, names the topics that refreshes may omit until they are looked up again."""
+        """Takes the loop time and returns the topics that are no longer used. Refreshes omit them until a lookup."""
         self.on_replaced: Callable[[], None] = lambda: None
         """Called when the bootstrap address turns out to lead to a new cluster."""
         self.api_timeout_ms = self.settings.api_timeout_ms
@@ -142,7 +144,7 @@ class Cluster:
         self.loop_guard = LoopGuard()
         self._is_closed = False
         self.generation = 0
-        """Counts closes, so that a call that was pending at one does not continue after `reopen`."""
+        """Rises with each `close`. A pending call compares it, so that it ends although the cluster was reopened."""
         self._bootstrap_lock = asyncio.Lock()
         self._lookups: dict[str, asyncio.Task[None]] = {}
         self._next_lookup: list[str] = []
@@ -190,7 +192,10 @@ class Cluster:
             raise ClientClosed
 
     async def _join(self, task: asyncio.Task[T]) -> T:
-        """Await a shared task without passing cancellation on in either direction."""
+        """Await a task that several callers share.
+
+        Cancelling a caller does not cancel the task. If `close` cancels the task, callers get `ClientClosed`.
+        """
         await asyncio.wait([task])
         if task.cancelled():
             raise ClientClosed
@@ -280,7 +285,10 @@ class Cluster:
         return connection
 
     def _badly_advertised(self, error: ConnectionLost) -> ConnectionLost:
-        """Explain why the only broker is reachable at the bootstrap address alone. Logs it too, since callers retry."""
+        """Return the error for a single broker that responds at the bootstrap address, but not at its advertised one.
+
+        The advice is also logged, because callers retry for a long time before they raise the error.
+        """
         entrance = format_address(*self._entrance)
         reason = f"{error.reason}; the broker at {entrance} advertises this address; {USE_BOOTSTRAP_ADVICE}"
         if error.address not in self._warned:
@@ -296,6 +304,25 @@ class Cluster:
     def _forget(self, key: tuple[int, str], lost: Connection) -> None:
         if self._connections.get(key) is lost:
             del self._connections[key]
+        self._avoid_if_silent(lost)
+
+    def _avoid_if_silent(self, lost: Connection) -> None:
+        """After a request timeout, keep the requests that any broker can serve away from this broker.
+
+        A frozen broker keeps its other connections open, so each would cost a further timeout. The bootstrap connection
+        may lead to that broker under another name. Connections that have had a response meanwhile are kept.
+        """
+        if lost.silent_since is None or len(self.brokers) < 2:
+            return
+        self._dialer.note_failure(lost.address)
+        same_broker = [one for one in self._general_connections() if one.address == lost.address]
+        for other in (*same_broker, self._bootstrap_connection):
+            if other is not None and other.responded_at <= lost.silent_since:
+                other.abandon()
+
+    def _general_connections(self) -> list[Connection]:
+        """Return the open connections to known brokers, except those reserved for long requests."""
+        return [one for (_, channel), one in self._connections.items() if not channel and one.is_open]
 
     async def any_connection(self) -> Connection:
         """Return a connection to any broker, preferring the least busy open one.
@@ -303,15 +330,18 @@ class Cluster:
         Raises `ClusterUnreachable` if neither a known broker nor a bootstrap address is reachable.
         """
         self.check_open()
-        usable = [connection for (_, channel), connection in self._connections.items() if not channel]
-        if self._bootstrap_connection is not None:
-            usable.append(self._bootstrap_connection)
-        usable = [connection for connection in usable if connection.is_open]
+        usable = self._general_connections()
+        random.shuffle(usable)  # so that one broker with stale metadata is not asked again and again
+        bootstrap = self._bootstrap_connection
+        # In a larger cluster it is a last resort: after its timeout, nobody would know which broker to avoid.
+        if bootstrap is not None and bootstrap.is_open and (not usable or len(self.brokers) < 2):
+            usable.append(bootstrap)
         if usable:
             return min(usable, key=lambda connection: connection.in_flight)
         generation = self.generation
         failures: dict[str, str] = {}
-        for node_id in random.sample(sorted(self.brokers), len(self.brokers)):
+        shuffled = random.sample(sorted(self.brokers.values()), len(self.brokers))
+        for node_id, *_ in sorted(shuffled, key=lambda broker: self._dialer.rank(str(broker))):
             try:
                 return await self.connection_to(node_id)
             except ConnectionLost as error:
@@ -342,9 +372,9 @@ class Cluster:
         self._names.clear()
 
     async def _connect_to_bootstrap(self, failures: dict[str, str]) -> Connection:
-        """Connect to the first reachable bootstrap address. A refused login is raised as it is, not retried."""
+        """Connect to a bootstrap address, trying those that have failed last. A refused login is raised unchanged."""
         refusal: KafkaError | None = None
-        for host, port in self._bootstrap:
+        for host, port in sorted(self._bootstrap, key=lambda address: self._dialer.rank(format_address(*address))):
             try:
                 self._bootstrap_connection = await self._dialer.connect(host, port)
             except ConnectionLost as error:
@@ -355,6 +385,7 @@ class Cluster:
                 failures[format_address(host, port)] = str(error)
             else:
                 self._entrance = host, port
+                self._bootstrap_connection.on_lost = self._avoid_if_silent
                 self._brokers_check_identity = self._bootstrap_connection.checks_identity
                 return self._bootstrap_connection
         raise refusal or ClusterUnreachable(failures)
@@ -406,17 +437,22 @@ class Cluster:
 
     # ---- metadata
 
-    def leader_of(self, partition: TopicPartition) -> int | None:
-        """Return the leader's node id from cached metadata, or None."""
+    def partition_info(self, partition: TopicPartition) -> PartitionInfo | None:
+        """Return a partition's cached metadata, or None."""
         topic = self.topics.get(partition.topic)
         if topic is None or not 0 <= partition.partition < len(topic.partitions):
             return None
-        leader = topic.partitions[partition.partition].leader
-        return leader if leader in self.brokers else None
+        return topic.partitions[partition.partition]
+
+    def leader_of(self, partition: TopicPartition) -> int | None:
+        """Return the leader's node id from cached metadata, or None."""
+        info = self.partition_info(partition)
+        return info.leader if info is not None and info.leader in self.brokers else None
 
     def leader_epoch_of(self, partition: TopicPartition) -> int:
-        """Return the cached leader epoch, or -1 if the cluster reports none."""
-        return self.topics[partition.topic].partitions[partition.partition].leader_epoch
+        """Return the cached leader epoch, or -1 if the partition is unknown or the cluster reports no epochs."""
+        info = self.partition_info(partition)
+        return NO_LEADER_EPOCH if info is None else info.leader_epoch
 
     def topic_name(self, topic_id: TopicId) -> str | None:
         """Return the cached name of a topic id."""
@@ -549,7 +585,7 @@ class Cluster:
     def _refresh_aged(self) -> None:
         if self._refreshing is None or self._refreshing.done():
             self.refresh_soon()
-        else:  # only the start of a refresh sets the timer, so periodic refreshes would end here
+        else:  # the timer is set when a refresh starts, so without a new timer no periodic refresh would follow
             seconds = max(self.settings.metadata_max_age_ms, MIN_REFRESH_MS) / 1000
             self._age_timer = asyncio.get_running_loop().call_later(seconds, self._refresh_aged)
 
@@ -633,7 +669,9 @@ class Cluster:
         old = self.topics.get(name)
         topic = topic_info(row)
         if old is not None and old.topic_id == topic.topic_id:
-            topic = topic._replace(partitions=newest_epochs(old.partitions, topic.partitions))
+            # A topic never shrinks, so a response with fewer partitions is stale. Without ids it may be a new topic.
+            omitted = old.partitions[len(topic.partitions) :] if topic.topic_id != ZERO_TOPIC_ID else ()
+            topic = topic._replace(partitions=(*newest_epochs(old.partitions, topic.partitions), *omitted))
         self.topics[name] = topic
         if topic.topic_id != ZERO_TOPIC_ID:
             self._names[topic.topic_id] = name

@@ -97,6 +97,10 @@ class Connection(asyncio.BufferedProtocol):
         self.api_versions = ApiVersionsResponse()
         self.on_lost: Callable[[Connection], None] | None = None
         self.session_lifetime_ms = 0
+        self.responded_at = 0.0
+        """The loop time of the last response."""
+        self.silent_since: float | None = None
+        """If a timeout has closed the connection, the loop time at which the broker's silence began."""
         self._settings = settings
         self._loop = asyncio.get_running_loop()
         self._machine = ClientConnection(settings.client_id, MAX_RESPONSE_BYTES)
@@ -277,7 +281,7 @@ class Connection(asyncio.BufferedProtocol):
             self.on_lost(self)
 
     def _settle(self, response: ReceivedResponse) -> None:
-        self._last_response_key = response.api_key
+        self._last_response_key, self.responded_at = response.api_key, self._loop.time()
         future, timer = self._waiting.popleft()
         timer.cancel()
         if not future.done():  # a caller may have stopped waiting
@@ -371,6 +375,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def _timed_out(self, request_name: str, seconds: float) -> None:
         """Close after a timeout: responses arrive in order, so all later ones are blocked too."""
+        self.silent_since = max(self.responded_at, self._loop.time() - seconds)
         self._abort(f"no response to {request_name} within {seconds:g} s")
 
     def _abort(self, reason: str) -> None:
@@ -505,6 +510,16 @@ class Dialer:
         self._failures: dict[str, int] = {}
         self._retry_at: dict[str, float] = {}
 
+    def note_failure(self, address: str) -> None:
+        """Delay the next connection to an address, and rank it behind the others until it succeeds."""
+        failures = self._failures[address] = self._failures.get(address, 0) + 1
+        delay = self._backoff.delay_seconds(failures, random.random)
+        self._retry_at[address] = asyncio.get_running_loop().time() + delay
+
+    def rank(self, address: str) -> float:
+        """Return a sort key that puts an address last if it has failed most recently."""
+        return self._retry_at.get(address, -math.inf)
+
     async def connect(self, host: str, port: int, identity: ExpectedBroker | None = None) -> Connection:
         """Connect after any pending backoff. Raises `ConnectionLost` or an authentication error."""
         address = format_address(host, port)
@@ -515,8 +530,7 @@ class Dialer:
         try:
             connection = await open_connection(host, port, self._settings, identity)
         except KafkaError:
-            failures = self._failures[address] = self._failures.get(address, 0) + 1
-            self._retry_at[address] = loop.time() + self._backoff.delay_seconds(failures, random.random)
+            self.note_failure(address)
             raise
         self._failures.pop(address, None)
         self._retry_at.pop(address, None)

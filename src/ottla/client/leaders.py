@@ -22,12 +22,17 @@ MISSING_TOPIC_ATTEMPTS: Final = 3
 
 
 async def call_leaders(
-    cluster: Cluster, partitions: Iterable[TopicPartition], request: LeaderRequest[R], deadline: float | None = None
+    cluster: Cluster,
+    partitions: Iterable[TopicPartition],
+    request: LeaderRequest[R],
+    deadline: float | None = None,
+    *,
+    waits_for_leaders: bool = True,
 ) -> dict[TopicPartition, R | KafkaError]:
     """Run `request` on all leaders concurrently and return each partition's result or last error.
 
     Retriable errors are retried with fresh metadata until the loop time `deadline` (default: the API timeout).
-    Raises `ClusterUnreachable`.
+    Without `waits_for_leaders`, a partition that the metadata shows as offline is not. Raises `ClusterUnreachable`.
     """
     results: dict[TopicPartition, R | KafkaError] = {}
     pending = list(partitions)
@@ -54,6 +59,8 @@ async def call_leaders(
             by_leader[cluster.leader_of(partition)].append(partition)
         await asyncio.gather(*(call(node_id, group) for node_id, group in by_leader.items()))
         pending = [partition for partition in pending if _can_retry(cluster, partition, results[partition], attempt)]
+        if not waits_for_leaders:
+            pending = [partition for partition in pending if cluster.leader_of(partition) is not None]
         delay = cluster.retry_delay_seconds(attempt)
         if not pending or asyncio.get_running_loop().time() + delay > deadline:
             return results

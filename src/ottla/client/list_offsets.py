@@ -12,7 +12,7 @@ from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
 from ottla.client.leaders import call_leaders
 from ottla.errors import KafkaError, error_for_code
-from ottla.model import IsolationLevel, TopicPartition
+from ottla.model import NO_LEADER_EPOCH, IsolationLevel, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.list_offsets import (
     ListOffsetsPartition,
@@ -41,6 +41,8 @@ async def list_offsets(
     timestamps_ms: Mapping[TopicPartition, int],
     isolation_level: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
     deadline: float | None = None,
+    *,
+    checks_epoch: bool = False,
 ) -> OffsetResults:
     """Look up offsets at the partition leaders.
 
@@ -49,6 +51,7 @@ async def list_offsets(
         timestamps_ms: A timestamp, `LATEST_TIMESTAMP` or another special value for each partition.
         isolation_level: With READ_COMMITTED, the latest offset is the last stable offset.
         deadline: The loop time at which retries stop; by default after `api_timeout_ms`.
+        checks_epoch: Accept a result only from the leader epoch in the cached metadata, as a consumer must.
 
     Returns:
         The offset or error of each partition.
@@ -56,17 +59,17 @@ async def list_offsets(
     Raises:
         ClusterUnreachable: No broker is reachable.
     """
-    request = partial(_request_offsets, cluster, timestamps_ms, isolation_level)
+    request = partial(_request_offsets, cluster, timestamps_ms, isolation_level, checks_epoch=checks_epoch)
     return await call_leaders(cluster, timestamps_ms, request, deadline)
 
 
 async def require_offsets(
     cluster: Cluster, timestamps_ms: Mapping[TopicPartition, int], isolation_level: IsolationLevel
 ) -> dict[TopicPartition, OffsetAndTimestamp]:
-    """Look up offsets, and raise the first error of a topic or partition."""
+    """Look up offsets for a consumer, and raise the first error of a topic or partition."""
     await cluster.require_topics(partition.topic for partition in timestamps_ms)
     found: dict[TopicPartition, OffsetAndTimestamp] = {}
-    for partition, result in (await list_offsets(cluster, timestamps_ms, isolation_level)).items():
+    for partition, result in (await list_offsets(cluster, timestamps_ms, isolation_level, checks_epoch=True)).items():
         if isinstance(result, KafkaError):
             raise result
         found[partition] = result
@@ -79,11 +82,12 @@ async def available_offsets(
     timestamp_ms: int,
     isolation_level: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
 ) -> dict[TopicPartition, int]:
-    """Look up offsets, omitting partitions that fail or have no leader in the cached metadata."""
+    """Look up offsets, omitting partitions that fail or are offline. It does not wait for them to get a leader."""
     led = [partition for partition in partitions if cluster.leader_of(partition) is not None]
     found: dict[TopicPartition, int] = {}
     for chunk in chunks(led, PARTITIONS_PER_REQUEST):
-        results = await list_offsets(cluster, dict.fromkeys(chunk, timestamp_ms), isolation_level)
+        request = partial(_request_offsets, cluster, dict.fromkeys(chunk, timestamp_ms), isolation_level)
+        results = await call_leaders(cluster, chunk, request, waits_for_leaders=False)
         found |= {key: result.offset for key, result in results.items() if not isinstance(result, KafkaError)}
     return found
 
@@ -94,11 +98,17 @@ async def _request_offsets(
     isolation_level: IsolationLevel,
     connection: Connection,
     partitions: list[TopicPartition],
+    *,
+    checks_epoch: bool = False,
 ) -> OffsetResults:
     topics: defaultdict[str, list[ListOffsetsPartition]] = defaultdict(list)
     for partition in partitions:
         topics[partition.topic].append(
-            ListOffsetsPartition(partition_index=partition.partition, timestamp=timestamps_ms[partition])
+            ListOffsetsPartition(
+                partition_index=partition.partition,
+                current_leader_epoch=cluster.leader_epoch_of(partition) if checks_epoch else NO_LEADER_EPOCH,
+                timestamp=timestamps_ms[partition],
+            )
         )
     request = ListOffsetsRequest(
         replica_id=-1,

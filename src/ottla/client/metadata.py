@@ -98,7 +98,7 @@ def topic_info(row: MetadataResponseTopic) -> TopicInfo:
 def newest_epochs(old: Sequence[PartitionInfo], new: Sequence[PartitionInfo]) -> tuple[PartitionInfo, ...]:
     """Keep the entry with the higher leader epoch for each partition: a broker's metadata may be stale (KIP-320)."""
     return tuple(
-        old[index] if index < len(old) and old[index].leader_epoch > partition.leader_epoch else partition
+        old[index] if index < len(old) and 0 <= partition.leader_epoch < old[index].leader_epoch else partition
         for index, partition in enumerate(new)
     )
 

@@ -1,26 +1,36 @@
 """Reads the records that are waiting, and tells when there are no more.
 
-A partition's end is looked up once, when it is first found assigned. The partition is paused when its next record is
-past that end, so no later record is returned or committed.
+A partition's end is looked up when it is first found assigned. The partition is paused when its next record is past
+that end, so no later record is returned or committed. If the leader changes before the end is reached, the end is
+looked up again and may only move back, because a truncated log might never grow that far.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Final, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol, TypeVar
 
 from ottla.client.arguments import Partitions
+from ottla.client.cluster import Cluster
 from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.consumer.subscription import PartitionState, Subscription
+from ottla.client.group.offsets import topic_id_of
 from ottla.client.list_offsets import OffsetAndTimestamp
-from ottla.model import TopicPartition
+from ottla.model import TopicId, TopicPartition
 
 T = TypeVar("T")
 
 CHECK_MS: Final = 100
 """How often the end is checked while no record arrives. The last offsets may be transaction markers."""
+
+
+class LogVersion(NamedTuple):
+    """A partition's log may get shorter only when one of these changes."""
+
+    topic_id: TopicId
+    leader_epoch: int
 
 
 class Poll(Protocol):
@@ -49,6 +59,7 @@ class Backlog:
     def __init__(
         self,
         consumer: BacklogReader,
+        cluster: Cluster,
         subscription: Subscription,
         collector: FetchCollector,
         *,
@@ -56,15 +67,19 @@ class Backlog:
         is_settled: Callable[[Sequence[TopicPartition]], Awaitable[bool]],
         until_ms: int | None,
     ) -> None:
-        """`is_settled` tells whether the assignment is final and each of some partitions has an owner."""
+        """`is_settled` returns whether the group's assignment is final and each given partition has an owner."""
         self._consumer = consumer
+        self._cluster = cluster
         self._subscription = subscription
         self._collector = collector
         self._poll = poll
         self._is_settled = is_settled
         self._until_ms = until_ms
         self._ends: dict[TopicPartition, int] = {}
+        self._versions: dict[TopicPartition, LogVersion] = {}
+        """The log in which each end was looked up."""
         self._held: set[PartitionState] = set()
+        """The partitions that are paused because they have reached their ends."""
 
     async def next(self, take: Callable[[int], T | None]) -> T | None:
         """Wait for a result of `take`, which gets the offset to stop at. Return None at the end."""
@@ -80,14 +95,31 @@ class Backlog:
 
     async def is_finished(self) -> bool:
         """Return whether every partition is at its end or paused by the application, and no other will be assigned."""
-        if new := [partition for partition in self._subscription.states if partition not in self._ends]:
-            self._ends |= await self._find_ends(new)
-        self._release([state for state in self._held if not self._is_at_end(state)])  # moved by a seek
+        await self._update_ends()
+        for state in self._held:
+            if not self._is_validated(state):  # validation would wait for the buffered records to be read
+                self._collector.forget(state)
+                state.rewind(state.position)
+        self._release([state for state in self._held if not self._is_at_end(state)])  # moved by a seek, or unvalidated
         return self._is_read() and await self._is_settled(list(self._ends)) and self._is_read()
 
     def close(self) -> None:
         """Resume the partitions that were paused at their ends."""
         self._release(list(self._held))
+
+    async def _update_ends(self) -> None:
+        versions = {
+            partition: version
+            for partition, state in self._subscription.states.items()
+            if (version := self._version_of(partition)) != self._versions.get(partition) and not self._is_at_end(state)
+        }
+        for partition, end in (await self._find_ends(list(versions))).items() if versions else ():
+            if self._version_of(partition) == versions[partition]:  # otherwise it is unknown which leader responded
+                self._ends[partition] = min(end, self._ends.get(partition, end))
+                self._versions[partition] = versions[partition]
+
+    def _version_of(self, partition: TopicPartition) -> LogVersion:
+        return LogVersion(topic_id_of(self._cluster, partition.topic), self._cluster.leader_epoch_of(partition))
 
     async def _find_ends(self, partitions: Sequence[TopicPartition]) -> Mapping[TopicPartition, int]:
         ends = dict(await self._consumer.end_offsets(partitions))
@@ -113,7 +145,13 @@ class Backlog:
     def _is_at_end(self, state: PartitionState) -> bool:
         """A position past the end counts once a fetch has shown that it is not out of range."""
         end = self._ends.get(state.partition)
-        return end is not None and (state.position == end or end < state.position <= state.high_watermark)
+        is_there = end is not None and (state.position == end or end < state.position <= state.high_watermark)
+        return is_there and self._is_validated(state)
+
+    def _is_validated(self, state: PartitionState) -> bool:
+        """Return whether the position is valid in the log whose end was looked up."""
+        leader_epoch = self._versions[state.partition].leader_epoch
+        return state.leader_epoch > leader_epoch or not state.must_validate(leader_epoch)
 
     def _release(self, states: Sequence[PartitionState]) -> None:
         self._held.difference_update(states)

@@ -38,7 +38,7 @@ from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.deserializing import Preparations, plain_deserializers
 from ottla.client.errors import ClientClosed
 from ottla.client.group.membership import GroupSettings, RebalanceListener
-from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, with_metadata
+from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, topic_id_of, with_metadata
 from ottla.client.list_offsets import OffsetAndTimestamp, require_offsets
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.validation import checked_arguments, conform, hot_path
@@ -385,6 +385,8 @@ class Consumer:
             raise OffsetOutOfRange(f"{partition}: offset {target.offset} is negative")
         state = self._subscription.state(partition)
         self._before_seek(state)
+        if state.topic_id not in (ZERO_TOPIC_ID, topic_id_of(self._cluster, partition.topic)):
+            state.epochs.clear()  # they belong to a deleted topic
         state.seek(target.offset, target.leader_epoch)
         if not state.is_pinned:
             state.topic_id = ZERO_TOPIC_ID  # the offset is meant for the current topic of that name

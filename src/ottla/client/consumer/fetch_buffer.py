@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from ottla.client.consumer.subscription import PartitionState
-from ottla.client.errors import about_partition
+from ottla.client.errors import LogTruncated, about_partition
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
 from ottla.records.batch import RecordBatch
@@ -24,7 +24,7 @@ from ottla.records.record import Record
 class FetchedPartition:
     """One partition's batches from one Fetch response. `next_offset` follows the records returned so far."""
 
-    __slots__ = ("_batches", "_reader", "seek_count", "state")
+    __slots__ = ("_batches", "_reader", "discard_count", "state")
 
     def __init__(
         self,
@@ -35,7 +35,7 @@ class FetchedPartition:
         check_crcs: bool,
     ) -> None:
         self.state = state
-        self.seek_count = state.seek_count
+        self.discard_count = state.discard_count
         self._batches = batches
         self._reader = RecordReader(batches, state.fetch_offset, aborted=aborted, check_crcs=check_crcs)
 
@@ -54,8 +54,8 @@ class FetchedPartition:
 
     @property
     def is_outdated(self) -> bool:
-        """True after a seek, or when the partition is no longer assigned."""
-        return self.seek_count != self.state.seek_count
+        """True after a seek or a truncation, or when the partition is no longer assigned."""
+        return self.discard_count != self.state.discard_count
 
     def next_records(self) -> list[Record]:
         """Decode the next batch's visible records; an empty list means the end.
@@ -92,12 +92,12 @@ class Failure(NamedTuple):
     """An error to report, unless the application seeks or the partition recovers first."""
 
     state: PartitionState
-    seek_count: int
+    discard_count: int
     error: KafkaError
 
     @property
     def is_outdated(self) -> bool:
-        return self.seek_count != self.state.seek_count or (self.error.retriable and self.state.failures == 0)
+        return self.discard_count != self.state.discard_count or (self.error.retriable and self.state.failures == 0)
 
 
 class FetchBuffer:
@@ -121,7 +121,7 @@ class FetchBuffer:
             isinstance(item, Failure) and item.state is state and not item.is_outdated for item in self._arrived
         )
         if not is_queued:
-            self._arrived.append(Failure(state, state.seek_count, about_partition(state.partition, error)))
+            self._arrived.append(Failure(state, state.discard_count, about_partition(state.partition, error)))
             self._changed.set()
 
     def end(self, task: asyncio.Task[None]) -> None:
@@ -148,6 +148,7 @@ class FetchBuffer:
                 if item.is_outdated:
                     continue
                 if isinstance(item, Failure):
+                    item.state.is_truncation_raised |= isinstance(item.error, LogTruncated)
                     raise item.error
                 if not item.state.is_paused:
                     return item

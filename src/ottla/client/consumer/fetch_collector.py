@@ -163,7 +163,7 @@ class FetchCollector:
         if self.last_returned is not None:
             state, seek_count, offset = self.last_returned
             if state.seek_count == seek_count:
-                state.position = offset
+                state.position = min(offset, state.position)
 
     def unread_last(self) -> None:
         """Move the position back to `last_returned`, unless the application has moved it since."""
@@ -172,7 +172,7 @@ class FetchCollector:
             state, seek_count, offset = self.last_returned
             if state.seek_count == seek_count:
                 self.forget(state)
-                state.seek(offset)
+                state.rewind(min(offset, state.position))  # a truncation may have moved it further back
 
     def acknowledge(self) -> None:
         """Note that the application has finished with everything that it received."""
@@ -199,8 +199,6 @@ class FetchCollector:
         while (fetched := self._usable_fetched()) is not None:
             records = fetched.next_records()
             state = fetched.state
-            if fetched.leader_epoch >= 0:
-                state.position_epoch = fetched.leader_epoch
             if records:
                 batch = ConsumerBatch(
                     state.partition, records, fetched.next_offset, fetched.leader_epoch, state.high_watermark
@@ -280,7 +278,7 @@ class FetchCollector:
     # ---- seeking and pausing
 
     def forget(self, state: PartitionState) -> None:
-        """Drop a partition's decoded records. Buffered data is invalidated by `seek_count`."""
+        """Drop a partition's decoded records. Buffered data is invalidated by `discard_count`."""
         self.recall()
         if self._opened is not None and self._opened.state is state:
             self._opened = None

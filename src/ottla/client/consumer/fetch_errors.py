@@ -18,7 +18,7 @@ from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, NO_OFFSET, TopicId
 _log = client_logger(__name__)
 
 SHORT_RETRY_SECONDS: Final = 5.0
-"""The retry time for corrupt data and deleted topics, which a failover does not explain."""
+"""How long corrupt data and deleted topics are retried. They are reported sooner, since no failover will cure them."""
 
 
 class FetchErrors:
@@ -32,14 +32,11 @@ class FetchErrors:
         self._reset = reset
         self._buffer = buffer
 
-    def take(self, state: PartitionState, error: KafkaError, *, has_moved: bool = False) -> None:
-        """Handle a partition's error code. `has_moved` retries at once, because the new leader is known."""
-        was_at_follower = state.forget_replica()
+    def take(self, state: PartitionState, error: KafkaError, *, is_from_follower: bool = False) -> None:
+        """Handle a partition's error code."""
         reset = self._reset.timestamp_ms()
-        if has_moved:
-            return
-        if isinstance(error, OffsetOutOfRange) and (was_at_follower or not state.is_drained):
-            # Reset only on the leader's response, and only after the buffered records are consumed.
+        if isinstance(error, OffsetOutOfRange) and (is_from_follower or not state.is_drained):
+            # A follower may merely lag, and a reset would discard the buffered records. The leader is asked again.
             state.retry_at = self._retry_at(1)
         elif isinstance(error, OffsetOutOfRange) and reset is not None:
             self.reset(state, reset, f"offset {state.position} is out of range")
@@ -56,7 +53,7 @@ class FetchErrors:
         state.seek_to_time(timestamp_ms)
 
     def restart(self, state: PartitionState, topic_id: TopicId) -> None:
-        """Leave the position in a deleted topic for the beginning of its successor, whose records are all new."""
+        """Start at the beginning of a topic that was deleted and created again, because all its records are new."""
         reason = f"the topic was deleted at offset {state.position} and created again"
         state.topic_id, state.initial_offset = topic_id, None
         state.high_watermark = state.last_stable_offset = state.log_start_offset = -1

@@ -1,7 +1,8 @@
 """Prefetches records from partition leaders, or preferred replicas (KIP-392), into the `FetchBuffer`.
 
-Each broker has at most one Fetch in flight, on a dedicated connection. The next is sent once none of the broker's
-partitions has a full fetch buffered, so a busy partition neither starves the others nor waits for their long poll.
+Each broker has at most one Fetch in flight, on a dedicated connection. The next Fetch waits until none of the broker's
+partitions has `max_partition_fetch_bytes` buffered. Fetching without the full partition would make it wait for the long
+poll of the idle ones.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
@@ -34,16 +35,20 @@ from ottla.errors import (
     InvalidFetchSessionEpoch,
     KafkaError,
     MessageTooLarge,
+    ReplicaNotAvailable,
     error_for_code,
 )
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.fetch import FetchRequest, FetchResponse, PartitionData
-from ottla.records.reading import Aborted, split_readable
+from ottla.records.batch import RecordBatch
+from ottla.records.reading import Aborted, Batches, split_readable
 
 FETCH_CHANNEL: Final = "fetch"
 TOPIC_IDS_FROM: Final = 13
 """The first version that names topics by id (KIP-516)."""
+WITHOUT_RACK_SECONDS: Final = 15.0
+"""After a follower fails, fetches name no rack for this long. The leader would otherwise name that follower again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +89,25 @@ class FetchSettings:
         )
 
 
+class Attempt(NamedTuple):
+    """One partition's part of a Fetch request."""
+
+    state: PartitionState
+    position: FetchPosition
+    discard_count: int
+    is_at_follower: bool
+
+    @property
+    def is_current(self) -> bool:
+        """False if the partition has moved on, by a seek or through another broker. The response must be ignored."""
+        state, position = self.state, self.position
+        return (
+            state.discard_count == self.discard_count
+            and state.fetch_offset == position.offset
+            and state.leader_epoch == position.leader_epoch
+        )
+
+
 class Fetcher:
     """The fetch loop of one consumer, driven by `kick`."""
 
@@ -111,6 +135,7 @@ class Fetcher:
         self._is_kicked = False
         self._is_closed = False
         self._awaits_drain = False
+        self._without_rack_until = 0.0
 
     async def close(self) -> None:
         """Stop fetching. Brokers evict the unused fetch sessions themselves."""
@@ -133,7 +158,10 @@ class Fetcher:
             asyncio.get_running_loop().call_soon(self.kick)
 
     def on_drained(self) -> None:
-        """Resume work that waited for the application. Kicking every time would be quadratic in the partitions."""
+        """Call `kick` if a fetch or a validation waits for the application to read buffered records.
+
+        `kick` visits every partition, so calling it for each drained one would take quadratic time.
+        """
         if self._awaits_drain:
             self.kick_soon()
 
@@ -190,9 +218,11 @@ class Fetcher:
 
     def _start_fetch(self, node_id: int, wanted: Mapping[TopicPartition, FetchPosition]) -> None:
         # Captured here because the application may seek or reassign before the task starts.
-        states = {partition: self._subscription.states[partition] for partition in wanted}
-        seek_counts = {partition: state.seek_count for partition, state in states.items()}
-        self._fetching[node_id] = self._start(self._fetch(node_id, wanted, states, seek_counts))
+        attempts = {}
+        for partition, position in wanted.items():
+            state = self._subscription.states[partition]
+            attempts[partition] = Attempt(state, position, state.discard_count, state.preferred_replica is not None)
+        self._fetching[node_id] = self._start(self._fetch(node_id, wanted, attempts))
 
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)
@@ -212,7 +242,7 @@ class Fetcher:
             return leader
         if now < state.preferred_until and replica in self._cluster.brokers:
             return replica
-        state.forget_replica()
+        state.preferred_replica = None
         return leader
 
     def _fetch_position(self, state: PartitionState) -> FetchPosition:
@@ -230,35 +260,28 @@ class Fetcher:
     # ---- fetching
 
     async def _fetch(
-        self,
-        node_id: int,
-        wanted: Mapping[TopicPartition, FetchPosition],
-        states: Mapping[TopicPartition, PartitionState],
-        seek_counts: Mapping[TopicPartition, int],
+        self, node_id: int, wanted: Mapping[TopicPartition, FetchPosition], attempts: Mapping[TopicPartition, Attempt]
     ) -> None:
-        """Send one Fetch and apply its response to the partitions that have not moved since."""
+        """Send one Fetch and apply its response to the partitions that have not moved on since."""
         try:
             connection = await self._cluster.connection_to(node_id, FETCH_CHANNEL)
             session = self._session(node_id, connection)
             response, names = await self._send_fetch(connection, session.plan(wanted), wanted)
             if not self._is_session_rejected(session, response):
-                for topic in response.responses:
-                    name = topic.topic or names.get(TopicId(topic.topic_id), "")
-                    for row in topic.partitions:
-                        state = states.get(TopicPartition(name, row.partition_index))
-                        if state is not None and seek_counts[state.partition] == state.seek_count:
-                            self._handle_partition(state, row, response)
+                self._handle_response(response, names, attempts)
         except KafkaError as error:
             self._cluster.refresh_soon()
-            for state in states.values():
-                state.forget_replica()
-                self._errors.fail(state, error)
+            for attempt in attempts.values():
+                if attempt.is_at_follower:
+                    self._leave_follower(attempt.state)
+                if attempt.is_current:
+                    self._errors.fail(attempt.state, error)
         finally:
             del self._fetching[node_id]
             self.kick()
 
     def _session(self, node_id: int, connection: Connection) -> FetchSessionHandler:
-        """Return the connection's session. A new connection may reach a restarted broker, so it gets a new one."""
+        """Return the connection's session. A new connection gets a new session, since the broker may have restarted."""
         known, session = self._sessions[node_id]
         if known is not connection:
             session = FetchSessionHandler()
@@ -282,7 +305,7 @@ class Fetcher:
             session_epoch=plan.session_epoch,
             topics=topic_rows(plan),
             forgotten_topics_data=forgotten_rows(plan),
-            rack_id=settings.client_rack,
+            rack_id=settings.client_rack if asyncio.get_running_loop().time() >= self._without_rack_until else "",
         )
         timeout_ms = self._cluster.settings.connection.request_timeout_ms + settings.fetch_max_wait_ms
         response = await connection.send(ApiKey.FETCH, request, version, timeout_ms)
@@ -301,14 +324,37 @@ class Fetcher:
         session.reset()
         raise error
 
-    def _handle_partition(self, state: PartitionState, row: PartitionData, response: FetchResponse) -> None:
-        error = error_for_code(row.error_code)
+    def _handle_response(
+        self, response: FetchResponse, names: Mapping[TopicId, str], attempts: Mapping[TopicPartition, Attempt]
+    ) -> None:
+        without_epoch = {key: attempt for key, attempt in attempts.items() if attempt.state.epochs.latest < 0}
+        for topic in response.responses:
+            name = topic.topic or names.get(TopicId(topic.topic_id), "")
+            for row in topic.partitions:
+                attempt = attempts.get(TopicPartition(name, row.partition_index))
+                if attempt is not None and attempt.is_current:
+                    if row.error_code or row.preferred_read_replica >= 0:
+                        without_epoch.pop(attempt.state.partition, None)
+                    self._handle_partition(attempt, row, response)
+        for attempt in without_epoch.values():
+            if attempt.is_current:  # no record came, but the broker has accepted the offset in this epoch
+                attempt.state.epochs.add(attempt.position.offset, attempt.position.leader_epoch)
+
+    def _handle_partition(self, attempt: Attempt, row: PartitionData, response: FetchResponse) -> None:
+        state, error = attempt.state, error_for_code(row.error_code)
+        replica = row.preferred_read_replica
+        is_replica_unknown = replica >= 0 and replica not in self._cluster.brokers
+        if error is None and is_replica_unknown:
+            error = ReplicaNotAvailable(f"the preferred replica, broker {replica}, is not in the cluster's metadata")
         if error is not None:
-            self._errors.take(state, error, has_moved=self._learn_leader(state, row, response))
+            if attempt.is_at_follower or is_replica_unknown:
+                self._leave_follower(state)
+            if not self._learn_leader(state, row, response):  # a new leader is tried at once
+                self._errors.take(state, error, is_from_follower=attempt.is_at_follower)
             return
-        if row.preferred_read_replica >= 0:
+        if replica >= 0:
             age_seconds = self._cluster.settings.metadata_max_age_ms / 1000
-            state.preferred_replica = row.preferred_read_replica
+            state.preferred_replica = replica
             state.preferred_until = asyncio.get_running_loop().time() + age_seconds
         state.failures = 0
         state.high_watermark = row.high_watermark
@@ -317,6 +363,10 @@ class Fetcher:
         assert row.records is None or isinstance(row.records, memoryview)
         if row.records:
             self._buffer_records(state, row, row.records)
+
+    def _leave_follower(self, state: PartitionState) -> None:
+        state.preferred_replica = None
+        self._without_rack_until = asyncio.get_running_loop().time() + WITHOUT_RACK_SECONDS
 
     def _buffer_records(self, state: PartitionState, row: PartitionData, records: memoryview) -> None:
         batches, problem = split_readable(records, with_legacy=True)
@@ -335,7 +385,7 @@ class Fetcher:
             aborted = Aborted([(entry.producer_id, entry.first_offset) for entry in row.aborted_transactions or ()])
         fetched = FetchedPartition(state, batches, aborted=aborted, check_crcs=self._settings.check_crcs)
         state.buffered_bytes += sum(batch.size_in_bytes for batch in batches)
-        state.fetch_offset = max(state.fetch_offset, *(batch.next_offset for batch in batches))
+        _advance_fetch_offset(state, batches)
         self._buffer.add(fetched)
 
     def _learn_leader(self, state: PartitionState, row: PartitionData, response: FetchResponse) -> bool:
@@ -343,3 +393,14 @@ class Fetcher:
         addresses = [BrokerAddress(one.node_id, one.host, one.port, one.rack) for one in response.node_endpoints]
         leader = row.current_leader
         return self._cluster.learn_leader(state.partition, leader.leader_id, leader.leader_epoch, addresses)
+
+
+def _advance_fetch_offset(state: PartitionState, batches: Batches) -> None:
+    """Move the fetch offset past these batches, and note where their leader epochs begin."""
+    latest = state.epochs.latest
+    for batch in batches:
+        if (next_offset := batch.next_offset) > state.fetch_offset:
+            if isinstance(batch, RecordBatch) and batch.partition_leader_epoch != latest:
+                latest = batch.partition_leader_epoch
+                state.epochs.add(state.fetch_offset, latest)
+            state.fetch_offset = next_offset

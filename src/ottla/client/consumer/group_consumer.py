@@ -59,7 +59,10 @@ LAST_COMMIT_SECONDS = 25.0
 
 
 class Commit(NamedTuple):
-    """Offsets, and whose they were when the commit was requested. A partition gets a new state with each assignment."""
+    """The offsets to commit, with each partition's state and topic id at the time of the call.
+
+    A partition gets a new state with each assignment, so a different state later means that it was reassigned.
+    """
 
     offsets: Committed
     states: Mapping[TopicPartition, PartitionState]
@@ -97,10 +100,11 @@ class GroupConsumer:
         self._commit_timer: asyncio.TimerHandle | None = None
         self._is_commit_due = False
         self._committing: asyncio.Task[None] | None = None
-        self._committed: dict[TopicPartition, int] = {}
+        self._committed: dict[TopicPartition, OffsetAndMetadata] = {}
+        """What the coordinator is known to have stored for each partition."""
         self._subscription_lock = asyncio.Lock()
         self._is_changing = False
-        """Whether that lock is held. Every poll reads this, and `locked` would cost a call."""
+        """Whether `_subscription_lock` is held. Every poll reads this flag, which is cheaper than calling `locked`."""
         self._commit_lock = asyncio.Lock()
         self._listener_task: asyncio.Task[object] | None = None
         self._error: Exception | None = None
@@ -125,12 +129,18 @@ class GroupConsumer:
 
     @property
     def auto_commits(self) -> bool:
-        """Without a subscription, a consumer that has not polled yet or that manages its offsets does not."""
+        """Whether positions are committed automatically.
+
+        A consumer that assigns itself partitions begins to do so at its first poll, unless it manages its own offsets.
+        """
         is_reading = self._gate.polls > self._polls_before_assign and not self._keeps_own_offsets
         return self._settings.enable_auto_commit and (self.is_subscribed or is_reading)
 
     def note_seek(self, partition: TopicPartition) -> None:
-        """An assigned consumer that replaces a committed offset before it polls may only be inspecting or replaying."""
+        """Turn auto-commit off if a consumer with `assign` seeks away from a committed offset before it polls.
+
+        Such a program may only be inspecting or replaying records, and must not move the group's offsets.
+        """
         if partition in self._committed:
             self.note_own_start()
 
@@ -286,7 +296,10 @@ class GroupConsumer:
             self._gate.polls += 1
 
     def metadata(self) -> GroupMetadata:
-        """Return the identity under which the partitions are owned. After a removal it stays, and fences commits."""
+        """Return the identity under which the partitions are owned.
+
+        It stays the same after the member is removed, so that the coordinator rejects a late commit.
+        """
         if self.is_subscribed and self._settings.enable_auto_commit:
             raise ValueError("committing offsets in a transaction requires GroupSettings(enable_auto_commit=False)")
         self._keeps_own_offsets = True
@@ -399,7 +412,7 @@ class GroupConsumer:
         """Seek to a committed offset, or apply `auto_offset_reset` if there is none. "none" leaves no position."""
         self._committed.pop(state.partition, None)
         if committed is not None:
-            self._committed[state.partition] = committed.offset
+            self._committed[state.partition] = committed
             state.seek(committed.offset, committed.leader_epoch)
         elif state.initial_offset is not None:
             state.seek(state.initial_offset)  # resolving "latest" again would skip the records read since
@@ -412,7 +425,9 @@ class GroupConsumer:
 
     async def commit(self, offsets: Mapping[TopicPartition, OffsetAndMetadata] | None = None) -> None:
         """Commit these offsets, or all positions. Raises the first partition error."""
-        wanted = self._positions(list(self._subscription.states)) if offsets is None else offsets
+        if offsets is None:
+            offsets = self._positions(list(self._subscription.states))
+        wanted = {partition: self._with_epoch(partition, offset) for partition, offset in offsets.items()}
         self._cluster.check_open()
         self._commits += 1
         await self._commit(self._prepare(wanted))
@@ -453,7 +468,11 @@ class GroupConsumer:
                 await asyncio.sleep(self._cluster.retry_delay_seconds(attempt))
 
     async def _commit_once(self, commit: Commit) -> dict[TopicPartition, KafkaError]:
-        """Commit under the current identity, if the partitions have been owned all along. Return the errors."""
+        """Commit under the member's current identity, and return the partitions' errors.
+
+        Raises if a partition was taken away since the call, even if it has returned: another member may have committed
+        a later offset in between, and the coordinator would let this commit overwrite it.
+        """
         membership, (offsets, states, topic_ids) = self._membership, commit
         if offsets and membership is not None and (removal := membership.removal) is not None:
             raise type(removal)(f"cannot commit: {removal}")
@@ -465,7 +484,7 @@ class GroupConsumer:
         results = await commit_offsets(self._link, offsets, identity, topic_ids)
         for partition, error in results.items():
             if error is None and partition in offsets:
-                self._committed[partition] = offsets[partition].offset
+                self._committed[partition] = offsets[partition]
             is_still_owned = partition in states and states[partition] is self._subscription.states.get(partition)
             if isinstance(error, UnknownMemberId) and is_still_owned and membership is not None:
                 membership.reject(error)
@@ -477,13 +496,31 @@ class GroupConsumer:
 
     def _positions(self, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
         """Return the positions to commit. A member omits unchanged ones, since its offsets do not expire."""
-        known = self._committed if self.is_subscribed else {}
-        states = [self._subscription.states[partition] for partition in partitions]
-        return {
-            state.partition: OffsetAndMetadata(state.position, state.position_epoch)
-            for state in states
-            if state.has_position and known.get(state.partition) != state.position and not self._is_replaced(state)
-        }
+        positions = {}
+        for partition in partitions:
+            state = self._subscription.states[partition]
+            is_read = state.position != state.bare_offset
+            position = OffsetAndMetadata(state.position, state.epochs.before(state.position) if is_read else -1)
+            if state.has_position and not self._is_replaced(state) and not self._is_stored(state):
+                positions[partition] = self._with_epoch(partition, position)
+        return positions
+
+    def _is_stored(self, state: PartitionState) -> bool:
+        """After a truncation, the position may reach the committed offset again, but in another epoch."""
+        known = self._committed.get(state.partition) if self.is_subscribed else None
+        epochs = (-1, state.epochs.before(state.position))
+        return known is not None and known.offset == state.position and known.leader_epoch in epochs
+
+    def _with_epoch(self, partition: TopicPartition, offset: OffsetAndMetadata) -> OffsetAndMetadata:
+        """Add the leader epoch to an offset that lacks it, so that the next owner notices a truncation.
+
+        Only a partition with several replicas can have an unclean election. Other offsets are stored as they are given.
+        """
+        state, info = self._subscription.states.get(partition), self._cluster.partition_info(partition)
+        if state is None or info is None or len(info.replicas) < 2 or self._is_replaced(state):
+            return offset
+        is_missing = offset.leader_epoch < 0 and 0 <= offset.offset <= state.fetch_offset
+        return offset._replace(leader_epoch=state.epochs.before(offset.offset)) if is_missing else offset
 
     def _is_replaced(self, state: PartitionState) -> bool:
         """Return whether the position belongs to an earlier topic of the same name."""

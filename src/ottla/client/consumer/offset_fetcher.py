@@ -1,18 +1,21 @@
 """Resolves missing positions and validates existing ones after a leader change.
 
-Validation asks the new leader for the end offset of the last consumed leader epoch (KIP-320). An end before the
-position means that the log was truncated: the consumer resumes at the divergent offset or raises `LogTruncated`.
+Validation asks the new leader where the last fetched leader epoch ends (KIP-320). An end before the position means that
+the log was truncated: the consumer resumes at the divergent offset or raises `LogTruncated`. A partition is validated
+once the application has read its buffered records, and nothing is fetched for it until then.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections import defaultdict
 from collections.abc import Mapping
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
+from ottla.client.consumer.epochs import EpochEnd
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.fetch_errors import FetchErrors
 from ottla.client.consumer.subscription import PartitionState, Subscription
@@ -21,7 +24,7 @@ from ottla.client.leaders import call_leaders, no_leader_error
 from ottla.client.list_offsets import OffsetAndTimestamp, list_offsets
 from ottla.client.logs import client_logger
 from ottla.config.offset_reset import OffsetReset
-from ottla.errors import KafkaError, UnsupportedVersion, error_for_code
+from ottla.errors import KafkaError, LeaderNotAvailable, UnsupportedVersion, error_for_code
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.offset_for_leader_epoch import (
@@ -35,13 +38,6 @@ _log = client_logger(__name__)
 
 NO_RETRY: Final = 0.0
 """A deadline in the past. `FetchErrors` retries each partition separately, so one cannot delay the others."""
-
-
-class EpochEnd(NamedTuple):
-    """The highest epoch up to the requested one, and its end offset; -1 if unknown."""
-
-    leader_epoch: int
-    end_offset: int
 
 
 EpochEnds = dict[TopicPartition, "EpochEnd | KafkaError"]
@@ -100,23 +96,24 @@ class OffsetFetcher:
         self._errors = errors
 
     def must_validate(self, state: PartitionState) -> bool:
-        """Return whether the position needs validation. Requires the topic's metadata."""
+        """Return whether the position has not been validated with the current leader."""
         return state.has_position and state.must_validate(self._cluster.leader_epoch_of(state.partition))
 
     async def find_positions(self) -> None:
         """Find leaders, ask for the offsets of partitions that have no position, and validate those that have one."""
         states = self._subscription.without_position()
-        requested = {state.partition: state.seek_count for state in states}
+        requested = {state.partition: state.discard_count for state in states}
         timestamps = {state.partition: state.reset_timestamp_ms or 0 for state in states}
         try:
             topics = {state.partition.topic for state in self._subscription.states.values()}
             if any(self._cluster.leader_of(partition) is None for partition in self._subscription.states):
                 self._cluster.want(topics)
                 await self._cluster.refresh()
-            results = await list_offsets(self._cluster, timestamps, self._isolation_level, NO_RETRY)
+            epochs = {partition: self._cluster.leader_epoch_of(partition) for partition in timestamps}
+            results = await list_offsets(self._cluster, timestamps, self._isolation_level, NO_RETRY, checks_epoch=True)
             for state in states:
-                if state.seek_count == requested[state.partition]:
-                    self._apply_position(state, results[state.partition], timestamps[state.partition])
+                if state.discard_count == requested[key := state.partition]:
+                    self._apply_position(state, results[key], timestamps[key], epochs[key])
             await self._validate()
             for state in self._subscription.states.values():
                 if self._cluster.leader_of(state.partition) is None:
@@ -126,7 +123,7 @@ class OffsetFetcher:
                 self._errors.fail(state, error)
 
     def _apply_position(
-        self, state: PartitionState, result: OffsetAndTimestamp | KafkaError, requested_ms: int
+        self, state: PartitionState, result: OffsetAndTimestamp | KafkaError, requested_ms: int, leader_epoch: int
     ) -> None:
         if isinstance(result, KafkaError):
             self._errors.take(state, result)
@@ -135,6 +132,8 @@ class OffsetFetcher:
             state.seek_to_time(LATEST_TIMESTAMP)
         else:
             state.seek(result.offset)
+            state.epochs.add(result.offset, result.leader_epoch)
+            state.leader_epoch = leader_epoch
             self._buffer.wake()
 
     async def _validate(self) -> None:
@@ -144,37 +143,73 @@ class OffsetFetcher:
             for state in self._subscription.states.values()
             if self._cluster.leader_of(state.partition) is not None and state.is_drained and self.must_validate(state)
         ]
-        requested = {
-            state.partition: (state.seek_count, self._cluster.leader_epoch_of(state.partition)) for state in states
-        }
-        ends = await find_epoch_ends(self._cluster, {state.partition: state.position_epoch for state in states})
-        for state in states:
-            seek_count, leader_epoch = requested[state.partition]
-            if state.seek_count == seek_count:
+        requested = [
+            (state, state.discard_count, state.fetch_offset, self._cluster.leader_epoch_of(state.partition))
+            for state in states
+        ]
+        ends = await find_epoch_ends(self._cluster, {state.partition: state.epochs.latest for state in states})
+        for state, discard_count, fetch_offset, leader_epoch in requested:
+            # The response to an earlier fetch may have brought further records of the old leader meanwhile.
+            if (state.discard_count, state.fetch_offset) == (discard_count, fetch_offset):
                 self._apply_epoch_end(state, ends[state.partition], leader_epoch)
 
     def _apply_epoch_end(self, state: PartitionState, end: EpochEnd | KafkaError, leader_epoch: int) -> None:
-        """Accept the position, or handle truncation as Kafka's consumer does."""
-        reset = self._reset.timestamp_ms()
+        """Accept the position, or move it back to where the leader's log diverges."""
+        state.preferred_replica = None  # the new leader chooses again
         if isinstance(end, UnsupportedVersion):  # old brokers cannot validate
             state.leader_epoch = leader_epoch
         elif isinstance(end, KafkaError):
             self._errors.take(state, end)
-        elif end.leader_epoch >= 0 and state.position <= end.end_offset:
-            state.failures = 0
-            state.leader_epoch = leader_epoch
-        elif reset is None:
-            known = f"from offset {end.end_offset} on" if end.leader_epoch >= 0 else "at an unknown offset"
-            what = f"{state.partition}: the log of the new leader differs {known}, before position {state.position}"
-            self._errors.fail(state, LogTruncated(what, end.end_offset))
+        elif self._may_be_replaced(state, leader_epoch):
+            what = f"the known leader has epoch {leader_epoch}, but the position is from epoch {state.epochs.latest}"
+            self._errors.take(state, LeaderNotAvailable(what))
         elif end.leader_epoch < 0:
-            self._errors.reset(state, reset, f"the new leader's log differs before offset {state.position}")
+            self._handle_unknown_divergence(state)
         else:
+            self._handle_divergence(state, end, leader_epoch)
+
+    def _may_be_replaced(self, state: PartitionState, leader_epoch: int) -> bool:
+        """Return whether to wait for newer metadata, because the position is from a later epoch than its leader.
+
+        The wait is limited. An offset that was copied from another cluster may have an epoch that is never reached.
+        """
+        seconds = asyncio.get_running_loop().time() - state.failing_since if state.failures else 0.0
+        is_in_time = seconds < self._cluster.api_timeout_ms / 1000 / 2
+        return state.epochs.latest > leader_epoch and len(self._cluster.brokers) > 1 and is_in_time
+
+    def _handle_unknown_divergence(self, state: PartitionState) -> None:
+        if (reset := self._reset.timestamp_ms()) is None:
+            self._report_truncation(state, -1)
+        else:
+            self._errors.reset(state, reset, f"the new leader's log differs before offset {state.position}")
+
+    def _handle_divergence(self, state: PartitionState, end: EpochEnd, leader_epoch: int) -> None:
+        offset = min(state.epochs.divergence(end), state.fetch_offset)
+        if offset < state.position and self._reset.timestamp_ms() is None:
+            self._report_truncation(state, offset)
+            return
+        if offset < state.position:
             _log.warning(
                 "%s: the new leader lacks offsets %d to %d, which were already read; continuing at the first of them",
                 state.partition,
-                end.end_offset,
+                offset,
                 state.position - 1,
             )
-            state.seek(end.end_offset, end.leader_epoch)
-            state.leader_epoch = leader_epoch
+        if state.epochs.may_differ_earlier(end):
+            _log.warning(
+                "%s: the new leader has no records of leader epoch %d; if any were read before offset %d, "
+                "those that replace them are skipped",
+                state.partition,
+                state.epochs.before(offset),
+                offset,
+            )
+        if offset < state.fetch_offset:
+            state.rewind(min(offset, state.position))
+            state.initial_offset = min(offset, state.initial_offset or 0)
+        state.epochs.add(state.fetch_offset, end.leader_epoch)
+        state.leader_epoch, state.failures = leader_epoch, 0
+
+    def _report_truncation(self, state: PartitionState, offset: int) -> None:
+        known = f"from offset {offset} on" if offset >= 0 else "at an unknown offset"
+        what = f"{state.partition}: the log of the new leader differs {known}, before position {state.position}"
+        self._errors.fail(state, LogTruncated(what, offset))

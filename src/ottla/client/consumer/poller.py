@@ -146,6 +146,7 @@ class Poller:
             self._backlog.close()
         self._backlog = Backlog(
             consumer,
+            self._cluster,
             self._subscription,
             self._collector,
             poll=self.poll,

@@ -1,9 +1,7 @@
 """The assigned partitions, their positions and the offset reset policy. No I/O.
 
-`fetch_offset`, the next offset to request, runs ahead of `position`, the next offset to return. A seek sets both and
-increments `seek_count`, which invalidates earlier responses. `reset_timestamp_ms` marks a pending offset lookup.
-`position_epoch` is the leader epoch of the last consumed record; `leader_epoch` is the epoch in which the position was
-last validated.
+A partition has two offsets. `position` is the next one to return to the application. `fetch_offset` is the next one to
+request from a broker, and runs ahead of the position by the records that are buffered.
 """
 
 from __future__ import annotations
@@ -11,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 from ottla.client.arguments import Partitions, flatten_partitions
+from ottla.client.consumer.epochs import EpochHistory
 from ottla.client.errors import NotAssigned
 from ottla.lag import partition_lag
 from ottla.model import NO_LEADER_EPOCH, NO_OFFSET, ZERO_TOPIC_ID, TopicId, TopicPartition
@@ -20,7 +19,10 @@ class PartitionState:
     """One assigned partition. Watermarks are -1 until the first response."""
 
     __slots__ = (
+        "bare_offset",
         "buffered_bytes",
+        "discard_count",
+        "epochs",
         "failing_since",
         "failures",
         "fetch_offset",
@@ -28,12 +30,12 @@ class PartitionState:
         "initial_offset",
         "is_paused",
         "is_pinned",
+        "is_truncation_raised",
         "last_stable_offset",
         "leader_epoch",
         "log_start_offset",
         "partition",
         "position",
-        "position_epoch",
         "preferred_replica",
         "preferred_until",
         "reset_timestamp_ms",
@@ -45,18 +47,27 @@ class PartitionState:
     def __init__(self, partition: TopicPartition) -> None:
         self.partition = partition
         self.topic_id: TopicId = ZERO_TOPIC_ID
-        """The topic that the position belongs to, once known. One that is recreated under its name has another id."""
+        """The topic that the position belongs to, once known. A topic that is created again gets a new id."""
         self.is_pinned = False
-        """Whether a group has assigned this very topic. It assigns a recreated one again, perhaps to another member."""
+        """Whether a group has assigned this topic id. If the topic is created again, the group decides who reads it."""
         self.position = NO_OFFSET
         self.fetch_offset = NO_OFFSET
         self.reset_timestamp_ms: int | None = None
+        """The time to look up at the leader, while the partition waits for a position."""
         self.initial_offset: int | None = None
         """The first position after the partition was assigned."""
+        self.bare_offset = NO_OFFSET
+        """The target of the last seek, if it came without a leader epoch."""
         self.seek_count = 0
+        """Rises with each seek. A record that was returned before a seek no longer holds commits back."""
+        self.discard_count = 0
+        """Rises whenever fetched data becomes invalid. Buffered data and responses with a lower count are dropped."""
         self.is_paused = False
         self.leader_epoch = NO_LEADER_EPOCH
-        self.position_epoch = NO_LEADER_EPOCH
+        """The epoch of the last leader whose log is known to contain everything that was fetched."""
+        self.epochs = EpochHistory()
+        self.is_truncation_raised = False
+        """Whether a poll has raised `LogTruncated`. The application's next seek is then accepted as it is."""
         self.preferred_replica: int | None = None
         """The follower to read from (KIP-392) until the loop time `preferred_until`."""
         self.preferred_until = 0.0
@@ -65,19 +76,31 @@ class PartitionState:
         self.log_start_offset = -1
         self.buffered_bytes = 0
         self.failures = 0
-        """Consecutive failures since the loop time `failing_since`."""
+        """The number of consecutive failures. The first happened at the loop time `failing_since`."""
         self.failing_since = 0.0
         self.retry_at = 0.0
 
     def seek(self, offset: int, leader_epoch: int = NO_LEADER_EPOCH) -> None:
-        """Set the position and invalidate fetched data. `leader_epoch` is that of the preceding record."""
-        self.position = self.fetch_offset = offset
+        """Set the position and discard fetched data. `leader_epoch` is that of the preceding record.
+
+        A seek among the fetched records keeps their epochs, so that a truncation before the target is still noticed.
+        """
+        if leader_epoch >= 0 or self.is_truncation_raised or not 0 <= offset <= self.fetch_offset:
+            self.epochs.clear()
+            self.epochs.add(offset, leader_epoch)
+            self.leader_epoch, self.is_truncation_raised = NO_LEADER_EPOCH, False
         if self.initial_offset is None and offset != NO_OFFSET:
             self.initial_offset = offset
-        self.position_epoch = leader_epoch
-        self.leader_epoch = NO_LEADER_EPOCH
+        self.bare_offset = offset if leader_epoch < 0 else NO_OFFSET
         self.reset_timestamp_ms = None
         self.seek_count += 1
+        self.rewind(offset)
+
+    def rewind(self, offset: int) -> None:
+        """Discard fetched data and continue at `offset`. Unlike after a seek, a record in hand stays unfinished."""
+        self.position = self.fetch_offset = offset
+        self.epochs.cut(offset)
+        self.discard_count += 1
         self.buffered_bytes = 0
         self.failures = 0
         self.retry_at = 0.0
@@ -98,18 +121,13 @@ class PartitionState:
 
     def must_validate(self, leader_epoch: int) -> bool:
         """Return whether the position must be validated with the current leader (KIP-320)."""
-        return self.position_epoch >= 0 and leader_epoch >= 0 and self.leader_epoch != leader_epoch
-
-    def forget_replica(self) -> bool:
-        """Read from the leader again. Return whether a follower was in use."""
-        had_one, self.preferred_replica = self.preferred_replica is not None, None
-        return had_one
+        return self.epochs.latest >= 0 and leader_epoch >= 0 and self.leader_epoch != leader_epoch
 
     @property
     def lag(self) -> int | None:
         """Records between the position and the high watermark; never negative, None while either is unknown.
 
-        Counted from the log's start when retention overtook the position.
+        If retention has deleted the record at the position, they are counted from the start of the log.
         """
         if not self.has_position or self.high_watermark < 0:
             return None

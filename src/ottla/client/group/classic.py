@@ -271,7 +271,8 @@ class ClassicMembership(GroupMembership):
             protocol_name=joined.protocol_name,
             assignments=assignments,
         )
-        response = await connection.call(ApiKey.SYNC_GROUP, request, SyncGroupResponse, self._join_timeout_ms)
+        with self._watching_brokers():
+            response = await connection.call(ApiKey.SYNC_GROUP, request, SyncGroupResponse, self._join_timeout_ms)
         raise_error(response.error_code)
         return _decode_assignment(response.assignment)
 
@@ -299,7 +300,7 @@ class ClassicMembership(GroupMembership):
                     for name in self._settings.assignors
                 ],
             )
-            with self._ending_outage_if_held():
+            with self._ending_outage_if_held(), self._watching_brokers():
                 response = await connection.call(ApiKey.JOIN_GROUP, request, JoinGroupResponse, self._join_timeout_ms)
             error = error_for_code(response.error_code)
             if isinstance(error, MemberIdRequired):
@@ -329,6 +330,27 @@ class ClassicMembership(GroupMembership):
             timer.cancel()
             if LONG_JOIN_SECONDS <= loop.time() - sent_at < self._rebalance_timeout_ms / 1000:
                 self._failing_since = loop.time()
+
+    @contextmanager
+    def _watching_brokers(self) -> Iterator[None]:
+        """Refresh the metadata while the coordinator holds a request, which it may do for minutes.
+
+        A frozen coordinator looks like a long rebalance. A refresh disconnects once the cluster has fenced it.
+        """
+        loop, cluster = asyncio.get_running_loop(), self._link.cluster
+        seconds = cluster.settings.connection.request_timeout_ms / 1000
+
+        def refresh() -> None:
+            nonlocal timer
+            timer = loop.call_later(seconds, refresh)
+            if len(cluster.brokers) > 1:
+                cluster.refresh_soon()
+
+        timer = loop.call_later(seconds, refresh)
+        try:
+            yield
+        finally:
+            timer.cancel()
 
     def _subscription(self) -> bytes:
         owned = self._assigner.owned if self._is_cooperative else ()

@@ -1,0 +1,224 @@
+"""An unclean election skips no record in silence, whatever is prefetched, committed or in hand at that moment."""
+
+import asyncio
+
+import pytest
+
+from ottla.client import Consumer, OffsetAndMetadata
+from ottla.client.consumer.epochs import EpochEnd, EpochHistory
+from ottla.client.errors import LogTruncated
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.offset_for_leader_epoch import OffsetForLeaderEpochRequest
+from tests.client.scripted import BOOTSTRAP, T0, settings, silence
+from tests.client.scripted_consumer import a_consumer, values
+from tests.client.scripted_group import GroupCluster
+
+
+@pytest.fixture
+def cluster():
+    """Broker 1 leads, and has four records that broker 2 may lack."""
+    cluster = GroupCluster(brokers=2)
+    cluster.fill(0, b"a", b"b", b"c", b"d")
+    return cluster
+
+
+def elect_unclean(cluster, kept, new):
+    """Make broker 2 the leader. Each byte of `kept` and `new` is a record, of the old epoch and of the new one."""
+    cluster.logs[0].batches.clear()
+    cluster.fill(0, *(bytes([one]) for one in kept))
+    cluster.logs[0].move(leader=2)
+    for one in new:
+        cluster.fill(0, bytes([one]))
+
+
+def group_consumer(reset="earliest"):
+    return Consumer(BOOTSTRAP, group="g", auto_offset_reset=reset, cluster=settings())
+
+
+async def read_to_end(consumer):
+    async with asyncio.timeout(60):
+        return b"".join([record.value async for record in consumer.records(until_end=True)])
+
+
+def test_a_truncation_is_noticed_while_the_prefetched_records_are_unread(cluster, caplog):
+    async def work():
+        async with a_consumer() as consumer:
+            await consumer.assign([T0])
+            await asyncio.sleep(5)
+            elect_unclean(cluster, b"a", b"BCDE")
+            await asyncio.sleep(5)
+            assert b"".join(await values(consumer, 8)) == b"abcdBCDE"
+
+    cluster.run(work)
+    assert "lacks offsets 1 to 3" in caplog.text
+
+
+@pytest.mark.parametrize("is_sought", [False, True])
+def test_a_truncation_is_noticed_by_a_consumer_that_has_only_waited_at_the_end(cluster, is_sought):
+    async def work():
+        async with a_consumer("latest") as consumer:
+            await consumer.assign([T0])
+            if is_sought:
+                consumer.seek(T0, 4)
+            await asyncio.sleep(5)
+            elect_unclean(cluster, b"a", b"BCDE")
+            assert await values(consumer, 1) == [b"B"]
+
+    cluster.run(work)
+
+
+def test_a_seek_to_retry_a_record_does_not_hide_a_truncation(cluster):
+    async def work():
+        async with a_consumer() as consumer:
+            await consumer.assign([T0])
+            await values(consumer, 4)
+            elect_unclean(cluster, b"a", b"BCDE")
+            consumer.seek(T0, 3)
+            assert await values(consumer, 1) == [b"B"]
+
+    cluster.run(work)
+
+
+def test_a_seek_after_log_truncated_is_accepted_as_it_is(cluster):
+    async def work():
+        async with a_consumer("none") as consumer:
+            await consumer.assign([T0])
+            consumer.seek(T0, 0)
+            await values(consumer, 4)
+            elect_unclean(cluster, b"a", b"BCDE")
+            with pytest.raises(LogTruncated):
+                await consumer.next_record(10_000)
+            consumer.seek(T0, 4)
+            assert await values(consumer, 1) == [b"E"]
+
+    cluster.run(work)
+
+
+def test_a_late_response_of_the_old_leader_is_ignored(cluster):
+    def hold_response(broker, request):
+        """Respond after the new leader has validated the position."""
+        cluster.fill(0, b"lost")
+        response, wire = broker.usual(request), broker.wires[-1]
+        deliver = wire.deliver
+        wire.deliver = lambda *parts: asyncio.get_running_loop().call_later(10, deliver, *parts)
+        elect_unclean(cluster, b"abcd", b"")
+        return response
+
+    async def work():
+        async with a_consumer() as consumer:
+            await consumer.assign([T0])
+            await values(consumer, 4)
+            cluster.reply(ApiKey.FETCH, hold_response)
+            await asyncio.sleep(2)
+            await consumer.end_offsets([T0])  # learns of the new leader
+            consumer.resume()
+            assert await consumer.next_record(15_000) is None
+            cluster.fill(0, b"E", b"F")
+            assert await values(consumer, 2) == [b"E", b"F"]
+
+    cluster.run(work)
+
+
+def test_a_truncation_does_not_finish_the_batch_in_hand(cluster):
+    async def work():
+        with pytest.raises(ZeroDivisionError):
+            async with group_consumer() as consumer:
+                await consumer.assign([T0])
+                await consumer.next_batch()
+                elect_unclean(cluster, b"ab", b"CDE")
+                await asyncio.sleep(5)
+                raise ZeroDivisionError
+
+    cluster.run(work)
+    assert cluster.sent(OffsetForLeaderEpochRequest)
+    assert cluster.committed[0] == (0, 0)
+
+
+@pytest.mark.parametrize("ending", ["exception", "plain offset"])
+def test_the_next_owner_notices_a_truncation_before_the_committed_offset(cluster, ending):
+    async def work():
+        consumer = group_consumer()
+        await consumer.assign([T0])
+        await values(consumer, 4)
+        if ending == "plain offset":
+            await consumer.commit({T0: 3})
+            assert cluster.committed == {0: (3, 0)}
+        await consumer.__aexit__(ZeroDivisionError, ZeroDivisionError(), None)
+        elect_unclean(cluster, b"a", b"BCDE")
+        async with group_consumer() as successor:
+            await successor.assign([T0])
+            assert await values(successor, 1) == [b"B"]
+
+    cluster.run(work)
+
+
+def test_a_position_from_a_later_epoch_waits_for_newer_metadata(cluster):
+    """The replaced leader does not know that epoch, which must not count as a truncation."""
+
+    async def work():
+        async with a_consumer("latest") as consumer:
+            await consumer.assign([T0])
+            consumer.seek(T0, OffsetAndMetadata(5, leader_epoch=1))
+            await asyncio.sleep(5)
+            elect_unclean(cluster, b"abcd", b"EF")
+            assert await values(consumer, 1) == [b"F"]
+
+    cluster.run(work)
+
+
+def test_until_end_stops_at_the_end_of_a_truncated_log(cluster):
+    cluster.fill(0, b"lost")
+
+    def truncate(broker, request):
+        elect_unclean(cluster, b"a", b"B")
+        return broker.usual(request)
+
+    async def work():
+        async with a_consumer() as consumer:
+            await consumer.assign([T0])
+            cluster.reply(ApiKey.FETCH, truncate)
+            assert await read_to_end(consumer) == b"aB"
+
+    cluster.run(work)
+
+
+def test_until_end_validates_a_committed_offset_that_equals_the_end(cluster):
+    cluster.committed[0] = (4, 0)
+    elect_unclean(cluster, b"a", b"BCD")
+    cluster.reply(ApiKey.OFFSET_FOR_LEADER_EPOCH, silence)
+
+    async def work():
+        async with group_consumer() as consumer:
+            await consumer.assign([T0])
+            assert await read_to_end(consumer) == b"BCD"
+
+    cluster.run(work)
+
+
+def test_until_end_does_not_take_prefetched_records_for_those_of_the_new_leader(cluster):
+    async def work():
+        async with a_consumer() as consumer:
+            await consumer.assign([T0])
+            await asyncio.sleep(5)
+            elect_unclean(cluster, b"a", b"BC")
+            assert await read_to_end(consumer) == b"abcBC"
+
+    cluster.run(work)
+
+
+@pytest.mark.parametrize(
+    ("end", "divergence", "may_differ_earlier"),
+    [
+        (EpochEnd(5, 30), 30, False),
+        (EpochEnd(3, 15), 15, False),
+        (EpochEnd(3, 25), 20, False),  # the leader's epoch 3 is longer than the one that was read
+        (EpochEnd(2, 10), 10, False),
+        (EpochEnd(2, 25), 10, True),
+    ],
+)
+def test_logs_diverge_at_the_first_record_of_an_epoch_that_the_leader_lacks(end, divergence, may_differ_earlier):
+    history = EpochHistory()
+    history.add(10, 3)
+    history.add(20, 5)
+    assert [history.before(offset) for offset in (10, 20, 21)] == [3, 3, 5]
+    assert (history.divergence(end), history.may_differ_earlier(end)) == (divergence, may_differ_earlier)

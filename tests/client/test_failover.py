@@ -1,0 +1,150 @@
+"""One broker that is frozen, offline or stale delays the client no longer than necessary."""
+
+import asyncio
+
+import pytest
+
+from ottla.client import Consumer, GroupSettings, Producer
+from ottla.client.cluster import Cluster
+from ottla.client.list_offsets import available_offsets
+from ottla.model import LATEST_TIMESTAMP
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.fetch import FetchRequest
+from tests.client.scripted import BOOTSTRAP, T0, T1, TOPIC, ScriptedCluster, settings
+from tests.client.scripted_consumer import a_consumer, filled, values
+from tests.client.scripted_group import GroupCluster
+
+
+def freeze(cluster, node_id):
+    cluster.brokers[node_id].receive = lambda wire, frame: None
+
+
+def prefer_follower(cluster):
+    """Make broker 1 send every consumer with a rack to broker 2."""
+    leader = cluster.brokers[1]
+    fetch = leader._fetch
+
+    def redirect(request):
+        response = fetch(request)
+        if request.rack_id:
+            response.responses[0].partitions[0].records = b""
+            response.responses[0].partitions[0].preferred_read_replica = 2
+        return response
+
+    leader._fetch = redirect
+    cluster.followed_by[2].add(0)
+
+
+@pytest.mark.parametrize("bootstrap", [BOOTSTRAP, "node-1:9092,node-2:9092"])
+def test_a_frozen_leader_costs_a_producer_one_request_timeout(bootstrap):
+    cluster = ScriptedCluster(brokers=2)
+
+    async def work():
+        async with Producer(bootstrap, cluster=settings()) as producer:
+            await (await producer.send(TOPIC, b"before"))
+            freeze(cluster, 1)
+            cluster.logs[0].move(leader=2)
+            async with asyncio.timeout(32):
+                await (await producer.send(TOPIC, b"after"))
+
+    cluster.run(work)
+
+
+def test_a_frozen_leader_costs_a_consumer_one_request_timeout():
+    cluster = filled()
+
+    async def work():
+        async with a_consumer() as consumer:
+            await consumer.assign([T0])
+            await values(consumer, 2)
+            freeze(cluster, 1)
+            cluster.logs[0].move(leader=2)
+            cluster.fill(0, b"c")
+            assert (await consumer.next_record(33_000)).value == b"c"
+
+    cluster.run(work)
+
+
+def test_a_join_does_not_wait_for_a_frozen_coordinator_that_the_cluster_has_fenced():
+    cluster = GroupCluster(brokers=2)
+    cluster.coordinator = 2
+    cluster.fill(0, b"a")
+
+    def fence(broker, request):
+        freeze(cluster, 2)
+        cluster.stopped.add(2)
+        response = broker.usual(request)
+        cluster.coordinator = 1
+        return response
+
+    async def work():
+        group = GroupSettings(group_id="g")
+        async with Consumer(BOOTSTRAP, group=group, auto_offset_reset="earliest", cluster=settings()) as consumer:
+            cluster.reply(ApiKey.JOIN_GROUP, fence)
+            await consumer.subscribe(TOPIC)
+            assert await consumer.next_record(40_000) is not None
+
+    cluster.run(work)
+
+
+def test_a_preferred_replica_that_the_metadata_lacks_is_looked_up():
+    cluster = filled()
+    cluster.brokers[2].stop()
+
+    async def work():
+        async with a_consumer(client_rack="here") as consumer:
+            await consumer.assign([T0])
+            await values(consumer, 2)
+            cluster.stopped.clear()
+            prefer_follower(cluster)
+            cluster.fill(0, b"c")
+            assert (await consumer.next_record(2000)).value == b"c"
+            await asyncio.sleep(30)
+            assert cluster.sent(FetchRequest)[-1][0] == 2
+
+    cluster.run(work)
+
+
+def test_the_leader_serves_a_consumer_that_cannot_reach_its_preferred_replica():
+    cluster = filled()
+    prefer_follower(cluster)
+    freeze(cluster, 2)
+
+    async def work():
+        async with a_consumer(client_rack="here") as consumer:
+            await consumer.assign([T0])
+            assert await consumer.next_record(15_000) is not None
+
+    cluster.run(work)
+
+
+@pytest.mark.parametrize("is_known", [True, False])
+def test_available_offsets_do_not_wait_for_an_offline_partition(is_known):
+    scripted = ScriptedCluster(brokers=2, partitions=2)
+
+    async def work():
+        cluster = Cluster(BOOTSTRAP, settings())
+        await cluster.topic(TOPIC)
+        scripted.brokers[2].stop()
+        scripted.logs[1].move(leader=-1)
+        if is_known:
+            await cluster.refresh()
+        async with asyncio.timeout(2):
+            assert await available_offsets(cluster, [T0, T1], LATEST_TIMESTAMP) == {T0: 0}
+        await cluster.close()
+
+    scripted.run(work)
+
+
+def test_stale_metadata_does_not_remove_partitions():
+    scripted = ScriptedCluster(partitions=2)
+
+    async def work():
+        cluster = Cluster(BOOTSTRAP, settings())
+        await cluster.topic(TOPIC)
+        scripted.logs.pop()
+        await cluster.refresh()
+        assert len(cluster.topics[TOPIC].partitions) == 2
+        await cluster.close()
+
+    scripted.run(work)
