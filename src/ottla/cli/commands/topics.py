@@ -30,16 +30,17 @@ from ottla.cli.common.output import (
     report_changes,
     run,
     say,
+    warn,
 )
 from ottla.cli.common.safety import force_option, unless_forced
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin, CreatedTopic, NewTopic
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.rules import check_new_topic, check_not_internal, check_topic_settings
-from ottla.client.list_offsets import OffsetAndTimestamp
+from ottla.client.list_offsets import available_offsets
 from ottla.client.metadata import TopicInfo
 from ottla.clock import SystemClock
 from ottla.errors import KafkaError, TopicAlreadyExists, UnsupportedVersion
-from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, NO_OFFSET, TopicPartition, format_uuid
+from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition, format_uuid
 
 
 @click.group()
@@ -199,18 +200,18 @@ async def _overrides(admin: Admin, known: Sequence[TopicInfo]) -> dict[str, dict
     }
 
 
-Offsets = dict[tuple[TopicPartition, int], "int | None"]
-"""Offsets by partition and requested timestamp; None if the cluster returned none."""
+Offsets = dict[tuple[TopicPartition, int], int]
+"""Offsets by partition and requested timestamp. Those that the cluster did not return are left out."""
 
 
 async def _offsets(admin: Admin, known: Sequence[TopicInfo], timestamps_ms: Sequence[int]) -> Offsets:
     found: Offsets = {}
     partitions = [TopicPartition(topic.name, row.partition) for topic in known for row in topic.partitions]
     for timestamp_ms in timestamps_ms:
-        results = await admin.list_offsets(dict.fromkeys(partitions, timestamp_ms))
-        for partition, result in results.items():
-            offset = result.offset if isinstance(result, OffsetAndTimestamp) else NO_OFFSET
-            found[partition, timestamp_ms] = offset if offset >= 0 else None
+        offsets = await available_offsets(admin.cluster, partitions, timestamp_ms)
+        found |= {(partition, timestamp_ms): offset for partition, offset in offsets.items() if offset >= 0}
+    if offline := [str(partition) for partition in partitions if admin.cluster.leader_of(partition) is None]:
+        warn(f"no offsets are shown for partitions without a leader: {', '.join(offline)}")
     return found
 
 
