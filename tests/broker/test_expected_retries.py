@@ -37,12 +37,12 @@ async def check_order_after_failure(producer, partition, **fault):
 
 
 @simulated()
-async def test_a_new_producer_on_a_full_disk(world, client):
+async def test_a_new_producer_keeps_its_order_after_an_append_fails_on_a_full_disk(world, client):
     await check_order_after_failure(*await start_producer(world, client), capacity_bytes=0)
 
 
 @simulated()
-async def test_a_producer_that_was_idle_until_it_expired(world, client):
+async def test_an_expired_producer_keeps_its_order_after_an_append_fails(world, client):
     producer, partition = await start_producer(world, client)
     await send(producer, partition, *producer.new_batch(partition))
     await world.loop.leap(3 * DAY, steps=3)
@@ -51,7 +51,7 @@ async def test_a_producer_that_was_idle_until_it_expired(world, client):
 
 
 @simulated()
-async def test_the_first_append_after_startup_without_descriptors(world, client):
+async def test_a_producer_keeps_its_order_after_its_first_append_lacks_descriptors(world, client):
     producer, partition = await start_producer(world, client)
     await world.machine.stop()
     await world.machine.start()

@@ -80,7 +80,7 @@ def test_a_brokers_limit_holds_for_topics_that_have_none(name: str) -> None:
     check_with_settings(check)
 
 
-def test_the_change_for_one_broker_goes_before_that_for_all() -> None:
+def test_a_per_broker_setting_overrides_the_cluster_default() -> None:
     def check(broker: Broker) -> None:
         alter(broker, BROKER, "", ("log.message.timestamp.type", SET, "LogAppendTime"))
         assert broker.partition("plain", 0).config.message_timestamp_type is TimestampType.LOG_APPEND_TIME
@@ -90,7 +90,7 @@ def test_the_change_for_one_broker_goes_before_that_for_all() -> None:
     check_with_settings(check)
 
 
-def test_new_topics_and_new_partitions_have_the_settings_of_now() -> None:
+def test_new_topics_get_the_current_dynamic_settings() -> None:
     def check(broker: Broker) -> None:
         alter(broker, BROKER, "", ("log.retention.ms", SET, "7000"))
         broker.metadata.create_topics([TopicSpec("later", 1, 1)])
@@ -99,7 +99,7 @@ def test_new_topics_and_new_partitions_have_the_settings_of_now() -> None:
     check_with_settings(check, **{"log.retention.hours": "1"})
 
 
-def test_whoever_asks_the_broker_gets_the_setting_of_now() -> None:
+def test_the_brokers_config_shows_dynamic_changes_and_old_copies_do_not() -> None:
     def check(broker: Broker) -> None:
         before = broker.config
         alter(broker, BROKER, "1", ("max.connections", SET, "7"), ("no.such.setting", SET, "x"))
@@ -109,7 +109,7 @@ def test_whoever_asks_the_broker_gets_the_setting_of_now() -> None:
     check_with_settings(check)
 
 
-def test_no_topic_is_made_or_grows_where_every_log_directory_is_cordoned() -> None:
+def test_topics_cannot_be_created_or_grown_if_all_log_directories_are_cordoned() -> None:
     def check(broker: Broker) -> None:
         metadata = broker.metadata
         chosen, assigned = TopicSpec("chosen", 1, 1), TopicSpec("assigned", -1, -1, assignments=[(0, [1])])

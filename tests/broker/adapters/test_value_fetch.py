@@ -82,7 +82,7 @@ def take_turns(running: RunningBroker, asked: PendingFetch) -> int:
     return turns
 
 
-def test_all_there_is_comes_from_as_many_files_as_there_are_a_turn_for_each_stretch(run: Callable[..., None]) -> None:
+def test_a_large_fetch_reads_across_segments_one_chunk_per_time_slice(run: Callable[..., None]) -> None:
     async def test(running: RunningBroker) -> None:
         for number in range(300):
             append(running, *[b"%010d" % number * 100] * 10)
@@ -94,7 +94,7 @@ def test_all_there_is_comes_from_as_many_files_as_there_are_a_turn_for_each_stre
     run(test)
 
 
-def test_an_answer_has_as_many_bytes_as_are_wanted_and_at_least_one_value(run: Callable[..., None]) -> None:
+def test_a_response_respects_max_bytes_but_has_at_least_one_value(run: Callable[..., None]) -> None:
     async def test(running: RunningBroker) -> None:
         append(running, b"one", b"two")
         append(running, b"three")
@@ -106,7 +106,7 @@ def test_an_answer_has_as_many_bytes_as_are_wanted_and_at_least_one_value(run: C
     run(test)
 
 
-def test_values_that_came_before_and_during_a_wait_are_opened_twice_at_most(run: Callable[..., None]) -> None:
+def test_a_waiting_fetch_decodes_each_value_at_most_twice(run: Callable[..., None]) -> None:
     async def test(running: RunningBroker) -> None:
         append(running, b"a", b"b")
         asked = PendingFetch(running, 1, min_count=4, max_wait_ms=1000)
@@ -122,7 +122,7 @@ def test_values_that_came_before_and_during_a_wait_are_opened_twice_at_most(run:
     run(test)
 
 
-def test_what_came_when_the_time_is_over_is_the_answer(run: Callable[..., None]) -> None:
+def test_a_fetch_that_times_out_returns_the_values_so_far(run: Callable[..., None]) -> None:
     async def test(running: RunningBroker) -> None:
         append(running, b"a")
         asked = PendingFetch(running, min_count=4, max_wait_ms=1000)
@@ -135,7 +135,7 @@ def test_what_came_when_the_time_is_over_is_the_answer(run: Callable[..., None])
     run(test)
 
 
-def test_a_start_beyond_the_end_is_answered_at_once_and_one_below_the_start_with_the_first(
+def test_an_offset_past_the_end_returns_at_once_and_one_below_the_start_returns_the_first_value(
     run: Callable[..., None],
 ) -> None:
     async def test(running: RunningBroker) -> None:
@@ -148,7 +148,7 @@ def test_a_start_beyond_the_end_is_answered_at_once_and_one_below_the_start_with
     run(test)
 
 
-def test_whoever_hurries_is_answered_and_whoever_is_gone_is_not(run: Callable[..., None]) -> None:
+def test_finish_now_responds_and_cancel_does_not(run: Callable[..., None]) -> None:
     async def test(running: RunningBroker) -> None:
         append(running, b"a")
         hurried, gone = (PendingFetch(running, min_count=2, max_wait_ms=1000) for _ in range(2))
@@ -166,7 +166,7 @@ def test_whoever_hurries_is_answered_and_whoever_is_gone_is_not(run: Callable[..
     run(test)
 
 
-def test_a_topic_that_is_not_there_or_goes_meanwhile_is_told(run: Callable[..., None]) -> None:
+def test_a_missing_or_deleted_topic_gives_unknown_topic_or_partition(run: Callable[..., None]) -> None:
     async def test(running: RunningBroker) -> None:
         asked = PendingFetch(running, min_count=1, max_wait_ms=1000)
         running.broker.metadata.delete_topics([TopicReference(name="t")])
@@ -178,7 +178,7 @@ def test_a_topic_that_is_not_there_or_goes_meanwhile_is_told(run: Callable[..., 
     run(test)
 
 
-def test_damage_is_told_to_whoever_begins_with_it(run: Callable[..., None], tmp_path: Path) -> None:
+def test_a_corrupt_batch_fails_only_the_fetch_that_starts_at_it(run: Callable[..., None], tmp_path: Path) -> None:
     async def test(running: RunningBroker) -> None:
         append(running, b"a")
         size = (tmp_path / "t-0" / f"{0:020d}.log").stat().st_size

@@ -33,7 +33,7 @@ def level(name: str) -> str | None:
     return entry.value
 
 
-def test_a_logger_has_the_level_of_those_above_it_until_it_gets_one() -> None:
+def test_a_logger_inherits_the_root_level_until_it_has_its_own() -> None:
     alter_loggers([("root", SET, "ERROR")])
     assert (level("root"), level(NAME)) == ("ERROR", "ERROR")
     alter_loggers([(NAME, SET, "TRACE")])
@@ -42,7 +42,7 @@ def test_a_logger_has_the_level_of_those_above_it_until_it_gets_one() -> None:
     assert level(NAME) == "ERROR"
 
 
-def test_all_that_a_broker_logs_with_is_named() -> None:
+def test_every_broker_module_with_a_logger_is_listed() -> None:
     of_others = {SOURCE / "ottla" / broker for broker in ("cli", "client", "console", "testing")}
     logging_files = {
         path
@@ -59,7 +59,7 @@ def test_a_module_that_is_not_loaded_has_its_logger(monkeypatch: pytest.MonkeyPa
     assert level(LATE) == "TRACE"
 
 
-def test_the_programs_own_loggers_are_not_ours_to_change() -> None:
+def test_loggers_of_the_embedding_program_are_not_changed() -> None:
     before = logging.getLogger().level
     alter_loggers([("root", SET, "FATAL")])
     assert logging.getLogger().level == before
@@ -87,7 +87,9 @@ def test_every_level_of_kafka_is_shown_as_it_was_set(name: str) -> None:
         (("root", DELETE, None), InvalidRequest),
     ],
 )
-def test_refused(change: tuple[str, int, str | None], error: type[KafkaError]) -> None:
+def test_an_invalid_change_rejects_all_changes_of_the_request(
+    change: tuple[str, int, str | None], error: type[KafkaError]
+) -> None:
     with pytest.raises(error):
         alter_loggers([("root", SET, "FATAL"), change] if change[0] != "root" else [change])
     assert level("root") != "FATAL", "all of a request or none"
@@ -98,7 +100,7 @@ def test_validating_changes_nothing() -> None:
     assert level("root") != "FATAL"
 
 
-def test_each_resource_has_its_answer() -> None:
+def test_duplicate_resources_and_other_broker_ids_get_invalid_request() -> None:
     twice = ConfigAlteration(LOGGER, "1", [("root", SET, "FATAL")])
     elsewhere = ConfigAlteration(LOGGER, "2", [("root", SET, "FATAL")])
     response = alter_logger_resources([twice, elsewhere, twice], 1)

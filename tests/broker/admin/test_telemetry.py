@@ -54,18 +54,18 @@ def harness() -> Harness:
     return Harness()
 
 
-def test_a_client_without_an_id_gets_one_each_time(harness: Harness) -> None:
+def test_each_subscription_without_an_instance_id_gets_a_new_one(harness: Harness) -> None:
     assert harness.subscribe() != harness.subscribe()
 
 
-def test_a_client_comes_once_in_an_interval(harness: Harness) -> None:
+def test_subscription_requests_are_throttled_to_one_per_interval(harness: Harness) -> None:
     client = harness.subscribe()
     assert outcome(lambda: harness.subscribe(client)) == "THROTTLING_QUOTA_EXCEEDED"
     harness.clock.advance(INTERVAL_S)
     assert harness.subscribe(client) == client
 
 
-def test_metrics_are_taken_once_in_an_interval_and_dropped(harness: Harness) -> None:
+def test_pushes_are_throttled_to_one_per_interval(harness: Harness) -> None:
     client = harness.subscribe()
     assert harness.push(client) == ""
     assert harness.push(client) == "THROTTLING_QUOTA_EXCEEDED"
@@ -73,7 +73,7 @@ def test_metrics_are_taken_once_in_an_interval_and_dropped(harness: Harness) -> 
     assert harness.push(client) == ""
 
 
-def test_a_client_goes_once_and_may_come_early_for_it(harness: Harness) -> None:
+def test_a_terminating_push_is_not_throttled_and_is_the_last(harness: Harness) -> None:
     client = harness.subscribe()
     assert harness.push(client) == ""
     assert harness.push(client, ends=True) == ""
@@ -81,7 +81,7 @@ def test_a_client_goes_once_and_may_come_early_for_it(harness: Harness) -> None:
     assert harness.push(client) == "INVALID_REQUEST"
 
 
-def test_pushes_that_make_no_sense_are_refused(harness: Harness) -> None:
+def test_invalid_pushes_get_kafkas_errors(harness: Harness) -> None:
     assert harness.push(NOBODY) == "INVALID_REQUEST"
     assert harness.push(b"a stranger's id.", subscription=5) == "UNKNOWN_SUBSCRIPTION_ID"
     assert harness.push(harness.subscribe(), compression=9) == "UNSUPPORTED_COMPRESSION_TYPE"
@@ -93,21 +93,21 @@ def test_pushes_that_make_no_sense_are_refused(harness: Harness) -> None:
     assert caught.value.name == "TELEMETRY_TOO_LARGE"
 
 
-def test_a_client_that_has_the_wrong_subscription_may_ask_at_once(harness: Harness) -> None:
+def test_unknown_subscription_id_allows_one_early_subscription_request(harness: Harness) -> None:
     client = harness.subscribe()
     assert harness.push(client, subscription=5) == "UNKNOWN_SUBSCRIPTION_ID"
     assert harness.subscribe(client) == client
     assert outcome(lambda: harness.subscribe(client)) == "THROTTLING_QUOTA_EXCEEDED"
 
 
-def test_after_that_a_push_that_comes_too_early_closes_the_way(harness: Harness) -> None:
+def test_a_throttled_push_cancels_the_early_subscription_request(harness: Harness) -> None:
     client = harness.subscribe()
     harness.push(client, subscription=5)
     assert harness.push(client) == "THROTTLING_QUOTA_EXCEEDED"
     assert outcome(lambda: harness.subscribe(client)) == "THROTTLING_QUOTA_EXCEEDED"
 
 
-def test_only_so_many_clients_are_remembered(harness: Harness) -> None:
+def test_the_oldest_clients_are_evicted_beyond_the_limit(harness: Harness) -> None:
     first = harness.subscribe()
     second = harness.subscribe()
     for _ in range(REMEMBERED_CLIENTS - 1):

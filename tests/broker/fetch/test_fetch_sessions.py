@@ -63,7 +63,7 @@ def test_a_full_request_opens_a_session_and_is_answered_in_full() -> None:
     assert told(context) == [0, 1]
 
 
-def test_an_incremental_request_names_only_partitions_with_news() -> None:
+def test_an_incremental_response_lists_only_changed_partitions() -> None:
     cache = sessions()
     told(cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0, 1)))
 
@@ -72,7 +72,7 @@ def test_an_incremental_request_names_only_partitions_with_news() -> None:
     assert told(cache.resume(100, 3, {}), high_watermark=6) == [0, 1]
 
 
-def test_an_error_is_told_every_time_and_so_is_its_end() -> None:
+def test_a_partition_error_is_listed_in_every_response_and_once_after_it_ends() -> None:
     cache = sessions()
     told(cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0)))
 
@@ -82,7 +82,7 @@ def test_an_error_is_told_every_time_and_so_is_its_end() -> None:
     assert told(cache.resume(100, 4, {})) == []
 
 
-def test_a_partition_with_records_is_read_last_next_time() -> None:
+def test_a_partition_that_returned_records_moves_to_the_end_of_the_order() -> None:
     cache = sessions()
     told(cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0, 1, 2)))
     told(cache.resume(100, 1, {}), records=[0])
@@ -139,7 +139,7 @@ def test_a_session_does_not_change_between_names_and_ids() -> None:
         cache.resume(100, 1, {}, uses_topic_ids=True)
 
 
-def test_a_request_for_nothing_opens_no_session() -> None:
+def test_a_request_without_partitions_opens_no_session() -> None:
     assert sessions().resume(NO_SESSION, INITIAL_EPOCH, {}).session_id == NO_SESSION
 
 
@@ -162,7 +162,7 @@ def test_a_session_unused_for_the_eviction_time_gives_up_its_slot() -> None:
     assert cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0)).session_id == 101
 
 
-def test_a_larger_session_takes_the_slot_of_a_smaller_one_that_had_its_time() -> None:
+def test_a_larger_session_evicts_a_smaller_one_after_the_eviction_time() -> None:
     clock = ManualClock(START_WALL_MS)
     cache = sessions(clock, slots=1)
     told(cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0)))

@@ -66,7 +66,7 @@ def sizes(reads: Reads) -> list[int]:
 SIZE = len(batch(b"one"))
 
 
-def test_what_is_there_is_answered_at_once() -> None:
+def test_available_records_are_returned_without_waiting() -> None:
     async def test(running: RunningBroker) -> None:
         append(running, b"one")
 
@@ -99,7 +99,7 @@ def test_only_the_first_partition_that_has_a_batch_may_exceed_the_limit() -> Non
     run(test, partitions=3)
 
 
-def test_a_plan_is_cut_where_its_bytes_are_spent() -> None:
+def test_max_bytes_limits_the_response_across_partitions() -> None:
     async def test(running: RunningBroker) -> None:
         append(running, b"one", partition=0)
         append(running, b"two", partition=1)
@@ -111,7 +111,7 @@ def test_a_plan_is_cut_where_its_bytes_are_spent() -> None:
     run(test, partitions=2)
 
 
-def test_bytes_count_that_are_there_though_the_plan_has_no_room_for_them() -> None:
+def test_bytes_beyond_max_bytes_still_count_toward_min_bytes() -> None:
     async def test(running: RunningBroker) -> None:
         append(running, b"one", partition=0)
         append(running, b"two", partition=1)
@@ -123,7 +123,7 @@ def test_bytes_count_that_are_there_though_the_plan_has_no_room_for_them() -> No
     run(test, partitions=2)
 
 
-def test_of_a_batch_that_the_plan_has_no_room_for_no_aborted_transactions_are_told() -> None:
+def test_a_batch_that_does_not_fit_has_no_aborted_transactions_list() -> None:
     async def test(running: RunningBroker) -> None:
         for number in range(2):
             append(running, b"one", partition=number)
@@ -138,7 +138,7 @@ def test_of_a_batch_that_the_plan_has_no_room_for_no_aborted_transactions_are_to
     run(test, partitions=2)
 
 
-def test_partitions_that_are_unknown_end_no_wait_for_others() -> None:
+def test_an_unknown_partition_does_not_end_the_wait_for_the_others() -> None:
     async def test(running: RunningBroker) -> None:
         (read,) = now(running, plan(entry(0, partition=7)))
         assert isinstance(read.error, UnknownTopicOrPartition)
@@ -156,7 +156,7 @@ def test_partitions_that_are_unknown_end_no_wait_for_others() -> None:
     run(test)
 
 
-def test_a_topic_that_has_another_id_ends_the_wait_for_others() -> None:
+def test_inconsistent_topic_id_ends_the_wait_for_all_partitions() -> None:
     async def test(running: RunningBroker) -> None:
         another = FetchEntry(TOPIC, TopicId(bytes(15) + b"\1"), 0, 0, 1 << 20)
         reads = now(running, plan(another, entry(0)))
@@ -165,7 +165,7 @@ def test_a_topic_that_has_another_id_ends_the_wait_for_others() -> None:
     run(test)
 
 
-def test_who_reads_a_segment_that_is_over_waits_for_nothing() -> None:
+def test_a_fetch_from_an_inactive_segment_does_not_wait_for_min_bytes() -> None:
     """What is missing stands in the next one, which the next read brings."""
 
     async def test(running: RunningBroker) -> None:
@@ -186,7 +186,7 @@ def test_who_reads_a_segment_that_is_over_waits_for_nothing() -> None:
     run(test)
 
 
-def test_what_was_read_to_tell_that_a_wait_is_over_is_the_answer() -> None:
+def test_the_read_that_ends_a_wait_is_reused_for_the_response() -> None:
     async def test(running: RunningBroker) -> None:
         asked: list[FetchEntry] = []
 
@@ -222,7 +222,7 @@ def test_a_fetch_at_the_end_waits_until_something_is_appended() -> None:
     run(test)
 
 
-def test_a_fetch_waits_no_longer_than_it_said() -> None:
+def test_a_fetch_returns_empty_after_max_wait_ms() -> None:
     async def test(running: RunningBroker) -> None:
         responses, _ = later(running, plan(entry(0), max_wait_ms=500))
         running.advance(0.499)
@@ -250,7 +250,7 @@ def test_a_fetch_waits_until_all_its_partitions_together_have_enough() -> None:
     run(test, partitions=2)
 
 
-def test_more_than_the_maximum_is_never_waited_for() -> None:
+def test_min_bytes_is_capped_at_max_bytes() -> None:
     async def test(running: RunningBroker) -> None:
         append(running, b"one")
 
@@ -259,7 +259,7 @@ def test_more_than_the_maximum_is_never_waited_for() -> None:
     run(test)
 
 
-def test_who_does_not_wait_gets_nothing_at_once() -> None:
+def test_a_fetch_without_a_wait_time_returns_empty_at_once() -> None:
     async def test(running: RunningBroker) -> None:
         assert sizes(now(running, plan(entry(0), max_wait_ms=0))) == [0]
         assert sizes(now(running, plan(entry(0), max_wait_ms=-1))) == [0]
@@ -268,7 +268,7 @@ def test_who_does_not_wait_gets_nothing_at_once() -> None:
     run(test)
 
 
-def test_an_error_in_one_partition_is_told_at_once_with_the_data_of_the_others() -> None:
+def test_offset_out_of_range_ends_the_wait_and_other_partitions_keep_their_data() -> None:
     async def test(running: RunningBroker) -> None:
         append(running, b"one")
         wanted = plan(entry(0), entry(0, partition=7), entry(9), min_bytes=1 << 20)
@@ -317,7 +317,7 @@ def test_a_later_leader_epoch_is_unknown() -> None:
     run(test)
 
 
-def test_a_reader_of_an_epoch_that_ended_earlier_is_told_where() -> None:
+def test_a_fetch_past_the_end_of_its_last_epoch_gets_the_diverging_epoch() -> None:
     async def test(running: RunningBroker) -> None:
         append(running, b"one")
         wanted = entry(4)
@@ -330,7 +330,7 @@ def test_a_reader_of_an_epoch_that_ended_earlier_is_told_where() -> None:
     run(test)
 
 
-def test_followers_are_sent_away() -> None:
+def test_a_follower_fetch_gets_not_leader_or_follower() -> None:
     async def test(running: RunningBroker) -> None:
         wanted = plan(entry(0))
         wanted.is_follower = True
@@ -343,7 +343,7 @@ def test_followers_are_sent_away() -> None:
     run(test)
 
 
-def test_a_follower_that_names_the_leader_epoch_is_told_that_it_is_unknown() -> None:
+def test_a_follower_fetch_with_a_leader_epoch_gets_unknown_leader_epoch() -> None:
     async def test(running: RunningBroker) -> None:
         wanted = entry(0)
         wanted.current_leader_epoch = 0
@@ -357,7 +357,7 @@ def test_a_follower_that_names_the_leader_epoch_is_told_that_it_is_unknown() -> 
     run(test)
 
 
-def test_what_is_appended_while_a_long_plan_is_read_ends_its_wait() -> None:
+def test_an_append_during_a_fetch_in_steps_satisfies_min_bytes() -> None:
     async def test(running: RunningBroker) -> None:
         wanted = plan(*(entry(0, partition=number) for number in range(300)), max_wait_ms=30_000)
         steps = running.broker.fetches.fetch_in_steps(wanted, lambda: None)
@@ -372,7 +372,7 @@ def test_what_is_appended_while_a_long_plan_is_read_ends_its_wait() -> None:
     run(test, partitions=300)
 
 
-def test_a_long_plan_waits_on_where_too_little_is_appended_while_it_is_read() -> None:
+def test_a_fetch_in_steps_waits_if_appends_during_it_stay_below_min_bytes() -> None:
     async def test(running: RunningBroker) -> None:
         wanted = plan(*(entry(0, partition=number) for number in range(300)), min_bytes=2 * SIZE)
         ready: list[bool] = []

@@ -87,7 +87,7 @@ def test_every_wanted_partition_has_one_owner_that_wants_it(
 
 @given(groups())
 @settings(max_examples=60, deadline=None)
-def test_uniform_leaves_no_two_members_between_which_a_partition_could_move(
+def test_uniform_is_balanced_among_the_subscribers_of_each_topic(
     group: tuple[dict[str, AssignableMember], dict[TopicId, int]],
 ) -> None:
     members, topics = group
@@ -102,7 +102,7 @@ def test_uniform_leaves_no_two_members_between_which_a_partition_could_move(
 
 @given(groups())
 @settings(max_examples=60, deadline=None)
-def test_uniform_changes_nothing_where_nothing_changed(
+def test_uniform_keeps_the_assignment_of_an_unchanged_group(
     group: tuple[dict[str, AssignableMember], dict[TopicId, int]],
 ) -> None:
     members, topics = group

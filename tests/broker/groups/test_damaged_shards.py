@@ -90,14 +90,14 @@ RAISED: dict[str, Callable[[GroupHarness], object]] = {
 
 
 @pytest.mark.parametrize("api", ANSWERED)
-def test_its_groups_are_answered_that_nobody_coordinates_them(api: str) -> None:
+def test_requests_to_groups_of_a_corrupt_shard_get_not_coordinator(api: str) -> None:
     responses: list[KafkaError | None] = []
     ANSWERED[api](committed_harness(ConsumerHarness), responses)
     assert [type(response) for response in responses] == [NotCoordinator]
 
 
 @pytest.mark.parametrize("api", RAISED)
-def test_who_asks_about_its_groups_hears_that_nobody_coordinates_them(api: str) -> None:
+def test_lookups_in_a_corrupt_shard_raise_not_coordinator_with_the_cause(api: str) -> None:
     with pytest.raises(NotCoordinator, match="__consumer_offsets-2 could not be loaded"):
         RAISED[api](committed_harness(ConsumerHarness))
 
@@ -116,7 +116,7 @@ def test_groups_of_other_partitions_are_served() -> None:
     assert harness.delete_group(FINE) == [None]
 
 
-def test_it_is_said_once_with_what_is_wrong(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_corrupt_shard_is_logged_once_with_its_cause(caplog: pytest.LogCaptureFixture) -> None:
     harness = committed_harness()
     harness.coordinator.shards.load_all([5] * PARTITIONS)  # as with every change of topics
     (line,) = caplog.records
@@ -125,7 +125,7 @@ def test_it_is_said_once_with_what_is_wrong(caplog: pytest.LogCaptureFixture) ->
     assert "no coordinator" in line.getMessage()
 
 
-def test_nothing_is_written_to_it() -> None:
+def test_nothing_is_appended_to_a_corrupt_shard() -> None:
     """Neither what expires nor what is forgotten with a topic: what it has is all there for whoever repairs it."""
     harness = committed_harness()
     before = list(harness.store.batches[DAMAGED])
@@ -136,14 +136,14 @@ def test_nothing_is_written_to_it() -> None:
     assert len(harness.store.batches[Shard(OFFSETS_TOPIC, 3)]) > 1
 
 
-def test_a_start_that_finds_it_whole_has_its_groups_again() -> None:
+def test_a_restart_after_the_repair_restores_the_groups() -> None:
     harness = committed_harness()
     assert isinstance(harness.store, DamagedShards)
     harness.store.is_damaged = False
     assert harness.restart().committed(LOST) == {("t", 0): 7}
 
 
-def test_members_of_what_was_read_before_the_damage_have_no_sessions() -> None:
+def test_members_loaded_before_the_corruption_get_no_session_timers() -> None:
     store = DamagedShards()
     before = GroupHarness(store)
     before.stable_group(2, group_id=LOST)

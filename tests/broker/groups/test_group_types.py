@@ -119,7 +119,7 @@ def listed(harness: GroupHarness) -> list[tuple[str, str, str]]:
     ],
 )
 @pytest.mark.parametrize("has_offset", [True, False])
-def test_it_is_listed_as_what_it_is(
+def test_a_group_is_listed_with_its_type_and_state(
     records: Sequence[StateRecord], expected: list[tuple[str, str, str]], has_offset: bool
 ) -> None:
     assert listed(harness_with(*records, has_offset=has_offset)) == expected
@@ -133,7 +133,9 @@ def test_an_empty_streams_group_expires_with_its_offsets():
 
 
 @pytest.mark.parametrize(("records", "error"), [(SHARE, NonEmptyGroup), (STREAMS, NonEmptyGroup)])
-def test_it_is_not_deleted(records: Sequence[StateRecord], error: type[KafkaError]) -> None:
+def test_a_share_or_streams_group_with_members_cannot_be_deleted(
+    records: Sequence[StateRecord], error: type[KafkaError]
+) -> None:
     harness = harness_with(*records)
     (response,) = harness.delete_group()
     assert type(response) is error
@@ -144,21 +146,23 @@ def test_it_is_not_deleted(records: Sequence[StateRecord], error: type[KafkaErro
 @pytest.mark.parametrize(
     "claim", [MemberClaim(), MemberClaim("stranger", 1), MemberClaim("stranger", 1, knows_member_epochs=False)]
 )
-def test_nobody_commits_to_it(records: Sequence[StateRecord], error: type[KafkaError], claim: MemberClaim) -> None:
+def test_a_share_or_streams_group_rejects_commits_of_non_members(
+    records: Sequence[StateRecord], error: type[KafkaError], claim: MemberClaim
+) -> None:
     harness = harness_with(*records)
     with pytest.raises(error):
         harness.commit(("t", 0, 30), claim=claim)
     assert harness.committed() == {PARTITION: 20}
 
 
-def test_a_member_of_no_group_hears_what_its_protocol_knows() -> None:
+def test_the_error_of_a_commit_to_an_unknown_group_depends_on_the_version() -> None:
     with pytest.raises(GroupIdNotFound):
         GroupHarness().commit(("t", 0, 30), claim=MemberClaim("stranger", 1))
     with pytest.raises(IllegalGeneration):
         GroupHarness().commit(("t", 0, 30), claim=MemberClaim("stranger", 1, knows_member_epochs=False))
 
 
-def test_offsets_of_a_streams_group_are_not_for_those_who_claim_to_be_members() -> None:
+def test_offset_fetch_validates_the_member_of_a_streams_group_but_not_of_a_share_group() -> None:
     with pytest.raises(UnknownMemberId):
         harness_with(*STREAMS).coordinator.check_offset_fetch(GROUP, MemberClaim("stranger", 3))
     harness_with(*SHARE).coordinator.check_offset_fetch(GROUP, MemberClaim("stranger", 3))
@@ -171,7 +175,7 @@ def test_offset_deletion_does_not_apply_to_share_groups():
 
 @KINDS
 @pytest.mark.parametrize("member_id", ["", "m"])
-def test_classic_members_are_sent_away(records: Sequence[StateRecord], member_id: str) -> None:
+def test_a_share_or_streams_group_rejects_classic_members(records: Sequence[StateRecord], member_id: str) -> None:
     harness = harness_with(*records)
     member = harness.member(member_id=member_id).join()
     assert type(member.joined.error) is InconsistentGroupProtocol
@@ -182,7 +186,7 @@ def test_classic_members_are_sent_away(records: Sequence[StateRecord], member_id
 
 
 @KINDS
-def test_members_of_the_new_protocol_are_sent_away(records: Sequence[StateRecord]) -> None:
+def test_a_share_or_streams_group_rejects_consumer_heartbeats(records: Sequence[StateRecord]) -> None:
     harness = ConsumerHarness(harness_with(*records).store)
     responses: list[HeartbeatOutcome | KafkaError] = []
     start(harness.coordinator.consumer_heartbeat(first_heartbeat(GROUP)), responses.append, responses.append)
@@ -192,18 +196,18 @@ def test_members_of_the_new_protocol_are_sent_away(records: Sequence[StateRecord
             describe(GROUP)
 
 
-def test_a_group_that_is_known_stays_what_it_is_beside_records_that_are_not() -> None:
+def test_records_of_an_unknown_type_do_not_change_a_known_group() -> None:
     known = stored(GroupMetadataKey(group=GROUP), GroupMetadataValue(protocol_type="consumer", protocol="", leader=""))
     assert listed(harness_with(of_unknown_type(), known)) == [("classic", "consumer", "Empty")]
 
 
 @pytest.mark.parametrize("key", [b"\x00\x63", b"\x00\x63\x00\x09g", b"\x00\x63\x00\x01\xff", b"\x00\x63\x00\x00"])
-def test_a_record_that_does_not_tell_its_group_is_left_alone(key: bytes) -> None:
+def test_an_unknown_record_without_a_readable_group_id_is_ignored(key: bytes) -> None:
     assert listed(harness_with(StateRecord(key, b"\x00\x00"))) == [("classic", "", "Empty")]
 
 
 @pytest.mark.parametrize("key", [ShareGroupMetadataKey(group_id=GROUP), StreamsGroupMetadataKey(group_id=GROUP)])
-def test_a_group_that_was_deleted_where_it_was_served_does_not_come_back(key: Message) -> None:
+def test_a_deleted_share_or_streams_group_is_not_loaded_again(key: Message) -> None:
     """Also when its commits and their tombstones are still in the log."""
     forgotten = StateRecord(encode_group_record(offset_record(GROUP, PARTITION, CommittedOffset(1))).key, None)
     assert listed(harness_with(forgotten, encode_group_record(tombstone(key)))) == []

@@ -162,7 +162,7 @@ def test_every_record_is_written_as_kafka_wrote_it(case: str, store: LocalStateS
         assert encode_group_record(record) == StateRecord(key, value), record
 
 
-def test_what_classic_groups_would_write_again_is_what_kafka_wrote(case: str, coordinator: GroupCoordinator) -> None:
+def test_the_records_of_loaded_classic_groups_round_trip(case: str, coordinator: GroupCoordinator) -> None:
     """The last record of each stable group, byte for byte but for the order of its members."""
     for name, expected in classic_groups(case).items():
         if expected["state"] != "Stable":

@@ -25,7 +25,7 @@ def events(caplog):
     return take
 
 
-def test_classic_members(events):
+def test_joins_and_removals_of_classic_members_are_logged_with_reasons(events):
     harness = GroupHarness()
     leader, leaving, silent, stuck = members = harness.stable_group(4)
     assert events() == [("joined", "classic", one.member_id, NEW_MEMBER) for one in members]
@@ -53,7 +53,7 @@ def test_a_static_member_restarts_and_is_removed(events, caplog):
     assert (record.reason, record.client_reason) == ("an administrator removed it", "x" * 255)
 
 
-def test_consumer_members_and_a_classic_one_among_them(events):
+def test_joins_and_removals_in_a_consumer_group_are_logged_with_reasons(events):
     harness = ConsumerHarness()
     harness.topic("t", 2)
     first = harness.consumer("a", "t").join()
@@ -79,7 +79,7 @@ def test_consumer_members_and_a_classic_one_among_them(events):
 
 
 @on_manual_clock()
-async def test_share_and_streams_members(broker, events):
+async def test_joins_and_removals_of_share_and_streams_members_are_logged(broker, events):
     queue = await Queue.create(broker)
     await streams.prepare(broker, t=1)
     for member_id in "ab":
@@ -110,7 +110,7 @@ async def test_the_reasons_of_clients_reach_the_log(broker, events, caplog):
     assert [one.client_reason for one in caplog.records if one.name.endswith("member_log")] == ["starting", "stuck"]
 
 
-def test_expired_offsets(events, caplog):
+def test_expired_offsets_and_the_deleted_group_are_logged(events, caplog):
     harness = GroupHarness(offsets_retention_minutes="20")
     harness.commit(("t", 0, 1), ("t", 1, 1), ("u", 0, 1))
     harness.advance(601)

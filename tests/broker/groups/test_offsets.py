@@ -53,7 +53,7 @@ def raised(action: Callable[[], object]) -> type[KafkaError] | None:
 # -- commits ----------------------------------------------------------------------------------------------------------
 
 
-def test_what_was_committed_is_read_back_with_all_that_was_said(harness: GroupHarness) -> None:
+def test_a_committed_offset_is_read_back_with_all_its_fields(harness: GroupHarness) -> None:
     assert harness.commit(("t", 0, 5), ("t", 3, 7), ("u", 0, -1), metadata="note") == [None, None, None]
 
     assert harness.committed() == {("t", 0): 5, ("t", 3): 7, ("u", 0): -1}
@@ -65,7 +65,7 @@ def test_what_was_committed_is_read_back_with_all_that_was_said(harness: GroupHa
     assert harness.coordinator.committed_offset("nobody", TopicPartition("t", 0)) is None
 
 
-def test_the_latest_commit_counts_also_backwards_and_twice_in_one_request(harness: GroupHarness) -> None:
+def test_the_latest_commit_wins_even_if_its_offset_is_lower(harness: GroupHarness) -> None:
     harness.commit(("t", 0, 9))
     harness.commit(("t", 0, 4), ("t", 0, 3))
     assert harness.committed() == {("t", 0): 3}
@@ -80,19 +80,19 @@ def test_commits_outlive_a_restart(harness: GroupHarness) -> None:
     assert restarted.states() == harness.states()
 
 
-def test_somebody_in_no_group_makes_one_that_is_empty(harness: GroupHarness) -> None:
+def test_a_commit_without_a_member_creates_an_empty_group(harness: GroupHarness) -> None:
     harness.commit(("t", 0, 1))
     group = harness.group()
     assert (group.state_name, group.protocol_type) == ("Empty", "")
 
 
-def test_the_empty_group_id_is_good_enough_for_offsets(harness: GroupHarness) -> None:
+def test_the_empty_group_id_can_commit_offsets(harness: GroupHarness) -> None:
     """KAFKA-6773: old clients commit so."""
     assert harness.commit(("t", 0, 1), group_id="") == [None]
     assert harness.committed("") == {("t", 0): 1}
 
 
-def test_who_may_commit(harness: GroupHarness) -> None:
+def test_a_commit_is_validated_against_member_and_generation(harness: GroupHarness) -> None:
     (member,) = harness.stable_group(1)
     generation_id = member.joined.generation_id
     claims = {
@@ -116,7 +116,7 @@ def test_members_may_commit_while_others_rejoin_but_not_before_they_are_assigned
     assert raised(lambda: harness.commit(("t", 0, 2), claim=member.claim)) is RebalanceInProgress
 
 
-def test_metadata_has_a_largest_size(harness: GroupHarness) -> None:
+def test_oversized_metadata_gets_offset_metadata_too_large(harness: GroupHarness) -> None:
     harness = GroupHarness(offset_metadata_max_bytes="10")
     assert harness.commit(("t", 0, 1), metadata="x" * 10) == [None]
     (error,) = harness.commit(("t", 0, 2), metadata="x" * 11)
@@ -137,7 +137,7 @@ def test_a_commit_is_answered_when_it_is_durable(harness: GroupHarness) -> None:
     assert durable == [None]
 
 
-def test_a_commit_that_is_never_durable_sends_clients_to_another_coordinator(harness: GroupHarness) -> None:
+def test_a_failed_flush_of_a_commit_gives_not_coordinator(harness: GroupHarness) -> None:
     harness.store.is_slow = True
     durable: list[KafkaError | None] = []
     offset = OffsetToCommit(TopicPartition("t", 0), 1, -1, "", TOPIC_ID)
@@ -186,7 +186,7 @@ def test_offsets_of_live_groups_that_are_no_consumers_are_not_deleted(harness: G
     assert raised(lambda: delete(harness, ("t", 0), group_id="")) is InvalidGroupId
 
 
-def test_a_deleted_topic_takes_its_offsets_along_in_every_group(harness: GroupHarness) -> None:
+def test_deleting_a_topic_deletes_its_offsets_in_every_group(harness: GroupHarness) -> None:
     (member,) = harness.stable_group(1, group_id="live")
     harness.commit(("t", 0, 1), ("u", 0, 2), group_id="live", claim=member.claim)
     harness.commit(("t", 0, 1), ("t", 1, 1), group_id="simple")
@@ -199,7 +199,7 @@ def test_a_deleted_topic_takes_its_offsets_along_in_every_group(harness: GroupHa
 # -- expiry -----------------------------------------------------------------------------------------------------------
 
 
-def test_offsets_of_nobody_in_particular_expire_after_their_commit() -> None:
+def test_offsets_of_a_simple_group_expire_by_their_commit_time() -> None:
     harness = GroupHarness(offsets_retention_minutes=RETENTION_MINUTES)
     harness.commit(("t", 0, 1))
     harness.advance(10 * MINUTE)
@@ -265,7 +265,7 @@ def test_nothing_expires_early_because_of_a_restart() -> None:
     assert restarted.committed() == {}
 
 
-def test_an_expiry_that_the_client_asked_for_goes_before_the_retention() -> None:
+def test_an_explicit_expire_timestamp_overrides_the_retention() -> None:
     """OffsetCommit v2 to v4 could; such a record has the one version that holds it."""
     harness = GroupHarness()
     now_ms = harness.clock.wall_ms()
@@ -300,7 +300,7 @@ def found(offsets: CommittedOffsets) -> int | None:
     return None if committed is None else committed.offset
 
 
-def test_an_offset_in_a_transaction_counts_with_its_commit() -> None:
+def test_a_transactional_offset_is_pending_until_the_transaction_commits() -> None:
     offsets = CommittedOffsets()
     replay(offsets, 5, 0, producer_id=1)
     assert (found(offsets), offsets.is_pending("g", *PARTITION)) == (None, True)
@@ -308,7 +308,7 @@ def test_an_offset_in_a_transaction_counts_with_its_commit() -> None:
     assert (found(offsets), offsets.is_pending("g", *PARTITION)) == (5, False)
 
 
-def test_an_offset_in_a_transaction_that_is_aborted_never_was() -> None:
+def test_an_aborted_transactional_offset_is_discarded() -> None:
     offsets = CommittedOffsets()
     replay(offsets, 3, 0)
     replay(offsets, 5, 1, producer_id=1)
@@ -316,7 +316,7 @@ def test_an_offset_in_a_transaction_that_is_aborted_never_was() -> None:
     assert (found(offsets), offsets.is_pending("g", *PARTITION)) == (3, False)
 
 
-def test_of_plain_and_transactional_commits_the_later_record_counts() -> None:
+def test_the_later_record_wins_between_plain_and_transactional_commits() -> None:
     """As compaction will see it, which knows records and not when a transaction ended."""
     offsets = CommittedOffsets()
     replay(offsets, 5, 0, producer_id=1)
@@ -325,7 +325,7 @@ def test_of_plain_and_transactional_commits_the_later_record_counts() -> None:
     assert found(offsets) == 7
 
 
-def test_a_tombstone_takes_pending_offsets_along() -> None:
+def test_a_tombstone_also_deletes_pending_transactional_offsets() -> None:
     offsets = CommittedOffsets()
     replay(offsets, 5, 0, producer_id=1)
     offsets.replay(offset_tombstone("g", PARTITION))

@@ -83,7 +83,7 @@ def test_a_tombstone_removes_and_a_later_record_brings_back() -> None:
     assert log.offset() == 2
 
 
-def test_a_group_is_there_once_it_committed_until_it_is_deleted() -> None:
+def test_a_group_exists_from_its_first_commit_until_its_tombstone() -> None:
     """Also when all its offsets are gone, as long as nothing was compacted: Kafka lists it."""
     log = Log().append(commit_of(1)).append(forget())
     assert set(log.load().groups) == {"g"}
@@ -121,7 +121,7 @@ def test_transactions_of_producers_do_not_mix() -> None:
     assert (log.offset(), log.offset("h")) == (None, 6)
 
 
-def test_the_end_of_a_transaction_that_committed_nothing_here_is_no_matter() -> None:
+def test_a_marker_without_pending_offsets_changes_nothing() -> None:
     assert Log().append(commit_of(1)).end(77, is_commit=True).offset() == 1
 
 
@@ -149,13 +149,13 @@ def test_a_record_that_cannot_be_read_ends_the_load(record: StateRecord, produce
         log.load()
 
 
-def test_a_record_that_cannot_be_read_is_no_matter_once_a_newer_one_took_its_place() -> None:
+def test_a_corrupt_record_is_ignored_if_a_newer_one_has_its_key() -> None:
     torn = StateRecord(commit_of(1).key, b"\x00\x04\x00")
     assert Log().append(torn).append(commit_of(2)).offset() == 2
 
 
 @pytest.mark.parametrize("is_classic_newer", [True, False])
-def test_of_two_kinds_of_a_group_the_newer_is_loaded(*, is_classic_newer: bool) -> None:
+def test_the_newer_of_a_classic_and_a_consumer_group_record_is_loaded(*, is_classic_newer: bool) -> None:
     """A conversion writes tombstones for what was; a log that has lost them must not end the start."""
     classic = CoordinatorRecord(GroupMetadataKey(group="g"), GroupMetadataValue(protocol_type="consumer"), 3)
     consumer = CoordinatorRecord(ConsumerGroupMetadataKey(group_id="g"), ConsumerGroupMetadataValue(epoch=3), 0)

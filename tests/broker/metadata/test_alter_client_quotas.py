@@ -37,7 +37,7 @@ def error_of(entity: dict[str, str | None], *changes: tuple[str, float | None], 
         ({"ip": None}, "connection_creation_rate", 2.0**31 - 1),
     ],
 )
-def test_a_quota_that_can_be_is_recorded(entity: dict[str, str | None], key: str, value: float) -> None:
+def test_a_valid_quota_is_recorded(entity: dict[str, str | None], key: str, value: float) -> None:
     decision = decide_alter_client_quotas(STATE, [QuotaAlteration(entity, [(key, value)])])
     assert decision.records == [quota(entity, key, value)]
     assert decision.result == [(entity, None)]
@@ -67,11 +67,11 @@ def test_a_quota_that_can_be_is_recorded(entity: dict[str, str | None], key: str
         ({"ip": None}, "connection_creation_rate", 3e9),
     ],
 )
-def test_a_quota_that_cannot_be_is_refused(entity: dict[str, str | None], key: str, value: float) -> None:
+def test_an_invalid_quota_gets_invalid_request(entity: dict[str, str | None], key: str, value: float) -> None:
     assert error_of(entity, (key, value)) == "INVALID_REQUEST"
 
 
-def test_what_is_so_already_is_not_recorded_again() -> None:
+def test_an_unchanged_quota_writes_no_record() -> None:
     changes = [("producer_byte_rate", 1000.0), ("consumer_byte_rate", None)]
     decision = decide_alter_client_quotas(STATE, [QuotaAlteration(ALICE, changes)])
     assert (decision.records, decision.result) == ([], [(ALICE, None)])

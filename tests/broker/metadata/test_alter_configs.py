@@ -39,7 +39,7 @@ def test_values_are_appended_to_a_lists_default() -> None:
     assert changes == [("cleanup.policy", "delete,compact")]
 
 
-def test_replacing_removes_what_is_not_named() -> None:
+def test_alter_configs_removes_the_settings_that_it_omits() -> None:
     changes, errors = decide(ConfigAlteration(TOPIC, "t", [("retention.ms", SET, "9")], replaces=True))
     assert sorted(changes, key=str) == [("retention.ms", "9"), ("segment.ms", None)]
     assert errors == [None]
@@ -63,7 +63,7 @@ def test_what_cannot_be_altered_is_refused(alteration: ConfigAlteration, error: 
     assert decide(alteration) == ([], [error])
 
 
-def test_a_resource_that_stands_twice_is_altered_by_neither() -> None:
+def test_a_duplicate_resource_gets_invalid_request_and_is_not_altered() -> None:
     alteration = ConfigAlteration(TOPIC, "t", [("retention.ms", SET, "9")])
     assert decide(alteration, alteration) == ([], ["INVALID_REQUEST", "INVALID_REQUEST"])
 

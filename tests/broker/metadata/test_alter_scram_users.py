@@ -95,7 +95,9 @@ def test_one_credential_is_checked_as_by_kafka(asked: CredentialAlteration, erro
         ([CredentialDeletion("u", SHA_256), CredentialDeletion("u", SHA_512)], "RESOURCE_NOT_FOUND"),
     ],
 )
-def test_a_user_stands_once_in_a_request(asked: list[CredentialAlteration], error: str) -> None:
+def test_a_user_that_appears_twice_in_a_request_is_rejected_alone(
+    asked: list[CredentialAlteration], error: str
+) -> None:
     assert outcome(*asked, upsertion("other")) == {"u": error, "other": None}
 
 

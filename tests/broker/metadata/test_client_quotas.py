@@ -54,7 +54,7 @@ def test_strictly_other_types_do_not_match() -> None:
         ([("ip", EXACT, "a"), ("user", EXACT, "b")], "INVALID_REQUEST"),
     ],
 )
-def test_filters_that_make_no_sense_are_refused(filters: list[tuple[str, int, str | None]], error: str) -> None:
+def test_invalid_filters_get_kafkas_errors(filters: list[tuple[str, int, str | None]], error: str) -> None:
     with pytest.raises(KafkaError) as caught:
         found(*filters)
     assert caught.value.name == error

@@ -74,7 +74,7 @@ def test_the_broker_is_registered_unfenced_at_the_epoch_of_its_records_offset() 
     assert broker.broker_epoch == offset == controller.broker_epoch
 
 
-def test_a_change_is_seen_at_once_and_answered_when_durable() -> None:
+def test_a_change_is_visible_at_once_and_acknowledged_when_durable() -> None:
     store = MemoryStore(format_records())
     controller = start(store)
     committed = controller.create_topics([TopicSpec("t", 3, 1)])
@@ -138,7 +138,7 @@ def test_a_topic_of_this_run_has_its_epoch_recorded_already() -> None:
     assert controller.write_leader_epoch(topic.topic_id, 0) is None
 
 
-def test_changes_are_announced_once_with_what_they_are() -> None:
+def test_listeners_are_notified_once_of_each_change() -> None:
     controller = start()
     changes = Changes()
     controller.listen(changes)
@@ -195,7 +195,7 @@ def test_internal_topics_are_made_with_the_settings_that_kafka_gives_them() -> N
     assert mine.configs == {}
 
 
-def test_creating_too_many_topics_unasked_fails_each_of_them() -> None:
+def test_auto_creating_too_many_partitions_fails_every_topic() -> None:
     controller = start(num_partitions="6000")
     response = run_to_completion(controller.auto_create_topics_in_steps(["a", "b"])).result
     assert [row.name for row in response.values() if isinstance(row, KafkaError)] == ["POLICY_VIOLATION"] * 2
@@ -256,7 +256,7 @@ def test_a_change_that_cannot_be_appended_changes_nothing() -> None:
     assert list(controller.view.topic_names()) == []
 
 
-def test_on_a_full_disk_only_what_makes_room_is_recorded() -> None:
+def test_a_full_disk_allows_deletions_but_not_creations() -> None:
     store = MemoryStore(format_records())
     controller = start(store)
     controller.create_topics([TopicSpec("t", 1, 1)])
@@ -273,7 +273,7 @@ def test_on_a_full_disk_only_what_makes_room_is_recorded() -> None:
     assert list(controller.view.topic_names()) == []
 
 
-def test_a_transaction_that_was_never_ended_is_called_off_at_the_next_start() -> None:
+def test_an_unfinished_metadata_transaction_is_aborted_at_startup() -> None:
     store = MemoryStore(format_records())
     controller = start(store)
     half = [BeginTransactionRecord(name="x"), TopicRecord(name="t", topic_id=topic_id(1))]
@@ -288,7 +288,7 @@ def test_a_transaction_that_was_never_ended_is_called_off_at_the_next_start() ->
 
 
 @pytest.mark.parametrize("value", [None, b"", b"\x02\x02\x00", bytes([1, 99, 0])])
-def test_a_record_that_makes_no_sense_is_refused_and_nothing_is_written(value: bytes | None) -> None:
+def test_an_unreadable_record_fails_the_load_and_nothing_is_written(value: bytes | None) -> None:
     store = MemoryStore(format_records())
     start(store)
     store.append(METADATA_SHARD, [StateRecord(None, value)], store.leader_epoch)
@@ -403,7 +403,7 @@ def fails_after(store: MemoryStore, batches: int) -> None:
 
 
 @pytest.mark.parametrize("validate_only", [False, True])
-def test_very_many_topics_are_created_in_steps_as_they_are_at_once(validate_only: bool) -> None:
+def test_creating_topics_in_steps_gives_the_same_result_as_at_once(validate_only: bool) -> None:
     topics = [TopicSpec(f"t{number}", number % 7, 1) for number in range(300)]
     topics += [TopicSpec("twice", 1, 1), TopicSpec("bad name", 1, 1), TopicSpec("twice", 1, 1)]
     topics += [TopicSpec("a.b", 1, 1), TopicSpec("a_b", 1, 1), TopicSpec("there", 1, 1)]
@@ -422,7 +422,7 @@ def test_very_many_topics_are_created_in_steps_as_they_are_at_once(validate_only
     assert snapshot_of(controllers[0]) == snapshot_of(controllers[1])
 
 
-def test_a_topic_that_came_between_two_steps_keeps_a_colliding_one_away() -> None:
+def test_a_topic_created_between_steps_makes_a_colliding_name_invalid() -> None:
     controller = start()
     steps = controller.create_topics_in_steps([TopicSpec(f"t.{number}", 1, 1) for number in range(300)])
     while controller.view.topic("t.0") is None:
@@ -448,7 +448,7 @@ def test_a_request_for_too_many_partitions_creates_none() -> None:
     assert not list(controller.view.topics())
 
 
-def test_what_keeps_later_topics_from_being_created_is_told_of_them() -> None:
+def test_a_storage_error_between_steps_fails_only_the_remaining_creations() -> None:
     store = MemoryStore(format_records())
     controller = start(store)
     fails_after(store, 2)
@@ -461,7 +461,7 @@ def test_what_keeps_later_topics_from_being_created_is_told_of_them() -> None:
         finish(controller.create_topics_in_steps(topics[2:]))
 
 
-def test_very_many_topics_are_deleted_in_steps_as_they_are_at_once() -> None:
+def test_deleting_topics_in_steps_gives_the_same_result_as_at_once() -> None:
     responses = []
     controllers = [start(), start()]
     for controller, in_steps in zip(controllers, [False, True], strict=True):
@@ -480,7 +480,7 @@ def test_very_many_topics_are_deleted_in_steps_as_they_are_at_once() -> None:
     assert {topic.name for topic in controllers[0].view.topics()} == {f"t{n}" for n in [*range(11), 99]}
 
 
-def test_what_keeps_later_topics_from_being_deleted_is_told_of_them() -> None:
+def test_a_storage_error_between_steps_fails_only_the_remaining_deletions() -> None:
     store = MemoryStore(format_records())
     controller = start(store)
     controller.create_topics([TopicSpec(f"t{number}", 1, 1) for number in range(20)])

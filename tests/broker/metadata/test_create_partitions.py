@@ -57,13 +57,13 @@ def test_growth_is_checked_as_by_kafka(count: int, assignments: list[list[int]] 
     assert outcome(count, assignments) == error
 
 
-def test_an_unknown_topic_is_told_so_without_words() -> None:
+def test_an_unknown_topic_gets_an_error_without_a_message() -> None:
     error = decide_create_partitions(STATE, [GrownTopic("nope", 3)], directory_id=DIRECTORY_ID).result["nope"]
     assert error is not None
     assert (error.name, error.message) == ("UNKNOWN_TOPIC_OR_PARTITION", None)
 
 
-def test_a_topic_that_stands_twice_does_not_grow() -> None:
+def test_a_duplicate_topic_gets_invalid_request_and_no_partitions() -> None:
     decision = decide_create_partitions(STATE, [GrownTopic("t", 3), GrownTopic("t", 4)], directory_id=DIRECTORY_ID)
     assert [error.name for error in decision.result.values() if error is not None] == ["INVALID_REQUEST"]
     assert decision.records == []
@@ -82,7 +82,7 @@ def test_too_many_new_partitions_refuse_the_whole_request() -> None:
     ],
     ids=["is not there", "is named twice"],
 )
-def test_what_is_asked_for_a_topic_that_is_refused_does_not_count(
+def test_rejected_topics_do_not_count_toward_the_partition_limit(
     refused: list[GrownTopic], error: type[KafkaError]
 ) -> None:
     response = decide_create_partitions(STATE, [*refused, GrownTopic("t", 3)], directory_id=DIRECTORY_ID).result

@@ -109,7 +109,7 @@ def test_min_insync_replicas_clears_eligible_leaders_before_the_partitions() -> 
         (TopicSpec("t", assignments=[(0, [1]), (1, [1, 9])]), "INVALID_REPLICA_ASSIGNMENT"),
     ],
 )
-def test_a_topic_that_cannot_be_is_refused(topic: TopicSpec, error: str) -> None:
+def test_an_invalid_topic_gets_kafkas_error(topic: TopicSpec, error: str) -> None:
     assert refusal(topic) == error
 
 
@@ -138,7 +138,7 @@ def test_names_of_one_request_may_collide_with_each_other() -> None:
     assert all(isinstance(row, TopicCreation) for row in response.values())
 
 
-def test_a_name_that_stands_twice_has_one_refused_row_and_harms_no_other() -> None:
+def test_a_duplicate_name_gets_one_error_and_other_topics_are_created() -> None:
     records, response = decide(TopicSpec("t", 1), TopicSpec("other", 1), TopicSpec("t", 2))
     assert list(response) == ["t", "other"]
     error = response["t"]

@@ -27,13 +27,13 @@ def by_id(topic: TopicId) -> TopicReference:
 ZERO = TopicReference().topic_id
 
 
-def test_topics_go_by_name_and_by_id_and_are_answered_with_both() -> None:
+def test_topics_are_deleted_by_name_or_id_and_the_response_has_both() -> None:
     decision = decide_delete_topics(STATE, [by_name("a"), by_id(T2)])
     assert decision.records == [RemoveTopicRecord(topic_id=T1), RemoveTopicRecord(topic_id=T2)]
     assert rows(by_name("a"), by_id(T2)) == [("a", T1, None), ("b", T2, None)]
 
 
-def test_unknown_topics_keep_what_they_were_called_by() -> None:
+def test_an_unknown_topic_keeps_the_name_or_id_of_the_request() -> None:
     assert rows(by_name("nope"), by_id(NOBODY)) == [
         ("nope", ZERO, "UNKNOWN_TOPIC_OR_PARTITION"),
         (None, NOBODY, "UNKNOWN_TOPIC_ID"),
@@ -51,7 +51,7 @@ def test_an_unknown_topic_that_is_named_twice_is_an_invalid_request_too() -> Non
     assert rows(by_name("nope"), by_name("nope")) == [("nope", ZERO, "INVALID_REQUEST")]
 
 
-def test_neither_and_both_are_refused_and_count_for_nothing() -> None:
+def test_an_entry_with_neither_or_both_of_name_and_id_is_rejected_alone() -> None:
     """Kafka deletes the topic by the second, sensible entry (seen on a running 4.4.0)."""
     assert rows(TopicReference(), TopicReference("a", NOBODY), by_name("a")) == [
         (None, ZERO, "INVALID_REQUEST"),

@@ -42,7 +42,9 @@ STATE = state_of(
         (ElectionType.PREFERRED, -1, "UNKNOWN_TOPIC_OR_PARTITION"),
     ],
 )
-def test_why_no_other_leader_is_elected(election: ElectionType, number: int, error: str) -> None:
+def test_an_election_fails_with_the_error_for_the_partitions_state(
+    election: ElectionType, number: int, error: str
+) -> None:
     assert decide_election(STATE, election, "t", number).name == error
 
 
@@ -50,14 +52,14 @@ def test_an_unknown_topic_has_no_elections() -> None:
     assert decide_election(STATE, ElectionType.UNCLEAN, "nope", 0).name == "UNKNOWN_TOPIC_OR_PARTITION"
 
 
-def test_of_all_partitions_those_are_told_whose_leader_should_change() -> None:
+def test_electing_all_partitions_lists_only_those_that_need_an_election() -> None:
     ((name, rows),) = elections_needed(STATE, ElectionType.PREFERRED)
     assert (name, [number for number, _ in rows]) == ("t", [1, 2])
     ((_, unclean),) = elections_needed(STATE, ElectionType.UNCLEAN)
     assert [number for number, _ in unclean] == [2]
 
 
-def test_there_are_two_kinds_of_elections() -> None:
+def test_an_unknown_election_type_gets_invalid_request() -> None:
     assert [check_election_type(number) for number in (0, 1)] == [ElectionType.PREFERRED, ElectionType.UNCLEAN]
     with pytest.raises(InvalidRequest):
         check_election_type(7)

@@ -53,12 +53,12 @@ def test_no_voter_is_removed(cluster_id: str | None, node_id: int, directory_id:
     assert refuse_voter_removal(QUORUM, "c", cluster_id, node_id, directory_id).name == error
 
 
-def test_who_votes_is_read_from_the_logs_own_record() -> None:
+def test_the_voter_is_read_from_the_voters_record() -> None:
     body = voters_body(Voter(1, SOMEWHERE, [CONTROLLER, OTHER]))
     assert quorum_voter(body, 1, DIRECTORY_ID) == Voter(1, SOMEWHERE, [CONTROLLER, OTHER])
 
 
-def test_a_log_without_that_record_is_voted_on_by_this_node() -> None:
+def test_without_a_voters_record_for_this_node_it_is_the_only_voter() -> None:
     assert quorum_voter(None, 1, DIRECTORY_ID) == Voter(1, DIRECTORY_ID, ())
     assert quorum_voter(voters_body(Voter(3, SOMEWHERE, [])), 1, DIRECTORY_ID) == Voter(1, DIRECTORY_ID, ())
 
@@ -72,7 +72,7 @@ def test_kraft_version_is_finalized_where_the_log_has_it() -> None:
     assert controller.features["kraft.version"] == 1
 
 
-def test_the_quorum_is_shown_as_the_log_stands() -> None:
+def test_the_quorum_shows_the_epoch_and_offsets_of_the_metadata_log() -> None:
     store = MemoryStore()
     controller = start(store)
     quorum = controller.quorum

@@ -73,7 +73,7 @@ def test_a_partition_that_stays_is_not_recorded() -> None:
     assert decide_reassignments(STATE, asked, allow_replication_factor_change=True).records == []
 
 
-def test_replicas_that_are_gone_are_given_up_and_the_leader_epoch_does_not_fall() -> None:
+def test_a_reassignment_drops_missing_brokers_and_keeps_the_leader_epoch() -> None:
     store = MemoryStore(format_records())
     store.snapshot_values += [encode_record(record, LEVEL) for record in RECORDS]
     controller = start(store)
@@ -90,7 +90,7 @@ def test_replicas_that_are_gone_are_given_up_and_the_leader_epoch_does_not_fall(
     assert not controller.write_leader_epoch(T1, 1)
 
 
-def test_a_reassignment_that_is_taken_back_leaves_the_replicas_of_before() -> None:
+def test_a_cancelled_reassignment_restores_the_original_replicas() -> None:
     decision = decide_reassignments(STATE, [RequestedReassignment("t", 2, None)], allow_replication_factor_change=True)
     partition = state_of(*RECORDS, *decision.records).topic("t")
     assert partition is not None

@@ -10,7 +10,7 @@ from tests.broker.metadata.harness import MemoryStore, start
 HOUR_S = 3600.0
 
 
-def test_a_snapshot_is_written_an_hour_after_the_first_record_that_is_in_none() -> None:
+def test_a_snapshot_is_written_an_hour_after_the_first_record_since_the_last_one() -> None:
     store, timers, clock = MemoryStore(), Timers(), ManualClock(START_WALL_MS)
     controller = start(store)
     controller.watch_snapshot_age(timers, clock)
@@ -23,7 +23,7 @@ def test_a_snapshot_is_written_an_hour_after_the_first_record_that_is_in_none() 
     assert store.snapshot_offset == store.next_offset
 
 
-def test_while_everything_is_in_a_snapshot_nothing_waits() -> None:
+def test_no_timer_runs_while_the_snapshot_covers_all_records() -> None:
     store, timers, clock = MemoryStore(), Timers(), ManualClock(START_WALL_MS)
     controller = start(store)
     controller.watch_snapshot_age(timers, clock)

@@ -36,7 +36,7 @@ def levels(*updates: tuple[str, int, int], state: MetadataState = NEWEST, kraft_
         ("metadata.version", 33, UNSAFE),
     ],
 )
-def test_a_level_that_can_be_is_recorded(update: tuple[str, int, int]) -> None:
+def test_a_valid_feature_level_is_recorded(update: tuple[str, int, int]) -> None:
     assert levels(update) == {update[0]: update[1]}
 
 
@@ -60,19 +60,19 @@ def test_a_level_that_can_be_is_recorded(update: tuple[str, int, int]) -> None:
         ("kraft.version", 2, UPGRADE),
     ],
 )
-def test_a_level_that_cannot_be_is_refused(update: tuple[str, int, int]) -> None:
+def test_an_invalid_feature_level_gets_invalid_update_version(update: tuple[str, int, int]) -> None:
     with pytest.raises(InvalidUpdateVersion):
         levels(update)
 
 
-def test_one_that_is_refused_keeps_all_as_they_are() -> None:
+def test_one_invalid_update_rejects_all_updates() -> None:
     with pytest.raises(InvalidUpdateVersion):
         levels(("group.version", 0, SAFE), ("transaction.version", 9, UPGRADE))
     with pytest.raises(InvalidUpdateVersion):
         levels(("group.version", 0, SAFE), ("group.version", 1, UPGRADE))
 
 
-def test_kraft_version_stands_elsewhere_and_is_not_recorded() -> None:
+def test_kraft_version_writes_no_feature_record() -> None:
     assert levels(("kraft.version", 1, UPGRADE)) == {}
 
 

@@ -98,7 +98,7 @@ def refuse(package: str, name: str) -> Any:
     raise ImportError(f"{package}.{name} is not for this kernel")
 
 
-def test_the_kernel_syncs_all_files_of_a_turn(files: list[Opened]) -> None:
+def test_the_kernel_syncs_all_submitted_files(files: list[Opened]) -> None:
     async def run() -> None:
         syncs = AsyncFsync(asyncio.get_running_loop())
         ends = Ends()
@@ -146,7 +146,7 @@ def test_a_callback_that_raises_does_not_strand_the_others(files: list[Opened]) 
     assert asyncio.run(run()) == ["LookupError"] * 3
 
 
-def test_a_sync_that_fails_is_told_with_its_number(files: list[Opened]) -> None:
+def test_a_failed_fsync_is_reported_with_its_errno(files: list[Opened]) -> None:
     """The kernel reports it as a negative number, which arrives without its sign."""
 
     class Failing:
@@ -208,7 +208,7 @@ def test_threads_sync_the_first_files_and_the_kernel_the_others(files: list[Open
     assert not any(file.synced for file in files)
 
 
-def test_a_signal_does_not_end_the_wait_for_what_is_under_way(files: list[Opened]) -> None:
+def test_a_signal_does_not_interrupt_the_wait_for_running_syncs(files: list[Opened]) -> None:
     class Interrupted:
         def __init__(self, broker: int) -> None:
             self._context = load_extension("caio", "linux_aio").Context(broker)
@@ -254,7 +254,7 @@ def test_files_that_the_kernel_refuses_are_synced_by_threads(files: list[Opened]
     assert pipe.synced
 
 
-def test_a_file_without_a_descriptor_for_it_is_left_to_others(files: list[Opened]) -> None:
+def test_a_file_without_a_sync_descriptor_is_not_submitted(files: list[Opened]) -> None:
     async def run() -> None:
         syncs = AsyncFsync(asyncio.get_running_loop())
         ends = Ends()
@@ -269,7 +269,7 @@ def test_a_file_without_a_descriptor_for_it_is_left_to_others(files: list[Opened
     asyncio.run(run())
 
 
-def test_more_than_there_is_room_for_are_left_to_others(files: list[Opened]) -> None:
+def test_syncs_beyond_the_queue_depth_are_not_submitted(files: list[Opened]) -> None:
     async def run() -> None:
         syncs = AsyncFsync(asyncio.get_running_loop())
         ends = Ends()
@@ -281,7 +281,7 @@ def test_more_than_there_is_room_for_are_left_to_others(files: list[Opened]) -> 
     asyncio.run(run())
 
 
-def test_a_kernel_without_it_is_asked_once(files: list[Opened]) -> None:
+def test_missing_kernel_support_is_probed_only_once(files: list[Opened]) -> None:
     asked: list[str] = []
 
     def load(package: str, name: str) -> Any:
@@ -299,7 +299,7 @@ def test_a_kernel_without_it_is_asked_once(files: list[Opened]) -> None:
     assert asked == ["caio"]
 
 
-def test_a_stop_waits_for_what_is_under_way(files: list[Opened]) -> None:
+def test_closing_waits_for_running_syncs(files: list[Opened]) -> None:
     ends: list[BaseException | None] = []
 
     async def run(offload: LoopOffload) -> None:

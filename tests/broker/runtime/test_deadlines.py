@@ -26,14 +26,14 @@ class Watch:
         return self.expired
 
 
-def test_it_expires_once_when_its_time_is_over() -> None:
+def test_a_deadline_expires_once() -> None:
     watch = Watch()
     watch.deadline.set(1000)
     assert [watch.advance(seconds) for seconds in (0.5, 0.4, 0.1, 5)] == [0, 0, 1, 1]
     assert not watch.deadline.is_set
 
 
-def test_it_moves_as_often_as_it_is_set_on_one_timer() -> None:
+def test_extending_a_deadline_reuses_one_timer() -> None:
     watch = Watch()
     for _ in range(100):
         watch.deadline.set(1000)
@@ -42,7 +42,7 @@ def test_it_moves_as_often_as_it_is_set_on_one_timer() -> None:
     assert watch.advance(0.1) == 1
 
 
-def test_it_can_be_set_to_an_earlier_time() -> None:
+def test_a_deadline_can_be_moved_earlier() -> None:
     watch = Watch()
     watch.deadline.set(300_000)
     watch.deadline.set(1000)
@@ -50,7 +50,7 @@ def test_it_can_be_set_to_an_earlier_time() -> None:
     assert len(watch.timers) == 0
 
 
-def test_a_cancelled_one_does_not_expire_until_it_is_set_again() -> None:
+def test_a_cancelled_deadline_does_not_expire_until_it_is_set_again() -> None:
     watch = Watch()
     watch.deadline.set(1000)
     watch.deadline.cancel()
@@ -59,21 +59,21 @@ def test_a_cancelled_one_does_not_expire_until_it_is_set_again() -> None:
     assert watch.advance(1) == 1
 
 
-def test_time_for_which_the_loop_was_held_up_is_given_back() -> None:
+def test_a_stall_of_the_loop_extends_a_deadline() -> None:
     watch = Watch()
     watch.deadline.set(10_000)
     assert watch.advance(16, lag_seconds=6) == 0
     assert [watch.advance(seconds) for seconds in (5.9, 0.1)] == [0, 1]
 
 
-def test_no_more_is_given_back_than_the_deadline_is_long() -> None:
+def test_a_stall_extends_a_deadline_by_at_most_its_duration() -> None:
     watch = Watch()
     watch.deadline.set(1000)
     assert watch.advance(60, lag_seconds=59) == 0
     assert watch.advance(1) == 1
 
 
-def test_a_loop_that_is_always_late_lets_it_expire_in_the_end() -> None:
+def test_a_deadline_expires_even_if_the_loop_always_lags() -> None:
     watch = Watch()
     watch.deadline.set(1000)
     watch.advance(1.2, lag_seconds=0.2)
@@ -84,7 +84,7 @@ def test_a_loop_that_is_always_late_lets_it_expire_in_the_end() -> None:
     assert rounds <= 5
 
 
-def test_the_usual_lateness_of_timers_is_no_lag() -> None:
+def test_ordinary_timer_latency_does_not_extend_a_deadline() -> None:
     watch = Watch()
     watch.deadline.set(1000)
     assert watch.advance(1.002, lag_seconds=0.002) == 1

@@ -9,7 +9,7 @@ from ottla.broker.runtime.loop import LoopTimers
 from ottla.clock import SystemClock
 
 
-def test_callbacks_are_told_how_long_the_loop_was_held_up() -> None:
+def test_timer_callbacks_see_the_lag_of_the_loop() -> None:
     lags: list[float] = []
     delays: list[float] = []
 

@@ -79,7 +79,7 @@ def test_a_cancelled_waiter_is_neither_woken_nor_finished() -> None:
     assert (errand.woken_by, errand.finished) == ([], 0)
 
 
-def test_who_is_hurried_finishes_and_leaves() -> None:
+def test_finish_now_completes_and_removes_a_waiter() -> None:
     purgatory: Purgatory[str] = Purgatory(Timers())
     errand = Errand()
     waiting = purgatory.wait(errand, ["a"], deadline=5.0)
@@ -107,7 +107,7 @@ def test_a_waiter_cancelled_by_an_earlier_one_is_not_woken() -> None:
     assert second.woken_by == []
 
 
-def test_a_waiter_whose_answer_wakes_its_own_key_answers_once() -> None:
+def test_a_waiter_that_wakes_its_own_key_finishes_once() -> None:
     purgatory: Purgatory[str] = Purgatory(Timers())
 
     class Talkative(Errand):
@@ -124,7 +124,7 @@ def test_a_waiter_whose_answer_wakes_its_own_key_answers_once() -> None:
     assert len(purgatory) == 0
 
 
-def test_a_long_chain_of_answers_that_wake_each_other_is_no_deep_one() -> None:
+def test_a_long_chain_of_waiters_does_not_recurse() -> None:
     purgatory: Purgatory[str] = Purgatory(Timers())
 
     class Link(Errand):

@@ -55,12 +55,12 @@ def loop() -> Iterator[Loop]:
     gc.enable()
 
 
-def test_what_fits_into_a_turn_is_done_at_once(loop: Loop) -> None:
+def test_short_work_finishes_in_its_first_time_slice(loop: Loop) -> None:
     loop.begin("short", 5, SLICE_SECONDS / 10)
     assert loop.done == [("short", 5)]
 
 
-def test_what_is_longer_is_done_in_as_many_turns_as_it_takes(loop: Loop) -> None:
+def test_long_work_is_spread_over_time_slices(loop: Loop) -> None:
     loop.begin("long", 100, SLICE_SECONDS / 10)
     turns = 0
     while not loop.done:
@@ -70,7 +70,7 @@ def test_what_is_longer_is_done_in_as_many_turns_as_it_takes(loop: Loop) -> None
     assert loop.turn() == 0 and len(loop.timers) == 0, "a loop without work has no timer"
 
 
-def test_all_share_the_time_of_one_turn_and_each_gets_on(loop: Loop) -> None:
+def test_concurrent_work_shares_each_time_slice_in_turn(loop: Loop) -> None:
     """However long the first one's steps are, the others are not behind it for ever."""
     for name in "abcde":
         loop.begin(name, 10, SLICE_SECONDS)
@@ -82,7 +82,7 @@ def test_all_share_the_time_of_one_turn_and_each_gets_on(loop: Loop) -> None:
     assert [name for name, _ in loop.done] == list("abcde")
 
 
-def test_who_waits_twice_is_called_once(loop: Loop) -> None:
+def test_a_callback_that_waits_twice_is_resumed_once(loop: Loop) -> None:
     called: list[int] = []
     resume: Callable[[], None] = partial(called.append, 1)
     loop.time_slices.wait(resume)
@@ -92,7 +92,7 @@ def test_who_waits_twice_is_called_once(loop: Loop) -> None:
     assert called == [1]
 
 
-def test_who_waits_again_waits_for_another_turn(loop: Loop) -> None:
+def test_a_callback_that_waits_again_resumes_in_the_next_time_slice(loop: Loop) -> None:
     called: list[int] = []
 
     def resume() -> None:
@@ -105,7 +105,7 @@ def test_who_waits_again_waits_for_another_turn(loop: Loop) -> None:
         assert len(called) == turn
 
 
-def test_a_fault_is_told_to_whoever_asked_and_nobody_else_notices(loop: Loop) -> None:
+def test_an_exception_in_steps_fails_only_their_own_work(loop: Loop) -> None:
     error = ValueError("step")
     loop.time_slices.run(loop.steps(3, SLICE_SECONDS, error=error), lambda _: None, loop.failed.append)
     loop.begin("other", 3, SLICE_SECONDS)
@@ -114,7 +114,7 @@ def test_a_fault_is_told_to_whoever_asked_and_nobody_else_notices(loop: Loop) ->
     assert loop.failed == [error]
 
 
-def test_a_callback_that_fails_leaves_the_others_waiting_and_not_lost(loop: Loop) -> None:
+def test_a_callback_that_raises_does_not_drop_the_other_waiting_ones(loop: Loop) -> None:
     called: list[int] = []
 
     def fail() -> None:
@@ -152,7 +152,7 @@ def test_new_objects_are_collected_between_slices_during_a_pause(loop: Loop) -> 
         assert gc.get_count()[0] < MAX_NEW_OBJECTS
 
 
-def test_where_there_always_is_long_work_the_collector_does_not_pause_for_ever(loop: Loop) -> None:
+def test_continuous_long_work_still_lets_the_garbage_collector_run(loop: Loop) -> None:
     paused = []
     while loop.clock.monotonic() < 2 * PAUSE_SECONDS + 3:
         loop.begin("next", 40, SLICE_SECONDS)
@@ -164,7 +164,7 @@ def test_where_there_always_is_long_work_the_collector_does_not_pause_for_ever(l
     assert paused[0] and changes[:3] == [False, True, False]
 
 
-def test_a_collector_that_was_not_at_work_stays_so(loop: Loop) -> None:
+def test_a_disabled_garbage_collector_stays_disabled(loop: Loop) -> None:
     gc.disable()
     try:
         loop.begin("long", 5, SLICE_SECONDS)
@@ -176,7 +176,7 @@ def test_a_collector_that_was_not_at_work_stays_so(loop: Loop) -> None:
         gc.enable()
 
 
-def test_a_loop_that_ends_leaves_the_collector_as_it_was(loop: Loop) -> None:
+def test_closing_enables_the_paused_garbage_collector(loop: Loop) -> None:
     loop.begin("long", 5, SLICE_SECONDS)
     assert not gc.isenabled()
     loop.time_slices.close()

@@ -43,12 +43,12 @@ def group_of(*members: ClassicMember, state: ClassicState = STABLE) -> ClassicGr
     return group
 
 
-def test_every_state_but_dead_can_be_left_and_reached() -> None:
+def test_every_state_is_reachable_and_only_dead_is_final() -> None:
     assert {state for state, _ in TRANSITIONS} == set(ClassicState) - {DEAD}
     assert set(TRANSITIONS.values()) == set(ClassicState)
 
 
-def test_a_step_that_is_not_in_the_table_is_a_bug() -> None:
+def test_a_transition_outside_the_table_raises() -> None:
     with pytest.raises(KeyError):
         group_of(member("a")).step(ClassicEvent.JOINED, 0)
 
@@ -62,7 +62,7 @@ def test_a_step_that_is_not_in_the_table_is_a_bug() -> None:
         ([["only"]], "only"),
     ],
 )
-def test_the_protocol_is_what_all_speak_and_most_like(spoken: list[list[str]], chosen: str) -> None:
+def test_the_chosen_protocol_is_supported_by_all_and_preferred_by_most(spoken: list[list[str]], chosen: str) -> None:
     group = group_of(*(member(str(number), *protocols) for number, protocols in enumerate(spoken)))
     assert group.choose_protocol() == chosen
 
@@ -76,7 +76,9 @@ def test_the_protocol_is_what_all_speak_and_most_like(spoken: list[list[str]], c
         ("consumer", [], False),
     ],
 )
-def test_newcomers_must_speak_what_all_members_speak(protocol_type: str, protocols: list[str], expected: bool) -> None:
+def test_a_new_member_needs_a_protocol_that_all_members_support(
+    protocol_type: str, protocols: list[str], expected: bool
+) -> None:
     group = group_of(member("a", "x", "y"), member("b", "y", "z"))
     assert group.supports(protocol_type, [AssignmentProtocol(name, b"") for name in protocols]) is expected
 
@@ -89,7 +91,7 @@ def test_an_empty_group_takes_any_protocol_type() -> None:
     assert not group.supports("", [AssignmentProtocol("sessioned", b"")])
 
 
-def test_a_rebalance_that_all_have_left_takes_any_protocol_of_its_type() -> None:
+def test_a_rebalancing_group_without_members_accepts_any_protocol_of_its_type() -> None:
     """Somebody got an id and did not come back yet."""
     group = group_of(member("a", "x"))
     group.step(ClassicEvent.REBALANCE, 0)
@@ -99,7 +101,7 @@ def test_a_rebalance_that_all_have_left_takes_any_protocol_of_its_type() -> None
     assert not group.supports("connect", [AssignmentProtocol("x", b"")])
 
 
-def test_the_first_member_leads_and_another_follows_when_it_goes() -> None:
+def test_the_first_member_leads_and_the_next_takes_over_when_it_is_removed() -> None:
     group = group_of(member("a"), member("b"))
     assert group.leader == "a"
     group.remove("a")
@@ -108,7 +110,7 @@ def test_the_first_member_leads_and_another_follows_when_it_goes() -> None:
     assert group.leader is None
 
 
-def test_the_record_brings_the_group_back() -> None:
+def test_replaying_the_group_record_restores_the_group() -> None:
     group = group_of(member("a"), member("b", instance_id="i"))
     group.state_timestamp_ms = 77
     record = group.record({"a": b"for a"})
@@ -124,7 +126,7 @@ def test_the_record_brings_the_group_back() -> None:
     assert back.record(back.assignments()) == record
 
 
-def test_replay_keeps_what_members_wait_for_and_drops_who_is_gone() -> None:
+def test_replay_keeps_pending_syncs_and_fails_those_of_removed_members() -> None:
     responses: list[object] = []
     stays, goes = member("stays"), member("goes")
     stays.sync_reply = goes.sync_reply = responses.append
@@ -148,7 +150,7 @@ def test_a_subscription_that_cannot_be_read_leaves_all_topics_subscribed(damaged
     assert subscribed_topics([subscription("a"), damaged]) is None
 
 
-def test_a_topic_counts_as_subscribed_while_that_is_not_known() -> None:
+def test_unknown_consumer_subscriptions_count_as_subscribed_to_every_topic() -> None:
     group = group_of(member("a"))
     assert group.is_subscribed_to("t")
     group.protocol_type = "connect"
@@ -173,7 +175,9 @@ def test_a_topic_counts_as_subscribed_while_that_is_not_known() -> None:
         (EMPTY, MemberClaim("x", 3), UnknownMemberId),
     ],
 )
-def test_who_may_commit(state: ClassicState, claim: MemberClaim, error: type[KafkaError] | None) -> None:
+def test_a_commit_is_validated_against_state_member_and_generation(
+    state: ClassicState, claim: MemberClaim, error: type[KafkaError] | None
+) -> None:
     members = [] if state is EMPTY else [member("a"), member("s", instance_id="i")]
     group = group_of(*members, state=state)
     if error is None:
@@ -183,7 +187,7 @@ def test_who_may_commit(state: ClassicState, claim: MemberClaim, error: type[Kaf
             group.check_offset_commit(claim, is_transactional=False)
 
 
-def test_a_transaction_may_commit_for_a_group_without_saying_who_it_is() -> None:
+def test_a_transactional_commit_needs_no_member_id_and_no_stable_group() -> None:
     group_of(member("a")).check_offset_commit(MemberClaim(), is_transactional=True)
     group_of(member("a"), state=COMPLETING).check_offset_commit(MemberClaim("a", 3), is_transactional=True)
 
@@ -194,7 +198,7 @@ def test_a_group_with_members_is_not_deleted(state: ClassicState) -> None:
         group_of(member("a"), state=state).check_delete()
 
 
-def test_offsets_of_live_groups_are_deleted_only_where_it_is_known_what_they_read() -> None:
+def test_offsets_of_an_active_group_can_be_deleted_only_for_the_consumer_protocol_type() -> None:
     group = group_of(member("a"))
     group.check_offset_delete()
     group.protocol_type = "connect"
@@ -216,7 +220,7 @@ def test_offsets_of_live_groups_are_deleted_only_where_it_is_known_what_they_rea
         ("connect", EMPTY, 500, None, 500),
     ],
 )
-def test_from_when_on_the_retention_of_an_offset_counts(
+def test_offset_retention_starts_at_the_commit_or_when_the_group_became_empty(
     protocol_type: str,
     state: ClassicState,
     state_timestamp_ms: int,
@@ -228,7 +232,7 @@ def test_from_when_on_the_retention_of_an_offset_counts(
     assert group.retention_start_ms(100) == expected
 
 
-def test_a_stored_leader_who_is_no_member_leads_nobody() -> None:
+def test_a_stored_leader_that_is_not_a_member_is_replaced_by_a_joining_member() -> None:
     group = group_of(member("m"), state=PREPARING)
     group.leader = "somebody else"
     assert not group.elect_leader()

@@ -35,7 +35,7 @@ def error_of(response: object) -> type[KafkaError] | None:
 # -- the first generation ---------------------------------------------------------------------------------------------
 
 
-def test_a_newcomer_gets_its_id_first_and_joins_with_it(harness: GroupHarness) -> None:
+def test_a_new_member_gets_member_id_required_and_joins_with_that_id(harness: GroupHarness) -> None:
     member = harness.member(must_know_member_id=True).join()
     assert (error_of(member.joined), member.member_id) == (MemberIdRequired, "client-uuid1")
     assert harness.states() == {"g": "Empty"}
@@ -54,7 +54,7 @@ def test_static_members_are_named_after_their_instance_and_join_at_once(harness:
     assert (member.joined.error, member.member_id) == (None, "i1-uuid1")
 
 
-def test_the_leader_alone_sees_who_is_in_the_generation(harness: GroupHarness) -> None:
+def test_only_the_leaders_join_response_lists_the_members(harness: GroupHarness) -> None:
     leader = harness.member(protocols=[("range", b"of the leader")]).join()
     follower = harness.member(protocols=[("range", b"of the follower")], instance_id="i").join()
     harness.advance(0)
@@ -67,7 +67,7 @@ def test_the_leader_alone_sees_who_is_in_the_generation(harness: GroupHarness) -
     assert {one.joined.protocol_name for one in (leader, follower)} == {"range"}
 
 
-def test_a_new_group_waits_for_more_members_while_they_come(harness: GroupHarness) -> None:
+def test_each_new_member_extends_the_initial_delay_up_to_the_rebalance_timeout(harness: GroupHarness) -> None:
     """group.initial.rebalance.delay.ms again after each newcomer, no longer than the rebalance timeout in all."""
     harness = GroupHarness(group_initial_rebalance_delay_ms="3000")
     first = harness.member(rebalance_timeout_ms=8_000).join()
@@ -85,7 +85,7 @@ def test_a_new_group_waits_for_more_members_while_they_come(harness: GroupHarnes
     assert harness.group().generation_id == 1
 
 
-def test_a_new_group_waits_no_longer_than_the_delay_when_nobody_comes() -> None:
+def test_the_first_rebalance_completes_after_the_initial_delay() -> None:
     harness = GroupHarness(group_initial_rebalance_delay_ms="3000")
     member = harness.member().join()
     harness.advance(2.9)
@@ -106,7 +106,7 @@ def test_a_new_group_waits_no_longer_than_the_delay_when_nobody_comes() -> None:
         ({"member_id": "nobody"}, UnknownMemberId),
     ],
 )
-def test_who_asks_wrongly_makes_no_group(
+def test_an_invalid_join_creates_no_group(
     harness: GroupHarness, said: dict[str, object], error: type[KafkaError]
 ) -> None:
     member = harness.member(**said).join()
@@ -115,7 +115,9 @@ def test_who_asks_wrongly_makes_no_group(
 
 
 @pytest.mark.parametrize("said", [{"protocols": []}, {"protocol_type": ""}])
-def test_who_speaks_no_protocol_leaves_an_empty_group(harness: GroupHarness, said: dict[str, object]) -> None:
+def test_a_join_without_protocols_is_rejected_and_leaves_an_empty_group(
+    harness: GroupHarness, said: dict[str, object]
+) -> None:
     """As on Kafka, where it is cleared away with the next check of offsets."""
     assert error_of(harness.member(**said).join().joined) is InconsistentGroupProtocol
     assert harness.states() == {"g": "Empty"}
@@ -123,7 +125,7 @@ def test_who_speaks_no_protocol_leaves_an_empty_group(harness: GroupHarness, sai
     assert harness.states() == {}
 
 
-def test_an_unknown_member_is_sent_away_from_a_group_that_is_there(harness: GroupHarness) -> None:
+def test_a_join_with_an_unknown_member_id_is_rejected(harness: GroupHarness) -> None:
     harness.stable_group(1)
     assert error_of(harness.member(member_id="nobody").join().joined) is UnknownMemberId
 
@@ -137,7 +139,7 @@ def test_members_have_a_protocol_in_common(harness: GroupHarness, said: dict[str
     assert harness.states() == {"g": "Stable"}
 
 
-def test_a_full_group_takes_nobody(harness: GroupHarness) -> None:
+def test_a_join_to_a_full_group_gets_group_max_size_reached(harness: GroupHarness) -> None:
     harness = GroupHarness(group_max_size="2")
     harness.stable_group(2)
     late = harness.member().join()
@@ -155,7 +157,7 @@ def test_in_a_rebalance_of_a_full_group_those_that_rejoin_first_stay(harness: Gr
 # -- rebalances -------------------------------------------------------------------------------------------------------
 
 
-def test_a_second_member_makes_one_new_generation_in_which_both_are(harness: GroupHarness) -> None:
+def test_a_second_member_causes_exactly_one_new_generation(harness: GroupHarness) -> None:
     (first,) = harness.stable_group(1)
     second = harness.member().join()
     assert error_of(first.heartbeat()) is RebalanceInProgress
@@ -173,7 +175,7 @@ def test_a_second_member_makes_one_new_generation_in_which_both_are(harness: Gro
     assert [one.heartbeat() for one in (first, second)] == [None, None]
 
 
-def test_who_does_not_rejoin_within_the_rebalance_timeout_is_dropped(harness: GroupHarness) -> None:
+def test_a_member_that_misses_the_rebalance_timeout_is_removed(harness: GroupHarness) -> None:
     quick, slow = harness.stable_group(2, rebalance_timeout_ms=5_000, session_timeout_ms=60_000)
     newcomer = harness.member().join()
     quick.join()
@@ -187,7 +189,7 @@ def test_who_does_not_rejoin_within_the_rebalance_timeout_is_dropped(harness: Gr
     assert len(harness.group().members) == 2
 
 
-def test_another_leads_when_the_leader_does_not_rejoin(harness: GroupHarness) -> None:
+def test_a_follower_becomes_leader_if_the_leader_does_not_rejoin(harness: GroupHarness) -> None:
     leader, follower = harness.stable_group(2, rebalance_timeout_ms=5_000)
     harness.member(rebalance_timeout_ms=5_000).join()
     follower.join()
@@ -222,7 +224,7 @@ def test_a_group_of_silent_static_members_waits_for_one_of_them(harness: GroupHa
     assert (second.joined.error, second.joined.generation_id) == (None, 2)
 
 
-def test_an_unchanged_follower_hears_of_the_present_generation_again(harness: GroupHarness) -> None:
+def test_a_follower_that_rejoins_unchanged_gets_the_current_generation(harness: GroupHarness) -> None:
     leader, follower = harness.stable_group(2)
     follower.join()
     assert (follower.joined.generation_id, follower.joined.members) == (1, ())
@@ -231,14 +233,14 @@ def test_an_unchanged_follower_hears_of_the_present_generation_again(harness: Gr
     assert harness.states() == {"g": "PreparingRebalance"}
 
 
-def test_a_follower_that_wants_something_else_makes_a_rebalance(harness: GroupHarness) -> None:
+def test_a_follower_that_rejoins_with_a_new_subscription_starts_a_rebalance(harness: GroupHarness) -> None:
     _, follower = harness.stable_group(2)
     follower.protocols = [("range", subscription("other"))]
     follower.join()
     assert harness.states() == {"g": "PreparingRebalance"}
 
 
-def test_who_lost_the_answer_to_its_join_gets_it_again(harness: GroupHarness) -> None:
+def test_a_retried_join_gets_the_same_response_before_the_sync(harness: GroupHarness) -> None:
     leader, follower = harness.member().join(), harness.member().join()
     harness.advance(0)
     for member in (leader, follower):
@@ -248,14 +250,14 @@ def test_who_lost_the_answer_to_its_join_gets_it_again(harness: GroupHarness) ->
     assert harness.states() == {"g": "CompletingRebalance"}
 
 
-def test_a_join_that_is_asked_again_gives_up_the_first(harness: GroupHarness) -> None:
+def test_a_second_join_ends_the_waiting_one_with_rebalance_in_progress(harness: GroupHarness) -> None:
     first, _ = harness.stable_group(2)
     first.join()
     first.join()
     assert [error_of(response) for response in first.joins[1:]] == [RebalanceInProgress]
 
 
-def test_a_group_goes_on_counting_when_it_was_empty(harness: GroupHarness) -> None:
+def test_the_generation_keeps_rising_after_the_group_was_empty(harness: GroupHarness) -> None:
     (member,) = harness.stable_group(1)
     member.leave()
     assert harness.states() == {"g": "Empty"}
@@ -278,7 +280,7 @@ def test_followers_wait_for_the_leaders_assignment(harness: GroupHarness) -> Non
     assert follower.sync().syncs[1] == follower.syncs[0]
 
 
-def test_who_syncs_out_of_turn_is_refused(harness: GroupHarness) -> None:
+def test_a_sync_is_validated_against_member_state_and_generation(harness: GroupHarness) -> None:
     (member,) = harness.stable_group(1)
     stranger = harness.member(member_id="nobody")
     stranger.joins = member.joins
@@ -290,7 +292,7 @@ def test_who_syncs_out_of_turn_is_refused(harness: GroupHarness) -> None:
     assert error_of(member.sync().syncs[-1]) is IllegalGeneration
 
 
-def test_an_assignment_is_told_when_it_is_durable(harness: GroupHarness) -> None:
+def test_sync_responses_wait_until_the_assignment_is_durable(harness: GroupHarness) -> None:
     harness.store.is_slow = True
     leader, follower = harness.member().join(), harness.member().join()
     harness.advance(0)
@@ -302,7 +304,7 @@ def test_an_assignment_is_told_when_it_is_durable(harness: GroupHarness) -> None
     assert [one.syncs[0].error for one in (leader, follower, late)] == [None, None, None]
 
 
-def test_an_assignment_that_will_never_be_durable_sends_members_away(harness: GroupHarness) -> None:
+def test_a_failed_flush_of_the_assignment_gives_not_coordinator(harness: GroupHarness) -> None:
     leader = harness.member().join()
     harness.advance(0)
     harness.store.is_slow = True
@@ -311,7 +313,7 @@ def test_an_assignment_that_will_never_be_durable_sends_members_away(harness: Gr
     assert error_of(leader.syncs[0]) is NotCoordinator
 
 
-def test_an_assignment_that_cannot_be_written_is_asked_for_again(harness: GroupHarness) -> None:
+def test_a_failed_append_of_the_assignment_starts_a_rebalance(harness: GroupHarness) -> None:
     leader = harness.member().join()
     harness.advance(0)
     harness.store.failure = KafkaStorageError()
@@ -320,7 +322,7 @@ def test_an_assignment_that_cannot_be_written_is_asked_for_again(harness: GroupH
     assert harness.states() == {"g": "PreparingRebalance"}
 
 
-def test_members_that_never_ask_for_their_assignment_are_dropped(harness: GroupHarness) -> None:
+def test_members_that_never_sync_are_removed_after_the_rebalance_timeout(harness: GroupHarness) -> None:
     """The time for that is the rebalance timeout (KAFKA-13790 and others: groups stuck in CompletingRebalance)."""
     leader = harness.member(rebalance_timeout_ms=5_000).join()
     silent = harness.member(rebalance_timeout_ms=5_000).join()
@@ -356,7 +358,7 @@ def test_the_last_to_leave_empties_the_group(harness: GroupHarness) -> None:
     assert harness.restart().states() == {"g": "Empty"}
 
 
-def test_who_leaves_while_it_waits_is_told_to_come_anew(harness: GroupHarness) -> None:
+def test_leaving_ends_a_waiting_join_with_unknown_member_id(harness: GroupHarness) -> None:
     _, second = harness.stable_group(2)
     second.protocols = [("range", subscription("other"))]
     second.join()
@@ -364,7 +366,7 @@ def test_who_leaves_while_it_waits_is_told_to_come_anew(harness: GroupHarness) -
     assert (error_of(second.joined), second.joined.member_id) == (UnknownMemberId, "")
 
 
-def test_an_id_that_was_only_given_out_can_leave(harness: GroupHarness) -> None:
+def test_a_pending_member_can_leave(harness: GroupHarness) -> None:
     member = harness.member(must_know_member_id=True).join()
     assert member.leave() is None
     assert error_of(member.join().joined) is UnknownMemberId
@@ -381,7 +383,7 @@ def test_a_leave_is_answered_when_the_empty_group_is_durable(harness: GroupHarne
 # -- static members ---------------------------------------------------------------------------------------------------
 
 
-def test_a_static_member_that_comes_back_has_its_assignment_and_disturbs_nobody(harness: GroupHarness) -> None:
+def test_a_restarted_static_member_keeps_its_assignment_and_fences_its_old_id(harness: GroupHarness) -> None:
     leader, static = harness.stable_group(1)[0], harness.member(instance_id="i")
     static.join()
     leader.join()
@@ -403,7 +405,7 @@ def test_a_static_member_that_comes_back_has_its_assignment_and_disturbs_nobody(
 
 
 @pytest.mark.parametrize("can_skip_assignment", [True, False])
-def test_a_static_leader_that_comes_back_need_not_assign(harness: GroupHarness, can_skip_assignment: bool) -> None:
+def test_a_restarted_static_leader_skips_the_assignment(harness: GroupHarness, can_skip_assignment: bool) -> None:
     (leader,) = harness.stable_group(1, instance_id="i", can_skip_assignment=can_skip_assignment)
     old_id, leader.member_id = leader.member_id, ""
     leader.join()
@@ -412,7 +414,7 @@ def test_a_static_leader_that_comes_back_need_not_assign(harness: GroupHarness, 
     assert bool(leader.joined.members) is can_skip_assignment
 
 
-def test_a_static_member_that_comes_back_during_a_rebalance_takes_part(harness: GroupHarness) -> None:
+def test_a_static_member_that_restarts_before_the_sync_starts_a_rebalance(harness: GroupHarness) -> None:
     other, static = harness.member().join(), harness.member(instance_id="i").join()
     harness.advance(0)
     old = Member(harness, instance_id="i", member_id=static.member_id, joins=list(static.joins)).sync()
@@ -424,7 +426,7 @@ def test_a_static_member_that_comes_back_during_a_rebalance_takes_part(harness: 
     assert static.joined.generation_id == 2
 
 
-def test_a_second_process_of_an_instance_takes_the_place_of_one_that_waits(harness: GroupHarness) -> None:
+def test_a_duplicate_instance_id_fences_the_waiting_join(harness: GroupHarness) -> None:
     first = harness.member(instance_id="i").join()
     second = harness.member(instance_id="i").join()
     assert (error_of(first.joined), first.joined.member_id) == (FencedInstanceId, "i-uuid1")
@@ -433,7 +435,7 @@ def test_a_second_process_of_an_instance_takes_the_place_of_one_that_waits(harne
     assert len(harness.group().members) == 1
 
 
-def test_a_static_member_with_other_protocols_makes_a_rebalance_when_these_decide(harness: GroupHarness) -> None:
+def test_a_static_member_that_changes_the_chosen_protocol_starts_a_rebalance(harness: GroupHarness) -> None:
     (member,) = harness.stable_group(1, instance_id="i", protocols=[("a", b""), ("b", b"")])
     member.member_id = ""
     member.protocols = [("b", b"")]
@@ -463,7 +465,7 @@ def test_a_returning_static_member_is_remembered_over_a_restart(harness: GroupHa
 # -- sessions ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_member_that_is_not_heard_of_is_dropped(harness: GroupHarness) -> None:
+def test_a_member_is_removed_after_its_session_timeout(harness: GroupHarness) -> None:
     beating, silent = harness.stable_group(2, session_timeout_ms=6_000)
     harness.pass_time(5, beating)
     assert len(harness.group().members) == 2
@@ -479,7 +481,7 @@ def test_the_last_silent_member_leaves_the_group_empty(harness: GroupHarness) ->
     assert len(harness.timers) == harness.coordinator.shards.partition_count  # the check of offsets
 
 
-def test_a_member_that_waits_for_us_is_not_silent(harness: GroupHarness) -> None:
+def test_a_session_does_not_expire_while_its_join_waits(harness: GroupHarness) -> None:
     first, second = harness.stable_group(2, session_timeout_ms=6_000, rebalance_timeout_ms=60_000)
     first.join()
     harness.pass_time(30, second)
@@ -490,7 +492,7 @@ def test_a_member_that_waits_for_us_is_not_silent(harness: GroupHarness) -> None
     assert first.heartbeat() is None
 
 
-def test_who_joins_for_the_first_time_has_five_minutes(harness: GroupHarness) -> None:
+def test_a_new_members_join_times_out_after_five_minutes(harness: GroupHarness) -> None:
     """It cannot send heartbeats and may be gone; it would hold up rebalances for ever (KAFKA-7610)."""
     (member,) = harness.stable_group(1, rebalance_timeout_ms=3_600_000)
     ghost = harness.member(session_timeout_ms=1000, rebalance_timeout_ms=3_600_000).join()
@@ -501,7 +503,7 @@ def test_who_joins_for_the_first_time_has_five_minutes(harness: GroupHarness) ->
     assert len(harness.group().members) == 1
 
 
-def test_an_id_that_nobody_comes_back_with_is_forgotten(harness: GroupHarness) -> None:
+def test_a_pending_member_id_expires_after_the_session_timeout(harness: GroupHarness) -> None:
     harness.stable_group(1)
     pending = harness.member(must_know_member_id=True, session_timeout_ms=6_000).join()
     harness.advance(6)
@@ -526,7 +528,7 @@ def test_commits_keep_a_session_alive(harness: GroupHarness) -> None:
     assert harness.states() == {"g": "Stable"}
 
 
-def test_a_loop_that_was_held_up_expels_nobody(harness: GroupHarness) -> None:
+def test_a_broker_stall_expires_no_session(harness: GroupHarness) -> None:
     members = harness.stable_group(3, session_timeout_ms=6_000)
     harness.advance(60, lag_seconds=54)
     assert [member.heartbeat() for member in members] == [None, None, None]
@@ -553,7 +555,7 @@ def test_after_a_restart_a_group_above_the_allowed_size_rebalances(harness: Grou
 # -- where there is no coordinator ------------------------------------------------------------------------------------
 
 
-def test_without_shards_members_are_sent_to_look_for_their_coordinator(harness: GroupHarness) -> None:
+def test_unloading_the_shards_gives_not_coordinator(harness: GroupHarness) -> None:
     waiting = harness.stable_group(2)[0].join()
     harness.coordinator.shards.close()
     assert error_of(waiting.joined) is NotCoordinator

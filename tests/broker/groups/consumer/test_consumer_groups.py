@@ -58,7 +58,7 @@ def test_the_first_member_gets_everything_in_epoch_two(harness: ConsumerHarness)
     assert harness.consumer_group().state is GroupState.STABLE
 
 
-def test_a_second_member_waits_until_the_first_has_given_up(harness: ConsumerHarness) -> None:
+def test_a_second_member_gets_partitions_only_after_the_first_revokes_them(harness: ConsumerHarness) -> None:
     first = harness.consumer("a", "t").join()
     second = harness.consumer("b", "t").join()
     assert second.response.assigned == set()
@@ -74,7 +74,7 @@ def test_a_second_member_waits_until_the_first_has_given_up(harness: ConsumerHar
     assert harness.consumer_group().state is GroupState.STABLE
 
 
-def test_who_joins_says_all_there_is_to_say(harness: ConsumerHarness) -> None:
+def test_a_joining_heartbeat_needs_all_fields_and_no_owned_partitions(harness: ConsumerHarness) -> None:
     """B74: partitions that are owned already, or a missing list of them, are refused."""
     complete = {"rebalance_timeout_ms": 1000, "subscribed_topics": ["t"], "owned": frozenset[object]()}
     for lacking in complete:
@@ -97,18 +97,18 @@ def test_who_joins_says_all_there_is_to_say(harness: ConsumerHarness) -> None:
         {"member_epoch": 5, "member_id": ""},
     ],
 )
-def test_senseless_heartbeats_are_refused(harness: ConsumerHarness, said: dict[str, object]) -> None:
+def test_malformed_heartbeats_get_invalid_request(harness: ConsumerHarness, said: dict[str, object]) -> None:
     assert isinstance(harness.consumer("a", "t").send(**said).error, InvalidRequest)
 
 
-def test_members_from_before_own_ids_are_given_one(harness: ConsumerHarness) -> None:
+def test_a_member_without_its_own_id_is_assigned_one(harness: ConsumerHarness) -> None:
     member = harness.consumer("", "t", brings_own_id=False).join()
 
     assert member.member_id == "AAAAAAAAAAAAAAAAAAAAAQ"
     assert member.beat().response.member_id == member.member_id
 
 
-def test_strangers_and_wrong_epochs_are_told_so(harness: ConsumerHarness) -> None:
+def test_unknown_groups_members_and_epochs_get_their_errors(harness: ConsumerHarness) -> None:
     """B74."""
     stranger = harness.consumer("a", "t", epoch=5)
     assert isinstance(stranger.beat().error, GroupIdNotFound)
@@ -119,7 +119,7 @@ def test_strangers_and_wrong_epochs_are_told_so(harness: ConsumerHarness) -> Non
     assert member.beat().response.member_epoch == 2
 
 
-def test_an_answer_that_got_lost_is_given_again(harness: ConsumerHarness) -> None:
+def test_the_previous_epoch_is_accepted_after_a_lost_response(harness: ConsumerHarness) -> None:
     """A member that is one epoch behind, and owns nothing that it does not have, is brought up to date."""
     first, second = pair(harness)
     assert isinstance(first.send(member_epoch=2, owned=None).error, FencedMemberEpoch)
@@ -135,7 +135,7 @@ def test_a_member_that_joins_again_is_told_everything_again(harness: ConsumerHar
     assert harness.consumer_group().group_epoch == 2
 
 
-def test_a_full_group_takes_nobody_in() -> None:
+def test_a_join_to_a_full_group_gets_group_max_size_reached() -> None:
     harness = ConsumerHarness(group_consumer_max_size="1")
     harness.topic("t", 1)
     member = harness.consumer("a", "t").join()
@@ -144,7 +144,7 @@ def test_a_full_group_takes_nobody_in() -> None:
     assert member.join().response.member_epoch == 2
 
 
-def test_the_assignor_that_most_want_is_used(harness: ConsumerHarness) -> None:
+def test_the_assignor_that_most_members_request_is_used(harness: ConsumerHarness) -> None:
     assert isinstance(harness.consumer("a", "t", assignor="none").join().error, UnsupportedAssignor)
     harness.consumer("a", "t", assignor="range").join()
     assert harness.coordinator.describe_consumer("g").assignor_name == "range"
@@ -161,7 +161,7 @@ def test_another_assignor_is_a_new_epoch(harness: ConsumerHarness) -> None:
     assert member.send(server_assignor="range").response.member_epoch == 3
 
 
-def test_a_member_that_has_more_to_give_up_stays_in_its_epoch(harness: ConsumerHarness) -> None:
+def test_a_member_keeps_its_epoch_until_it_has_revoked_all_partitions(harness: ConsumerHarness) -> None:
     first = harness.consumer("a", "t").join()
     harness.consumer("b", "t").join()
     first.send(owned=first.owned)
@@ -175,7 +175,7 @@ def test_a_member_that_has_more_to_give_up_stays_in_its_epoch(harness: ConsumerH
     assert first.epoch == 5
 
 
-def test_without_the_feature_nobody_joins() -> None:
+def test_a_join_gets_unsupported_version_if_the_protocol_is_disabled() -> None:
     harness = ConsumerHarness(group_coordinator_rebalance_protocols="classic")
     harness.topic("t", 1)
 
@@ -219,7 +219,7 @@ def test_partitions_that_are_added_are_shared_without_a_double_owner(harness: Co
     assert harness.consumer_group().state is GroupState.STABLE
 
 
-def test_a_deleted_topic_is_taken_away_and_one_of_its_name_is_another(harness: ConsumerHarness) -> None:
+def test_a_deleted_topic_is_revoked_and_a_recreated_one_is_assigned_anew(harness: ConsumerHarness) -> None:
     harness.topic("u", 1)
     member = harness.consumer("a", "t", "u").join()
     harness.delete_topic("u")
@@ -252,7 +252,7 @@ def test_a_member_without_topics_is_in_the_group_and_owns_nothing(harness: Consu
 # -- patterns ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_pattern_is_matched_soon_and_again_when_topics_are_new(harness: ConsumerHarness) -> None:
+def test_a_pattern_matches_existing_and_later_topics(harness: ConsumerHarness) -> None:
     """B75: also when the topic appears after joining."""
     member = harness.consumer("a", pattern="(t|u).*").join()
     assert member.owned == frozenset()
@@ -268,7 +268,7 @@ def test_a_pattern_is_matched_soon_and_again_when_topics_are_new(harness: Consum
     assert member.reads("other") == []
 
 
-def test_patterns_rest_between_two_looks(harness: ConsumerHarness) -> None:
+def test_patterns_are_matched_against_new_topics_every_ten_seconds(harness: ConsumerHarness) -> None:
     member = harness.consumer("a", pattern="u.*").join()
     harness.beat(member)
     harness.topic("u1", 1)
@@ -282,7 +282,7 @@ def test_patterns_rest_between_two_looks(harness: ConsumerHarness) -> None:
     assert member.reads("u1") == [0]
 
 
-def test_a_pattern_that_nobody_has_any_more_is_forgotten(harness: ConsumerHarness) -> None:
+def test_an_unused_pattern_is_removed_from_the_group(harness: ConsumerHarness) -> None:
     member = harness.consumer("a", pattern="t").join()
     harness.beat(member)
     assert set(harness.consumer_group().patterns) == {"t"}
@@ -305,7 +305,7 @@ def test_another_pattern_takes_away_what_it_does_not_match(harness: ConsumerHarn
     assert (member.reads("t"), member.reads("u")) == ([], [0])
 
 
-def test_a_pattern_that_is_none_is_refused(harness: ConsumerHarness) -> None:
+def test_an_invalid_pattern_gets_invalid_regular_expression(harness: ConsumerHarness) -> None:
     assert isinstance(harness.consumer("a", pattern="(?=a)").join().error, InvalidRegularExpression)
     with pytest.raises(GroupIdNotFound):
         harness.consumer_group()
@@ -314,7 +314,7 @@ def test_a_pattern_that_is_none_is_refused(harness: ConsumerHarness) -> None:
 # -- static members ---------------------------------------------------------------------------------------------------
 
 
-def test_an_instance_has_one_member_until_it_lets_go(harness: ConsumerHarness) -> None:
+def test_an_instance_id_in_use_gets_unreleased_instance_id(harness: ConsumerHarness) -> None:
     member = harness.consumer("a", "t", instance_id="i").join()
 
     assert isinstance(harness.consumer("b", "t", instance_id="i").join().error, UnreleasedInstanceId)
@@ -401,7 +401,7 @@ def test_a_groups_own_setting_counts_as_far_as_the_broker_allows_it_now(harness:
     assert not harness.consumer_group().members
 
 
-def test_who_does_not_give_partitions_up_in_time_is_removed(harness: ConsumerHarness) -> None:
+def test_a_member_that_does_not_revoke_within_the_rebalance_timeout_is_removed(harness: ConsumerHarness) -> None:
     first = harness.consumer("a", "t", rebalance_timeout_ms=20_000).join()
     held = first.owned
     second = harness.consumer("b", "t").join()
@@ -497,7 +497,7 @@ def test_an_empty_group_takes_offsets_from_anybody_and_can_be_deleted(harness: C
 # -- restarts ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_restart_forgets_nothing(harness: ConsumerHarness) -> None:
+def test_a_restart_restores_all_group_state(harness: ConsumerHarness) -> None:
     first, second = pair(harness)
     harness.consumer("c", "t", instance_id="i", group_id="other", rack_id="r").join().leave(-2)
     harness.consumer("d", pattern="t", group_id="by-pattern").join()
@@ -530,7 +530,7 @@ def test_members_have_a_new_session_after_a_restart(harness: ConsumerHarness) ->
     assert list(again.consumer_group().members) == ["a"]
 
 
-def test_who_was_giving_partitions_up_at_a_restart_still_has_to(harness: ConsumerHarness) -> None:
+def test_a_pending_revocation_still_times_out_after_a_restart(harness: ConsumerHarness) -> None:
     first = harness.consumer("a", "t", rebalance_timeout_ms=5000).join()
     held = first.owned
     second = harness.consumer("b", "t").join()
@@ -545,7 +545,7 @@ def test_who_was_giving_partitions_up_at_a_restart_still_has_to(harness: Consume
     assert second.reads("t") == [0, 1, 2, 3]
 
 
-def test_an_answer_waits_until_what_it_says_is_durable(harness: ConsumerHarness) -> None:
+def test_a_heartbeat_response_waits_until_its_records_are_durable(harness: ConsumerHarness) -> None:
     harness.store.is_slow = True
     member = harness.consumer("a", "t").join()
     assert member.responses == []

@@ -102,7 +102,7 @@ def test_epochs_members_and_assignments_are_kafkas(listed: Mapping[str, Any], co
         } == {**group["describe"], "members": sorted(group["describe"]["members"], key=str)}, name
 
 
-def test_what_a_group_would_write_of_itself_is_what_kafka_wrote(
+def test_loaded_groups_encode_to_the_records_that_kafka_wrote(
     listed: Mapping[str, Any], store: LocalStateStore, coordinator: GroupCoordinator
 ) -> None:
     """Byte for byte, but for the order of topics in an assignment, which is that of Kafka's hash tables."""

@@ -76,7 +76,7 @@ def rejoin(member: Member, *owned: int) -> Member:
     return member.join().sync()
 
 
-def test_an_upgrade_keeps_what_members_have_until_the_new_one_needs_it(harness: ConsumerHarness) -> None:
+def test_an_upgrade_keeps_classic_assignments_until_they_are_revoked(harness: ConsumerHarness) -> None:
     first, second = classic_pair(harness)
     newcomer = harness.consumer("n", "t").join()
 
@@ -96,7 +96,7 @@ def test_an_upgrade_keeps_what_members_have_until_the_new_one_needs_it(harness: 
     assert (first.heartbeat(), second.heartbeat()) == (None, None)
 
 
-def test_an_upgrade_sends_those_away_that_wait_for_a_generation(harness: ConsumerHarness) -> None:
+def test_an_upgrade_ends_waiting_joins_with_rebalance_in_progress(harness: ConsumerHarness) -> None:
     classic_pair(harness)
     waiting = harness.member().join()
     assert not waiting.joins
@@ -116,7 +116,9 @@ def test_an_upgrade_sends_those_away_that_wait_for_a_generation(harness: Consume
         ({}, {"protocols": [("range", b"no subscription")]}),
     ],
 )
-def test_other_classic_groups_stay_what_they_are(settings: dict[str, str], said: dict[str, object]) -> None:
+def test_a_classic_group_that_cannot_be_upgraded_gives_group_id_not_found(
+    settings: dict[str, str], said: dict[str, object]
+) -> None:
     harness = ConsumerHarness(None, None, group_min_session_timeout_ms="1000", **settings)
     harness.topic("t", 4)
     leader, follower = (harness.member(**said).join() for _ in range(2))
@@ -129,7 +131,7 @@ def test_other_classic_groups_stay_what_they_are(settings: dict[str, str], said:
     assert harness.group().state is ClassicState.STABLE
 
 
-def test_an_empty_classic_group_makes_way_and_keeps_its_offsets(harness: ConsumerHarness) -> None:
+def test_an_empty_classic_group_becomes_a_consumer_group_with_its_offsets(harness: ConsumerHarness) -> None:
     harness.commit(("t", 0, 5))
 
     assert harness.consumer("n", "t").join().epoch == 2
@@ -138,7 +140,7 @@ def test_an_empty_classic_group_makes_way_and_keeps_its_offsets(harness: Consume
     assert harness.restarted().consumer_group().group_epoch == 2
 
 
-def test_an_empty_consumer_group_makes_way_for_a_classic_one(harness: ConsumerHarness) -> None:
+def test_an_empty_consumer_group_becomes_a_classic_group_with_its_offsets(harness: ConsumerHarness) -> None:
     harness.consumer("n", "t").join().leave()
     harness.commit(("t", 0, 5))
 
@@ -149,7 +151,7 @@ def test_an_empty_consumer_group_makes_way_for_a_classic_one(harness: ConsumerHa
     assert harness.restarted().states() == {"g": "Stable"}
 
 
-def test_the_last_new_member_to_go_turns_the_group_back(harness: ConsumerHarness) -> None:
+def test_the_group_downgrades_when_its_last_consumer_member_leaves(harness: ConsumerHarness) -> None:
     first, second = classic_pair(harness)
     newcomer = harness.consumer("n", "t").join()
     rejoin(first, 0, 1)
@@ -170,7 +172,7 @@ def test_the_last_new_member_to_go_turns_the_group_back(harness: ConsumerHarness
     assert first.joined.generation_id == second.joined.generation_id == epoch + 1
 
 
-def test_a_session_that_is_over_turns_the_group_back_too(harness: ConsumerHarness) -> None:
+def test_the_group_downgrades_when_its_last_consumer_member_times_out(harness: ConsumerHarness) -> None:
     first, second = classic_pair(harness)
     harness.consumer("n", "t").join()
     for _ in range(23):
@@ -182,7 +184,7 @@ def test_a_session_that_is_over_turns_the_group_back_too(harness: ConsumerHarnes
     assert isinstance(harness.group().state, ClassicState)
 
 
-def test_a_policy_of_upgrades_only_keeps_the_consumer_group() -> None:
+def test_the_upgrade_policy_prevents_a_downgrade() -> None:
     harness = ConsumerHarness(group_min_session_timeout_ms="1000", group_consumer_migration_policy="upgrade")
     harness.topic("t", 4)
     classic_pair(harness)
@@ -213,7 +215,7 @@ def test_a_classic_member_joins_a_consumer_group(harness: ConsumerHarness) -> No
     assert harness.coordinator.describe_consumer("g").members[0].member.classic is not None
 
 
-def test_classic_members_hear_what_is_wrong(harness: ConsumerHarness) -> None:
+def test_classic_members_of_a_consumer_group_get_classic_errors(harness: ConsumerHarness) -> None:
     resident = harness.consumer("n", "t").join()
     member = rejoin(harness.member())
     generation = member.joined.generation_id
@@ -248,7 +250,9 @@ def test_a_static_classic_member_takes_its_place_back(harness: ConsumerHarness) 
     assert isinstance(member.heartbeat(), FencedInstanceId)
 
 
-def test_a_static_classic_member_that_replaces_the_last_new_one_turns_the_group_back(harness: ConsumerHarness) -> None:
+def test_a_classic_static_member_that_replaces_the_last_consumer_member_downgrades_the_group(
+    harness: ConsumerHarness,
+) -> None:
     """Nothing moves, so nobody has to rebalance."""
     harness.consumer("n", "t", instance_id="i").join().leave(-2)
 
@@ -259,7 +263,7 @@ def test_a_static_classic_member_that_replaces_the_last_new_one_turns_the_group_
     assert assigned(returned) == [0, 1, 2, 3]
 
 
-def test_classic_members_commit_in_their_generation_and_late_for_what_they_kept(harness: ConsumerHarness) -> None:
+def test_classic_members_commit_retained_partitions_in_an_earlier_generation(harness: ConsumerHarness) -> None:
     first, _ = classic_pair(harness)
     harness.consumer("n", "t").join()
     rejoin(first, 0, 1)
@@ -273,7 +277,7 @@ def test_classic_members_commit_in_their_generation_and_late_for_what_they_kept(
             commit(harness, wrong, partition)
 
 
-def test_who_does_not_ask_for_its_assignment_or_rejoin_is_removed(harness: ConsumerHarness) -> None:
+def test_classic_members_that_do_not_sync_or_rejoin_are_removed(harness: ConsumerHarness) -> None:
     resident = harness.consumer("n", "t").join()
     never_syncs = harness.member(rebalance_timeout_ms=5000, session_timeout_ms=60_000).join()
     never_rejoins = rejoin(harness.member(rebalance_timeout_ms=5000, session_timeout_ms=60_000))

@@ -32,20 +32,20 @@ def around(owned: Iterable[int] | None, *, held: Iterable[int] = (), **said: obj
     return ReconcileContext(reported, taken.__contains__, frozenset({T, U}), **said)  # type: ignore[arg-type]
 
 
-def test_a_member_at_its_target_stays_as_it_is() -> None:
+def test_a_member_at_its_target_assignment_is_unchanged() -> None:
     settled = member(0, 1)
 
     assert reconcile(settled, Target(2, partitions(0, 1)), around(None)) is settled
 
 
-def test_what_is_free_is_given_at_once_in_the_targets_epoch() -> None:
+def test_free_partitions_are_assigned_at_once_in_the_target_epoch() -> None:
     following = reconcile(member(0), Target(5, partitions(0, 1)), around([0]))
 
     assert (following.member_epoch, following.previous_member_epoch, following.state) == (5, 2, MemberState.STABLE)
     assert following.assigned == {**dict.fromkeys(partitions(0), 2), **dict.fromkeys(partitions(1), 5)}
 
 
-def test_what_others_have_is_waited_for() -> None:
+def test_partitions_of_other_members_are_assigned_after_their_release() -> None:
     waiting = reconcile(member(0), Target(3, partitions(0, 1, 2)), around([0], held=[1]))
 
     assert (waiting.state, frozenset(waiting.assigned)) == (MemberState.UNRELEASED_PARTITIONS, partitions(0, 2))
@@ -54,7 +54,7 @@ def test_what_others_have_is_waited_for() -> None:
 
 
 @pytest.mark.parametrize("owned", [None, [0, 1], [1]])
-def test_what_must_go_is_waited_for_until_it_is_owned_no_more(owned: list[int] | None) -> None:
+def test_the_epoch_advances_only_after_the_revocation_is_acknowledged(owned: list[int] | None) -> None:
     revoking = reconcile(member(0, 1), Target(3, partitions(0)), around(owned))
     assert (revoking.member_epoch, revoking.state) == (2, MemberState.UNREVOKED_PARTITIONS)
     assert (frozenset(revoking.assigned), frozenset(revoking.pending_revocation)) == (partitions(0), partitions(1))
@@ -65,13 +65,13 @@ def test_what_must_go_is_waited_for_until_it_is_owned_no_more(owned: list[int] |
     assert (done.member_epoch, done.state, done.pending_revocation) == (3, MemberState.STABLE, {})
 
 
-def test_what_is_not_owned_any_more_need_not_be_given_up() -> None:
+def test_a_partition_that_is_no_longer_owned_needs_no_revocation() -> None:
     done = reconcile(member(0, 1), Target(3, partitions(0)), around([0]))
 
     assert (done.member_epoch, done.state, frozenset(done.assigned)) == (3, MemberState.STABLE, partitions(0))
 
 
-def test_what_comes_back_while_it_is_given_up_is_kept() -> None:
+def test_a_partition_that_returns_to_the_target_during_its_revocation_is_reassigned() -> None:
     revoking = reconcile(member(0, 1), Target(3, partitions(0)), around(None))
 
     done = reconcile(revoking, Target(4, partitions(0, 1)), around([0], held=[0, 1]))
@@ -79,14 +79,14 @@ def test_what_comes_back_while_it_is_given_up_is_kept() -> None:
     assert (done.state, frozenset(done.assigned)) == (MemberState.STABLE, partitions(0, 1))
 
 
-def test_a_target_gives_nothing_that_the_member_does_not_want() -> None:
+def test_partitions_of_unsubscribed_topics_are_not_assigned() -> None:
     target = Target(3, partitions(0) | partitions(0, topic=U))
     wants_t = around([0])._replace(wanted=frozenset({T}))
 
     assert frozenset(reconcile(member(0), target, wants_t).assigned) == partitions(0)
 
 
-def test_a_member_that_changes_its_mind_gives_up_before_there_is_a_new_target() -> None:
+def test_a_new_subscription_revokes_partitions_before_the_next_target_assignment() -> None:
     changed = around([0])._replace(wanted=frozenset({U}), has_new_subscription=True)
 
     revoking = reconcile(member(0), Target(2, partitions(0)), changed)
@@ -95,7 +95,7 @@ def test_a_member_that_changes_its_mind_gives_up_before_there_is_a_new_target() 
     assert reconcile(member(0), Target(2, partitions(0)), changed._replace(owned=frozenset())).assigned == {}
 
 
-def test_a_state_of_a_newer_kafka_is_left_where_nothing_can_be_owned_twice() -> None:
+def test_an_unknown_member_state_is_reconciled_or_fenced() -> None:
     unknown = member(0, state=MemberState(99))
     assert unknown.state is MemberState.UNKNOWN
 

@@ -34,7 +34,7 @@ def test_a_pattern_matches_whole_names(pattern: str, matched: set[str]) -> None:
 
 
 @pytest.mark.parametrize("pattern", ["(?=a)b", r"(a)\1", "(", "a**", "[z-a]"])
-def test_what_re2_does_not_know_is_refused(pattern: str) -> None:
+def test_syntax_that_re2_rejects_is_an_invalid_regular_expression(pattern: str) -> None:
     with pytest.raises(InvalidRegularExpression):
         check_pattern(pattern)
 
