@@ -72,11 +72,11 @@ def callers(count: int, host: str = "10.0.0.1", listener_name: str = "PLAINTEXT"
     return [Caller(host, listener_name) for _ in range(count)]
 
 
-def test_without_limits_everybody_enters() -> None:
+def test_without_limits_every_connection_is_admitted() -> None:
     assert set(Scene().call(*callers(100))) == {"in"}
 
 
-def test_beyond_the_limit_callers_wait_in_order_for_somebody_to_leave() -> None:
+def test_connections_beyond_max_connections_wait_in_order() -> None:
     scene = Scene(max_connections="2")
     first, second, _, fourth = people = callers(4)
     assert scene.call(*people) == ["in", "in", "waits", "waits"]
@@ -129,12 +129,12 @@ def test_client_listeners_alternate_at_the_connection_limit() -> None:
     assert fates([second, third]) == ["in", "waits"]
 
 
-def test_no_more_wait_than_the_backlog_holds() -> None:
+def test_connections_beyond_the_backlog_are_refused() -> None:
     scene = Scene(max_connections="1", socket_listen_backlog_size="2")
     assert scene.call(*callers(4)) == ["in", "waits", "waits", "refused"]
 
 
-def test_an_address_that_has_its_share_is_refused() -> None:
+def test_an_address_at_its_limit_is_refused() -> None:
     scene = Scene(max_connections_per_ip="2", max_connections_per_ip_overrides="10.0.0.9:3")
     people = callers(3)
     assert scene.call(*people) == ["in", "in", "refused"]
@@ -145,12 +145,12 @@ def test_an_address_that_has_its_share_is_refused() -> None:
     assert scene.call(Caller()) == ["in"]
 
 
-def test_nobody_enters_by_default_where_only_exceptions_do() -> None:
+def test_a_per_ip_limit_of_0_admits_only_the_overrides() -> None:
     scene = Scene(max_connections_per_ip="0", max_connections_per_ip_overrides="[::1]:1")
     assert scene.call(Caller("10.0.0.1"), Caller("::1"), Caller("::1")) == ["refused", "in", "refused"]
 
 
-def test_an_exception_may_be_a_name_which_counts_once_it_is_looked_up() -> None:
+def test_a_host_name_override_applies_once_it_is_resolved() -> None:
     scene = Scene(max_connections_per_ip="1", max_connections_per_ip_overrides="a.example:2,10.0.0.9:1")
     ((name, response),) = scene.asked
     assert scene.call(*callers(2)) == ["in", "refused"]
@@ -163,7 +163,7 @@ def test_an_exception_may_be_a_name_which_counts_once_it_is_looked_up() -> None:
     assert scene.call(*callers(2, "10.0.0.7")) == ["in", "refused"], "what was replaced counts no more"
 
 
-def test_limits_change_while_people_wait_and_put_nobody_out() -> None:
+def test_changed_limits_apply_to_waiting_connections_and_close_no_open_one() -> None:
     scene = Scene(max_connections="1")
     people = callers(3)
     assert scene.call(*people) == ["in", "waits", "waits"]
@@ -177,7 +177,7 @@ def test_limits_change_while_people_wait_and_put_nobody_out() -> None:
     assert scene.call(Caller()) == ["waits"]
 
 
-def test_connections_come_no_faster_than_the_rate_once_what_was_saved_is_spent() -> None:
+def test_the_creation_rate_applies_after_a_burst_of_ten_seconds() -> None:
     scene = Scene(max_connection_creation_rate="2")
     people = callers(24)
     assert scene.call(*people).count("in") == 20, "ten seconds' worth may come at once"
@@ -189,7 +189,7 @@ def test_connections_come_no_faster_than_the_rate_once_what_was_saved_is_spent()
     assert fates(people).count("in") == 24
 
 
-def test_a_rate_of_zero_lets_nobody_in_until_it_changes() -> None:
+def test_a_creation_rate_of_0_admits_nothing_until_it_changes() -> None:
     scene = Scene(max_connection_creation_rate="0")
     people = callers(1)
     assert scene.call(*people) == ["waits"]
@@ -204,7 +204,7 @@ def test_a_listener_may_have_its_own_limit() -> None:
     assert scene.call(*callers(3, listener_name=INSIDE)) == ["in"] * 3
 
 
-def test_room_is_made_for_brokers_by_whoever_was_silent_for_longest() -> None:
+def test_an_inter_broker_connection_evicts_the_least_recently_used_one() -> None:
     scene = Scene(**TWO_LISTENERS, max_connections="2")
     busy, silent = Caller(listener_name=OUTSIDE, last_active=9.0), Caller(listener_name=OUTSIDE, last_active=5.0)
     scene.call(busy, silent)
@@ -219,5 +219,5 @@ def test_room_is_made_for_brokers_by_whoever_was_silent_for_longest() -> None:
     ("host", "usual"),
     [("127.0.0.1", "127.0.0.1"), ("0:0::1", "::1"), ("::ffff:10.0.0.1", "10.0.0.1"), ("fe80::1%lo", "fe80::1")],
 )
-def test_an_address_has_one_form(host: str, usual: str) -> None:
+def test_addresses_are_canonicalized(host: str, usual: str) -> None:
     assert canonical_address(host) == usual

@@ -77,7 +77,7 @@ def test_produces_wait_for_the_disk_together() -> None:
     test()
 
 
-def test_what_waits_between_produces_holds_up_none_of_them() -> None:
+def test_a_metadata_request_between_produces_does_not_stall_them() -> None:
     """A produce that is begun when the one before it is acknowledged is acknowledged itself, with nobody else about."""
 
     @on_broker({"ottla.flush.policy": "fsync"})
@@ -94,7 +94,7 @@ def test_what_waits_between_produces_holds_up_none_of_them() -> None:
     test()
 
 
-def test_acks_1_does_not_wait_for_the_disk_and_keeps_its_turn() -> None:
+def test_responses_to_acks_1_and_acks_all_keep_their_order() -> None:
     """An answer that is ready may not overtake one that waits."""
 
     @on_broker({"ottla.flush.policy": "fsync"})
@@ -192,7 +192,7 @@ async def test_half_open_connections_end_when_their_time_is_over(
 
 
 @on_broker({"connections.max.idle.ms": "5000"}, clock=ManualClock)
-async def test_a_reader_that_stopped_reading_is_ended_too(broker: WireBroker) -> None:
+async def test_a_client_that_stops_reading_is_closed_as_idle(broker: WireBroker) -> None:
     await broker.create("t", partitions=8)
     for number in range(8):
         await broker.append("t", bytes(MIB - 1024), partition=number, timestamps=[broker.wall_ms()])
@@ -259,7 +259,7 @@ async def test_connections_come_no_faster_than_their_rate(broker: WireBroker) ->
         await newcomer.receive_response(MetadataResponse, 12, correlation_id)
 
 
-def test_a_connection_that_ends_gives_back_what_it_held(tmp_path: Path) -> None:
+def test_closed_connections_leave_no_state_in_the_listener(tmp_path: Path) -> None:
     """Sessions, waiting fetches and half-received frames of a thousand connections leave nothing in the listener."""
 
     @on_broker({"log.dirs": str(tmp_path)})

@@ -174,7 +174,7 @@ async def test_a_request_may_come_byte_by_byte(running: RunningBroker, spoken: S
 
 
 @on_every_dialect
-async def test_half_a_request_waits_or_ends_and_harms_nobody(running: RunningBroker, spoken: Spoken) -> None:
+async def test_truncated_requests_do_not_affect_other_connections(running: RunningBroker, spoken: Spoken) -> None:
     silent = [await connect(running, spoken) for _ in range(20)]
     for number, peer in enumerate(silent):
         peer.writer.write(spoken.request[: 1 + number % (len(spoken.request) - 1)])
@@ -189,7 +189,7 @@ async def test_half_a_request_waits_or_ends_and_harms_nobody(running: RunningBro
 
 
 @on_every_dialect
-async def test_types_that_there_are_not_are_told_or_end_the_connection(running: RunningBroker, spoken: Spoken) -> None:
+async def test_an_unknown_request_type_affects_only_its_own_connection(running: RunningBroker, spoken: Spoken) -> None:
     other = await connect(running, spoken)
     other.writer.write(spoken.request[:3])
     peer = await connect(running, spoken)
@@ -202,7 +202,7 @@ async def test_types_that_there_are_not_are_told_or_end_the_connection(running: 
 
 
 @on_every_dialect
-async def test_a_request_beyond_the_limit_ends_at_its_claim(running: RunningBroker, spoken: Spoken) -> None:
+async def test_an_oversized_request_is_rejected_by_its_announced_size(running: RunningBroker, spoken: Spoken) -> None:
     peer = await connect(running, spoken)
     peer.writer.write(spoken.beyond)
     async with asyncio.timeout(SECONDS):
@@ -213,7 +213,9 @@ async def test_a_request_beyond_the_limit_ends_at_its_claim(running: RunningBrok
 
 
 @on_every_dialect
-async def test_a_claim_takes_memory_as_its_bytes_come(running: RunningBroker, spoken: Spoken) -> None:
+async def test_an_announced_request_takes_memory_only_as_its_bytes_arrive(
+    running: RunningBroker, spoken: Spoken
+) -> None:
     assert await is_served(running, spoken)
     tracemalloc.start()
     try:

@@ -74,7 +74,7 @@ def run(request: pytest.FixtureRequest) -> Any:
     return runner
 
 
-def test_a_connection_that_waits_is_answered_once_there_is_room(run: Any) -> None:
+def test_a_waiting_connection_is_served_once_another_closes(run: Any) -> None:
     async def main() -> None:
         async with running_broker({"max.connections": "1"}) as running:
             first = await Client.connect(running)
@@ -143,7 +143,7 @@ def buffers_of_the_other_end(peer_port: int) -> tuple[int, int]:
     raise AssertionError("nobody is connected to that port")
 
 
-def test_no_more_wait_to_be_accepted_than_was_set(run: Any) -> None:
+def test_the_listen_backlog_follows_its_setting(run: Any) -> None:
     async def main() -> None:
         assert await count_who_can_wait({}, 20, patience_seconds=20) == 20
         assert await count_who_can_wait({"socket.listen.backlog.size": "2"}, 20, patience_seconds=0.2) < 20
@@ -182,7 +182,7 @@ def test_limits_that_change_hold_for_the_next_connection(run: Any) -> None:
     run(main())
 
 
-def test_those_that_wait_do_not_hold_up_the_end(run: Any) -> None:
+def test_waiting_connections_do_not_delay_shutdown(run: Any) -> None:
     async def main() -> None:
         async with running_broker({"max.connections": "0"}) as running:
             client = await Client.connect(running)

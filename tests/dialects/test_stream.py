@@ -146,7 +146,7 @@ def run(test: Callable[[Pair], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-def test_parts_arrive_in_order_whatever_way_they_go(data: tuple[int, bytes]) -> None:
+def test_bytes_views_and_file_spans_are_sent_in_order(data: tuple[int, bytes]) -> None:
     descriptor, content = data
 
     async def test(pair: Pair) -> None:
@@ -179,7 +179,7 @@ def test_a_slow_reader_costs_no_more_than_a_chunk(data: tuple[int, bytes]) -> No
     run(test)
 
 
-def test_the_session_is_told_when_its_peer_has_caught_up(data: tuple[int, bytes]) -> None:
+def test_the_session_resumes_when_congestion_clears(data: tuple[int, bytes]) -> None:
     descriptor, _ = data
 
     async def test(pair: Pair) -> None:
@@ -195,7 +195,7 @@ def test_the_session_is_told_when_its_peer_has_caught_up(data: tuple[int, bytes]
     run(test)
 
 
-def test_what_is_not_in_memory_is_read_on_a_thread_first(data: tuple[int, bytes]) -> None:
+def test_a_cold_span_is_read_on_a_thread_before_it_is_sent(data: tuple[int, bytes]) -> None:
     descriptor, content = data
 
     async def test(pair: Pair) -> None:
@@ -213,7 +213,7 @@ def test_what_is_not_in_memory_is_read_on_a_thread_first(data: tuple[int, bytes]
     run(test)
 
 
-def test_a_lost_connection_gives_all_spans_back(data: tuple[int, bytes]) -> None:
+def test_a_lost_connection_releases_all_spans(data: tuple[int, bytes]) -> None:
     descriptor, _ = data
 
     async def test(pair: Pair) -> None:
@@ -230,7 +230,7 @@ def test_a_lost_connection_gives_all_spans_back(data: tuple[int, bytes]) -> None
     run(test)
 
 
-def test_a_span_is_given_back_although_the_connection_went_while_a_thread_read_it(data: tuple[int, bytes]) -> None:
+def test_a_span_is_released_after_its_thread_ends_if_the_connection_was_lost(data: tuple[int, bytes]) -> None:
     descriptor, _ = data
 
     async def test(pair: Pair) -> None:
@@ -293,9 +293,7 @@ def test_closing_waits_for_what_was_written(data: tuple[int, bytes]) -> None:
 
 
 @pytest.mark.parametrize("is_resident", [True, False])
-def test_what_is_said_after_the_end_takes_nothing_from_what_was_said_before(
-    data: tuple[int, bytes], is_resident: bool
-) -> None:
+def test_a_write_after_close_is_dropped_and_earlier_output_is_sent(data: tuple[int, bytes], is_resident: bool) -> None:
     descriptor, content = data
 
     async def test(pair: Pair) -> None:

@@ -125,7 +125,7 @@ def test_the_dialogue_with_the_real_server(run: Any) -> None:
     run(test)
 
 
-def test_what_is_no_request_is_met_with_a_close_and_disturbs_nobody(run: Any) -> None:
+def test_an_invalid_request_closes_only_its_own_connection(run: Any) -> None:
     bad_crc = message(b"x", crc=1)
     inner = message(b"in")
     requests: list[bytes | str] = [
@@ -221,7 +221,7 @@ def test_an_empty_set_makes_the_topic(run: Any) -> None:
     run(test)
 
 
-def test_minus_one_is_any_partition(run: Any) -> None:
+def test_partition_minus_one_picks_any_partition(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         client = await Client.connect(running)
         for _ in range(40):
@@ -237,7 +237,7 @@ def test_minus_one_is_any_partition(run: Any) -> None:
 # ---- topics in Jafka's format, for others
 
 
-def test_what_others_produce_to_a_jafka_topic_is_there_at_once_as_plain_messages(run: Any) -> None:
+def test_kafka_records_in_a_jafka_topic_are_readable_at_once_as_plain_messages(run: Any) -> None:
     settings = {**SETTINGS, "ottla.jafka.flush.messages": "500"}
 
     async def test(running: RunningBroker) -> None:
@@ -300,7 +300,7 @@ def test_a_fetch_that_waits_is_woken_by_a_jafka_client(run: Any) -> None:
 # ---- topics in Kafka's format
 
 
-def test_what_kafkas_clients_produce_is_converted_in_its_order(run: Any) -> None:
+def test_records_of_a_kafka_topic_are_converted_in_order(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         running.broker.metadata.create_topics([TopicSpec("k", 1)])
         client = await Client.connect(running)
@@ -315,7 +315,7 @@ def test_what_kafkas_clients_produce_is_converted_in_its_order(run: Any) -> None
     run(test)
 
 
-def test_questions_convert_a_stretch_at_a_time_and_wait_for_their_turn(run: Any) -> None:
+def test_offset_requests_convert_one_chunk_per_time_slice(run: Any) -> None:
     """Twenty questions at once, the peer's end right behind them; time's callbacks are turns."""
     value = b"x" * 10_000
 
@@ -430,7 +430,7 @@ def test_offsets_stay_what_they_are_when_kafkas_log_is_compacted_and_retained(tm
 # ---- flushes
 
 
-def test_what_is_not_flushed_is_not_there_until_its_time_comes(run: Any) -> None:
+def test_messages_are_readable_only_after_the_flush_count_or_interval(run: Any) -> None:
     settings = {**SETTINGS, "ottla.jafka.flush.messages": "3", "ottla.jafka.flush.ms": "1000"}
 
     async def test(running: RunningBroker) -> None:
@@ -448,7 +448,7 @@ def test_what_is_not_flushed_is_not_there_until_its_time_comes(run: Any) -> None
     run(test, settings, ManualClock(START_WALL_MS))
 
 
-def test_single_topics_have_times_of_their_own(run: Any) -> None:
+def test_flush_interval_and_retention_can_be_set_per_topic(run: Any) -> None:
     settings = {
         **SETTINGS,
         "ottla.jafka.flush.messages": "3",

@@ -49,7 +49,7 @@ async def says_the_same(running: RunningBroker) -> None:
     client.close()
 
 
-def test_what_jafka_answered_is_answered_and_again_after_a_restart(directory: Path) -> None:
+def test_responses_match_jafkas_before_and_after_a_restart(directory: Path) -> None:
     before = {path.relative_to(directory): path.read_bytes() for path in directory.rglob("*.jafka")}
     serve(directory, says_the_same)
     serve(directory, says_the_same)
@@ -83,7 +83,7 @@ def test_kafkas_clients_see_records_that_keep_their_numbers(directory: Path) -> 
     serve(directory, then)
 
 
-def test_what_a_crash_of_jafka_left_is_cut(directory: Path) -> None:
+def test_a_torn_tail_from_a_jafka_crash_is_truncated(directory: Path) -> None:
     (directory / ".jafka_cleanshutdown").unlink()
     last = directory / "t-0" / f"{1931:020d}.jafka"
     whole = last.read_bytes()
@@ -93,7 +93,7 @@ def test_what_a_crash_of_jafka_left_is_cut(directory: Path) -> None:
     assert last.read_bytes() == whole
 
 
-def test_a_log_of_jafkas_that_is_put_into_a_directory_of_ours_becomes_a_topic(directory: Path, tmp_path: Path) -> None:
+def test_a_jafka_log_copied_into_a_data_directory_becomes_a_topic(directory: Path, tmp_path: Path) -> None:
     ours = tmp_path / "ours"
 
     async def nothing(running: RunningBroker) -> None:
@@ -117,7 +117,7 @@ def test_a_log_of_jafkas_that_is_put_into_a_directory_of_ours_becomes_a_topic(di
         serve(ours, found)
 
 
-def test_a_topic_that_cannot_be_named_so_here_is_told(directory: Path) -> None:
+def test_an_invalid_topic_name_fails_startup(directory: Path) -> None:
     (directory / "wide-0").rename(directory / "wi de-0")
     with pytest.raises(StartError, match="'wi de' contains one or more characters other than"):
         serve(directory, says_the_same)
@@ -125,7 +125,7 @@ def test_a_topic_that_cannot_be_named_so_here_is_told(directory: Path) -> None:
     serve(directory, says_the_same)
 
 
-def test_a_directory_with_logs_of_both_kinds_that_belongs_to_nobody_is_left_alone(directory: Path) -> None:
+def test_mixed_log_formats_without_meta_properties_fail_startup(directory: Path) -> None:
     (directory / "t-0" / f"{0:020d}.log").touch()
     with pytest.raises(StartError, match=r"meta\.properties is missing"):
         serve(directory, says_the_same)

@@ -87,7 +87,7 @@ def all_values(running: RunningBroker, topic: str) -> list[bytes]:
     return values
 
 
-def test_a_multiproduce_of_many_parts_is_done_part_by_part(run: Any) -> None:
+def test_a_large_multiproduce_is_spread_over_time_slices(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         parts = b"".join(
             text16("t") + struct.pack(">ii", 0, len(one)) + one for one in (message(b"%d" % n) for n in range(300))
@@ -101,7 +101,7 @@ def test_a_multiproduce_of_many_parts_is_done_part_by_part(run: Any) -> None:
     run(test)
 
 
-def test_a_multifetch_of_many_parts_is_done_part_by_part(run: Any) -> None:
+def test_a_large_multifetch_is_spread_over_time_slices(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         client = await Client.connect(running)
         await in_turns(running, client.tell(produce("t", 0, message(b"v"))))
@@ -114,7 +114,7 @@ def test_a_multifetch_of_many_parts_is_done_part_by_part(run: Any) -> None:
     run(test)
 
 
-def test_many_requests_of_one_read_take_many_turns(run: Any) -> None:
+def test_pipelined_requests_are_spread_over_time_slices(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         creates = b"".join(frame(5, text16(f"t{number}") + struct.pack(">ib", 1, 0)) for number in range(40))
         response, turns = await turns_for(running, creates, 40 * 14)
@@ -158,7 +158,7 @@ def test_of_a_large_set_that_is_damaged_at_its_end_nothing_is_appended(run: Any,
     run(test)
 
 
-def test_what_was_begun_is_done_although_the_peer_is_gone(run: Any) -> None:
+def test_a_started_produce_completes_after_its_client_disconnects(run: Any) -> None:
     data = message(bytes(1000)) * (2 * PIECE_BYTES // 1000)
 
     async def test(running: RunningBroker) -> None:

@@ -86,7 +86,7 @@ def content(arguments):
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_what_is_parsed_directly_means_the_same_to_the_codec(harness, version):
+def test_direct_parsing_agrees_with_the_codec(harness, version):
     random = Random(version)
     for _ in range(200):
         body = encode(random_request(random, harness, version), version)

@@ -22,7 +22,7 @@ def test_every_handler_in_the_table_is_there_and_speaks_its_api() -> None:
     assert all(route.request is API[key].request and callable(route.handle) for key, route in served.items())
 
 
-def test_a_broker_that_has_run_for_a_while_has_every_handler_at_hand(tmp_path: Path) -> None:
+def test_all_handlers_are_imported_some_time_after_startup(tmp_path: Path) -> None:
     harness = HandlerHarness(tmp_path)
     dialect = KafkaDialect(harness.broker)
     timers, now = harness.broker.timers, harness.broker.clock.monotonic()

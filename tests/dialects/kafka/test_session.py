@@ -61,7 +61,7 @@ def test_requests_of_one_read_are_answered_in_order(connection: Conversation) ->
     assert base_offsets(connection.responses()) == [0, 1, 2]
 
 
-def test_what_was_produced_comes_back_byte_for_byte(connection: Conversation) -> None:
+def test_a_produced_batch_is_fetched_byte_for_byte(connection: Conversation) -> None:
     connection.send(
         connection.frame(ApiKey.PRODUCE, 9, produce(b"hello", acks=1)) + connection.frame(ApiKey.FETCH, 12, fetch())
     )
@@ -74,7 +74,7 @@ def test_what_was_produced_comes_back_byte_for_byte(connection: Conversation) ->
     assert bytes(records[16:]) == batch(b"hello")[16:]
 
 
-def test_a_fetch_that_waits_holds_back_what_came_after_it(connection: Conversation) -> None:
+def test_a_waiting_fetch_delays_later_requests_of_its_connection(connection: Conversation) -> None:
     connection.send(
         connection.frame(ApiKey.FETCH, 12, fetch()) + connection.frame(ApiKey.API_VERSIONS, 0, ApiVersionsRequest())
     )
@@ -89,7 +89,7 @@ def test_a_fetch_that_waits_holds_back_what_came_after_it(connection: Conversati
     assert isinstance(second.message, ApiVersionsResponse)
 
 
-def test_a_fetch_that_its_session_went_on_without_is_told_so(connection: Conversation, tmp_path: Path) -> None:
+def test_a_waiting_fetch_fails_if_its_session_has_advanced(connection: Conversation, tmp_path: Path) -> None:
     """Else what it is told counts as known to the one who came later."""
     harness = connection.harness
     opening = fetch()
@@ -124,7 +124,7 @@ def open_files() -> Iterator[str]:
             yield os.readlink(f"/proc/self/fd/{name}")
 
 
-def test_no_more_than_a_little_is_received_while_a_request_waits(connection: Conversation) -> None:
+def test_reading_pauses_above_held_bytes_while_a_request_waits(connection: Conversation) -> None:
     connection.send(connection.frame(ApiKey.FETCH, 12, fetch()))
     connection.send(bytes(HELD_BYTES))
     assert connection.channel.is_reading
@@ -134,7 +134,7 @@ def test_no_more_than_a_little_is_received_while_a_request_waits(connection: Con
     assert not connection.channel.is_reading
 
 
-def test_nothing_is_begun_while_the_peer_does_not_read_its_answers(connection: Conversation) -> None:
+def test_no_request_starts_while_the_channel_is_congested(connection: Conversation) -> None:
     connection.channel.is_congested = True
     connection.send(connection.frame(ApiKey.PRODUCE, 9, produce(acks=1)))
     assert connection.harness.broker.partition(TOPIC, 0).offsets().log_end_offset == 0
@@ -159,7 +159,7 @@ def test_an_error_with_acks_0_ends_the_connection(connection: Conversation) -> N
     assert connection.responses() == []
 
 
-def test_what_was_answered_before_the_end_is_still_said(connection: Conversation) -> None:
+def test_earlier_responses_are_sent_before_an_invalid_frame_closes_the_connection(connection: Conversation) -> None:
     connection.send(connection.frame(ApiKey.PRODUCE, 9, produce(acks=1)) + b"\xff\xff\xff\xff")
 
     assert connection.channel.is_closed
@@ -177,7 +177,7 @@ def test_what_was_answered_before_the_end_is_still_said(connection: Conversation
         "0000000a" + "0003" + "0001" + "00000000" + "ffff",  # Metadata v1 without a body
     ],
 )
-def test_what_is_no_request_ends_the_connection(connection: Conversation, frame: str) -> None:
+def test_an_invalid_request_closes_the_connection(connection: Conversation, frame: str) -> None:
     connection.send(bytes.fromhex(frame))
 
     assert connection.channel.is_closed
@@ -204,7 +204,7 @@ def test_a_waiting_fetch_is_answered_at_once_when_the_server_stops(connection: C
     assert connection.channel.is_closed
 
 
-def test_a_lost_connection_leaves_nobody_waiting(connection: Conversation) -> None:
+def test_a_disconnect_cancels_a_waiting_fetch(connection: Conversation) -> None:
     connection.send(connection.frame(ApiKey.FETCH, 12, fetch()))
 
     connection.session.lost()
@@ -318,7 +318,7 @@ def test_pipelined_batches_of_one_partition_are_one_write(
 
 
 @pytest.mark.parametrize("version", [9, 13])
-def test_a_batch_that_is_refused_among_others_costs_nobody_else(connection: Conversation, version: int) -> None:
+def test_a_rejected_batch_does_not_affect_pipelined_ones(connection: Conversation, version: int) -> None:
     """Those before it and behind it are appended in their order, whatever way they go."""
     topic = connection.harness.broker.find_topic(TOPIC)
     assert topic is not None
@@ -358,7 +358,7 @@ class Acting(RecordingCarrier):
 
 
 @pytest.mark.parametrize("version", [9, 13])
-def test_a_topic_that_goes_while_a_run_is_appended_takes_no_more_of_it(connection: Conversation, version: int) -> None:
+def test_a_topic_deleted_during_a_pipelined_run_gets_no_more_appends(connection: Conversation, version: int) -> None:
     """The first append wakes a fetch, behind which its client may have asked to delete the topic and make another."""
     harness = connection.harness
     topic = harness.broker.find_topic(TOPIC)
@@ -393,7 +393,7 @@ def test_a_topic_that_goes_while_a_run_is_appended_takes_no_more_of_it(connectio
         assert [row.log_append_time_ms >= 0 for row in rows] == [False, True, True], "by the new topic's rules"
 
 
-def test_a_size_that_no_frame_has_ends_the_connection_after_what_came_before_it(connection: Conversation) -> None:
+def test_an_invalid_frame_size_closes_the_connection_after_earlier_responses(connection: Conversation) -> None:
     frames = [connection.frame(ApiKey.PRODUCE, 9, produce(acks=1)) for _ in range(3)]
     connection.send(b"".join(frames) + struct.pack(">i", -5) + b"what follows")
 
@@ -401,7 +401,7 @@ def test_a_size_that_no_frame_has_ends_the_connection_after_what_came_before_it(
     assert connection.channel.is_closed
 
 
-def test_what_came_before_a_request_that_ends_the_connection_is_answered(tmp_path: Path) -> None:
+def test_a_pending_response_is_sent_before_an_acks_0_error_closes_the_connection(tmp_path: Path) -> None:
     """With acks=0 an error is told by ending the connection, which is no answer to the request before."""
     disk = ManualOffload()
     harness = HandlerHarness(tmp_path, disk)
@@ -439,7 +439,7 @@ def test_the_responses_of_one_sync_share_a_write(tmp_path: Path) -> None:
     assert [len(parts) for parts in writes] == [3]
 
 
-def test_what_was_read_before_a_request_that_ends_the_connection_is_not_held(tmp_path: Path) -> None:
+def test_a_finished_fetch_response_is_sent_while_the_close_waits_for_a_flush(tmp_path: Path) -> None:
     """The disk may take its time, and files that were read from stay open until they were sent from."""
     disk = ManualOffload()
     harness = HandlerHarness(tmp_path, disk)
@@ -462,7 +462,7 @@ def test_what_was_read_before_a_request_that_ends_the_connection_is_not_held(tmp
     assert connection.channel.is_closed
 
 
-def test_an_idempotent_gap_is_told_as_such_where_batches_get_their_time(tmp_path: Path) -> None:
+def test_a_sequence_gap_is_rejected_on_a_log_append_time_topic(tmp_path: Path) -> None:
     harness = HandlerHarness(tmp_path)
     harness.controller.create_topics([TopicSpec(TOPIC, 1, 1, configs=(("message.timestamp.type", "LogAppendTime"),))])
     connection = Conversation(harness)
@@ -541,7 +541,7 @@ def produce_to(partitions: int, *, acks: int = -1, records: bytes | None = None)
 
 
 @pytest.mark.parametrize("key", [ApiKey.API_VERSIONS, ApiKey.PRODUCE])
-def test_very_many_requests_of_one_read_are_answered_in_many_turns(begin: Begin, key: ApiKey) -> None:
+def test_pipelined_requests_are_spread_over_time_slices(begin: Begin, key: ApiKey) -> None:
     busy = begin()
     request = ApiVersionsRequest() if key == ApiKey.API_VERSIONS else produce(acks=1)
     version = 0 if key == ApiKey.API_VERSIONS else 9
@@ -568,7 +568,7 @@ def test_a_long_fetch_reads_its_socket_while_it_waits(begin):
     assert busy.one.channel.is_reading and not busy.one.responses()
 
 
-def test_what_waits_for_its_turn_is_received_no_further_than_it_may_be_held(begin: Begin) -> None:
+def test_reading_pauses_while_buffered_requests_wait_for_a_time_slice(begin: Begin) -> None:
     busy = begin()
     frame = busy.one.frame(ApiKey.API_VERSIONS, 0, ApiVersionsRequest())
     busy.one.send(frame * (HELD_BYTES // len(frame)) + frame * 100)
@@ -578,7 +578,7 @@ def test_what_waits_for_its_turn_is_received_no_further_than_it_may_be_held(begi
         busy.turn()
 
 
-def test_a_request_of_very_many_elements_is_answered_in_many_turns(begin: Begin) -> None:
+def test_a_request_with_many_elements_is_spread_over_time_slices(begin: Begin) -> None:
     busy = begin()
     frames = [busy.one.frame(ApiKey.METADATA, 9, metadata_of(count)) for count in (5000, 1)]
     busy.one.send(b"".join(frames))
@@ -592,7 +592,7 @@ def test_a_request_of_very_many_elements_is_answered_in_many_turns(begin: Begin)
 
 
 @pytest.mark.parametrize("acks", [1, -1])
-def test_a_produce_for_many_partitions_is_appended_in_many_turns_and_in_order(begin: Begin, acks: int) -> None:
+def test_a_produce_to_many_partitions_is_spread_over_time_slices_in_order(begin: Begin, acks: int) -> None:
     disk = ManualOffload()
     busy = begin(disk, partitions=MANY)
     frames = [busy.one.frame(ApiKey.PRODUCE, 9, produce_to(MANY, acks=acks)) for _ in range(2)]
@@ -615,7 +615,7 @@ def test_a_produce_for_many_partitions_is_appended_in_many_turns_and_in_order(be
     assert base_offsets(responses[2:]) == [2]
 
 
-def test_what_refuses_the_whole_of_a_large_produce_is_what_is_found_first(begin: Begin) -> None:
+def test_the_first_request_level_error_fails_all_of_a_large_produce(begin: Begin) -> None:
     busy = begin(partitions=1)
     request = produce_to(MANY)
     for magic in (7, 8):
@@ -634,7 +634,7 @@ def test_what_refuses_the_whole_of_a_large_produce_is_what_is_found_first(begin:
     }
 
 
-def test_a_produce_without_an_answer_that_fails_ends_the_connection(begin: Begin) -> None:
+def test_a_large_produce_with_acks_0_that_fails_closes_the_connection(begin: Begin) -> None:
     busy = begin(partitions=2)
     busy.one.send(busy.one.frame(ApiKey.PRODUCE, 9, produce_to(MANY, acks=0), expects_response=False))
     for _ in range(1000):
@@ -665,7 +665,7 @@ def test_a_server_that_stops_finishes_a_long_request(begin: Begin) -> None:
     assert len(responses) == 1 and busy.one.channel.is_closed
 
 
-def test_what_a_lost_connection_had_asked_for_is_done_to_its_end(begin: Begin) -> None:
+def test_a_large_produce_completes_after_a_disconnect(begin: Begin) -> None:
     busy = begin(partitions=2)
     busy.one.send(busy.one.frame(ApiKey.PRODUCE, 9, produce_to(MANY)))
     busy.one.session.lost()
@@ -676,7 +676,7 @@ def test_what_a_lost_connection_had_asked_for_is_done_to_its_end(begin: Begin) -
     assert busy.one.channel.said == b"" and len(busy.harness.timers) == 0
 
 
-def test_a_long_request_that_fails_once_its_connection_is_lost_harms_nobody(begin: Begin) -> None:
+def test_a_large_produce_that_fails_after_a_disconnect_leaves_nothing_behind(begin: Begin) -> None:
     busy = begin(partitions=2)
     busy.one.send(busy.one.frame(ApiKey.PRODUCE, 9, produce_to(MANY, acks=0), expects_response=False))
     busy.one.session.lost()
@@ -698,7 +698,7 @@ def fetch_from(partitions: int, *, max_wait_ms: int, topic: str = TOPIC) -> Fetc
 
 
 @pytest.mark.parametrize("ends_by", ["append", "time", "stop"])
-def test_a_fetch_of_many_partitions_is_read_in_many_turns_before_and_after_its_wait(begin: Begin, ends_by: str) -> None:
+def test_a_fetch_of_many_partitions_is_spread_over_time_slices_around_its_wait(begin: Begin, ends_by: str) -> None:
     busy = begin(partitions=MANY)
     busy.one.send(busy.one.frame(ApiKey.FETCH, 12, fetch_from(MANY, max_wait_ms=500)))
     for _ in range(100):
@@ -722,7 +722,7 @@ def test_a_fetch_of_many_partitions_is_read_in_many_turns_before_and_after_its_w
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="asks Linux which files are open")
-def test_what_was_read_for_a_lost_connection_is_given_back(begin: Begin, tmp_path: Path) -> None:
+def test_a_disconnect_during_a_large_fetch_releases_its_files(begin: Begin, tmp_path: Path) -> None:
     """A file that is leased stays open, even if its topic is deleted."""
     busy = begin(partitions=MANY)
     busy.other.send(busy.other.frame(ApiKey.PRODUCE, 9, produce(bytes(500_000), acks=1)))

@@ -114,7 +114,7 @@ def choose_request(random: Random, next_sequence: dict[int, int]) -> tuple[Any, 
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_both_ways_answer_and_append_alike(tmp_path: Path, seed: int) -> None:
+def test_fast_and_general_path_give_the_same_responses_and_logs(tmp_path: Path, seed: int) -> None:
     random, policy = Random(seed), "os" if seed % 3 else "fsync"
     usual, general = Side(tmp_path / "usual", policy), Side(tmp_path / "general", policy)
     next_sequence: dict[int, int] = {}

@@ -63,7 +63,7 @@ def parse(text: str) -> tuple[Request | None, bytes]:
         (f"0005 {EVENTS} 00000001", Offsets("events", 1)),
     ],
 )
-def test_a_request_is_read_once_all_of_it_is_there_and_never_a_byte_beyond(text: str, request_: Request) -> None:
+def test_parsing_consumes_exactly_one_complete_request(text: str, request_: Request) -> None:
     assert parse(text + "abcd") == (request_, b"\xab\xcd")
     digits = text.replace(" ", "")
     for cut in range(0, len(digits), 2):
@@ -83,7 +83,7 @@ def test_a_request_is_read_once_all_of_it_is_there_and_never_a_byte_beyond(text:
         (f"0001 {EVENTS} 00000000 00000002 000003e1 00000000", MessageTooLarge),
     ],
 )
-def test_what_is_no_request_is_refused_as_soon_as_that_is_known(text: str, error: type[KafkaError]) -> None:
+def test_an_invalid_request_is_rejected_before_it_is_complete(text: str, error: type[KafkaError]) -> None:
     with pytest.raises(error):
         parse(text)
 
@@ -96,7 +96,7 @@ def test_what_is_no_request_is_refused_as_soon_as_that_is_known(text: str, error
         (f"0001 {EVENTS} 00000001 00000001 00000002 6162", UnknownTopicOrPartition),
     ],
 )
-def test_what_a_partition_does_not_take_is_read_to_its_end_and_refused_then(text: str, error: type[KafkaError]) -> None:
+def test_an_oversized_produce_is_read_to_its_end_before_it_is_rejected(text: str, error: type[KafkaError]) -> None:
     """Else the client would meet a closed connection while it sends, and not the error."""
     digits = text.replace(" ", "")
     assert parse(digits[:-2]) == (None, parse(digits[:-2])[1])
@@ -109,7 +109,7 @@ def test_values_are_sized() -> None:
     assert encode_values([]) == b""
 
 
-def test_an_error_stands_where_a_count_would_stand() -> None:
+def test_an_error_is_encoded_in_place_of_the_count() -> None:
     error = UnknownTopicOrPartition("unknown topic or partition")
 
     assert encode_error(error).hex() == ("ffffffff0000001c0003756e6b6e6f776e20746f706963206f7220706172746974696f6e")

@@ -96,7 +96,7 @@ RESPONSES = [
 ]
 
 
-def test_one_answer_and_then_the_end(run: Any) -> None:
+def test_the_connection_closes_after_one_response(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         for text, response in RESPONSES:
             assert await exchange(running, text) == plain(response), text
@@ -126,7 +126,7 @@ MISTAKES = [
 ]
 
 
-def test_a_mistake_is_met_with_an_error_and_the_end(run: Any) -> None:
+def test_an_invalid_request_gets_an_error_and_closes_the_connection(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         for text, code in MISTAKES:
             assert error_code(await exchange(running, text)) == code, text[:80]
@@ -142,7 +142,7 @@ def test_nobody_writes_to_the_brokers_own_topics(run: Any) -> None:
     run(test)
 
 
-def test_a_mistake_is_met_with_silence_where_that_is_wanted(run: Any) -> None:
+def test_an_invalid_request_gets_no_response_in_close_mode(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         for text, _ in MISTAKES:
             assert await exchange(running, text) == "", text[:80]
@@ -151,7 +151,7 @@ def test_a_mistake_is_met_with_silence_where_that_is_wanted(run: Any) -> None:
     run(test, CLOSE)
 
 
-def test_half_a_request_and_then_the_end_is_met_with_silence(run: Any) -> None:
+def test_a_truncated_request_gets_no_response(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         for text in ("", "00", "0002", "0002 0006 6576", FETCH_1[:-2], PRODUCE[:-8]):
             assert await exchange(running, text, ends=True) == "", text
@@ -159,7 +159,7 @@ def test_half_a_request_and_then_the_end_is_met_with_silence(run: Any) -> None:
     run(test)
 
 
-def test_who_ends_his_sending_still_gets_the_answer(run: Any) -> None:
+def test_a_half_closed_connection_still_gets_its_response(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         assert await exchange(running, PRODUCE, ends=True) == "000000020000000000000003"
 
@@ -231,7 +231,7 @@ def test_a_fetch_waits_for_as_many_records_as_it_wants(run: Any) -> None:
     run(test, clock=ManualClock(START_WALL_MS))
 
 
-def test_a_fetch_whose_time_is_over_gets_what_there_is(run: Any) -> None:
+def test_a_fetch_that_times_out_returns_the_records_so_far(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         for values, response in (([], "00000000"), ([b"one"], "00000001 00000003 6f6e65")):
             asked = asyncio.ensure_future(exchange(running, WAIT_FOR_TWO))
@@ -258,7 +258,7 @@ def test_a_waiting_fetch_is_answered_when_the_server_stops(run: Any) -> None:
     run(test)
 
 
-def test_who_hangs_up_waits_no_more(run: Any) -> None:
+def test_a_disconnect_cancels_a_waiting_fetch(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         _, writer = await connect(running)
         writer.write(bytes.fromhex(WAIT_FOR_TWO))
@@ -275,7 +275,7 @@ def test_who_hangs_up_waits_no_more(run: Any) -> None:
 
 
 @pytest.mark.parametrize("settings", [LISTENERS, KEEP_ALIVE])
-def test_the_client_speaks_all_of_it(settings: Mapping[str, str]) -> None:
+def test_the_lite_client_supports_every_request(settings: Mapping[str, str]) -> None:
     with broker_in_thread(settings) as running:
         client = LiteClient("127.0.0.1", running.server.listeners[1].port)
         assert client.create_topic("events", 2) == 2

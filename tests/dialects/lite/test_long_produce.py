@@ -17,7 +17,7 @@ from tests.support.turns import finish
 MANY = Produce("t", 0, [b"v"] * (VALUES_PER_STEP + 1))
 
 
-def test_values_are_appended_by_the_rules_of_the_topic_that_is_there_at_their_end(tmp_path: Path) -> None:
+def test_a_topic_recreated_during_a_produce_applies_its_own_settings(tmp_path: Path) -> None:
     harness = HandlerHarness(tmp_path)
     harness.controller.create_topics([TopicSpec("t", 1, 1)])
     steps = _append(MANY, harness.broker)
@@ -31,7 +31,7 @@ def test_values_are_appended_by_the_rules_of_the_topic_that_is_there_at_their_en
     assert harness.broker.partition("t", 0).offsets().log_end_offset == VALUES_PER_STEP + 1
 
 
-def test_values_for_a_topic_that_went_meanwhile_are_refused(tmp_path: Path) -> None:
+def test_a_topic_deleted_during_a_produce_gives_unknown_topic_or_partition(tmp_path: Path) -> None:
     harness = HandlerHarness(tmp_path)
     harness.controller.create_topics([TopicSpec("t", 1, 1)])
     steps = _append(MANY, harness.broker)

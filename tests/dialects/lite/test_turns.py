@@ -59,7 +59,7 @@ async def turns_for(running: RunningBroker, request: bytes) -> tuple[bytes, int]
     return responses.result(), turns
 
 
-def test_many_requests_of_one_read_take_many_turns_and_the_peers_end_waits_for_them(run: Any) -> None:
+def test_pipelined_requests_are_spread_over_time_slices_and_finish_before_the_close(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         responses, turns = await turns_for(running, OFFSETS * 200)
         assert responses == bytes(16) * 200 and turns > 200 / 10
@@ -67,7 +67,7 @@ def test_many_requests_of_one_read_take_many_turns_and_the_peers_end_waits_for_t
     run(test)
 
 
-def test_many_values_become_one_batch_in_many_turns(run: Any) -> None:
+def test_many_values_become_one_batch_over_several_time_slices(run: Any) -> None:
     values = [b"%d" % number for number in range(5000)]
 
     async def test(running: RunningBroker) -> None:

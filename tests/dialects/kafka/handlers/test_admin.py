@@ -136,7 +136,7 @@ def test_log_directories_have_the_sizes_of_what_was_appended(harness: HandlerHar
     assert 0 < directory.usable_bytes <= directory.total_bytes
 
 
-def test_sizes_are_told_of_logs_that_are_not_open(tmp_path: Path) -> None:
+def test_sizes_are_reported_without_opening_the_logs(tmp_path: Path) -> None:
     """Whoever looks at ten thousand partitions shall not open them all."""
     (tmp_path / "t-0").mkdir()
     (tmp_path / "t-0" / "00000000000000000000.log").write_bytes(bytes(100))
@@ -155,7 +155,7 @@ def test_partitions_that_are_not_here_are_left_out(harness: HandlerHarness) -> N
     ]
 
 
-def test_a_log_is_kept_where_it_is(harness: HandlerHarness, tmp_path: Path) -> None:
+def test_alter_replica_log_dirs_validates_partition_and_directory(harness: HandlerHarness, tmp_path: Path) -> None:
     def exchange(path: str, topic: str, number: int) -> int:
         asked = AlterReplicaLogDirTopic(name=topic, partitions=[number])
         request = AlterReplicaLogDirsRequest(dirs=[AlterReplicaLogDir(path=path, topics=[asked])])
@@ -169,7 +169,7 @@ def test_a_log_is_kept_where_it_is(harness: HandlerHarness, tmp_path: Path) -> N
     assert exchange("/nope", "nope", 0) == NO_SUCH_DIRECTORY
 
 
-def test_of_a_partition_that_is_asked_for_twice_the_last_directory_counts(harness: HandlerHarness) -> None:
+def test_the_last_directory_wins_for_a_duplicate_partition(harness: HandlerHarness) -> None:
     (directory,) = harness.broker.administration.log_directories()
     asked = AlterReplicaLogDirTopic(name="a", partitions=[0, 0])
     request = AlterReplicaLogDirsRequest(
@@ -179,7 +179,7 @@ def test_of_a_partition_that_is_asked_for_twice_the_last_directory_counts(harnes
     assert [(row.partition_index, row.error_code) for row in topic.partitions] == [(0, NO_SUCH_DIRECTORY)]
 
 
-def test_producers_are_told_of_as_kafka_does(harness: HandlerHarness) -> None:
+def test_describe_producers_gives_kafkas_errors(harness: HandlerHarness) -> None:
     asked = [
         TopicRequest(name="a", partition_indexes=[0, 9]),
         TopicRequest(name="nope", partition_indexes=[0]),
@@ -202,13 +202,13 @@ def test_no_election_is_needed(harness: HandlerHarness) -> None:
     assert sorted((topic.topic, topic.partition_result) for topic in every) == [("a", []), ("b", [])]
 
 
-def test_an_unknown_kind_of_election_is_refused_unless_nobody_shall_be_elected(harness: HandlerHarness) -> None:
+def test_an_unknown_election_type_is_rejected_unless_no_partition_is_named(harness: HandlerHarness) -> None:
     assert harness.request(elect_leaders, ElectLeadersRequest(election_type=7, topic_partitions=[]), 2).error_code == 0
     refused = harness.request(elect_leaders, ElectLeadersRequest(election_type=7, topic_partitions=None), 2)
     assert (refused.error_code, refused.replica_election_results) == (42, [])
 
 
-def test_partitions_stay_where_they_are(harness: HandlerHarness) -> None:
+def test_a_reassignment_to_the_current_replicas_changes_nothing(harness: HandlerHarness) -> None:
     asked = ReassignableTopic(
         name="a",
         partitions=[ReassignablePartition(partition_index=0, replicas=[1]), ReassignablePartition(partition_index=1)],
@@ -224,7 +224,7 @@ def test_partitions_stay_where_they_are(harness: HandlerHarness) -> None:
 
 
 @pytest.mark.parametrize("version", [0, 1, 2])
-def test_the_quorum_is_shown_to_whoever_asks_for_it_alone(harness: HandlerHarness, version: int) -> None:
+def test_describe_quorum_accepts_only_the_single_metadata_partition(harness: HandlerHarness, version: int) -> None:
     def request(*partitions: int) -> Any:
         rows = [DescribeQuorumRequestPartitionData(partition_index=number) for number in partitions]
         topic = DescribeQuorumRequestTopicData(topic_name="__cluster_metadata", partitions=rows)
@@ -248,7 +248,7 @@ def test_features_are_updated_and_named_where_kafka_names_them(harness: HandlerH
     assert harness.broker.metadata.features["transaction.version"] == 1
 
 
-def test_a_feature_is_only_looked_at_where_that_was_asked(harness: HandlerHarness) -> None:
+def test_update_features_with_validate_only_changes_nothing(harness: HandlerHarness) -> None:
     update = FeatureUpdateKey(feature="transaction.version", max_version_level=0, upgrade_type=2)
     harness.request(update_features, UpdateFeaturesRequest(feature_updates=[update], validate_only=True), 2)
     assert harness.broker.metadata.features["transaction.version"] == 2
@@ -260,7 +260,7 @@ def test_the_first_version_allows_downgrades_with_a_flag(harness: HandlerHarness
     assert harness.request(update_features, UpdateFeaturesRequest(feature_updates=[update]), 0).error_code == code
 
 
-def test_nodes_and_voters_stay(harness: HandlerHarness) -> None:
+def test_unregistering_nodes_and_changing_voters_get_kafkas_errors(harness: HandlerHarness) -> None:
     assert harness.request(unregister_broker, UnregisterBrokerRequest(broker_id=9), 0).error_code == 102
     assert harness.request(unregister_broker, UnregisterBrokerRequest(broker_id=1), 0).error_code == 42
     assert harness.request(unregister_controller, UnregisterControllerRequest(controller_id=9), 0).error_code == 136
@@ -290,7 +290,7 @@ def test_a_credential_is_set_and_described_without_its_secret(harness: HandlerHa
     assert [(one.mechanism, one.iterations) for one in user.credential_infos] == [(1, 4096)]
 
 
-def test_what_never_became_durable_is_told_so(harness: HandlerHarness) -> None:
+def test_a_failed_metadata_flush_gives_kafka_storage_error(harness: HandlerHarness) -> None:
     assert settled_with_failure(harness, alter_client_quotas, user_quota(5.0), 1).entries[0].error_code == STORAGE_ERROR
     scram = settled_with_failure(harness, alter_user_scram_credentials, user_credential(), 0)
     assert [(row.user, row.error_code) for row in scram.results] == [("u", STORAGE_ERROR)]
@@ -299,7 +299,7 @@ def test_what_never_became_durable_is_told_so(harness: HandlerHarness) -> None:
     assert features.error_code == STORAGE_ERROR
 
 
-def test_rules_need_an_authorizer(harness: HandlerHarness) -> None:
+def test_acl_requests_get_security_disabled_without_an_authorizer(harness: HandlerHarness) -> None:
     context = harness.context(2)
     described = harness.begin(
         acls.describe(DescribeAclsRequest(resource_type_filter=2, operation=3, permission_type=3), context)
@@ -313,7 +313,7 @@ def test_rules_need_an_authorizer(harness: HandlerHarness) -> None:
     assert [row.error_code for row in deleted.filter_results] == [SECURITY_DISABLED]
 
 
-def test_rules_of_no_kind_end_the_connection(harness: HandlerHarness) -> None:
+def test_an_acl_with_an_unknown_enum_value_closes_the_connection(harness: HandlerHarness) -> None:
     context = harness.context(2)
     with pytest.raises(CloseConnection):
         harness.begin(acls.describe(DescribeAclsRequest(), context))
@@ -324,7 +324,9 @@ def test_rules_of_no_kind_end_the_connection(harness: HandlerHarness) -> None:
 
 
 @pytest.mark.parametrize(("version", "requester"), [(2, ""), (3, "ANONYMOUS")])
-def test_nobody_gets_a_token(harness: HandlerHarness, version: int, requester: str) -> None:
+def test_an_anonymous_client_cannot_create_a_delegation_token(
+    harness: HandlerHarness, version: int, requester: str
+) -> None:
     response = harness.begin(delegation_tokens.create(CreateDelegationTokenRequest(), harness.context(version)))
     assert (response.error_code, response.principal_name, response.token_requester_principal_name) == (
         64,
@@ -346,7 +348,7 @@ def test_telemetry_is_answered_and_not_announced(harness: HandlerHarness) -> Non
     assert ApiKey.PUSH_TELEMETRY in Router().served()
 
 
-def test_a_log_on_its_way_is_a_future_replica_and_the_metadata_knows_where_it_arrived(tmp_path: Path) -> None:
+def test_a_moving_log_is_a_future_replica_and_its_new_directory_is_recorded(tmp_path: Path) -> None:
     throttle = "replica.alter.log.dirs.io.max.bytes.per.second"
 
     def limit(broker: Broker, rate: int) -> None:
@@ -398,7 +400,7 @@ def test_a_log_on_its_way_is_a_future_replica_and_the_metadata_knows_where_it_ar
     asyncio.run(scenario())
 
 
-def test_a_cordoned_directory_is_told_from_the_others(tmp_path: Path) -> None:
+def test_describe_log_dirs_marks_cordoned_directories(tmp_path: Path) -> None:
     one, two = str(tmp_path / "one"), str(tmp_path / "two")
 
     async def scenario() -> None:

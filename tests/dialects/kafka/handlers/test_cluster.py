@@ -41,19 +41,19 @@ def names(*wanted: str, create: bool = False) -> MetadataRequest:
 
 
 @pytest.mark.parametrize(("version", "count"), [(0, 2), (1, 0), (13, 0)])
-def test_asking_for_nothing_means_everything_in_the_first_version_only(
+def test_an_empty_topic_list_means_all_topics_only_in_version_0(
     harness: HandlerHarness, version: int, count: int
 ) -> None:
     assert len(harness.request(metadata, names(), version).topics) == count
 
 
-def test_a_missing_topic_is_made_and_known_the_next_time(harness: HandlerHarness) -> None:
+def test_an_auto_created_topic_is_known_in_the_next_response(harness: HandlerHarness) -> None:
     assert [row.error_code for row in harness.request(metadata, names("new", create=True), 9).topics] == [UNKNOWN_TOPIC]
     assert [row.error_code for row in harness.request(metadata, names("new"), 9).topics] == [NONE]
 
 
 @pytest.mark.parametrize("name", ["..", "__cluster_metadata"])
-def test_what_cannot_be_a_topic_is_not_made(harness: HandlerHarness, name: str) -> None:
+def test_invalid_and_reserved_names_are_not_auto_created(harness: HandlerHarness, name: str) -> None:
     harness.request(metadata, names(name, create=True), 9)
     assert sorted(harness.broker.image.topic_names()) == ["a", "b"]
 
@@ -64,7 +64,7 @@ def test_topics_are_not_made_where_the_broker_forbids_it(tmp_path: Path) -> None
     assert harness.broker.find_topic("new") is None
 
 
-def test_operations_are_told_of_unknown_names_and_not_of_unknown_ids(harness: HandlerHarness) -> None:
+def test_authorized_operations_are_returned_for_unknown_names_but_not_unknown_ids(harness: HandlerHarness) -> None:
     """Seen on a running 4.4.0."""
     by_name = names("nope")
     by_id = MetadataRequest(topics=[MetadataRequestTopic(topic_id=bytes(15) + b"\x07", name=None)])
@@ -133,7 +133,7 @@ def test_a_cursor_into_all_topics_need_not_name_one_that_is_there(harness: Handl
     assert page(harness, 9, Cursor(topic_name="a", partition_index=-1)) == ([], None)
 
 
-def test_the_cluster_is_told_with_its_only_broker(harness: HandlerHarness) -> None:
+def test_describe_cluster_lists_the_single_broker_as_controller(harness: HandlerHarness) -> None:
     response = harness.request(describe_cluster, DescribeClusterRequest(), 2)
     assert (response.cluster_id, response.controller_id) == ("a-cluster", 1)
     assert [(row.broker_id, row.host, row.port) for row in response.brokers] == [(1, "localhost", 9092)]

@@ -71,7 +71,7 @@ def test_validating_changes_nothing(harness: HandlerHarness) -> None:
     assert described(harness, TOPIC, "t", "retention.ms")[1] == 5
 
 
-def test_the_older_request_replaces_what_was_set(harness: HandlerHarness) -> None:
+def test_alter_configs_replaces_all_earlier_settings(harness: HandlerHarness) -> None:
     harness.request(incremental_alter_configs, setting(TOPIC, "t", "retention.ms", "5000"), 1)
     config = replacing.AlterableConfig(name="segment.ms", value="9000")
     resource = replacing.AlterConfigsResource(resource_type=TOPIC, resource_name="t", configs=[config])
@@ -103,7 +103,7 @@ def _quiet() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("_quiet")
-def test_levels_of_loggers_are_set_here_and_other_settings_recorded_in_one_request(harness: HandlerHarness) -> None:
+def test_one_request_can_alter_loggers_and_topics(harness: HandlerHarness) -> None:
     request = IncrementalAlterConfigsRequest(
         resources=[
             *setting(LOGGER, "1", "root", "ERROR").resources,

@@ -42,14 +42,14 @@ def delete(harness: HandlerHarness, *asked: tuple[str, int, int], timeout_ms: in
     ]
 
 
-def test_topics_that_stand_twice_get_one_row_and_of_a_partition_the_last_counts(harness: HandlerHarness) -> None:
+def test_duplicate_topics_are_merged_and_the_last_offset_of_a_partition_wins(harness: HandlerHarness) -> None:
     assert delete(harness, ("plain", 0, 9), ("plain", 1, 0), ("plain", 0, 2)) == [
         ("plain", 0, 2, NONE),
         ("plain", 1, 0, NONE),
     ]
 
 
-def test_a_topic_without_partitions_gets_no_row(harness: HandlerHarness) -> None:
+def test_a_topic_without_partitions_is_omitted_from_the_response(harness: HandlerHarness) -> None:
     request = DeleteRecordsRequest(topics=[DeleteRecordsTopic(name="plain")], timeout_ms=5000)
     assert harness.request(delete_records, request, 2).topics == []
 
@@ -75,7 +75,9 @@ def test_the_timeout_does_not_matter(harness: HandlerHarness, timeout_ms: int) -
         ("__cluster_metadata", 0, -1, UNKNOWN_TOPIC),
     ],
 )
-def test_one_partition(harness: HandlerHarness, topic: str, offset: int, low_watermark: int, error: int) -> None:
+def test_each_offset_gets_kafkas_low_watermark_or_error(
+    harness: HandlerHarness, topic: str, offset: int, low_watermark: int, error: int
+) -> None:
     assert delete(harness, (topic, 0, offset)) == [(topic, 0, low_watermark, error)]
 
 

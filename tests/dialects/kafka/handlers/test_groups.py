@@ -82,7 +82,7 @@ def joining(**said: str) -> JoinGroupRequest:
     )
 
 
-def test_looking_for_a_coordinator_makes_the_topic_and_waits_for_it(harness: HandlerHarness) -> None:
+def test_the_first_find_coordinator_creates_the_offsets_topic_and_waits_for_it(harness: HandlerHarness) -> None:
     request = FindCoordinatorRequest(key_type=0, coordinator_keys=["g"])
     responses = []
     harness.broker.time_slices.run(find_coordinator.handle(request, harness.context(4)), responses.append, pytest.fail)
@@ -103,7 +103,7 @@ def test_looking_for_a_coordinator_makes_the_topic_and_waits_for_it(harness: Han
     assert (again.error_code, again.node_id, again.host, again.port) == (0, 1, "localhost", 9092)
 
 
-def test_before_that_everybody_is_sent_to_look(harness: HandlerHarness) -> None:
+def test_group_requests_get_not_coordinator_until_the_offsets_topic_exists(harness: HandlerHarness) -> None:
     codes = {
         "join": harness.request(join_group, joining(), 9).error_code,
         "sync": harness.request(sync_group, SyncGroupRequest(group_id="g"), 4).error_code,
@@ -118,7 +118,7 @@ def test_before_that_everybody_is_sent_to_look(harness: HandlerHarness) -> None:
     assert harness.request(list_groups, ListGroupsRequest(), 5).groups == []
 
 
-def test_a_session_timeout_that_is_not_allowed_is_told_before_that(harness: HandlerHarness) -> None:
+def test_invalid_session_timeout_takes_precedence_over_not_coordinator(harness: HandlerHarness) -> None:
     request = joining()
     request.session_timeout_ms, request.member_id = 1, "m"
     response = harness.request(join_group, request, 9)
@@ -128,7 +128,7 @@ def test_a_session_timeout_that_is_not_allowed_is_told_before_that(harness: Hand
     assert (response.error_code, response.member_id) == (NOT_COORDINATOR, "")
 
 
-def test_a_group_between_two_generations_shows_what_was_assigned_in_the_first(harness: HandlerHarness) -> None:
+def test_a_rebalancing_group_is_described_with_its_previous_assignments(harness: HandlerHarness) -> None:
     coordinate(harness)
     response = join_group.handle(joining(group_instance_id="i"), harness.context(5))
     harness.advance(3)  # the delay of the first generation is over
@@ -163,13 +163,13 @@ def committing(*partitions: int, offset: int = 5) -> OffsetCommitRequest:
     return OffsetCommitRequest(group_id="g", topics=[OffsetCommitRequestTopic(name="t", partitions=rows)])
 
 
-def test_what_is_wrong_with_a_partition_is_said_of_it_alone(harness: HandlerHarness) -> None:
+def test_an_unknown_partition_fails_alone_in_a_commit(harness: HandlerHarness) -> None:
     coordinate(harness)
     rows = harness.request(offset_commit, committing(0, 2, -1, 1), 9).topics[0].partitions
     assert [(row.partition_index, row.error_code) for row in rows] == [(0, 0), (2, 3), (-1, 3), (1, 0)]
 
 
-def test_more_offsets_than_groups_have_are_committed_by_several_batches(harness: HandlerHarness) -> None:
+def test_a_large_commit_is_split_into_batches_that_fail_separately(harness: HandlerHarness) -> None:
     """What keeps a later batch from being committed is said of its partitions; the earlier ones stand."""
     coordinate(harness)
     request = committing(*([0] * OFFSETS_PER_STEP), *([2] * 10), *([1] * OFFSETS_PER_STEP), offset=7)
@@ -206,7 +206,7 @@ def test_a_topic_is_known_by_its_id_from_version_10_on(harness: HandlerHarness) 
         assert (response.error_code, response.topics[0].partitions[0].error_code) == (0, code)
 
 
-def test_offsets_of_topics_that_are_gone_are_left_out_where_ids_are_wanted(harness: HandlerHarness) -> None:
+def test_offset_fetch_by_id_omits_deleted_topics(harness: HandlerHarness) -> None:
     """They stay until the deletion of their topic reaches the group."""
     coordinate(harness)
     harness.request(offset_commit, committing(0), 9)
@@ -215,7 +215,7 @@ def test_offsets_of_topics_that_are_gone_are_left_out_where_ids_are_wanted(harne
     assert harness.request(offset_fetch, everything, 10).groups[0].topics == []
 
 
-def test_a_group_level_error_stands_where_the_version_has_a_place_for_it(harness: HandlerHarness) -> None:
+def test_a_group_error_is_returned_in_the_field_of_each_version(harness: HandlerHarness) -> None:
     """KAFKA-19246: in version 1 that is every partition."""
     asked = [OffsetFetchRequestTopic(name="t", partition_indexes=[0, 1])]
     first = harness.request(offset_fetch, OffsetFetchRequest(group_id="g", topics=asked), 1)
@@ -236,7 +236,7 @@ def test_asking_for_no_group_is_answered_with_none(harness: HandlerHarness) -> N
     assert harness.request(delete_groups, DeleteGroupsRequest(groups_names=[]), 2).results == []
 
 
-def test_who_waits_is_sent_away_when_the_server_stops(harness: HandlerHarness) -> None:
+def test_shutdown_ends_a_waiting_join_with_not_coordinator(harness: HandlerHarness) -> None:
     coordinate(harness)
     response = join_group.handle(joining(group_instance_id="i"), harness.context(5))
     assert response.finish_now is not None
@@ -246,7 +246,7 @@ def test_who_waits_is_sent_away_when_the_server_stops(harness: HandlerHarness) -
     harness.broker.groups.shards.close()  # an answer that comes now has nowhere to go
 
 
-def test_who_waits_is_sent_away_when_the_topic_of_the_groups_is_deleted(harness: HandlerHarness) -> None:
+def test_deleting_the_offsets_topic_ends_a_waiting_join_with_not_coordinator(harness: HandlerHarness) -> None:
     coordinate(harness)
     response = join_group.handle(joining(group_instance_id="i"), harness.context(5))
     harness.controller.delete_topics([TopicReference(name="__consumer_offsets")])

@@ -33,7 +33,9 @@ def test_a_topic_without_partitions_is_not_answered(harness: HandlerHarness) -> 
 
 
 @pytest.mark.parametrize("epoch", [-2, -(1 << 31)])
-def test_an_epoch_below_zero_is_none_for_fetches_only(harness: HandlerHarness, epoch: int) -> None:
+def test_a_leader_epoch_below_minus_one_is_ignored_by_fetch_but_fenced_by_list_offsets(
+    harness: HandlerHarness, epoch: int
+) -> None:
     partition = FetchPartition(current_leader_epoch=epoch, last_fetched_epoch=epoch, partition_max_bytes=100)
     fetched = harness.request(
         fetch, FetchRequest(topics=[FetchTopic(topic="t", partitions=[partition])], max_wait_ms=0), 12

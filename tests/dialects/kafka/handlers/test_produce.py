@@ -134,7 +134,7 @@ async def test_a_partition_that_is_named_several_times_gets_kafkas_answer(
     ("kinds", "is_ended"), [("old good", True), ("good old", True), ("late good", False), ("good good", False)]
 )
 @on_broker()
-async def test_an_earlier_error_ends_the_connection_of_who_wants_no_answer(
+async def test_an_error_for_a_repeated_partition_closes_the_connection_with_acks_0(
     broker: WireBroker, kinds: str, is_ended: bool
 ) -> None:
     await broker.create("t")

@@ -46,7 +46,7 @@ def test_a_creation_is_answered_when_it_is_durable(harness: HandlerHarness) -> N
     assert isinstance(responses[0], CreateTopicsResponse)
 
 
-def test_a_creation_that_cannot_be_written_is_a_storage_error_in_every_row(harness: HandlerHarness) -> None:
+def test_a_failed_flush_gives_kafka_storage_error_for_every_topic(harness: HandlerHarness) -> None:
     responses = []
     start(create_topics.handle(creation("t", "u"), harness.context(7)), responses.append)
     harness.store.tickets[-1].settle(KafkaStorageError("the disk is gone"))
@@ -75,7 +75,7 @@ def test_settings_are_answered_as_they_were_written_with_their_source(harness: H
         ((), []),
     ],
 )
-def test_a_timeout_that_is_over_creates_nothing(
+def test_create_topics_with_timeout_0_creates_nothing(
     harness: HandlerHarness, names: tuple[str, ...], codes: list[int]
 ) -> None:
     """Seen on a running 4.4.0: rows that fail before the controller is asked are told so."""
@@ -84,7 +84,7 @@ def test_a_timeout_that_is_over_creates_nothing(
     assert list(harness.broker.image.topic_names()) == []
 
 
-def test_a_creation_that_is_too_large_is_refused_row_by_row(harness: HandlerHarness) -> None:
+def test_too_many_partitions_give_policy_violation_for_every_topic(harness: HandlerHarness) -> None:
     response = harness.request(create_topics, creation("m1", "m2", num_partitions=6_000, validate_only=True), 7)
     assert [row.error_code for row in response.topics] == [POLICY_VIOLATION, POLICY_VIOLATION]
 
@@ -99,7 +99,7 @@ def test_deletion_can_be_forbidden(tmp_path: Path, version: int, code: int) -> N
     assert harness.broker.find_topic("t") is not None
 
 
-def test_a_deletion_whose_timeout_is_over_deletes_nothing_and_says_no_more(harness: HandlerHarness) -> None:
+def test_delete_topics_with_timeout_0_deletes_nothing(harness: HandlerHarness) -> None:
     harness.request(create_topics, creation("t"), 7)
     request = DeleteTopicsRequest(topics=[DeleteTopicState(name="t")], timeout_ms=0)
     (row,) = harness.request(delete_topics, request, 6).responses
@@ -107,14 +107,14 @@ def test_a_deletion_whose_timeout_is_over_deletes_nothing_and_says_no_more(harne
     assert harness.broker.find_topic("t") is not None
 
 
-def test_a_deleted_topic_is_gone_for_everybody(harness: HandlerHarness) -> None:
+def test_delete_topics_removes_the_topic_from_the_broker(harness: HandlerHarness) -> None:
     harness.request(create_topics, creation("t"), 7)
     (row,) = harness.request(delete_topics, DeleteTopicsRequest(topic_names=["t"], timeout_ms=1_000), 5).responses
     assert row.error_code == NONE
     assert harness.broker.find_topic("t") is None
 
 
-def test_growth_reaches_the_partitions_that_are_served(harness: HandlerHarness) -> None:
+def test_create_partitions_adds_served_partitions(harness: HandlerHarness) -> None:
     harness.request(create_topics, creation("t"), 7)
     request = CreatePartitionsRequest(
         topics=[CreatePartitionsTopic(name="t", count=3, assignments=None)], timeout_ms=1_000
@@ -127,7 +127,9 @@ def test_growth_reaches_the_partitions_that_are_served(harness: HandlerHarness) 
 
 
 @pytest.mark.parametrize(("counts", "code"), [([3], TIMED_OUT), ([3, 4], INVALID_REQUEST)])
-def test_growth_whose_timeout_is_over(harness: HandlerHarness, counts: list[int], code: int) -> None:
+def test_create_partitions_with_timeout_0_times_out_unless_it_is_invalid(
+    harness: HandlerHarness, counts: list[int], code: int
+) -> None:
     harness.request(create_topics, creation("t"), 7)
     topics = [CreatePartitionsTopic(name="t", count=count, assignments=None) for count in counts]
     (row,) = harness.request(create_partitions, CreatePartitionsRequest(topics=topics, timeout_ms=0), 3).results
