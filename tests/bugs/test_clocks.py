@@ -43,7 +43,7 @@ def set_clock(broker: WireBroker, clock: ManualClock, step_ms: int) -> None:
 
 
 @pytest.mark.parametrize("step_ms", STEPS)
-def test_members_of_a_group_outlive_a_step_of_the_clock(step_ms: int) -> None:
+def test_sessions_are_unaffected_by_a_wall_clock_step(step_ms: int) -> None:
     """franz-go "kfake: fix time-based uniqueness bugs and concurrent map race", KAFKA-8715 "Static consumer cannot join
     group due to ERROR_UNKNOWN_MEMBER_ID": every session was over at once, or none ever was."""
 
@@ -69,7 +69,7 @@ def test_members_of_a_group_outlive_a_step_of_the_clock(step_ms: int) -> None:
 
 
 @pytest.mark.parametrize("step_ms", STEPS)
-def test_ids_are_new_whatever_the_clock_says(step_ms: int) -> None:
+def test_ids_stay_unique_across_wall_clock_steps(step_ms: int) -> None:
     """KAFKA-8715, franz-go: ids made of the time came again when it did."""
 
     async def scenario() -> None:
@@ -92,7 +92,7 @@ def test_ids_are_new_whatever_the_clock_says(step_ms: int) -> None:
 
 
 @pytest.mark.parametrize("step_ms", STEPS)
-def test_who_waits_waits_as_long_as_it_asked_to(step_ms: int) -> None:
+def test_a_waiting_fetch_is_unaffected_by_a_wall_clock_step(step_ms: int) -> None:
     """franz-go, redpanda-data/redpanda#3924 (negative relative time): long polls that never ended, or at once."""
 
     async def scenario() -> None:
@@ -114,7 +114,7 @@ def test_who_waits_waits_as_long_as_it_asked_to(step_ms: int) -> None:
 
 
 @pytest.mark.parametrize("step_ms", STEPS)
-def test_records_are_found_by_times_that_went_back(step_ms: int) -> None:
+def test_lookup_by_time_works_after_timestamps_go_backwards(step_ms: int) -> None:
     """redpanda-data/redpanda#3924: times before those of the segment's first record. Append times step with the clock;
     the first record at or after a time is found all the same, segments roll, and nothing is lost."""
 
@@ -143,7 +143,7 @@ def test_records_are_found_by_times_that_went_back(step_ms: int) -> None:
     asyncio.run(scenario())
 
 
-def test_offsets_outlive_a_day_that_did_not_pass() -> None:
+def test_offsets_survive_a_wall_clock_step_forward_and_back() -> None:
     """KAFKA-8715 and its kind: a clock that is set for a moment to a date far off, and back."""
 
     async def scenario() -> None:

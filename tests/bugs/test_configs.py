@@ -179,7 +179,7 @@ async def test_exactly_the_asked_keys_are_described(broker: WireBroker) -> None:
 
 
 @on_broker()
-async def test_resources_that_do_not_exist_are_told(broker: WireBroker) -> None:
+async def test_describing_unknown_or_invalid_resources_gives_kafkas_errors(broker: WireBroker) -> None:
     """KAFKA-6778, redpanda (panic on resources that are no topics)."""
     codes = {
         resource: (await describe(broker, resource)).error_code

@@ -118,7 +118,7 @@ UNSEEN = {("txnindex", "deleted"): "most segments have none", ("snapshot", "swap
 @pytest.mark.parametrize("is_clean", [True, False], ids=["clean", "unclean"])
 @pytest.mark.parametrize("damage", DAMAGES)
 @pytest.mark.parametrize("kind", [*KINDS, "*index"])
-def test_indexes_and_snapshots_are_made_again(
+def test_corrupt_indexes_and_snapshots_are_rebuilt(
     left: tuple[Path, dict[str, Any]], tmp_path: Path, kind: str, damage: str, is_clean: bool
 ) -> None:
     """bitnami/bitnami-docker-kafka#34 "Kafka corrupted index", KAFKA-13603, KAFKA-4734: an end at the start, wrong
@@ -143,7 +143,9 @@ def is_marked(data: Path) -> bool:
     return (data / CLEAN).exists()
 
 
-def test_the_mark_of_a_clean_stop_goes_before_anything_else(left: tuple[Path, dict[str, Any]], tmp_path: Path) -> None:
+def test_the_clean_shutdown_file_is_removed_before_any_other_change(
+    left: tuple[Path, dict[str, Any]], tmp_path: Path
+) -> None:
     """KAFKA-10471 "Mark broker crash during log loading as unclean shutdown", KAFKA-15375: a crash within a start,
     whose repairs were half done, counted as a clean stop. Here a start ends at each thing that it changes in turn."""
     cut_at = 0
@@ -171,7 +173,7 @@ def test_the_mark_of_a_clean_stop_goes_before_anything_else(left: tuple[Path, di
     assert not is_marked(data)
 
 
-def test_a_torn_end_is_cut_though_the_stop_before_was_clean(tmp_path: Path) -> None:
+def test_a_torn_tail_is_truncated_after_a_kill_that_followed_a_clean_shutdown(tmp_path: Path) -> None:
     """KAFKA-10471: a clean stop, a start that is killed, and a power cut in the middle of a record."""
     data = tmp_path / "data"
 
@@ -203,7 +205,9 @@ STRAYS: Final = (".tmp", ".swap", ".cleaned", ".deleted")
 
 
 @pytest.mark.parametrize("damage", ["empty", "half", "stray"])
-def test_no_small_file_costs_a_topic_in_silence(left: tuple[Path, dict[str, Any]], tmp_path: Path, damage: str) -> None:
+def test_a_corrupt_side_file_is_rebuilt_or_fails_startup_by_name(
+    left: tuple[Path, dict[str, Any]], tmp_path: Path, damage: str
+) -> None:
     """KAFKA-16541 "potential leader-epoch checkpoint file corruption", KAFKA-12520 (files of a swap),
     strimzi/strimzi-kafka-operator#7484: a stack trace without a file's name, or a cluster that is empty."""
     names = [

@@ -44,7 +44,7 @@ def sizes(response: FetchResponse) -> dict[int, int]:
 
 
 @on_broker()
-async def test_the_limit_of_an_answer_counts_all_partitions(broker: WireBroker) -> None:
+async def test_fetch_max_bytes_applies_across_all_partitions(broker: WireBroker) -> None:
     """redpanda-data/redpanda#3420 "kafka: limit bytes in many-partition fetch", "apply max bytes limit when reading
     batches from cache"; franz-go "fix missing reset of `nbytes` variable while fetching": two hundred times the
     limit, or always nothing for the later partitions."""
@@ -83,7 +83,7 @@ async def test_no_partition_of_a_session_starves(broker: WireBroker) -> None:
 
 
 @on_broker()
-async def test_offsets_outside_the_log_are_told(broker: WireBroker) -> None:
+async def test_offsets_outside_the_log_get_offset_out_of_range(broker: WireBroker) -> None:
     """redpanda-data/redpanda#4181 "validate fetch offset against high watermark", #8869 (empty partitions), "fixed
     validating fetch offset": success beyond the end, or an error on an empty partition."""
     await broker.create("t")
@@ -130,7 +130,7 @@ async def test_a_long_poll_ends_in_time_with_what_there_is(broker: WireBroker) -
 
 
 @on_broker()
-async def test_an_error_is_not_waited_with(broker: WireBroker) -> None:
+async def test_a_partition_error_ends_a_fetch_without_waiting(broker: WireBroker) -> None:
     """KAFKA-13767 (fetch waited although it could return). Partitions that are not there are told beside the others."""
     await broker.create("t", partitions=2)
     begin = time.monotonic()
@@ -186,7 +186,7 @@ async def incremental(
 
 
 @on_broker()
-async def test_a_session_tells_only_news(broker: WireBroker) -> None:
+async def test_an_incremental_fetch_returns_only_changed_partitions(broker: WireBroker) -> None:
     """redpanda-data/redpanda#1123 "fixed incorrect handling of empty incremental fetch requests", KAFKA-17102
     "FetchRequest#forgottenTopics would return incorrect data"."""
     await broker.create("t", partitions=3)
@@ -234,7 +234,7 @@ async def test_a_session_in_use_keeps_its_slot(broker: WireBroker) -> None:
 
 
 @on_broker()
-async def test_a_topic_that_comes_back_is_not_read_on_in_a_session(broker: WireBroker) -> None:
+async def test_a_deleted_topic_in_a_session_gets_unknown_topic_or_partition(broker: WireBroker) -> None:
     """KAFKA-17102 and its kind: a session by name must not go on in the topic that took the name's place, nor fall over
     a topic that is gone."""
     await broker.create("t")

@@ -72,7 +72,7 @@ async def test_the_header_of_an_api_versions_answer_has_no_tags(broker: WireBrok
 
 @pytest.mark.parametrize("client_id", [None, "", "ä" * 300])
 @on_broker()
-async def test_a_client_needs_no_name(broker: WireBroker, client_id: str | None) -> None:
+async def test_a_null_empty_or_long_client_id_is_accepted(broker: WireBroker, client_id: str | None) -> None:
     """redpanda-data/redpanda#6570 "Bugfix for flex reqs w/ no clientid failed", KAFKA-3088, KAFKA-13385: a null or
     empty client id hid the tags behind it, and the whole request was misread."""
     for version in range(14):
@@ -127,7 +127,7 @@ LIES = {
 
 @pytest.mark.parametrize("lie", list(LIES))
 @on_broker()
-async def test_a_claimed_length_costs_nothing(broker: WireBroker, lie: str) -> None:
+async def test_a_false_length_in_a_request_allocates_no_memory(broker: WireBroker, lie: str) -> None:
     """KAFKA-14063 apache/kafka#12399, KAFKA-2878, envoyproxy/envoy#45859, ydb-platform/ydb#50358: memory was allocated
     from a length that nothing stood behind."""
     assert await is_served(broker.peer)
@@ -160,7 +160,7 @@ NOT_FRAMES = {
 
 @pytest.mark.parametrize("name", list(NOT_FRAMES))
 @on_broker()
-async def test_what_is_no_frame_ends_the_connection_at_once(broker: WireBroker, name: str) -> None:
+async def test_an_invalid_frame_closes_the_connection_at_once(broker: WireBroker, name: str) -> None:
     """KAFKA-5062 apache/kafka#3359 "Kafka brokers can accept malformed requests which allocate gigabytes of memory"."""
     tracemalloc.start()
     try:
@@ -176,7 +176,7 @@ async def test_what_is_no_frame_ends_the_connection_at_once(broker: WireBroker, 
 
 
 @on_broker()
-async def test_an_announced_frame_takes_memory_as_it_comes(broker: WireBroker) -> None:
+async def test_a_large_frame_takes_memory_only_as_its_bytes_arrive(broker: WireBroker) -> None:
     """apache/kafka#3558, CVE-2022-34917: forty frames of 90 MiB that drip in took the memory of whole ones."""
     assert await is_served(broker.peer)
     tracemalloc.start()
@@ -204,7 +204,7 @@ UNKNOWN = {
 
 @pytest.mark.parametrize("name", list(UNKNOWN))
 @on_broker()
-async def test_what_is_not_served_ends_that_connection_only(broker: WireBroker, name: str) -> None:
+async def test_an_unsupported_request_closes_only_its_own_connection(broker: WireBroker, name: str) -> None:
     """KAFKA-3088, redpanda "Introduce malformed_header_exception": a worker died, or an answer was made up."""
     await broker.create("t")
     stranger = await broker.connect()
@@ -314,7 +314,7 @@ async def test_partitions_that_do_not_exist_are_unknown(broker: WireBroker, part
 
 
 @on_broker()
-async def test_produce_without_acks_is_silent_and_holds_nothing_up(broker: WireBroker) -> None:
+async def test_produce_with_acks_0_gets_no_response_and_blocks_no_later_one(broker: WireBroker) -> None:
     """franz-go "kfake: do not wedge a connection's later responses after an acks=0 produce", KAFKA-6261."""
     await broker.create("t")
     await broker.append("t", b"first")
@@ -330,7 +330,7 @@ async def test_produce_without_acks_is_silent_and_holds_nothing_up(broker: WireB
 
 
 @on_broker({"auto.create.topics.enable": "false"})
-async def test_an_error_without_acks_is_told_by_hanging_up(broker: WireBroker) -> None:
+async def test_a_produce_error_with_acks_0_closes_the_connection(broker: WireBroker) -> None:
     """KAFKA-6261 and its kind: a producer with acks=0 would never learn that its topic is gone."""
     peer = await broker.connect()
     peer.send(produce_request({"missing": {0: batch(b"v")}}, acks=0), 12)

@@ -285,7 +285,7 @@ async def test_commits_are_checked(broker: WireBroker) -> None:
 
 
 @on_broker(GROUP_SETTINGS)
-async def test_a_missing_coordinator_is_told_where_old_clients_look(broker: WireBroker) -> None:
+async def test_offset_fetch_reports_not_coordinator_in_the_field_of_each_version(broker: WireBroker) -> None:
     """KAFKA-19246 "OffsetFetch API does not return group level errors correctly with version 1",
     dpkp/kafka-python#2428 (consumers reset to the earliest offset because of it)."""
     asked = [OffsetFetchRequestTopic(name="t", partition_indexes=[0, 1])]
@@ -416,7 +416,7 @@ def test_deleted_groups_and_offsets_stay_deleted(tmp_path: Path, ends: str) -> N
 
 
 @on_groups
-async def test_a_group_that_is_not_there_is_dead(broker: WireBroker) -> None:
+async def test_an_unknown_group_is_described_as_dead(broker: WireBroker) -> None:
     """redpanda-data/redpanda#4900 (expected Dead), KAFKA-3158, KIP-1043 (an error from v6 on)."""
     await broker.create("t")
     await find_coordinator(broker)

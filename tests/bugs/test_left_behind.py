@@ -123,7 +123,9 @@ COMINGS_AND_GOINGS: dict[str, Callable[[WireBroker, int], Awaitable[None]]] = {
 
 
 @pytest.mark.parametrize("what", COMINGS_AND_GOINGS)
-def test_what_is_gone_leaves_nothing_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, what: str) -> None:
+def test_deleted_resources_leave_no_memory_or_files_behind(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, what: str
+) -> None:
     """KAFKA-8392 "Fix old metrics leakage", KAFKA-5544 "LastStableOffsetLag metric should be removed when partition is
     deleted", KAFKA-7660 (sensors that stay): what lives long among things that do not grew until it died."""
     Router().served()  # imports what is not asked for below, which would count as well

@@ -98,7 +98,7 @@ def test_the_record_with_the_largest_time_is_found_and_forgotten_with_its_log(tm
 
 
 @on_broker()
-async def test_the_largest_time_of_what_was_trimmed_is_not_told(broker: WireBroker) -> None:
+async def test_max_timestamp_ignores_records_below_the_log_start(broker: WireBroker) -> None:
     """franz-go "fix trimLeft panic when maxTimestampBatchIdx becomes stale", KAFKA-16310: an offset below the log's
     start sends a consumer out of range."""
     await broker.create("t")
@@ -163,7 +163,7 @@ async def test_special_times_need_their_version(
 
 @pytest.mark.parametrize("version", range(1, 12))
 @on_broker()
-async def test_every_version_means_the_same(broker: WireBroker, version: int) -> None:
+async def test_every_version_of_list_offsets_gives_the_same_offsets(broker: WireBroker, version: int) -> None:
     """redpanda-data/redpanda#4473 "Redpanda doesn't support ListOffset v0": announced, and answered with another
     meaning."""
     await broker.create("t")

@@ -80,7 +80,7 @@ MALFORMED = {
 @pytest.mark.parametrize("name", list(MALFORMED))
 @pytest.mark.parametrize("codec", [Codec.NONE, Codec.GZIP])
 @on_broker()
-async def test_a_malformed_record_is_refused_as_such(broker: WireBroker, name: str, codec: Codec) -> None:
+async def test_a_malformed_record_gets_invalid_record(broker: WireBroker, name: str, codec: Codec) -> None:
     """KAFKA-13149 apache/kafka#11080 "Fix NPE when handling malformed record data in produce requests"."""
     payload, count = MALFORMED[name]
     if codec is Codec.GZIP:
@@ -134,7 +134,7 @@ async def test_a_changed_bit_is_found(broker: WireBroker, at: int) -> None:
 
 @pytest.mark.parametrize("codec", range(1, 8))
 @on_broker()
-async def test_a_payload_that_is_not_compressed_as_it_says_is_refused(broker: WireBroker, codec: int) -> None:
+async def test_a_payload_that_does_not_match_its_codec_is_rejected(broker: WireBroker, codec: int) -> None:
     """KAFKA-4776 "graceful handling for improperly formed compressed message sets", apache/kafka#1344 (KAFKA-3160)."""
     await broker.create("t")
     for payload in (b"", b"\x00", bytes(range(256)), batch(b"v")[HEADER_BYTES:]):
@@ -146,7 +146,7 @@ async def test_a_payload_that_is_not_compressed_as_it_says_is_refused(broker: Wi
 
 @without_full_collections()
 @on_broker()
-async def test_a_bomb_neither_grows_nor_stops_the_broker(broker: WireBroker) -> None:
+async def test_a_decompression_bomb_is_rejected_without_a_stall(broker: WireBroker) -> None:
     """twmb/franz-go#1348, which names decompression bombs among hostile inputs: one batch of 900 KB that inflates to a
     gigabyte froze the event loop and took the memory."""
     engine = zlib.compressobj(9, wbits=31)
@@ -210,7 +210,7 @@ async def test_a_recent_batch_sent_again_is_not_stored_again(broker: WireBroker)
 
 
 @on_broker()
-async def test_a_retry_is_known_by_its_whole_range(broker: WireBroker) -> None:
+async def test_a_duplicate_must_match_both_first_and_last_sequence(broker: WireBroker) -> None:
     """A sibling of AutoMQ/automq#437: a batch that begins like a stored one and ends elsewhere is no repeat of it."""
     await broker.create("t")
     await broker.append("t", b"0", b"1", b"2", producer=(7, 0, 0))
@@ -234,7 +234,7 @@ async def test_sequences_go_on_at_0_after_the_largest(broker: WireBroker) -> Non
 
 
 @on_broker()
-async def test_epochs_are_fenced_with_codes_that_a_producer_knows(broker: WireBroker) -> None:
+async def test_a_stale_producer_epoch_gets_invalid_producer_epoch(broker: WireBroker) -> None:
     """franz-go "kfake: fix produce epoch validation error codes", redpanda "Add invalid_producer_epoch error": leader
     epoch errors made clients try again until their time was over."""
     await broker.create("t")
@@ -281,7 +281,7 @@ async def test_the_size_limit_counts_the_batch_as_it_came(broker: WireBroker) ->
 
 
 @on_broker()
-async def test_append_time_is_the_brokers_and_told(broker: WireBroker) -> None:
+async def test_log_append_time_is_stored_and_returned(broker: WireBroker) -> None:
     """redpanda-data/redpanda#910 "k/produce: fixed assigning log append timestamp"."""
     await broker.create("t", configs={"message.timestamp.type": "LogAppendTime"})
     before = broker.wall_ms()
@@ -304,7 +304,7 @@ async def set_config(broker: WireBroker, topic: str, name: str, value: str) -> N
 
 @pytest.mark.parametrize("limit", ["after", "before"])
 @on_broker()
-async def test_a_record_out_of_its_time_is_named(broker: WireBroker, limit: str) -> None:
+async def test_an_invalid_timestamp_is_reported_with_its_record_index(broker: WireBroker, limit: str) -> None:
     """KAFKA-14991 apache/kafka#14135 (KIP-937), KAFKA-13710 "bring the InvalidTimestampException back for record
     error"."""
     now = broker.wall_ms()
@@ -337,7 +337,7 @@ async def test_headers_come_back_as_they_were(broker: WireBroker, codec: Codec) 
 
 @pytest.mark.parametrize("acks", [2, -2, 32767, -32768])
 @on_broker()
-async def test_acks_are_none_one_or_all(broker: WireBroker, acks: int) -> None:
+async def test_invalid_acks_get_invalid_required_acks(broker: WireBroker, acks: int) -> None:
     """KAFKA-3946 "Protocol guide should say that Produce request acks can only be 0, 1, or -1"."""
     await broker.create("t", partitions=2)
     response = await broker.request(produce_request({"t": {0: batch(b"v"), 1: batch(b"v")}}, acks=acks), 12)

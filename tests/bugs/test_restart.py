@@ -22,7 +22,9 @@ SMALL_SEGMENTS = {"log.segment.bytes": str(1 << 20)}
 
 @pytest.mark.parametrize("ends", ["in order", "at once"])
 @pytest.mark.parametrize("settings", [{}, SMALL_SEGMENTS], ids=["one segment", "many segments"])
-def test_a_retry_after_a_restart_is_known(tmp_path: Path, ends: str, settings: Mapping[str, str]) -> None:
+def test_a_retry_is_recognized_as_a_duplicate_after_a_restart(
+    tmp_path: Path, ends: str, settings: Mapping[str, str]
+) -> None:
     """AutoMQ/automq#369 "OutOfOrderSequenceException after a broker shut down gracefully", franz-go "kfake: fix
     shutdown race that caused duplicate records after restart", KAFKA-9892 "Producer state snapshot should be forced
     to disk", confluentinc/librdkafka#3584, aio-libs/aiokafka#1017. What a broker leaves that is killed is what its
@@ -56,7 +58,7 @@ def test_a_retry_after_a_restart_is_known(tmp_path: Path, ends: str, settings: M
         shutil.rmtree(left)
 
 
-def test_whenever_it_is_killed_what_was_acknowledged_is_there_once(tmp_path: Path) -> None:
+def test_acknowledged_records_are_stored_once_after_a_kill_at_any_point(tmp_path: Path) -> None:
     """AutoMQ/automq#369, KAFKA-9892: fifty moments of one run, each taken over by a new broker."""
     live = tmp_path / "live"
     rng = random.Random(4)
@@ -86,7 +88,7 @@ def test_whenever_it_is_killed_what_was_acknowledged_is_there_once(tmp_path: Pat
 
 
 @pytest.mark.parametrize("number", [KILL, TERM], ids=["SIGKILL", "SIGTERM"])
-def test_a_process_that_ends_within_requests_loses_and_doubles_nothing(tmp_path: Path, number: int) -> None:
+def test_a_signal_during_produce_loses_and_duplicates_nothing(tmp_path: Path, number: int) -> None:
     """franz-go "kfake: fix shutdown race that caused duplicate records after restart", AutoMQ/automq#369: requests
     are on their way when the signal comes; whatever was answered is there, and the producer goes on."""
     first_unknown = 0

@@ -33,7 +33,7 @@ def test_the_first_request_after_the_ready_line_is_served(tmp_path: Path) -> Non
             asyncio.run(use(broker.address, f"t{number}"))
 
 
-def test_a_port_that_answers_serves(tmp_path: Path) -> None:
+def test_the_first_connection_that_is_accepted_is_served(tmp_path: Path) -> None:
     """KAFKA-14658: whoever connects in a loop from the start on is served by the first connection that stands."""
 
     async def main() -> None:

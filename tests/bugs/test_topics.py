@@ -70,7 +70,7 @@ async def delete(broker: WireBroker, name: str) -> int:
 
 
 @on_broker()
-async def test_that_a_topic_exists_is_said_first(broker: WireBroker) -> None:
+async def test_topic_already_exists_takes_precedence_over_invalid_counts(broker: WireBroker) -> None:
     """KAFKA-8875 apache/kafka#7298 "CreateTopic API should check topic existence before replication factor"."""
     await broker.create("t")
     for wrong in (topic("t", 1, 3), topic("t", 0, 1), topic("t", 1, -5)):
@@ -102,7 +102,7 @@ async def test_a_name_that_is_asked_twice_is_refused(broker: WireBroker) -> None
 
 @pytest.mark.parametrize("name", [".", "..", "", "a/b", "a b", "ä", "a\x00b", "x" * 250, "t\n"])
 @on_broker()
-async def test_a_name_that_is_none_is_refused_with_words(broker: WireBroker, name: str) -> None:
+async def test_an_invalid_topic_name_is_rejected_with_a_message(broker: WireBroker, name: str) -> None:
     """KAFKA-3219 "Fix long topic name validation", redpanda "Propagate error message for invalid topic name"."""
     (row,) = (await create(broker, topic(name))).topics
 
@@ -239,7 +239,7 @@ def test_a_deleted_name_is_free_at_once(tmp_path: Path) -> None:
 
 
 @on_broker()
-async def test_a_log_that_is_gone_keeps_no_topic_from_being_deleted(broker: WireBroker) -> None:
+async def test_a_topic_with_a_missing_partition_directory_can_be_deleted(broker: WireBroker) -> None:
     """Somebody removed a partition's directory: what is left of the topic goes, and whoever waits there is told."""
     await broker.create("t", partitions=2)
     waiting = await broker.connect()
@@ -288,7 +288,7 @@ async def test_topics_are_deleted_by_id_and_told_by_name(broker: WireBroker) -> 
 
 
 @on_broker()
-async def test_topics_are_created_when_they_are_asked_for_and_not_before(broker: WireBroker) -> None:
+async def test_a_topic_is_auto_created_only_if_the_request_allows_it(broker: WireBroker) -> None:
     """redpanda-data/redpanda#1256 "Produce to topic fails when topic not exists and auto_create_topics_enabled is
     true", KAFKA-5291 "AdminClient should not trigger auto creation of topics"."""
     assert (await metadata(broker, "no")).error_code == UNKNOWN_TOPIC_OR_PARTITION
