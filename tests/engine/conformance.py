@@ -67,7 +67,7 @@ class EngineConformance:
         assert (alone.base_offset, alone.last_offset) == (0, 0)
         assert engine.log.offsets(TP).log_end_offset == 6
 
-    def test_what_was_appended_is_the_callers_again(self, engine: Engine) -> None:
+    def test_the_buffer_can_be_reused_after_begin_append(self, engine: Engine) -> None:
         """Receive buffers are reused as soon as `begin_append` has returned."""
         buffer = writable_batch(b"one", b"two")
         engine.log.begin_append(TP, memoryview(buffer), leader_epoch=0)
@@ -93,7 +93,7 @@ class EngineConformance:
         engine.run()
         assert told == ["first", "second", "late"]
 
-    def test_the_high_watermark_is_that_of_what_is_durable_and_moves_before_that_is_told(self, engine: Engine) -> None:
+    def test_the_high_watermark_advances_before_tickets_complete(self, engine: Engine) -> None:
         seen: list[int] = []
         for number in range(4):
             ticket = engine.append(b"%d" % number)
@@ -104,7 +104,7 @@ class EngineConformance:
         assert seen == [4, 4, 4, 4]
         assert engine.log.offsets(TP).high_watermark == engine.log.offsets(TP).log_end_offset == 4
 
-    def test_whoever_listens_is_told_of_partitions_that_advance(self, engine: Engine) -> None:
+    def test_listeners_are_notified_of_partitions_that_advance(self, engine: Engine) -> None:
         told: list[TopicPartition] = []
         engine.log.on_advance(told.append)
         engine.append(b"0")
@@ -144,7 +144,7 @@ class EngineConformance:
         whole = engine.log.read(TP, 0, ReadLimit(100, 1, at_least_one_batch=True))
         assert [record.value for record in decode(bytes_of(whole), 0, 1).records] == [b"a" * 5_000]
 
-    def test_what_was_read_can_be_sent_after_its_log_was_deleted(self, engine: Engine) -> None:
+    def test_a_read_result_stays_valid_after_its_log_is_deleted(self, engine: Engine) -> None:
         engine.append(b"one", b"two")
         engine.run()
         result = engine.read_batches(0, max_bytes=ENOUGH_BYTES)
@@ -156,7 +156,7 @@ class EngineConformance:
         with pytest.raises(KafkaError):
             engine.append(b"three")
 
-    def test_appends_that_wait_when_their_log_goes_are_told_so(self, engine: Engine) -> None:
+    def test_deleting_a_log_settles_its_pending_tickets(self, engine: Engine) -> None:
         ticket = engine.append(b"0")
         told: list[KafkaError | None] = []
         ticket.on_done(lambda: told.append(ticket.error))

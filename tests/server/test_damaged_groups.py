@@ -142,7 +142,7 @@ def damage(log: Path) -> int:
     return position
 
 
-def test_a_damaged_partition_of_offsets_costs_its_own_groups_alone(
+def test_a_corrupt_offsets_partition_affects_only_its_own_groups(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     asyncio.run(fill(tmp_path))
@@ -201,7 +201,7 @@ def test_a_repaired_partition_keeps_the_commits_after_the_corruption(tmp_path: P
     asyncio.run(use())
 
 
-def test_a_partition_that_cannot_be_opened_costs_its_own_groups_alone(tmp_path: Path) -> None:
+def test_an_offsets_partition_that_cannot_be_opened_affects_only_its_own_groups(tmp_path: Path) -> None:
     asyncio.run(fill(tmp_path))
     log = tmp_path / "__consumer_offsets-2" / f"{0:020d}.log"
     log.unlink()

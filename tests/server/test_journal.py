@@ -24,7 +24,7 @@ def storage(*arguments):
     return subprocess.run([*OTTLA, "storage", *arguments], capture_output=True, text=True, timeout=60, check=False)
 
 
-def test_startup_restores_them_without_changing_a_hard_linked_backup(crashed, tmp_path):
+def test_startup_restores_journaled_records_without_changing_a_hard_linked_backup(crashed, tmp_path):
     directory, values = crashed
     before = files_in(directory)
     copy = shutil.copytree(directory, tmp_path / "copy", copy_function=os.link)
@@ -33,7 +33,7 @@ def test_startup_restores_them_without_changing_a_hard_linked_backup(crashed, tm
     assert files_in(directory) == before
 
 
-def test_a_read_only_broker_serves_them(crashed):
+def test_a_read_only_broker_serves_journaled_records(crashed):
     directory, values = crashed
     before = files_in(directory)
     with serving([*OTTLA, "serve", "--read-only", directory, "--listen", "127.0.0.1:0"]) as broker:
@@ -49,7 +49,7 @@ def test_verify_finds_no_torn_segment(crashed):
     assert files_in(directory) == before
 
 
-def test_repair_writes_them_to_the_segment(crashed, tmp_path):
+def test_repair_writes_journaled_records_to_the_segment(crashed, tmp_path):
     directory, values = crashed
     copy = shutil.copytree(directory, tmp_path / "copy")
     assert "; 0 bytes were removed" in storage("repair", copy).stdout

@@ -125,7 +125,7 @@ def expected_sizes(expected: dict[str, Any]) -> dict[str, dict[str, int]]:
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_what_kafka_left_is_served_and_not_changed(case: str, tmp_path: Path) -> None:
+def test_kafkas_directories_are_served_unchanged(case: str, tmp_path: Path) -> None:
     """Also where it was not stopped in order, or is damaged: what recovery does, it does in memory."""
     directories = unpack(case, tmp_path)
     expected, before = expectation(case), state_of(tmp_path)
@@ -149,7 +149,7 @@ def test_what_kafka_left_is_served_and_not_changed(case: str, tmp_path: Path) ->
     assert state_of(tmp_path) == before
 
 
-def test_what_ottla_left_when_it_was_killed_is_served_and_not_changed(tmp_path: Path) -> None:
+def test_a_killed_brokers_directory_is_served_unchanged(tmp_path: Path) -> None:
     with started(tmp_path) as broker:
 
         async def produce() -> None:
@@ -285,7 +285,7 @@ CHANGES: dict[str, tuple[int, Message]] = {
 }
 
 
-def test_every_change_is_refused_for_good(tmp_path: Path) -> None:
+def test_every_change_gets_policy_violation(tmp_path: Path) -> None:
     directories = unpack("groups", tmp_path)
     before = state_of(tmp_path)
 
@@ -301,7 +301,7 @@ def test_every_change_is_refused_for_good(tmp_path: Path) -> None:
     assert state_of(tmp_path) == before
 
 
-def test_producers_are_refused_with_words(tmp_path: Path) -> None:
+def test_produce_is_rejected_with_a_message(tmp_path: Path) -> None:
     """An idempotent one, too, which first of all asks for an id: it gets one, or it would not get as far."""
     directories = unpack("groups", tmp_path)
 
@@ -339,7 +339,7 @@ def test_members_join_and_read_and_may_not_commit(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-def test_groups_without_a_topic_of_theirs_are_served_from_memory(tmp_path: Path) -> None:
+def test_groups_work_in_memory_without_an_offsets_topic(tmp_path: Path) -> None:
     async def prepare() -> None:
         async with running_broker({"log.dirs": str(tmp_path)}) as running, broker_at(running.address) as broker:
             await broker.create("t")
@@ -386,7 +386,7 @@ def test_committed_offsets_do_not_expire(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("what", ["nothing", "an empty directory", "no metadata log"])
-def test_where_there_is_nothing_to_serve_nothing_is_made(what: str, tmp_path: Path) -> None:
+def test_a_directory_without_metadata_fails_startup_and_stays_unchanged(what: str, tmp_path: Path) -> None:
     directory = tmp_path / "data"
     if what != "nothing":
         directory.mkdir()

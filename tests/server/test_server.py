@@ -25,7 +25,7 @@ METADATA = "__cluster_metadata-0"
 HOUR_S = 3600.0
 
 
-def test_the_record_of_voters_has_the_configured_controller_listeners(tmp_path: Path) -> None:
+def test_the_voters_record_has_the_configured_controller_listeners(tmp_path: Path) -> None:
     async def scenario() -> None:
         settings = {
             "log.dirs": str(tmp_path),
@@ -45,7 +45,7 @@ def test_the_record_of_voters_has_the_configured_controller_listeners(tmp_path: 
     asyncio.run(scenario())
 
 
-def test_without_any_it_has_those_of_kafkas_own_configuration(tmp_path: Path) -> None:
+def test_the_voters_record_defaults_to_kafkas_controller_listener(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running_broker({"log.dirs": str(tmp_path)}) as running:
             quorum = running.broker.administration.quorum
@@ -90,7 +90,7 @@ def test_segments_of_metadata_may_be_as_small_as_a_test_wants_them(tmp_path: Pat
     assert max(sizes) <= 2000
 
 
-def test_metadata_is_not_begun_anew_in_another_directory(tmp_path: Path) -> None:
+def test_a_new_metadata_directory_beside_an_existing_metadata_log_fails_startup(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running_broker({"log.dirs": str(tmp_path / "logs")}):
             pass
@@ -138,7 +138,7 @@ def test_a_snapshot_is_written_by_age(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-def test_of_two_that_bind_one_port_at_once_the_second_to_listen_says_so(
+def test_a_failure_to_listen_shuts_down_cleanly_and_names_the_port(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It has begun with its directory by then, and leaves it as after a clean stop."""
@@ -159,7 +159,7 @@ def test_of_two_that_bind_one_port_at_once_the_second_to_listen_says_so(
     asyncio.run(scenario())
 
 
-def test_chores_begin_with_the_settings_that_were_changed_before_the_start(tmp_path: Path) -> None:
+def test_a_resumed_move_uses_the_stored_dynamic_throttle(tmp_path: Path) -> None:
     """The throttle of a move outlives the broker, as the move does."""
 
     async def scenario() -> None:

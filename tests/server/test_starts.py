@@ -276,12 +276,14 @@ def files_of(directory: Path) -> dict[str, tuple[object, ...]]:
     return found
 
 
-def test_every_recorded_change_is_here() -> None:
+def test_the_cases_cover_every_recorded_startup_of_kafka() -> None:
     assert [start.change for start in STARTS] == list(recorded())
 
 
 @pytest.mark.parametrize("start", STARTS, ids=lambda start: start.change.replace(" ", "-")[:60])
-def test_start(start: Start, plain: Path, tmp_path: Path) -> None:
+def test_startup_on_a_modified_directory_matches_kafka_or_a_listed_difference(
+    start: Start, plain: Path, tmp_path: Path
+) -> None:
     shutil.copytree(plain, tmp_path / "kafka-logs")
     start.make(tmp_path / "kafka-logs")
     before = files_of(tmp_path)
@@ -353,7 +355,7 @@ def take_the_place(directory: Path) -> None:
     ],
     ids=["both", "not mounted", "no folder", "not named", "in place of the lost one", "a partition in both"],
 )
-def test_a_start_with_one_directory_of_two(
+def test_startup_fails_if_one_of_two_log_directories_is_empty_or_missing(
     tmp_path: Path, change: Callable[[Path], object], names: str, refusal: str | None
 ) -> None:
     """A disk that is not mounted must not be taken for one that is empty. Kafka refuses an empty directory, too, and a

@@ -47,7 +47,7 @@ def small_segments(*, file_delete_delay_ms: int = 60_000, retention_bytes: int =
     )
 
 
-def test_one_timer_serves_all_chores(tmp_path: Path) -> None:
+def test_one_timer_serves_all_periodic_jobs(tmp_path: Path) -> None:
     kept = keep(tmp_path, LogConfig(flush_ms=5_000))
     kept.manager.delete(TP)
     assert len(kept.timers) == 1
@@ -71,7 +71,7 @@ def test_retention_that_cannot_start_is_reported_and_resumes(tmp_path: Path, mon
     assert len(kept.timers) == 1
 
 
-def test_old_segments_go_and_the_log_starts_behind_them(tmp_path: Path) -> None:
+def test_retention_advances_the_log_start_and_deletes_files_after_a_delay(tmp_path: Path) -> None:
     kept = keep(tmp_path, small_segments(file_delete_delay_ms=5_000))
     fill(kept, 4)
     kept.advance(HOUR_MS / 1000 + 2)
@@ -85,7 +85,7 @@ def test_old_segments_go_and_the_log_starts_behind_them(tmp_path: Path) -> None:
     assert not list((tmp_path / "t-0").glob("*.deleted"))
 
 
-def test_log_without_young_records_begins_anew_at_its_end(tmp_path: Path) -> None:
+def test_a_fully_expired_log_rolls_and_continues_at_its_end_offset(tmp_path: Path) -> None:
     kept = keep(tmp_path, small_segments())
     fill(kept, 3)
     kept.advance(HOUR_MS / 1000 + 1)
@@ -97,7 +97,7 @@ def test_log_without_young_records_begins_anew_at_its_end(tmp_path: Path) -> Non
     assert kept.manager.begin_append(TP, make_batch(), leader_epoch=0).base_offset == 3
 
 
-def test_size_is_kept_below_its_limit(tmp_path: Path) -> None:
+def test_retention_bytes_deletes_the_oldest_segments(tmp_path: Path) -> None:
     kept = keep(tmp_path, small_segments(retention_bytes=400))
     fill(kept, 10)
     before = kept.manager.size_bytes(TP)
@@ -106,7 +106,7 @@ def test_size_is_kept_below_its_limit(tmp_path: Path) -> None:
     assert kept.manager.offsets(TP).log_end_offset == 10
 
 
-def test_segments_below_the_log_start_go_also_where_nothing_expires(tmp_path: Path) -> None:
+def test_segments_below_the_log_start_are_deleted_without_retention(tmp_path: Path) -> None:
     kept = keep(tmp_path, LogConfig(internal_segment_bytes=SEGMENT_BYTES, retention_ms=-1))
     fill(kept, 4)
     kept.manager.delete_records(TP, 2)
@@ -114,7 +114,7 @@ def test_segments_below_the_log_start_go_also_where_nothing_expires(tmp_path: Pa
     assert logs_in(tmp_path)[0] == "00000000000000000002.log"
 
 
-def test_logs_that_nobody_touched_since_the_start_lose_old_segments_too(tmp_path: Path) -> None:
+def test_retention_also_applies_to_unopened_logs(tmp_path: Path) -> None:
     kept = keep(tmp_path, small_segments())
     fill(kept, 4)
     kept.offload.run_all()
@@ -128,7 +128,7 @@ def test_logs_that_nobody_touched_since_the_start_lose_old_segments_too(tmp_path
     assert again.manager.offsets(TP).log_start_offset == 4
 
 
-def test_log_without_a_segment_yet_does_not_end_the_sweep_of_others(
+def test_a_log_without_segments_does_not_stop_retention_of_others(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     kept = keep(tmp_path, small_segments())
@@ -142,7 +142,7 @@ def test_log_without_a_segment_yet_does_not_end_the_sweep_of_others(
     assert not caplog.records
 
 
-def test_records_from_the_future_do_not_pin_the_disk(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_records_with_future_timestamps_still_expire(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     kept = keep(tmp_path, small_segments())
     fill(kept, 3, timestamp_ms=kept.clock.wall_ms() + 10**12)
     for name in logs_in(tmp_path)[:-1]:
@@ -158,7 +158,7 @@ def test_records_from_the_future_do_not_pin_the_disk(tmp_path: Path, caplog: pyt
     assert len(warned) == 3, "once per segment"
 
 
-def test_topic_made_anew_keeps_what_old_segments_of_its_name_were_to_lose(tmp_path: Path) -> None:
+def test_a_late_deletion_of_segments_spares_a_recreated_topic(tmp_path: Path) -> None:
     """The thread that renames old segments comes late: by then their names are those of a new topic's."""
     config = LogConfig(internal_segment_bytes=SEGMENT_BYTES, retention_bytes=SEGMENT_BYTES)
     kept = keep(tmp_path, config)
@@ -175,7 +175,7 @@ def test_topic_made_anew_keeps_what_old_segments_of_its_name_were_to_lose(tmp_pa
     assert (tmp_path / "t-0" / "00000000000000000000.log").exists()
 
 
-def test_reader_of_a_segment_that_goes_keeps_its_bytes(tmp_path: Path) -> None:
+def test_a_read_result_stays_valid_after_retention(tmp_path: Path) -> None:
     kept = keep(tmp_path, LogConfig(internal_segment_bytes=50_000, retention_ms=HOUR_MS, file_delete_delay_ms=0))
     fill(kept, 2, value=bytes(40_000))
     found = kept.manager.read(TP, 0, ReadLimit(100_000, 2, at_least_one_batch=True))
@@ -200,7 +200,7 @@ def test_checkpoints_are_written_when_something_has_changed(tmp_path: Path) -> N
     assert (tmp_path / RECOVERY_POINTS).read_text() == "0\n1\nt 0 4\n"
 
 
-def test_rolled_segments_are_flushed_some_time_later_where_nothing_waits_for_it(tmp_path: Path) -> None:
+def test_the_os_policy_flushes_rolled_segments_within_a_minute(tmp_path: Path) -> None:
     """A segment that is flushed as it rolls costs the appends after it; the kernel writes most of it by itself."""
     kept = keep(tmp_path, LogConfig(internal_segment_bytes=SEGMENT_BYTES))
     fill(kept, 4)
@@ -212,7 +212,7 @@ def test_rolled_segments_are_flushed_some_time_later_where_nothing_waits_for_it(
     assert log.flushed_offset == 4
 
 
-def test_flush_ms_flushes_what_waits_for_so_long(tmp_path: Path) -> None:
+def test_flush_ms_triggers_a_flush(tmp_path: Path) -> None:
     kept = keep(tmp_path, LogConfig(flush_ms=500))
     fill(kept, 1)
     kept.offload.run_all()
@@ -221,7 +221,7 @@ def test_flush_ms_flushes_what_waits_for_so_long(tmp_path: Path) -> None:
     assert kept.manager.log(TP).flushed_offset == 1
 
 
-def test_flush_ms_may_be_set_later(tmp_path: Path) -> None:
+def test_flush_ms_can_be_set_at_run_time(tmp_path: Path) -> None:
     kept = keep(tmp_path, LogConfig())
     fill(kept, 1)
     kept.advance(5)
@@ -232,7 +232,7 @@ def test_flush_ms_may_be_set_later(tmp_path: Path) -> None:
     assert kept.manager.log(TP).flushed_offset == 1
 
 
-def test_stop_ends_the_chores_and_waits_for_what_is_under_way(tmp_path: Path) -> None:
+def test_shutdown_cancels_timers_and_waits_for_running_jobs(tmp_path: Path) -> None:
     kept = keep(tmp_path, small_segments())
     fill(kept, 2)
     kept.clock.advance(HOUR_MS / 1000 + 2)
@@ -248,7 +248,7 @@ def test_stop_ends_the_chores_and_waits_for_what_is_under_way(tmp_path: Path) ->
     assert start_manager(tmp_path).directories[0].was_clean
 
 
-def test_segment_is_over_after_its_time_less_its_share_of_the_jitter(tmp_path: Path) -> None:
+def test_segment_jitter_spreads_the_rolls_of_partitions(tmp_path: Path) -> None:
     kept = LogHarness(tmp_path)
     lives = set()
     for number in range(20):

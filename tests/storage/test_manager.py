@@ -100,7 +100,7 @@ def test_log_without_topic_id_is_adopted(tmp_path: Path) -> None:
     assert again.offsets(TP).log_end_offset == 1
 
 
-def test_unknown_partition_is_said_so(tmp_path: Path) -> None:
+def test_an_unknown_partition_raises_unknown_topic_or_partition(tmp_path: Path) -> None:
     manager = start_manager(tmp_path)
     assert not manager.contains(TP)
     with pytest.raises(UnknownTopicOrPartition):
@@ -145,7 +145,7 @@ def topic_of(topic_id: TopicId, partition: int) -> str | None:
 
 
 @pytest.mark.parametrize("suffix", ["0" * 32, TOPIC_ID.hex()])
-def test_directory_of_a_topic_that_is_there_after_all_is_taken_back(tmp_path: Path, suffix: str) -> None:
+def test_a_delete_directory_is_restored_if_its_topic_still_exists(tmp_path: Path, suffix: str) -> None:
     """Its deletion was not on disk when the broker ended; nobody was told of it. The first is a name as Kafka's."""
     manager = with_partition(tmp_path)
     manager.begin_append(TP, make_batch(), leader_epoch=0)
@@ -238,7 +238,7 @@ def test_a_deleted_log_keeps_its_topic_id_until_its_rename_is_durable(tmp_path: 
     assert not list(tmp_path.glob("*-delete"))
 
 
-def test_a_deleted_topics_files_stay_when_the_disk_will_never_know(tmp_path: Path) -> None:
+def test_a_deleted_topics_files_stay_if_the_metadata_log_has_failed(tmp_path: Path) -> None:
     kept = LogHarness(tmp_path)
     metadata = kept.manager.loader.open_metadata_log(kept.manager.directories[0], LogConfig(), 0)
     kept.manager.create(TP, TOPIC_ID, LogConfig(file_delete_delay_ms=0))
@@ -257,7 +257,7 @@ def test_untouched_partition_keeps_nothing_open(tmp_path: Path) -> None:
     assert manager.open_file_count == 1
 
 
-def test_clean_stop_is_clean_also_for_logs_that_were_not_touched(tmp_path: Path) -> None:
+def test_a_clean_shutdown_keeps_the_checkpoints_of_unopened_logs(tmp_path: Path) -> None:
     manager = with_partition(tmp_path)
     manager.begin_append(TP, make_batch(), leader_epoch=0)
     manager.close()
@@ -326,7 +326,7 @@ def test_a_shutdown_whose_flush_fails_is_not_clean(tmp_path: Path) -> None:
     assert not (tmp_path / ".kafka_cleanshutdown").exists()
 
 
-def test_log_that_could_not_be_checked_leaves_no_clean_mark(tmp_path: Path) -> None:
+def test_a_log_that_could_not_be_recovered_prevents_a_clean_shutdown(tmp_path: Path) -> None:
     """Else the next start would take its torn tail for whole, and append behind it."""
     manager = with_partition(tmp_path)
     manager.begin_append(TP, make_batch(), leader_epoch=0)
@@ -352,7 +352,7 @@ def after_power_cut(memory: MemoryFileSystem, seed: int) -> LogManager:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_what_a_killed_broker_left_in_memory_is_synced_before_it_counts(seed: int) -> None:
+def test_unsynced_data_of_a_killed_broker_is_synced_before_new_appends_are_acknowledged(seed: int) -> None:
     """Neither rolled segments nor names were flushed; the next broker finds them, builds on them, and power goes."""
     memory, config = MemoryFileSystem(ManualClock(START_WALL_MS)), LogConfig(internal_segment_bytes=150)
     killed = start_manager(Path("/data"), fsync=True, filesystem=memory)
@@ -476,7 +476,7 @@ def test_settings_hold_from_the_next_append_on(tmp_path: Path) -> None:
     assert len(list((tmp_path / "t-0").glob("*.log"))) == 2
 
 
-def test_silent_producers_are_forgotten_when_that_is_due(tmp_path: Path) -> None:
+def test_idle_producers_expire(tmp_path: Path) -> None:
     clock = ManualClock(START_WALL_MS)
     manager = start_manager(tmp_path, clock=clock)
     manager.create(TP, TOPIC_ID, LogConfig())
@@ -496,7 +496,7 @@ def test_an_append_notifies_the_listener(tmp_path: Path) -> None:
     assert told == [TP]
 
 
-def test_stops_leave_one_producer_snapshot(tmp_path: Path) -> None:
+def test_only_the_latest_producer_snapshot_is_kept_across_restarts(tmp_path: Path) -> None:
     for sequence in range(4):
         manager = with_partition(tmp_path)
         batch = make_batch(producer_id=1, producer_epoch=0, base_sequence=sequence)
@@ -577,7 +577,7 @@ def test_records_are_durable_together_with_the_record_of_their_topic(seed: int) 
     assert left.size("/data/t-0/00000000000000000000.log") == len(make_batch())
 
 
-def test_a_new_log_takes_nothing_where_the_record_of_its_topic_was_lost(tmp_path: Path) -> None:
+def test_a_new_log_rejects_appends_if_the_metadata_log_has_failed(tmp_path: Path) -> None:
     manager = start_manager(tmp_path)
     metadata = manager.loader.open_metadata_log(manager.directories[0], LogConfig(), 0)
     manager.create(TP, TOPIC_ID, LogConfig())
@@ -587,7 +587,7 @@ def test_a_new_log_takes_nothing_where_the_record_of_its_topic_was_lost(tmp_path
         manager.begin_append(TP, make_batch(), leader_epoch=0)
 
 
-def test_log_that_was_emptied_does_not_keep_others_from_a_clean_stop(tmp_path: Path) -> None:
+def test_an_emptied_log_does_not_prevent_a_clean_shutdown(tmp_path: Path) -> None:
     manager = with_partition(tmp_path)
     for _ in range(3):
         manager.begin_append(TP, make_batch(3), leader_epoch=0)
@@ -642,7 +642,7 @@ def test_corruption_in_the_last_segment_is_reported_with_file_and_position(tmp_p
 
 @pytest.mark.parametrize("whole_batches", [2, 0])
 @pytest.mark.parametrize("is_read_first", [True, False])
-def test_a_torn_end_after_a_clean_stop_takes_no_later_record_with_it(
+def test_records_appended_after_a_torn_tail_and_a_clean_shutdown_are_readable(
     tmp_path: Path, whole_batches: int, *, is_read_first: bool
 ) -> None:
     """A copy that was cut short, say. Kafka appends behind what is torn, and nobody can read that."""

@@ -40,7 +40,7 @@ def test_appended_records_are_loaded_in_order(tmp_path: Path) -> None:
     assert logs.latest_leader_epoch(PARTITION) == 2
 
 
-def test_of_control_records_only_the_end_of_a_transaction_is_told(tmp_path: Path) -> None:
+def test_only_transaction_markers_are_loaded_from_control_batches(tmp_path: Path) -> None:
     logs = start_manager(tmp_path)
     logs.create(PARTITION, TOPIC_ID, LogConfig())
     store = LocalStateStore(logs, ManualClock(START_WALL_MS))
@@ -89,7 +89,7 @@ def test_empty_shard_loads_nothing(tmp_path: Path) -> None:
     assert list(LocalStateStore(logs, ManualClock(START_WALL_MS)).load(SHARD)) == []
 
 
-def test_a_load_ends_where_the_offset_of_a_batch_went_back(tmp_path: Path) -> None:
+def test_a_load_terminates_if_a_base_offset_goes_backwards(tmp_path: Path) -> None:
     """What is damaged after a clean stop is not looked for; a start that read the same batches for ever would hang."""
     logs = start_manager(tmp_path)
     logs.create(PARTITION, TOPIC_ID, LogConfig(index_interval_bytes=1))
@@ -146,7 +146,7 @@ def load_again(tmp_path: Path) -> list[bytes | None]:
     ids=["a length below 0", "a short length", "a long length", "a magic", "a header", "a value"],
 )
 @pytest.mark.parametrize("slot", [0, -1], ids=["a full segment", "the active segment"])
-def test_a_damaged_batch_is_named_and_not_taken_for_what_it_says(
+def test_a_corrupt_batch_fails_the_load_with_its_file_and_position(
     tmp_path: Path, slot: int, position: int, byte: int, problem: str
 ) -> None:
     """A bit that turned in a committed offset is an offset, too. Nothing looks for it after a clean stop but this."""
@@ -168,7 +168,7 @@ def test_a_damaged_batch_is_named_and_not_taken_for_what_it_says(
 
 
 @pytest.mark.parametrize("slot", [0, -1], ids=["a full segment", "the active segment"])
-def test_a_segment_that_ends_within_a_batch_is_damage(tmp_path: Path, slot: int) -> None:
+def test_a_segment_that_ends_within_a_batch_fails_the_load(tmp_path: Path, slot: int) -> None:
     """Kafka goes on with the next segment, and groups with older offsets; or appends behind the torn batch."""
     paths, size = stored_batches(tmp_path)
     paths[slot].write_bytes(paths[slot].read_bytes()[: 2 * size - 5])
@@ -177,7 +177,7 @@ def test_a_segment_that_ends_within_a_batch_is_damage(tmp_path: Path, slot: int)
         load_again(tmp_path)
 
 
-def test_what_was_damaged_is_loaded_once_it_is_whole_again(tmp_path: Path) -> None:
+def test_a_load_succeeds_once_the_corrupt_file_is_restored(tmp_path: Path) -> None:
     paths, size = stored_batches(tmp_path)
     whole = paths[0].read_bytes()
     paths[0].write_bytes(whole[:size] + bytes(size) + whole[2 * size :])
@@ -206,7 +206,7 @@ def test_a_log_that_could_not_be_made_yet_is_empty(tmp_path: Path) -> None:
     assert list(LocalStateStore(start_manager(tmp_path), ManualClock(START_WALL_MS)).load(SHARD)) == []
 
 
-def test_a_disk_that_gives_an_error_is_told_with_the_place(tmp_path: Path) -> None:
+def test_a_read_error_names_the_file_and_position(tmp_path: Path) -> None:
     stored_batches(tmp_path)
     logs = start_manager(tmp_path)
     segment = logs.log(PARTITION).segments[1]

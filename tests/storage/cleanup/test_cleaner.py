@@ -131,7 +131,7 @@ def test_newest_value_of_each_key_stays_at_its_offset(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("codec", list(Codec))
-def test_batches_keep_their_codec_and_their_ends(tmp_path: Path, codec: Codec) -> None:
+def test_compacted_batches_keep_their_codec_and_offset_range(tmp_path: Path, codec: Codec) -> None:
     topic = Compacted(tmp_path)
     topic.put((b"a", b"1"), (b"b", b"1"), (b"c", b"1"), codec=codec)
     topic.put((b"a", b"2"), (b"c", b"2"), codec=codec)
@@ -156,7 +156,7 @@ def test_segments_are_merged_as_far_as_they_fit_one(tmp_path: Path) -> None:
     assert not [name for name in names if name.endswith((".cleaned", ".swap", ".deleted"))]
 
 
-def test_what_is_clean_is_not_compacted_again(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_clean_log_is_not_compacted_again(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     topic = Compacted(tmp_path, min_cleanable_dirty_ratio=0.5)
     for value in range(20):
         topic.put((b"k", b"%d" % value))
@@ -167,7 +167,7 @@ def test_what_is_clean_is_not_compacted_again(tmp_path: Path, caplog: pytest.Log
     assert (tmp_path / CLEAN_OFFSETS).read_text() == "0\n1\nt 0 20\n"
 
 
-def test_clean_part_counts_again_after_a_restart(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_cleaner_checkpoint_survives_a_restart(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     topic = Compacted(tmp_path)
     for value in range(20):
         topic.put((b"k", b"%d" % value))
@@ -183,7 +183,7 @@ def test_clean_part_counts_again_after_a_restart(tmp_path: Path, caplog: pytest.
     assert not [record for record in caplog.records if "compacted up to" in record.getMessage()]
 
 
-def test_deleted_log_takes_its_clean_part_with_it_before_anything_was_compacted(tmp_path: Path) -> None:
+def test_a_recreated_log_does_not_inherit_the_cleaner_checkpoint(tmp_path: Path) -> None:
     topic = Compacted(tmp_path)
     for value in range(20):
         topic.put((b"k", b"%d" % value))
@@ -199,7 +199,7 @@ def test_deleted_log_takes_its_clean_part_with_it_before_anything_was_compacted(
     assert again.records() == [(19, b"k", b"19")], "what was clean in the log before says nothing of this one"
 
 
-def test_nothing_is_compacted_where_the_cleaner_is_off(tmp_path: Path) -> None:
+def test_nothing_is_compacted_if_the_cleaner_is_disabled(tmp_path: Path) -> None:
     topic = Compacted(tmp_path, {"log.cleaner.enable": "false"})
     for value in range(20):
         topic.put((b"k", b"%d" % value))
@@ -209,7 +209,7 @@ def test_nothing_is_compacted_where_the_cleaner_is_off(tmp_path: Path) -> None:
     assert len(topic.records()) == 20
 
 
-def test_dirty_ratio_decides(tmp_path: Path) -> None:
+def test_compaction_waits_for_the_min_cleanable_dirty_ratio(tmp_path: Path) -> None:
     topic = Compacted(tmp_path, min_cleanable_dirty_ratio=0.5, internal_segment_bytes=10_000)
     topic.put(*((b"k%d" % number, bytes(20)) for number in range(50)))
     topic.clean()
@@ -221,7 +221,7 @@ def test_dirty_ratio_decides(tmp_path: Path) -> None:
     assert len(topic.records()) == 50
 
 
-def test_longest_wait_overrules_the_ratio(tmp_path: Path) -> None:
+def test_max_compaction_lag_overrides_the_dirty_ratio(tmp_path: Path) -> None:
     topic = Compacted(tmp_path, min_cleanable_dirty_ratio=1.0, max_compaction_lag_ms=10_000)
     topic.put((b"k", b"1"))
     topic.put((b"k", b"2"))
@@ -231,7 +231,7 @@ def test_longest_wait_overrules_the_ratio(tmp_path: Path) -> None:
     assert topic.records() == [(1, b"k", b"2")]
 
 
-def test_young_records_and_the_active_segment_are_left_alone(tmp_path: Path) -> None:
+def test_min_compaction_lag_and_the_active_segment_protect_records(tmp_path: Path) -> None:
     topic = Compacted(tmp_path, min_compaction_lag_ms=60_000)
     topic.put((b"k", b"1"))
     topic.put((b"k", b"2"))
@@ -328,14 +328,14 @@ def test_empty_batches_do_not_pile_up(tmp_path: Path) -> None:
     assert len(topic.batches()) == 1
 
 
-def test_records_without_a_key_go(tmp_path: Path) -> None:
+def test_records_without_a_key_are_removed(tmp_path: Path) -> None:
     topic = Compacted(tmp_path)
     topic.put((None, b"from before it was compacted"), (b"k", b"1"))
     topic.clean()
     assert topic.records() == [(1, b"k", b"1")]
 
 
-def test_consumer_gets_past_holes_at_every_offset(tmp_path: Path) -> None:
+def test_a_read_at_any_compacted_offset_returns_the_next_batch(tmp_path: Path) -> None:
     topic = Compacted(tmp_path)
     for value in range(30):
         topic.put((b"k%d" % (value % 2), b"%d" % value))
@@ -348,7 +348,7 @@ def test_consumer_gets_past_holes_at_every_offset(tmp_path: Path) -> None:
         assert batches[0].last_offset == next(end for end in ends if end >= offset), offset
 
 
-def test_everything_may_vanish_and_the_end_stays(tmp_path: Path) -> None:
+def test_compacting_away_every_record_keeps_the_log_end_offset(tmp_path: Path) -> None:
     topic = Compacted(tmp_path, delete_retention_ms=0)
     topic.put((b"k", b"1"))
     topic.put((b"k", None))
@@ -360,7 +360,7 @@ def test_everything_may_vanish_and_the_end_stays(tmp_path: Path) -> None:
     assert topic.put((b"k", b"2")) == 2
 
 
-def test_policy_that_changes_during_a_pass_ends_it(tmp_path: Path) -> None:
+def test_removing_the_compact_policy_aborts_a_running_pass(tmp_path: Path) -> None:
     """KAFKA-12840 "Removing `compact` cleaning on a topic should abort on-going compactions"."""
     topic = Compacted(tmp_path)
     for value in range(20):
@@ -374,7 +374,7 @@ def test_policy_that_changes_during_a_pass_ends_it(tmp_path: Path) -> None:
     assert not list((tmp_path / "t-0").glob("*.cleaned"))
 
 
-def test_log_that_is_deleted_during_a_pass_takes_nothing_with_it(tmp_path: Path) -> None:
+def test_deleting_a_log_during_a_pass_does_not_affect_its_successor(tmp_path: Path) -> None:
     topic = Compacted(tmp_path)
     for value in range(20):
         topic.put((b"k", b"%d" % value))
@@ -390,7 +390,7 @@ def test_log_that_is_deleted_during_a_pass_takes_nothing_with_it(tmp_path: Path)
 
 
 @pytest.mark.parametrize("steps", range(6))
-def test_log_that_is_deleted_at_any_step_leaves_the_next_of_its_name_alone(tmp_path: Path, steps: int) -> None:
+def test_deleting_a_log_at_any_step_does_not_affect_its_successor(tmp_path: Path, steps: int) -> None:
     topic = Compacted(tmp_path)
     for value in range(20):
         topic.put((b"k", b"%d" % value))
@@ -425,7 +425,7 @@ def test_an_offset_map_too_small_for_all_keys_takes_several_passes(tmp_path: Pat
     assert len(topic.records()) == 30
 
 
-def test_index_settings_that_became_smaller_end_no_compaction(tmp_path: Path) -> None:
+def test_a_smaller_index_size_does_not_stop_compaction(tmp_path: Path) -> None:
     topic = Compacted(tmp_path, index_interval_bytes=0, internal_segment_bytes=10_000)
     for value in range(60):
         topic.put((b"k%d" % (value % 30), b"%d" % value))
@@ -435,7 +435,7 @@ def test_index_settings_that_became_smaller_end_no_compaction(tmp_path: Path) ->
     assert [offset for offset, _, _ in topic.records()] == list(range(30, 60))
 
 
-def test_rate_is_kept(tmp_path: Path) -> None:
+def test_the_cleaner_respects_its_io_rate(tmp_path: Path) -> None:
     topic = Compacted(tmp_path, {"log.cleaner.io.max.bytes.per.second": "1000"})
     for value in range(40):
         topic.put((b"k%d" % value, bytes(100)))
@@ -447,7 +447,7 @@ def test_rate_is_kept(tmp_path: Path) -> None:
     assert not topic.log.is_compacting
 
 
-def test_deleting_and_compacting_go_together(tmp_path: Path) -> None:
+def test_retention_also_applies_to_a_compact_and_delete_topic(tmp_path: Path) -> None:
     policy = frozenset({"compact", "delete"})
     topic = Compacted(
         tmp_path, {"log.retention.check.interval.ms": "1000"}, cleanup_policy=policy, retention_ms=HOUR_MS

@@ -21,7 +21,7 @@ def test_newest_offset_of_a_key_counts_whatever_its_length(size: int) -> None:
     assert len(offsets) == 2
 
 
-def test_it_knows_what_a_dictionary_would() -> None:
+def test_the_map_agrees_with_a_dict() -> None:
     rng, known = Random(5), dict[bytes, int]()
     offsets = OffsetMap(1 << 20)
     for offset in range(30_000):
@@ -34,7 +34,7 @@ def test_it_knows_what_a_dictionary_would() -> None:
     ]
 
 
-def test_one_key_goes_in_however_little_memory_there_is() -> None:
+def test_a_map_of_size_0_holds_one_key() -> None:
     offsets = OffsetMap(0)
     assert not offsets.is_full
     offsets.put(b"k", 1)

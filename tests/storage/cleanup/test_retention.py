@@ -25,28 +25,28 @@ def expired(
     return find_expired(found, config, log_start_offset=start, high_watermark=end, now_ms=NOW_MS)
 
 
-def test_only_what_is_strictly_older_goes() -> None:
+def test_only_segments_strictly_older_than_retention_ms_expire() -> None:
     """KAFKA-20091 (records of exactly the age)."""
     assert expired(segments(1_001, 1_000, 0)) == (1, "retention.ms")
     assert expired(segments(1_000, 1_000)) == (0, "")
 
 
-def test_a_younger_segment_keeps_those_behind_it() -> None:
+def test_a_young_segment_protects_older_ones_after_it() -> None:
     assert expired(segments(2_000, 10, 2_000)).segments == 1
 
 
-def test_all_segments_may_go_but_no_empty_newest_one() -> None:
+def test_all_segments_can_expire_except_an_empty_active_one() -> None:
     assert expired(segments(2_000, 2_000)).segments == 2
     empty = [*segments(2_000), SegmentInfo(10, 0, -1, 0)]
     assert expired(empty).segments == 1
 
 
-def test_nothing_at_or_above_the_high_watermark_goes() -> None:
+def test_nothing_at_or_above_the_high_watermark_expires() -> None:
     """KAFKA-5634 "Do not allow segment deletion beyond high watermark"."""
     assert expired(segments(2_000, 2_000, 2_000), high_watermark=15).segments == 1
 
 
-def test_segment_from_the_future_is_as_old_as_its_file() -> None:
+def test_a_segment_with_future_timestamps_ages_by_its_modification_time() -> None:
     """KAFKA-6482 (microseconds), redpanda-data/redpanda#9820, KAFKA-18929: one record kept a disk full for ever."""
     future = segments(-(10**12), 0, modified_ms=NOW_MS - 1_001)
     assert expired(future).segments == 1
@@ -54,29 +54,29 @@ def test_segment_from_the_future_is_as_old_as_its_file() -> None:
 
 
 @pytest.mark.parametrize("timestamp_ms", [-1, 0])
-def test_segment_without_times_is_as_old_as_its_file(timestamp_ms: int) -> None:
+def test_a_segment_without_timestamps_ages_by_its_modification_time(timestamp_ms: int) -> None:
     old = SegmentInfo(10, 100, timestamp_ms, NOW_MS - 1_001)
     young = SegmentInfo(20, 100, timestamp_ms, NOW_MS - 999)
     assert expired([old, young]).segments == 1
 
 
-def test_seconds_in_place_of_milliseconds_look_old() -> None:
+def test_timestamps_in_seconds_expire_at_once() -> None:
     """confluentinc/librdkafka#1238, KAFKA-20609: records in seconds went at once."""
     assert expired([SegmentInfo(10, 100, NOW_MS // 1_000, NOW_MS)]).segments == 1
 
 
-def test_size_counts_until_the_rest_would_be_too_small() -> None:
+def test_retention_bytes_keeps_at_least_that_many_bytes() -> None:
     config = LogConfig(retention_ms=-1, retention_bytes=250)
     assert expired(segments(0, 0, 0, 0), config) == (1, "retention.bytes")
     assert expired(segments(0, 0, 0), config).segments == 0
     assert expired(segments(0, 0, 0, size_bytes=2**40), config).segments == 2
 
 
-def test_size_zero_keeps_nothing() -> None:
+def test_retention_bytes_0_expires_every_segment() -> None:
     assert expired(segments(0, 0), CONFIG._replace(retention_bytes=0)).segments == 2
 
 
-def test_log_start_comes_before_size_in_one_pass() -> None:
+def test_the_log_start_offset_is_applied_before_retention_bytes() -> None:
     """KAFKA-12177 "apply log start offset retention before time and size based retention"."""
     config = LogConfig(retention_ms=-1, retention_bytes=150)
     found = segments(0, 0, 0, 0)
@@ -84,10 +84,10 @@ def test_log_start_comes_before_size_in_one_pass() -> None:
     assert expired(found[2:], config, start=20).segments == 0
 
 
-def test_compacted_log_loses_only_what_lies_below_its_start() -> None:
+def test_a_compacted_log_loses_only_segments_below_its_start_offset() -> None:
     config = CONFIG._replace(cleanup_policy=frozenset({"compact"}))
     assert expired(segments(9_999, 9_999, 9_999), config, start=10) == (1, "log start offset")
 
 
-def test_without_limits_everything_stays() -> None:
+def test_unlimited_retention_expires_nothing() -> None:
     assert expired(segments(10**9, 10**9), LogConfig(retention_ms=-1, retention_bytes=-1)).segments == 0

@@ -87,7 +87,7 @@ def test_a_recovery_that_cannot_sync_is_a_failed_flush(seed: int) -> None:
     assert begin(left.cut_power(Random(seed)))[0].offsets(TP).log_end_offset == 4
 
 
-def test_only_segments_in_doubt_are_written_anew(caplog: pytest.LogCaptureFixture) -> None:
+def test_only_segments_from_the_failed_flush_on_are_rewritten(caplog: pytest.LogCaptureFixture) -> None:
     left = fail_a_flush(MemoryFileSystem(ManualClock(START_WALL_MS)), durable=9, lost=1)
     begin(left)
     assert "rewrote 1 segments from offset 9 on" in caplog.text

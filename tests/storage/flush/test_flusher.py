@@ -70,7 +70,7 @@ def test_appends_of_one_round_share_a_flush(harness: Harness) -> None:
     assert all(ticket.is_durable for ticket in tickets)
 
 
-def test_one_flush_runs_at_a_time_and_the_next_serves_all_that_came(harness: Harness) -> None:
+def test_appends_during_a_flush_share_the_next_one(harness: Harness) -> None:
     first = harness.append()
     harness.offload.run_loop()
     later = [harness.append() for _ in range(5)]
@@ -96,7 +96,7 @@ def test_high_watermark_moves_before_the_tickets_report(harness: Harness) -> Non
     assert seen == [2]
 
 
-def test_callback_of_a_settled_ticket_runs_soon_and_not_at_once(harness: Harness) -> None:
+def test_the_callback_of_a_settled_ticket_runs_in_the_next_iteration(harness: Harness) -> None:
     ticket = harness.append()
     harness.offload.run_all()
     called: list[bool] = []
@@ -193,7 +193,7 @@ def test_flush_messages_adds_flushes_without_fsync_policy(tmp_path: Path) -> Non
     assert manager.log(TP).flushed_offset == 3
 
 
-def test_os_policy_leaves_threads_alone(tmp_path: Path) -> None:
+def test_the_os_policy_schedules_no_flush(tmp_path: Path) -> None:
     offload = ManualOffload()
     manager = start_manager(tmp_path, offload=offload)
     manager.create(TP, TOPIC_ID, LogConfig())

@@ -27,7 +27,7 @@ def test_number_of_open_files_is_bounded(tmp_path: Path) -> None:
     assert [file.get().pread(10, 0) for file in files] == [b"%d" % number for number in range(20)]
 
 
-def test_file_that_was_touched_outlives_those_that_were_not(tmp_path: Path) -> None:
+def test_the_least_recently_used_file_is_closed_first(tmp_path: Path) -> None:
     _, files = files_in(tmp_path, 5, limit=3)
     for file in files[:4]:
         file.get()
@@ -60,7 +60,7 @@ def test_retired_file_closes_with_its_last_lease(tmp_path: Path) -> None:
     assert open_files.count == 0
 
 
-def test_places_of_closed_files_do_not_pile_up(tmp_path: Path) -> None:
+def test_retired_files_do_not_accumulate_in_the_cache(tmp_path: Path) -> None:
     open_files, _ = files_in(tmp_path, 0, limit=2)
     for number in range(100):
         file = SegmentFile(open_files, str(tmp_path / str(number)))

@@ -75,7 +75,7 @@ def change(files: FileSystem, rng: Random) -> None:
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_changes_are_seen_above_and_not_made_below(seed: int) -> None:
+def test_the_overlay_shows_changes_without_applying_them_to_the_disk(seed: int) -> None:
     below, plain = filled(), filled()
     before = contents(below)
     above = OverlayFileSystem(below, ManualClock(START_WALL_MS))
@@ -86,7 +86,7 @@ def test_changes_are_seen_above_and_not_made_below(seed: int) -> None:
     assert contents(below) == before
 
 
-def test_a_file_that_was_cut_is_still_read_from_below() -> None:
+def test_a_truncated_file_is_still_read_from_the_disk() -> None:
     """Its descriptor goes to `sendfile`; what was cut is beyond its size."""
     below = filled()
     above = OverlayFileSystem(below, ManualClock(START_WALL_MS))
@@ -99,7 +99,7 @@ def test_a_file_that_was_cut_is_still_read_from_below() -> None:
     assert file.pread(100, 0) == b"/dat" + bytes(whole - 4), "what was cut does not come back"
 
 
-def test_what_is_in_memory_has_a_descriptor_too() -> None:
+def test_a_file_in_memory_has_a_descriptor() -> None:
     above = OverlayFileSystem(filled(), ManualClock(START_WALL_MS))
     file = above.open("/data/t-0/a.log")
     file.truncate(4)
@@ -108,7 +108,7 @@ def test_what_is_in_memory_has_a_descriptor_too() -> None:
     file.close()
 
 
-def test_what_is_not_there_is_missing(tmp_path: Path) -> None:
+def test_missing_paths_raise_file_not_found(tmp_path: Path) -> None:
     above = OverlayFileSystem(ReadOnlyFiles(), ManualClock(START_WALL_MS))
     gone = str(tmp_path / "gone")
     calls: tuple[Callable[[], object], ...] = (

@@ -126,7 +126,7 @@ def test_a_restart_keeps_positions_and_records(tmp_path: Path) -> None:
     assert segments(tmp_path) == {0: 400, 400: 200}
 
 
-def test_what_a_crash_left_behind_the_last_flush_is_cut(tmp_path: Path) -> None:
+def test_bytes_after_the_last_flush_are_truncated_after_a_crash(tmp_path: Path) -> None:
     log = open_copy(tmp_path, SMALL)
     append(log, 5)
     with (tmp_path / f"{400:020d}.jafka").open("ab") as file:
@@ -156,7 +156,7 @@ def test_a_missing_segment_is_refused(tmp_path: Path) -> None:
         open_copy(tmp_path, SMALL)
 
 
-def test_positions_by_time(tmp_path: Path) -> None:
+def test_positions_before_a_time_list_segment_starts_newest_first(tmp_path: Path) -> None:
     clock = ManualClock(wall_ms=1_000_000)
     log = open_copy(tmp_path, SMALL, host=make_host(clock=clock)[0])
     for _ in range(10):
@@ -199,7 +199,7 @@ def test_retention_deletes_segments_by_size(tmp_path: Path) -> None:
     assert segments(tmp_path) == {400: 400, 800: 400, 1200: 0}
 
 
-def test_flushes_are_remembered_as_long_as_they_tell_something(tmp_path: Path) -> None:
+def test_reopening_drops_redundant_flush_entries(tmp_path: Path) -> None:
     clock = ManualClock(wall_ms=0)
     log = open_copy(tmp_path, SMALL, host=make_host(clock=clock)[0])
     for _ in range(42):

@@ -78,7 +78,7 @@ def test_a_topic_in_jafkas_format_has_its_files_alone(tmp_path: Path) -> None:
     again.close()
 
 
-def test_questions_of_kafkas_clients(tmp_path: Path) -> None:
+def test_offset_and_epoch_lookups_work_on_a_jafka_log(tmp_path: Path) -> None:
     manager = restart(tmp_path)
     log = manager.for_format(JAFKA)
     append(manager, b"one", b"two")
@@ -120,7 +120,7 @@ def restart_after_crash(directory: Path, **settings: Any) -> LogManager:
     return manager
 
 
-def test_old_files_go_in_the_background_also_of_logs_that_nobody_asked_for(tmp_path: Path) -> None:
+def test_retention_also_deletes_files_of_unopened_logs(tmp_path: Path) -> None:
     settings = {"log.retention.check.interval.ms": "5000", "ottla.jafka.file.size": "20"}
     kept = LogHarness(tmp_path, properties=settings)
     kept.manager.create(TP, TOPIC_ID, JAFKA)
@@ -154,7 +154,7 @@ def test_a_mirror_expires_although_no_jafka_client_returns_after_a_restart(tmp_p
     again.manager.close()
 
 
-def test_many_logs_are_swept_a_few_at_a_time_and_none_once_the_broker_stops(tmp_path: Path) -> None:
+def test_retention_opens_logs_in_groups_and_stops_at_shutdown(tmp_path: Path) -> None:
     offload = ManualOffload()
     manager = start_manager(tmp_path, offload=offload)
     partitions = [TopicPartition("many", number) for number in range(45)]
@@ -200,7 +200,7 @@ def test_a_deleted_topic_leaves_nothing_open_and_one_of_its_name_begins_anew(tmp
     manager.close()
 
 
-def test_the_copy_of_a_deleted_log_goes_with_it(tmp_path: Path) -> None:
+def test_deleting_a_log_deletes_its_jafka_mirror(tmp_path: Path) -> None:
     manager = start_manager(tmp_path)
     manager.create(TP, TOPIC_ID, LogConfig())
     copy = manager.formats.jafka.mirror_of(TP, 0)
@@ -211,7 +211,7 @@ def test_the_copy_of_a_deleted_log_goes_with_it(tmp_path: Path) -> None:
     manager.close()
 
 
-def test_jafkas_files_stay_where_they_are(tmp_path: Path) -> None:
+def test_a_log_cannot_both_move_and_have_jafka_files(tmp_path: Path) -> None:
     here, there = tmp_path / "here", tmp_path / "there"
     kept = LogHarness(tmp_path, properties={"log.dirs": f"{here},{there}"})
     manager = kept.manager
@@ -235,7 +235,7 @@ def test_jafkas_files_stay_where_they_are(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("seed", range(50))
-def test_what_was_acknowledged_outlives_power_cuts_under_its_number(seed: int) -> None:
+def test_acknowledged_records_keep_their_offsets_through_power_cuts(seed: int) -> None:
     """The file system tears what was not synced; a record that was acknowledged keeps its number and its value."""
     rng = Random(seed)
     clock = ManualClock(wall_ms=1 << 41)

@@ -86,7 +86,7 @@ def test_a_read_is_one_batch_without_times_and_epochs(tmp_path: Path) -> None:
     assert int.from_bytes(take_bytes(result)[12:16], "big", signed=True) == NO_LEADER_EPOCH
 
 
-def test_a_read_stops_at_its_size_but_for_one_record_where_that_is_asked(tmp_path: Path) -> None:
+def test_a_read_respects_max_bytes_except_for_at_least_one_batch(tmp_path: Path) -> None:
     log = open_topic_log(tmp_path)
     fill(log, 5)
     assert [at for at, _ in values(log, 1, 61 + 2 * 99)] == [1, 2]
@@ -95,7 +95,7 @@ def test_a_read_stops_at_its_size_but_for_one_record_where_that_is_asked(tmp_pat
     assert log.read_records(1, ReadLimit(100, ALL, at_least_one_batch=False)).size_bytes == 0
 
 
-def test_a_read_makes_no_more_than_a_consumer_asks_by_default(tmp_path: Path) -> None:
+def test_a_read_is_capped_at_read_bytes(tmp_path: Path) -> None:
     log = open_topic_log(tmp_path)
     append(log, message(bytes(1000)) * 3000, 3000)
     result = log.read_records(0, ReadLimit(ALL, ALL, at_least_one_batch=True))
@@ -114,7 +114,7 @@ def test_offsets_outside_are_refused(tmp_path: Path) -> None:
             values(log, offset)
 
 
-def test_numbers_stay_over_segments_and_restarts(tmp_path: Path) -> None:
+def test_offsets_are_stable_across_segments_and_restarts(tmp_path: Path) -> None:
     log = open_topic_log(tmp_path, SMALL)
     fill(log, 30)
     assert numbers(log) == list(range(30))
@@ -155,7 +155,7 @@ def test_a_message_larger_than_what_is_read_at_once(tmp_path: Path) -> None:
 # ---- retention
 
 
-def test_numbers_stay_when_old_segments_go(tmp_path: Path) -> None:
+def test_offsets_are_stable_when_retention_deletes_segments(tmp_path: Path) -> None:
     clock = ManualClock(wall_ms=1 << 41)
     log = open_topic_log(tmp_path, SMALL, host=make_host(clock=clock)[0])
     fill(log, 8)
@@ -249,7 +249,7 @@ def test_a_log_that_retention_trimmed_on_a_full_disk_opens_on_one(tmp_path):
     assert (tmp_path / "jafka.positions").stat().st_size == 4 * index.ENTRY_BYTES
 
 
-def test_segments_that_somebody_else_removed_leave_the_numbers_of_the_others_alone(tmp_path: Path) -> None:
+def test_offsets_are_stable_when_segments_are_removed_externally(tmp_path: Path) -> None:
     log = open_topic_log(tmp_path, JafkaLogSettings(file_size_bytes=40_000, flush_messages=1))
     fill(log, 1000)
     log.close()
@@ -267,7 +267,7 @@ def test_segments_that_somebody_else_removed_leave_the_numbers_of_the_others_alo
     assert open_topic_log(tmp_path).log_start_offset == starts[1] // 100
 
 
-def test_times_find_what_was_flushed_since(tmp_path: Path) -> None:
+def test_lookup_by_time_uses_flush_times(tmp_path: Path) -> None:
     """Each message is as large as the stretch of which a time is noted; the last two have one time together."""
     clock = ManualClock(wall_ms=1000)
     host, _ = make_host(clock=clock)
@@ -295,7 +295,7 @@ def test_times_find_what_was_flushed_since(tmp_path: Path) -> None:
     log.close()
 
 
-def test_after_a_clock_went_back_times_find_too_much_rather_than_too_little(tmp_path: Path) -> None:
+def test_lookup_by_time_skips_nothing_after_the_clock_goes_back(tmp_path: Path) -> None:
     clock = ManualClock(wall_ms=9000)
     host, _ = make_host(clock=clock)
     log = open_topic_log(tmp_path, host=host)
@@ -307,7 +307,7 @@ def test_after_a_clock_went_back_times_find_too_much_rather_than_too_little(tmp_
     log.close()
 
 
-def test_records_are_deleted_by_number(tmp_path: Path) -> None:
+def test_delete_records_advances_the_log_start_offset(tmp_path: Path) -> None:
     log = open_topic_log(tmp_path, SMALL)
     fill(log, 10)
     assert log.delete_records(6) == 6
@@ -349,7 +349,7 @@ def test_a_power_cut_may_take_unsynced_records_below_the_log_start(seed):
         assert numbers(again) == expected
 
 
-def test_what_a_crash_tore_is_cut_and_whole_messages_stay(tmp_path: Path) -> None:
+def test_a_torn_tail_is_truncated_and_whole_messages_stay(tmp_path: Path) -> None:
     log = open_topic_log(tmp_path, SMALL)
     fill(log, 6)
     for junk in (b"junk bytes", message(b"whole")[:-1], bytes(50), message(b"x")[:6] + bytes(20), b"\x7f" + bytes(30)):
@@ -361,7 +361,7 @@ def test_what_a_crash_tore_is_cut_and_whole_messages_stay(tmp_path: Path) -> Non
         assert segments(tmp_path) == {0: 400, 400: 200}
 
 
-def test_positions_that_lie_behind_the_end_or_are_torn_are_forgotten(tmp_path: Path) -> None:
+def test_torn_or_out_of_range_position_entries_are_dropped(tmp_path: Path) -> None:
     log = open_topic_log(tmp_path, SMALL)
     fill(log, 6)
     log.close()

@@ -150,7 +150,7 @@ def test_the_files_around_the_log_are_kafkas(tmp_path: Path) -> None:
     assert '"leaderId":1,"leaderEpoch":1' in (directory / "quorum-state").read_text()
 
 
-def test_the_metadata_log_stands_in_no_checkpoint(tmp_path: Path) -> None:
+def test_the_metadata_log_is_in_no_offset_checkpoint(tmp_path: Path) -> None:
     run_once(tmp_path, b"a")
     for name in ("recovery-point-offset-checkpoint", "replication-offset-checkpoint"):
         assert METADATA_TOPIC not in (tmp_path / name).read_text()
@@ -205,7 +205,7 @@ def test_a_snapshot_replaces_what_came_before_it(tmp_path: Path) -> None:
     assert (tmp_path / METADATA / SnapshotId(5, 1).file_name).exists()
 
 
-def test_only_what_was_appended_since_the_snapshot_counts_for_the_next(tmp_path: Path) -> None:
+def test_bytes_since_the_snapshot_are_counted_across_restarts(tmp_path: Path) -> None:
     manager, log = start(tmp_path)
     loaded(log)
     log.become_leader()
@@ -356,7 +356,7 @@ def test_a_corrupt_length_before_the_end_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("cut_bytes", [1, 40, 70])
-def test_a_torn_end_is_cut_off_after_an_unclean_stop(tmp_path: Path, cut_bytes: int) -> None:
+def test_a_torn_tail_is_truncated_after_an_unclean_shutdown(tmp_path: Path, cut_bytes: int) -> None:
     run_once(tmp_path, b"a", b"b")
     (tmp_path / ".kafka_cleanshutdown").unlink()
     (tmp_path / METADATA / "recovery-point").unlink()  # which Kafka does not write
@@ -370,7 +370,7 @@ def test_a_torn_end_is_cut_off_after_an_unclean_stop(tmp_path: Path, cut_bytes: 
 
 
 @pytest.mark.parametrize("cut_bytes", [1, 40, 74, 150])
-def test_an_end_that_was_on_disk_is_not_cut_off(tmp_path: Path, cut_bytes: int) -> None:
+def test_a_missing_end_below_the_recovery_point_fails_startup(tmp_path: Path, cut_bytes: int) -> None:
     """Whole batches included: 74 bytes are one."""
     run_once(tmp_path, b"a")
     run_once(tmp_path, b"b")
@@ -418,7 +418,7 @@ class Run:
         self.path.write_bytes(data)
 
 
-def test_a_hole_in_what_was_never_acknowledged_is_cut_off(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_hole_in_unacknowledged_records_is_truncated(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     run = Run(tmp_path)
     assert run.append(b"a") is not None
     run.flush()
@@ -510,7 +510,7 @@ def test_the_recovery_point_is_written_again_after_an_error(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_a_start_after_a_power_cut_has_all_that_was_acknowledged(seed: int) -> None:
+def test_acknowledged_records_survive_power_cuts(seed: int) -> None:
     """And it starts, whatever the cut left of the rest."""
     rng = Random(seed)
     memory, acknowledged = MemoryFileSystem(ManualClock(START_WALL_MS)), [b"level"]
@@ -573,7 +573,7 @@ def test_under_fsync_an_append_is_durable_after_a_flush(tmp_path: Path) -> None:
     assert ticket.is_durable
 
 
-def test_a_reserve_on_the_disk_is_kept_ahead_of_the_log(tmp_path: Path) -> None:
+def test_reserved_space_allows_appends_on_a_full_disk(tmp_path: Path) -> None:
     disk = SmallDisk(1000)
     manager, log = start(tmp_path, filesystem=disk)
     log.become_leader()
@@ -628,7 +628,7 @@ def test_kafkas_metadata_logs_are_read_whole_and_carried_on(tmp_path: Path, case
     assert loaded(log) == before
 
 
-def test_of_two_directories_the_one_with_the_log_is_taken(tmp_path: Path) -> None:
+def test_exactly_one_directory_may_hold_the_metadata_log(tmp_path: Path) -> None:
     with tarfile.open(GOLDEN / "directories" / "multi-dir.tar.gz") as archive:
         archive.extractall(tmp_path, filter="fully_trusted")
     paths = ",".join(str(tmp_path / name) for name in ("kafka-logs-2", "kafka-logs-1"))

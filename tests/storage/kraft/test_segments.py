@@ -72,7 +72,7 @@ def test_an_index_that_does_not_agree_with_the_log_is_not_used(tmp_path: Path, e
     assert offsets(tmp_path, 4) == [4]
 
 
-def test_a_torn_batch_is_the_end_of_the_newest_segment_only(tmp_path: Path) -> None:
+def test_a_torn_batch_is_tolerated_only_in_the_last_segment(tmp_path: Path) -> None:
     write(tmp_path, 0, batch_at(0), batch_at(1)[:-3])
     assert offsets(tmp_path) == [0]
     write(tmp_path, 2, batch_at(2))
@@ -94,7 +94,7 @@ def test_a_corrupt_batch_is_refused_unless_the_log_is_known_to_end_there(tmp_pat
     assert [offsets(tmp_path, offset, good.corruption) for offset in (0, 1, 3)] == [[0], [], []]
 
 
-def test_a_torn_end_has_nothing_behind_it(tmp_path: Path) -> None:
+def test_a_torn_tail_is_not_reported_as_inner_corruption(tmp_path: Path) -> None:
     write(tmp_path, 0, batch_at(0), batch_at(1)[:-3])
     assert segments_of(tmp_path).find_valid_prefix() == ValidPrefix(1, Corruption(0, len(batch_at(0)), is_inside=False))
 

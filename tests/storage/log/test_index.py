@@ -54,7 +54,7 @@ def test_offset_lookup_finds_the_last_entry_at_or_below(tmp_path: Path) -> None:
     assert index.lookup(1000) == (120, 90)
 
 
-def test_upper_bound_lies_behind_the_position(tmp_path: Path) -> None:
+def test_the_upper_bound_is_the_first_entry_at_or_after_a_position(tmp_path: Path) -> None:
     index = offset_index(tmp_path, max_size_bytes=65536)
     assert index.find_upper_bound(0) is None
     for offset in range(1, 3000):
@@ -131,7 +131,7 @@ def test_offset_entry_below_the_segment_is_corrupt(tmp_path: Path) -> None:
         index.load()
 
 
-def test_an_entry_that_has_no_place_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_an_entry_that_overflows_writes_nothing(tmp_path: Path) -> None:
     """Half an entry would move all that follow."""
     offsets = OffsetIndex(LocalFileSystem(), str(tmp_path / "i"), 10, 1024)
     times = TimeIndex(LocalFileSystem(), str(tmp_path / "t"), 10, 1024)

@@ -72,7 +72,7 @@ def test_loaded_epochs_are_those_stored(tmp_path: Path) -> None:
     assert loaded.latest_epoch == 3
 
 
-def test_cut_start_tells_whether_anything_changed(tmp_path: Path) -> None:
+def test_truncate_from_start_returns_whether_it_changed_anything(tmp_path: Path) -> None:
     epochs = epochs_at(tmp_path, (0, 0), (3, 100))
     assert not epochs.truncate_from_start(0)
     assert epochs.truncate_from_start(50)

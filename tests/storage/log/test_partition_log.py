@@ -156,7 +156,7 @@ def test_delete_records_raises_the_log_start(tmp_path: Path) -> None:
         log.delete_records(5)
 
 
-def test_a_log_that_refuses_appends_keeps_nothing_of_them(tmp_path: Path) -> None:
+def test_appends_to_a_failed_log_do_not_accumulate_tracebacks(tmp_path: Path) -> None:
     """An exception keeps where it was raised, each time, and thereby what was going on there."""
     log = open_log(tmp_path)
     log.append(make_batch(), leader_epoch=0)
@@ -238,7 +238,7 @@ def test_log_opens_as_it_was_closed(tmp_path: Path) -> None:
     assert duplicate.base_offset == 4
 
 
-def test_unclean_stop_keeps_whole_batches_and_cuts_the_torn_tail(tmp_path: Path) -> None:
+def test_an_unclean_shutdown_keeps_whole_batches_and_truncates_the_torn_tail(tmp_path: Path) -> None:
     log = open_log(tmp_path)
     for sequence in range(5):
         log.append(make_batch(producer_id=9, producer_epoch=0, base_sequence=sequence), leader_epoch=3)
@@ -252,7 +252,7 @@ def test_unclean_stop_keeps_whole_batches_and_cuts_the_torn_tail(tmp_path: Path)
     assert again.append(make_batch(producer_id=9, producer_epoch=0, base_sequence=4), leader_epoch=3).base_offset == 4
 
 
-def test_segments_behind_a_bad_batch_go(tmp_path: Path) -> None:
+def test_segments_after_an_invalid_batch_are_removed(tmp_path: Path) -> None:
     config = LogConfig(segment_bytes=2 * len(make_batch()))
     log = open_log(tmp_path, config)
     for _ in range(6):
@@ -352,7 +352,7 @@ def together(log: PartitionLog, *batches: bytearray, leader_epoch: int = 0) -> l
     return [(ticket.base_offset, ticket.last_offset) for ticket in tickets]
 
 
-def test_batches_that_are_appended_together_are_those_that_are_appended_singly(tmp_path: Path) -> None:
+def test_a_combined_append_writes_the_same_files_as_single_appends(tmp_path: Path) -> None:
     counts = [3, 1, 40, 2, 300, 7]
     config = LogConfig(index_interval_bytes=100)
     single, joined = (open_log(tmp_path / name, config) for name in ("single", "joined"))
@@ -376,7 +376,7 @@ def test_batches_that_are_appended_together_are_those_that_are_appended_singly(t
     ]
 
 
-def test_the_first_batches_go_together_as_far_as_nothing_else_changes(tmp_path: Path) -> None:
+def test_a_combined_append_stops_before_a_roll_or_a_new_epoch_or_producer(tmp_path: Path) -> None:
     batch_bytes = len(make_batch())
     log = open_log(tmp_path, LogConfig(segment_bytes=4 * batch_bytes))
     assert together(log, make_batch(), make_batch()) == [], "there is no epoch yet, and no segment's time"
@@ -436,7 +436,7 @@ def test_batches_that_are_appended_together_share_a_flush(tmp_path: Path) -> Non
     assert log.high_watermark == 3
 
 
-def test_a_log_that_failed_takes_nothing_together(tmp_path: Path) -> None:
+def test_a_failed_log_rejects_a_combined_append(tmp_path: Path) -> None:
     log = open_log(tmp_path)
     log.append(make_batch(), leader_epoch=0)
     log.fail(KafkaStorageError("a fault"))
@@ -456,7 +456,7 @@ def sent(
     )
 
 
-def test_batches_of_an_idempotent_producer_go_together_in_its_order(tmp_path: Path) -> None:
+def test_a_combined_append_keeps_an_idempotent_producers_state(tmp_path: Path) -> None:
     single, joined = (open_log(tmp_path / name) for name in ("single", "joined"))
     runs = [[sent(0), sent(1, count=3), sent(4)], [sent(5, count=2), sent(7)]]
     for log in (single, joined):
@@ -529,7 +529,7 @@ def test_an_index_that_recovery_fills_is_known_to_be_full(tmp_path: Path) -> Non
     assert log.log_end_offset == 4
 
 
-def test_nothing_goes_together_behind_a_torn_end(tmp_path: Path) -> None:
+def test_a_segment_with_a_torn_end_takes_no_combined_append(tmp_path: Path) -> None:
     log = open_log(tmp_path)
     log.append(make_batch(), leader_epoch=0)
     log.append(make_batch(), leader_epoch=0)

@@ -36,7 +36,7 @@ def test_new_files_and_their_directories_are_synced_once(tmp_path: Path) -> None
     assert flush(unsynced, str(tmp_path)) == []
 
 
-def test_names_follow_the_log_into_another_directory(tmp_path: Path) -> None:
+def test_pending_paths_follow_the_log_to_another_directory(tmp_path: Path) -> None:
     unsynced = PendingFlush()
     unsynced.add_created(["/data/t-0/partition.metadata"], ["/data/t-0", "/data", "/data/t-01"])
     unsynced.add_indexes(["/data/t-0/00000000000000000000.index"])

@@ -136,7 +136,7 @@ def test_expired_producers_of_a_snapshot_are_not_loaded() -> None:
     assert len(producers) == 0
 
 
-def test_sixth_batch_back_is_out_of_order() -> None:
+def test_only_the_last_five_batches_are_recognized_as_duplicates() -> None:
     """Five batches are remembered: the fifth last is a repeat, the sixth last is an error (45)."""
     producers = ProducerStates(A_DAY_MS)
     for sequence in range(6):

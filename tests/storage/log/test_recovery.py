@@ -88,7 +88,7 @@ def write_log(directory: Path, config: LogConfig, count: int) -> None:
 
 @pytest.mark.parametrize("interval_bytes", [1, 4096])
 @pytest.mark.parametrize("number", [6, 3], ids=["the last", "one in the middle"])
-def test_a_batch_whose_offset_went_back_is_cut_off(
+def test_a_batch_with_a_lower_base_offset_is_truncated(
     tmp_path: Path, number: int, interval_bytes: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A power cut may leave zeros where the offset was. A reader of such a batch would go on at 1, for ever."""

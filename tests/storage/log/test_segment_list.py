@@ -38,7 +38,7 @@ def test_a_few_old_segments_keep_their_indexes_and_the_active_one_always_does(tm
     assert [segment.base_offset for segment in log.segments if segment.has_indexes] == [8, 10, 12, 14, 16]
 
 
-def test_what_is_replaced_is_closed_and_forgotten(tmp_path: Path) -> None:
+def test_replaced_segments_are_closed_and_removed(tmp_path: Path) -> None:
     log = log_of(tmp_path, 4)
     found = SegmentList(list(log.segments))
     first, second, third, active = found.all

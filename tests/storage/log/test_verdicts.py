@@ -32,7 +32,7 @@ for _case in golden_lines("verdicts"):
 
 
 @pytest.mark.parametrize("group", sorted(CASES))
-def test_log_answers_as_kafka_does(tmp_path: Path, group: str) -> None:
+def test_appends_get_kafkas_recorded_results(tmp_path: Path, group: str) -> None:
     appended = 0
     for number, case in enumerate(CASES[group]):
         config = LogConfig.resolve(BROKER, {}, case["topicConfig"])

@@ -57,7 +57,7 @@ def test_damaged_meta_properties_are_refused_by_name(text: str, why: str) -> Non
         parse_meta_properties(text, "meta.properties")
 
 
-def test_second_broker_on_a_directory_is_told_so(tmp_path: Path) -> None:
+def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
     first = open_directory(tmp_path)
     with pytest.raises(DirectoryError, match=r"in use by another broker .* choose another directory \(--data DIR"):
         open_directory(tmp_path)
@@ -65,7 +65,7 @@ def test_second_broker_on_a_directory_is_told_so(tmp_path: Path) -> None:
     open_directory(tmp_path).release()
 
 
-def test_new_directory_is_made_and_has_no_owner(tmp_path: Path) -> None:
+def test_a_new_directory_is_created_unformatted(tmp_path: Path) -> None:
     directory = open_directory(tmp_path / "new" / "data")
     assert directory.meta is None
     directory.format(META)
@@ -100,7 +100,7 @@ def test_file_in_place_of_a_directory_is_a_clear_error(tmp_path: Path) -> None:
     ("data", "epoch"),
     [(b'{"version":0,"brokerEpoch":85}', 85), (b"", -1), (b"[]", -1), (b'{"version":0}', -1), (b"\xff", -1)],
 )
-def test_clean_shutdown_file_counts_whatever_it_holds(tmp_path: Path, data: bytes, epoch: int) -> None:
+def test_the_clean_shutdown_file_counts_even_if_unreadable(tmp_path: Path, data: bytes, epoch: int) -> None:
     assert parse_clean_shutdown(data) == epoch
     (tmp_path / ".kafka_cleanshutdown").write_bytes(data)
     directory = open_directory(tmp_path)
@@ -118,7 +118,7 @@ def test_clean_shutdown_file_is_written_as_kafka_does(tmp_path: Path) -> None:
     assert (tmp_path / ".kafka_cleanshutdown").read_bytes() == b'{"version":0,"brokerEpoch":85}'
 
 
-def test_partitions_are_the_directories_named_like_one(tmp_path: Path) -> None:
+def test_only_directories_named_like_partitions_are_listed(tmp_path: Path) -> None:
     uuid = "0" * 32
     for name in (
         "t-0",
@@ -135,7 +135,7 @@ def test_partitions_are_the_directories_named_like_one(tmp_path: Path) -> None:
     assert directory.discarded() == [str(tmp_path / f"t-1.{uuid}-delete")]
 
 
-def test_folder_that_is_no_partition_ends_the_start(tmp_path: Path) -> None:
+def test_an_unknown_subdirectory_fails_startup(tmp_path: Path) -> None:
     (tmp_path / "photos").mkdir()
     with pytest.raises(DirectoryError, match=r"photos is not named like a partition .* move it out of"):
         open_directory(tmp_path).partitions()

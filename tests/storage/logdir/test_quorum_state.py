@@ -43,7 +43,7 @@ def test_voters_of_an_old_file_are_kept() -> None:
 @pytest.mark.parametrize(
     "text", ["", "garbage", "{}", "[]", '{"data_version":2,"leaderId":1,"leaderEpoch":1,"votedId":-1}']
 )
-def test_a_file_that_makes_no_sense_is_refused(text: str) -> None:
+def test_a_malformed_file_is_refused(text: str) -> None:
     with pytest.raises(CorruptQuorumState):
         parse_quorum_state(text)
 

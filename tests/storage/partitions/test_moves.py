@@ -122,7 +122,7 @@ def test_a_cordoned_directory_takes_no_new_logs(tmp_path: Path) -> None:
     assert both.names() == (["t-0", "t-1"], ["t-2"])
 
 
-def test_what_is_there_after_a_start_is_what_was_there(tmp_path: Path) -> None:
+def test_a_moved_log_is_intact_after_a_restart(tmp_path: Path) -> None:
     both = TwoDirectories(tmp_path)
     both.append(30)
     both.move()
@@ -136,7 +136,7 @@ def test_what_is_there_after_a_start_is_what_was_there(tmp_path: Path) -> None:
     assert again.latest_leader_epoch(TP) == 3
 
 
-def test_producers_are_known_as_before(tmp_path: Path) -> None:
+def test_producer_state_survives_a_move(tmp_path: Path) -> None:
     both = TwoDirectories(tmp_path)
     for sequence in range(12):
         both.append(producer_id=7, producer_epoch=0, base_sequence=sequence)
@@ -150,7 +150,7 @@ def test_producers_are_known_as_before(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("is_under_way", [False, True])
-def test_what_waits_for_a_flush_gets_it_in_the_new_directory(tmp_path: Path, is_under_way: bool) -> None:
+def test_pending_appends_become_durable_in_the_new_directory(tmp_path: Path, is_under_way: bool) -> None:
     both = TwoDirectories(tmp_path, fsync=True)
     (waiting,) = both.append()
     if is_under_way:
@@ -165,7 +165,7 @@ def test_what_waits_for_a_flush_gets_it_in_the_new_directory(tmp_path: Path, is_
     assert both.names() == (["delete"], ["t-0"])
 
 
-def test_a_reader_keeps_what_it_was_given(tmp_path: Path) -> None:
+def test_a_read_result_stays_valid_after_a_move(tmp_path: Path) -> None:
     both = TwoDirectories(tmp_path, log={"internal_segment_bytes": 100_000})
     both.manager.begin_append(TP, make_batch(value=b"x" * 50_000), leader_epoch=0)
     result = both.manager.read(TP, 0, ReadLimit(100_000, 1, at_least_one_batch=True))
@@ -193,7 +193,7 @@ def test_a_move_reports_its_lag_and_can_be_cancelled(tmp_path: Path) -> None:
     assert both.names() == (["delete"], ["delete", "t-0"])
 
 
-def test_a_log_that_is_deleted_on_its_way_is_gone_everywhere(tmp_path: Path) -> None:
+def test_deleting_a_moving_log_deletes_both_copies(tmp_path: Path) -> None:
     both = TwoDirectories(tmp_path, rate=200, log={"internal_segment_bytes": 40_000})
     both.append(1000)
     both.move()
@@ -204,7 +204,7 @@ def test_a_log_that_is_deleted_on_its_way_is_gone_everywhere(tmp_path: Path) -> 
     assert both.names() == ([], [])
 
 
-def test_a_topic_that_took_the_name_keeps_its_directory(tmp_path: Path) -> None:
+def test_a_topic_recreated_during_a_move_keeps_its_directory(tmp_path: Path) -> None:
     """The log was deleted, and made anew, just when a thread was about to put its original aside."""
 
     class Watched(LocalFileSystem):
@@ -229,7 +229,7 @@ def test_a_topic_that_took_the_name_keeps_its_directory(tmp_path: Path) -> None:
     assert both.manager.offsets(TP).log_end_offset == 2
 
 
-def test_places_that_are_none_are_refused(tmp_path: Path) -> None:
+def test_an_unknown_directory_or_too_long_a_name_is_refused(tmp_path: Path) -> None:
     both = TwoDirectories(tmp_path)
     with pytest.raises(LogDirNotFound):
         both.move(tmp_path / "nowhere")
@@ -251,7 +251,7 @@ def test_a_partition_that_is_not_there_yet_is_made_where_it_was_wanted(tmp_path:
     assert both.manager.directory_of(later).path == str(both.here)
 
 
-def test_retention_and_deleted_records_hold_on_the_way(tmp_path: Path) -> None:
+def test_retention_and_delete_records_apply_during_a_move(tmp_path: Path) -> None:
     both = TwoDirectories(tmp_path, rate=50_000)
     both.append(200)
     both.move()
@@ -272,7 +272,7 @@ def test_retention_and_deleted_records_hold_on_the_way(tmp_path: Path) -> None:
     assert both.read() == expected
 
 
-def test_a_compacted_log_is_not_rewritten_on_its_way(tmp_path: Path) -> None:
+def test_compaction_pauses_during_a_move(tmp_path: Path) -> None:
     both = TwoDirectories(
         tmp_path,
         rate=200,
@@ -368,7 +368,7 @@ def test_a_copy_of_other_segments_is_started_again(tmp_path: Path) -> None:
     assert again.read() == expected
 
 
-def test_a_copy_in_which_the_log_went_on_is_the_log(tmp_path: Path) -> None:
+def test_a_future_log_that_extends_its_original_is_promoted_at_startup(tmp_path: Path) -> None:
     both = TwoDirectories(tmp_path)
     both.append(40)
     both.move()
@@ -384,7 +384,7 @@ def test_a_copy_in_which_the_log_went_on_is_the_log(tmp_path: Path) -> None:
     assert again.read() == expected
 
 
-def test_a_longer_copy_with_a_hole_is_not_the_log(tmp_path: Path) -> None:
+def test_a_longer_future_log_with_a_hole_is_not_promoted(tmp_path: Path) -> None:
     """What a power cut leaves of files that were not synced need not be their beginning."""
     both = TwoDirectories(tmp_path)
     both.append(40)
@@ -419,7 +419,7 @@ def test_a_move_can_be_reversed_just_before_it_ends(tmp_path: Path) -> None:
     assert both.read() == expected
 
 
-def test_a_whole_copy_that_is_alone_is_the_log(tmp_path: Path) -> None:
+def test_a_complete_future_log_without_an_original_is_promoted(tmp_path: Path) -> None:
     both = TwoDirectories(tmp_path)
     both.append(40)
     expected = both.read()
@@ -445,7 +445,7 @@ def test_a_copy_whose_original_is_on_another_disk_is_left_alone(tmp_path: Path) 
     assert "future" in again.names()[1]
 
 
-def test_of_two_copies_the_longer_one_is_gone_on_with(tmp_path: Path) -> None:
+def test_a_move_resumes_with_the_longer_of_two_future_logs(tmp_path: Path) -> None:
     both = TwoDirectories(tmp_path)
     both.append(40)
     expected = both.read()

@@ -42,7 +42,7 @@ def make(places: PartitionRegistry, number: int) -> str:
     return Path(places.location(partition(number)).directory.path).name
 
 
-def test_a_partition_is_made_where_it_was_wanted_else_where_the_fewest_are(tmp_path: Path) -> None:
+def test_a_partition_goes_to_its_preferred_directory_or_the_emptiest(tmp_path: Path) -> None:
     places = open_places(tmp_path)
     for number in (0, 1):
         places.prefer(partition(number), places.directory_at(str(tmp_path / "two")))
@@ -51,7 +51,7 @@ def test_a_partition_is_made_where_it_was_wanted_else_where_the_fewest_are(tmp_p
     assert (tmp_path / "two" / "topic-1" / "partition.metadata").exists()
 
 
-def test_a_cordoned_directory_gets_nothing_new_as_long_as_there_is_another(tmp_path: Path) -> None:
+def test_a_cordoned_directory_is_used_only_if_all_are_cordoned(tmp_path: Path) -> None:
     places = open_places(tmp_path)
     places.directories[0].is_cordoned = True
 
@@ -62,7 +62,7 @@ def test_a_cordoned_directory_gets_nothing_new_as_long_as_there_is_another(tmp_p
     assert make(places, 2) == "one"
 
 
-def test_a_directory_that_is_not_ours_is_said_so(tmp_path: Path) -> None:
+def test_an_unknown_directory_gives_log_dir_not_found(tmp_path: Path) -> None:
     places = open_places(tmp_path)
     with pytest.raises(LogDirNotFound):
         places.directory_at(str(tmp_path / "three"))
@@ -75,7 +75,7 @@ def test_a_directory_for_metadata_alone_gets_no_partitions(tmp_path: Path) -> No
     assert {make(places, number) for number in range(6)} == {"one", "two"}
 
 
-def test_what_is_moved_away_is_unknown_and_another_may_come_in_its_place(tmp_path: Path) -> None:
+def test_a_removed_partition_is_unknown_and_can_be_created_again(tmp_path: Path) -> None:
     places = open_places(tmp_path)
     make(places, 0)
 

@@ -76,7 +76,7 @@ def test_verify_reports_what_repair_removes(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("base_offset", [0, 1], ids=["all of it", "a part of it"])
-def test_a_batch_that_begins_within_the_one_before_is_found_and_cut_off(tmp_path: Path, base_offset: int) -> None:
+def test_a_batch_that_overlaps_the_previous_one_is_found_and_removed(tmp_path: Path, base_offset: int) -> None:
     """No checksum covers a base offset, and a repair believes none that goes back."""
     manager = start_manager(tmp_path)
     manager.create(TP, TOPIC_ID, LogConfig())
@@ -93,7 +93,7 @@ def test_a_batch_that_begins_within_the_one_before_is_found_and_cut_off(tmp_path
     assert problems(log.parent) == []
 
 
-def test_damaged_snapshot_goes(tmp_path: Path) -> None:
+def test_repair_removes_a_corrupt_snapshot(tmp_path: Path) -> None:
     directory = write_log(tmp_path)
     newest = max(directory.glob("*.snapshot"))
     newest.write_bytes(b"nonsense")
@@ -114,7 +114,7 @@ def test_directory_is_described(tmp_path: Path) -> None:
         assert list(verify_partition(FILES, path)) == [], path
 
 
-def test_every_kind_of_file_has_rows(tmp_path: Path) -> None:
+def test_every_kind_of_file_can_be_dumped(tmp_path: Path) -> None:
     directory = write_log(tmp_path)
     rows = {path.name: list(dump_file(FILES, str(path), plain_record)) for path in directory.iterdir()}
     log = rows[f"{STEM}.log"]
@@ -128,7 +128,7 @@ def test_every_kind_of_file_has_rows(tmp_path: Path) -> None:
     assert rows["partition.metadata"][0] == {"line": "version: 0"}
 
 
-def test_damage_is_a_row(tmp_path: Path) -> None:
+def test_a_dump_ends_with_the_problem_of_a_corrupt_file(tmp_path: Path) -> None:
     path = write_log(tmp_path) / f"{STEM}.log"
     path.write_bytes(path.read_bytes() + b"junk")
     *_, last = dump_file(FILES, str(path))
@@ -169,7 +169,7 @@ def test_a_jafka_log_is_described_and_read_through(tmp_path: Path) -> None:
     assert problems(directory) == []
 
 
-def test_damage_in_a_jafka_log_is_found_and_its_end_made_whole(tmp_path: Path) -> None:
+def test_corruption_in_a_jafka_log_is_found_and_a_torn_tail_is_repaired(tmp_path: Path) -> None:
     directory = write_jafka_log(tmp_path)
     torn = directory / f"{600:020d}.jafka"
     torn.write_bytes(b"torn message")
