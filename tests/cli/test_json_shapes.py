@@ -140,7 +140,7 @@ def places(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]
 
 # tests/cluster/ and tests/mirror/ check the commands that need more than one broker.
 @pytest.mark.parametrize("path", [path for path in SHAPES if not path.startswith(("cluster ", "mirror "))])
-def test_json_is_as_promised(
+def test_json_output_matches_the_declared_shape(
     path: str,
     places: dict[str, str],
     capsys: pytest.CaptureFixture[str],
@@ -181,12 +181,12 @@ def test_json_is_as_promised(
         assert misfit(SHAPES[path], document, absent=OFTEN_ABSENT.get(path, ())) is None, format_shape(SHAPES[path])
 
 
-def test_every_command_that_prints_json_has_made_a_promise() -> None:
+def test_every_command_that_prints_json_declares_its_shape() -> None:
     answering = {path for path, _ in leaf_commands()} - {"run", "console", "registry", "completion"}
     assert answering == SHAPES.keys()
 
 
-def test_a_shape_is_written_as_the_json_that_it_stands_for() -> None:
+def test_shapes_are_formatted_and_mismatches_are_named() -> None:
     assert format_shape([{"a": "text?", "b": {"*": ["number"]}}]) == '[{"a": text?, "b": {"*": [number]}}]'
     assert misfit([{"a": "number"}], [{"a": True}]) == "[0].a is True, not number"
     assert misfit({"a": "text"}, {"a": None}) == ".a is null"

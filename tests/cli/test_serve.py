@@ -46,7 +46,7 @@ def test_help_ends_with_examples(capsys: pytest.CaptureFixture[str]) -> None:
     assert "Examples:\n  ottla serve\n" in capsys.readouterr().out
 
 
-def test_a_start_imports_nothing_that_it_has_no_use_for(tmp_path: Path) -> None:
+def test_startup_imports_no_unneeded_modules(tmp_path: Path) -> None:
     """What makes it quick, stated so that a slow machine cannot break it. Half of a start is importing."""
     unused = {
         "cramjam",

@@ -65,7 +65,7 @@ async def values(consumer: Consumer, count: int) -> list[bytes]:
 
 
 @pytest.mark.parametrize("compression", ["none", "gzip", "snappy", "lz4", "zstd"])
-def test_what_was_sent_comes_back(compression: str) -> None:
+def test_records_round_trip_with_every_codec(compression: str) -> None:
     async def work(address: str) -> None:
         async with Producer(address, settings=ProducerSettings(compression_type=compression)) as producer:
             delivery = await producer.send("t", b"v", key=b"k", headers=[("h", b"1"), ("n", None)], timestamp_ms=5)
@@ -150,7 +150,7 @@ def test_errors_of_records_that_nobody_awaits_come_with_flush() -> None:
     with_broker(work)
 
 
-def test_a_batch_that_the_topic_has_no_room_for_is_sent_in_pieces() -> None:
+def test_a_batch_above_max_message_bytes_is_split() -> None:
     async def work(address: str) -> None:
         async with Admin(address) as admin:
             await admin.create_topic("small", configs={"max.message.bytes": "2000"})
@@ -292,7 +292,7 @@ def test_what_is_fetched_ahead_is_bounded() -> None:
     with_broker(work)
 
 
-def test_topics_live_and_die() -> None:
+def test_admin_creates_grows_describes_and_deletes_topics() -> None:
     async def work(address: str) -> None:
         async with Admin(address) as admin:
             with pytest.raises(TopicAlreadyExists):
@@ -312,7 +312,7 @@ def test_topics_live_and_die() -> None:
     with_broker(work)
 
 
-def test_offsets_are_told_per_partition_with_errors_in_their_place() -> None:
+def test_list_offsets_returns_an_offset_or_an_error_for_each_partition() -> None:
     async def work(address: str) -> None:
         await send(address, b"a", b"b")
         missing, too_high = TopicPartition("nope", 0), TopicPartition("t", 9)

@@ -28,7 +28,7 @@ def test_a_list_of_addresses_will_do() -> None:
 
 
 @pytest.mark.parametrize("text", ["", " , ", "a:x", "a:0", "a:65536", ":9092", "[::1:9092", "a]:1"])
-def test_what_is_no_address_is_refused(text: str) -> None:
+def test_an_invalid_address_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"HOST:PORT"):
         parse_bootstrap(text)
 

@@ -64,7 +64,7 @@ def test_when_no_known_broker_can_be_reached_the_bootstrap_addresses_are_tried_a
     scripted.run(work)
 
 
-def test_a_broker_that_asks_for_it_is_left_for_the_bootstrap_addresses() -> None:
+def test_rebootstrap_required_returns_to_the_bootstrap_addresses() -> None:
     """KIP-1102: a proxy in front of clusters sends its clients back to where they came in."""
     scripted = ScriptedCluster(brokers=2)
 
@@ -86,7 +86,7 @@ def test_a_broker_that_asks_for_it_is_left_for_the_bootstrap_addresses() -> None
     scripted.run(work)
 
 
-def test_brokers_that_do_not_answer_for_long_are_left_for_the_bootstrap_addresses() -> None:
+def test_unresponsive_brokers_trigger_a_rebootstrap() -> None:
     """KIP-1102: they take connections, but know nothing."""
     scripted = ScriptedCluster(brokers=1)
 
@@ -149,7 +149,7 @@ def test_a_node_that_moves_while_it_is_connected_to_is_not_kept() -> None:
     scripted.run(work)
 
 
-def test_a_call_to_a_node_looks_for_it_anew_when_the_connection_fails() -> None:
+def test_a_call_to_a_node_refreshes_its_address_after_a_connection_failure() -> None:
     scripted = ScriptedCluster(brokers=2)
 
     async def work() -> None:
@@ -199,7 +199,7 @@ def test_a_call_that_is_cut_off_is_made_again() -> None:
     assert len(scripted.sent(ListOffsetsRequest)) == 3
 
 
-def test_a_broker_that_heard_of_an_older_leader_does_not_turn_the_clock_back() -> None:
+def test_metadata_with_an_older_leader_epoch_is_ignored() -> None:
     """KIP-320: metadata comes from any broker, and brokers learn at different moments."""
     scripted = ScriptedCluster(brokers=2)
 
@@ -215,7 +215,7 @@ def test_a_broker_that_heard_of_an_older_leader_does_not_turn_the_clock_back() -
     scripted.run(work)
 
 
-def test_a_topic_is_waited_for_until_it_appears_and_not_where_that_is_in_vain() -> None:
+def test_a_topic_lookup_retries_only_retriable_errors() -> None:
     scripted = ScriptedCluster()
 
     def with_code(code: int) -> Any:

@@ -61,7 +61,7 @@ async def old_broker(reader: asyncio.StreamReader, writer: asyncio.StreamWriter)
     writer.close()
 
 
-def test_an_old_broker_is_asked_again_in_its_own_version() -> None:
+def test_api_versions_falls_back_to_the_version_of_an_old_broker() -> None:
     async def work(connection: Connection) -> None:
         assert connection.version_for(ApiKey.METADATA) == 1
         with pytest.raises(UnsupportedVersion, match=r"cannot send Fetch to 127\.0\.0\.1:\d+, which does not support"):
@@ -72,7 +72,7 @@ def test_an_old_broker_is_asked_again_in_its_own_version() -> None:
     against(old_broker, work)
 
 
-def test_an_overdue_answer_ends_the_connection() -> None:
+def test_a_request_timeout_closes_the_connection() -> None:
     async def work(connection: Connection) -> None:
         with pytest.raises(ConnectionLost, match=r"no response to Metadata within 0.05 s"):
             await connection.call(ApiKey.METADATA, MetadataRequest(topics=[]), MetadataResponse)
@@ -81,7 +81,7 @@ def test_an_overdue_answer_ends_the_connection() -> None:
     against(old_broker, work)
 
 
-def test_a_peer_that_is_no_kafka_is_told_apart() -> None:
+def test_a_peer_with_another_protocol_is_reported_as_such() -> None:
     async def web_server(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n")
         await reader.read()
@@ -91,7 +91,7 @@ def test_a_peer_that_is_no_kafka_is_told_apart() -> None:
         against(web_server)
 
 
-def test_a_peer_that_hangs_up_is_told_apart() -> None:
+def test_a_peer_that_closes_the_connection_is_reported_as_such() -> None:
     async def mute(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.close()
 
@@ -109,7 +109,7 @@ def test_a_peer_that_hangs_up_is_told_apart() -> None:
         ("127.0.0.1", 70_000, "invalid address"),
     ],
 )
-def test_what_can_be_no_address_is_a_connection_that_cannot_be_made(host: str, port: int, reason: str) -> None:
+def test_an_invalid_address_raises_connection_lost(host: str, port: int, reason: str) -> None:
     """Brokers advertise whatever they are told to."""
 
     async def work() -> None:

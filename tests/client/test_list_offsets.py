@@ -11,7 +11,7 @@ from tests.client.scripted import (
 from tests.client.scripted_consumer import a_consumer, filled
 
 
-def test_offsets_are_asked_of_the_new_leader_until_it_is_known() -> None:
+def test_list_offsets_waits_until_a_leader_is_known() -> None:
     cluster = filled()
 
     async def work() -> None:

@@ -33,7 +33,7 @@ def test_pauses_are_spread_by_a_fifth() -> None:
     assert round(backoff.delay_seconds(1, lambda: 0.999999999), 6) == 0.12
 
 
-def test_errors_say_what_helps() -> None:
+def test_errors_are_classified_as_refresh_retry_or_give_up() -> None:
     assert reaction_to(NotLeaderOrFollower()) is Reaction.REFRESH
     assert reaction_to(UnknownTopicOrPartition()) is Reaction.REFRESH
     assert reaction_to(ConnectionLost("h:1", "gone")) is Reaction.REFRESH

@@ -13,7 +13,7 @@ from ottla.client.serializers import (
 )
 
 
-def test_what_was_made_bytes_comes_back() -> None:
+def test_text_and_json_round_trip() -> None:
     assert deserialize_text(serialize_text("grüße")) == "grüße"
     assert serialize_json({"b": ["ü", None]}) == '{"b":["ü",null]}'.encode()
     assert deserialize_json(serialize_json({"b": ["ü", None]})) == {"b": ["ü", None]}
@@ -30,7 +30,7 @@ def test_without_a_serializer_bytes_and_text_pass() -> None:
         as_bytes(5)  # type: ignore[arg-type]
 
 
-def test_bytes_that_are_something_else_are_refused() -> None:
+def test_invalid_text_and_json_raise() -> None:
     with pytest.raises(UnicodeDecodeError):
         deserialize_text(b"\xff")
     with pytest.raises(ValueError, match="Expecting value"):

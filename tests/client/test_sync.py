@@ -10,7 +10,7 @@ from ottla.client.errors import ClusterUnreachable
 
 
 @pytest.mark.parametrize("kind", [sync.Producer, sync.Consumer, sync.Admin])
-def test_what_does_not_reach_its_cluster_is_closed(kind: type, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_client_that_fails_to_start_is_closed(kind: type, monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody else can: whoever wanted it never gets hold of it."""
     closed: list[Cluster] = []
 

@@ -52,7 +52,7 @@ def test_a_producer_waits_as_long_as_it_is_asked_to() -> None:
     assert cluster.logs[0].values == [b"a", b"b", b"c", b"d"]
 
 
-def test_the_wait_is_no_overdue_answer() -> None:
+def test_throttle_time_does_not_count_toward_the_request_timeout() -> None:
     cluster, watch = ScriptedCluster(), Watch(60_000)
     cluster.reply(ApiKey.PRODUCE, watch, watch)
     cluster.run(lambda: produce(b"a", b"b", request_timeout_ms=1_000))
@@ -60,7 +60,7 @@ def test_the_wait_is_no_overdue_answer() -> None:
     assert len(cluster.sent(ProduceRequest)) == 2
 
 
-def test_what_is_held_back_goes_out_before_the_end() -> None:
+def test_closing_sends_throttled_records_with_acks_0() -> None:
     """Without acks nobody is told, so that closing must not lose it."""
     cluster, watch = ScriptedCluster(), Watch(60_000)
     cluster.reply(ApiKey.METADATA, watch)
@@ -85,7 +85,7 @@ def test_a_consumer_waits_too() -> None:
     assert watch.pauses[0] == 7
 
 
-def test_a_broker_that_has_waited_itself_is_not_made_to_wait_twice() -> None:
+def test_the_client_adds_no_throttle_wait_for_brokers_before_2_0() -> None:
     """Before 2.0 the answer came late, and told how late."""
 
     def old_versions(broker: ScriptedBroker, request: Any) -> Message:

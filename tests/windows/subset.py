@@ -40,7 +40,7 @@ LEFT_OUT = {
         "test_startup_does_not_skip_the_journal",
     ],
     "Windows does not preallocate": ["test_preallocated_blocks_are_released_on_close"],
-    "it sends POSIX signals; see test_processes.py": ["test_an_interrupt_says_where_it_was"],
+    "it sends POSIX signals; see test_processes.py": ["test_an_interrupted_consume_prints_its_positions"],
 }
 """Parts of test ids, by the reason why they cannot run."""
 

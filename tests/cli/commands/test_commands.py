@@ -87,7 +87,7 @@ def test_json_lines_make_a_copy(ottla: Ottla) -> None:
         ("{", "invalid JSON record"),
     ],
 )
-def test_json_that_is_no_record_is_refused_with_its_line(ottla: Ottla, line: str, problem: str) -> None:
+def test_an_invalid_json_record_is_refused_with_its_line_number(ottla: Ottla, line: str, problem: str) -> None:
     ottla("topics", "create", "strict", "-p", "1", "--if-not-exists")
     before = ottla("topics", "offsets", "strict").out
     code, out, err = ottla("produce", "strict", "-i", "json", stdin=line.encode())
@@ -97,7 +97,7 @@ def test_json_that_is_no_record_is_refused_with_its_line(ottla: Ottla, line: str
     assert ottla("topics", "offsets", "strict").out == before
 
 
-def test_what_was_produced_is_told_as_json(ottla: Ottla) -> None:
+def test_produce_json_reports_records_and_offsets(ottla: Ottla) -> None:
     ottla("topics", "create", "counted", "-p", "2")
     ottla("produce", "counted", "-p", "1", "-q", stdin=b"before\n")
     code, out, err = ottla("produce", "counted", "-p", "1", "--json", stdin=b"one\ntwo\nthree\n")
@@ -112,7 +112,7 @@ def test_what_was_produced_is_told_as_json(ottla: Ottla) -> None:
     assert (told["partitions"][0]["first_offset"], told["partitions"][0]["records"]) == (None, 1)
 
 
-def test_what_was_not_produced_is_told_as_json_too(ottla: Ottla) -> None:
+def test_produce_json_reports_failures(ottla: Ottla) -> None:
     ottla("topics", "create", "small", "-p", "1", "-c", "max.message.bytes=100")
     code, out, err = ottla("produce", "small", "--json", stdin=b"x" * 200)
     assert (code, json.loads(out)["error"], json.loads(out)["failed"]) == (1, "MESSAGE_TOO_LARGE", 1)
@@ -311,7 +311,7 @@ def test_without_a_verb_the_help_is_shown_and_nothing_was_done(ottla: Ottla) -> 
         assert err.startswith("Usage: ottla")
 
 
-def test_changes_are_told_as_json(ottla: Ottla) -> None:
+def test_commands_that_change_topics_print_json(ottla: Ottla) -> None:
     ottla("topics", "create", "told", "-p", "1")
     done = [
         ("topics", "grow", "told", "2"),
@@ -328,7 +328,7 @@ def test_changes_are_told_as_json(ottla: Ottla) -> None:
     assert json.loads(ottla("ready", "--json").out)["is_ready"] is True
 
 
-def test_python_finds_the_command_by_the_name_of_the_package() -> None:
+def test_python_m_ottla_runs_the_command() -> None:
     words = [sys.executable, "-m", "ottla", "--version"]
     env = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
     said = subprocess.run(words, capture_output=True, env=env, timeout=TIMEOUT_SECONDS, check=True)
@@ -364,7 +364,7 @@ def test_a_closed_pipe_is_silent(ottla: Ottla, address: str) -> None:
         assert process.wait(TIMEOUT_SECONDS) == 0
 
 
-def test_an_interrupt_says_where_it_was(ottla: Ottla, address: str) -> None:
+def test_an_interrupted_consume_prints_its_positions(ottla: Ottla, address: str) -> None:
     ottla("topics", "create", "live", "-p", "1")
     ottla("produce", "live", "-q", stdin=b"first\n")
     with start("consume", "live", "-b", address) as process:
@@ -377,9 +377,7 @@ def test_an_interrupt_says_where_it_was(ottla: Ottla, address: str) -> None:
 
 
 @pytest.mark.parametrize("isolation", [(), ("--committed",)])
-def test_reading_to_the_end_ends_where_only_the_ends_of_transactions_are_left(
-    tmp_path: Path, isolation: tuple[str, ...]
-) -> None:
+def test_until_end_stops_when_only_transaction_markers_remain(tmp_path: Path, isolation: tuple[str, ...]) -> None:
     """Nothing that a consumer gets stands between the last records and the end of these partitions."""
     with tarfile.open(DIRECTORIES / "transactions.tar.gz") as archive:
         archive.extractall(tmp_path, filter="fully_trusted")
@@ -432,7 +430,7 @@ def test_help_imports_nothing_heavy(words: list[str], heavy: set[str]) -> None:
 
 
 @pytest.mark.parametrize(("typed", "offered"), [("ottla to", "topics"), ("ottla topics gr", "grow")])
-def test_a_shell_is_told_what_could_come_next(
+def test_shell_completion_offers_the_next_word(
     ottla: Ottla, monkeypatch: pytest.MonkeyPatch, typed: str, offered: str
 ) -> None:
     monkeypatch.setenv("_OTTLA_COMPLETE", "bash_complete")

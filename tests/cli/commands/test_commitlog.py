@@ -52,7 +52,7 @@ def test_appended_values_are_read_back(run: Run, file: str) -> None:
     assert run("verify", file) == (0, "4 records in 63 of 63 bytes\n", "")
 
 
-def test_a_torn_end_is_told_after_the_good_records(run: Run, file: str) -> None:
+def test_a_torn_tail_is_reported_after_the_intact_records(run: Run, file: str) -> None:
     with CommitLog(file) as log:
         log.append_many([b"good", b"torn"])
     path = Path(file)
@@ -96,7 +96,7 @@ def test_a_torn_file_is_sent_as_far_as_it_is_good(run: Run, file: str, address: 
     assert "unexpected end" in err
 
 
-def test_a_topic_in_jafkas_format_takes_a_file_once_nothing_needs_to_be_numbered(run: Run, file: str) -> None:
+def test_importing_into_a_jafka_topic_needs_idempotence_off(run: Run, file: str) -> None:
     with CommitLog(file) as log:
         log.append_many([b"one", b"two"])
     with broker_in_thread() as running:

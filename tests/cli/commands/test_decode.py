@@ -54,7 +54,7 @@ def test_json_has_bytes_in_hex(log: Path, capsys: pytest.CaptureFixture[str]) ->
     }
 
 
-def test_damage_is_told_after_the_records_before_it(log: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_corruption_is_reported_after_the_intact_records(log: Path, capsys: pytest.CaptureFixture[str]) -> None:
     data = bytearray(log.read_bytes())
     data[-1] ^= 1
     log.write_bytes(data)

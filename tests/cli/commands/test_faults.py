@@ -50,7 +50,7 @@ READERS = [
 
 
 @pytest.mark.parametrize("words", [words for words, _ in READERS], ids=" ".join)
-def test_a_missing_file_is_wrong_use(ottla: Ottla, here: Path, words: tuple[str, ...]) -> None:
+def test_a_missing_file_is_a_usage_error(ottla: Ottla, here: Path, words: tuple[str, ...]) -> None:
     code, out, err = ottla(*words, "nope")
     assert (code, out, err.count("\n")) == (2, "", 1)
     assert "'nope' does not exist" in err
@@ -65,7 +65,7 @@ def test_a_missing_file_is_wrong_use(ottla: Ottla, here: Path, words: tuple[str,
     ],
     ids=str,
 )
-def test_a_file_for_a_directory_or_the_other_way_round_is_wrong_use(
+def test_a_path_of_the_wrong_kind_is_a_usage_error(
     ottla: Ottla, here: Path, words: tuple[str, ...], wrong: str
 ) -> None:
     code, out, err = ottla(*words, wrong)
@@ -73,7 +73,7 @@ def test_a_file_for_a_directory_or_the_other_way_round_is_wrong_use(
 
 
 @pytest.mark.parametrize("words", [words for words, takes in READERS if "directory" in takes], ids=" ".join)
-def test_what_is_no_log_directory_is_refused_and_left_as_it_was(
+def test_a_directory_without_logs_is_refused_and_left_unchanged(
     ottla: Ottla, here: Path, words: tuple[str, ...]
 ) -> None:
     """An empty list of findings would say that all is well."""
@@ -84,13 +84,13 @@ def test_what_is_no_log_directory_is_refused_and_left_as_it_was(
 
 
 @pytest.mark.parametrize("words", [("storage", "info"), ("storage", "verify"), ("dump-log",)], ids=" ".join)
-def test_a_device_is_neither(ottla: Ottla, here: Path, words: tuple[str, ...]) -> None:
+def test_a_device_file_is_refused_in_one_line(ottla: Ottla, here: Path, words: tuple[str, ...]) -> None:
     code, out, err = ottla(*words, os.devnull)
     assert (code, out) in ((1, ""), (2, ""))
     assert err.count("\n") == 1
 
 
-def test_a_file_that_cannot_be_shown_is_not_announced(ottla: Ottla, here: Path) -> None:
+def test_dump_log_refuses_an_unknown_kind_of_file(ottla: Ottla, here: Path) -> None:
     assert ottla("dump-log", "empty") == (
         2,
         "",
@@ -98,7 +98,7 @@ def test_a_file_that_cannot_be_shown_is_not_announced(ottla: Ottla, here: Path) 
     )
 
 
-def test_what_the_system_refuses_is_one_line_with_the_name(ottla: Ottla, here: Path) -> None:
+def test_an_os_error_is_one_line_with_the_file_name(ottla: Ottla, here: Path) -> None:
     """A name too long stands for all that `open` may say: tests that run as root may read everything."""
     code, out, err = ottla("commitlog", "append", "x" * 300, "value")
     assert (code, out, err.count("\n")) == (1, "", 1)
@@ -112,7 +112,7 @@ def test_a_read_that_fails_names_the_file(ottla: Ottla, here: Path) -> None:
     assert ottla("decode", "/proc/self/mem") == (1, "", "ottla: /proc/self/mem: Input/output error\n")
 
 
-def test_a_whole_directory_is_told_to_be_so(ottla: Ottla, tmp_path: Path) -> None:
+def test_verify_refuses_a_directory_in_use_and_passes_an_intact_one(ottla: Ottla, tmp_path: Path) -> None:
     with broker_in_thread({"log.dirs": str(tmp_path)}) as running:
         assert ottla("topics", "create", "kept", "-p", "2", "-b", running.address).code == 0
         code, out, err = ottla("storage", "verify", str(tmp_path))
@@ -278,13 +278,13 @@ def closed_pipe(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClosedPipe
     ],
     ids=" ".join,
 )
-def test_what_makes_no_sense_is_wrong_use(ottla: Ottla, words: tuple[str, ...]) -> None:
+def test_invalid_option_values_are_usage_errors(ottla: Ottla, words: tuple[str, ...]) -> None:
     code, out, err = ottla(*words, "-b", "127.0.0.1:1")
     assert (code, out, err.count("\n")) == (2, "", 1)
     assert err.endswith(" --help\n")
 
 
-def test_a_start_that_is_refused_is_one_line(tmp_path: Path) -> None:
+def test_a_failed_startup_prints_one_line(tmp_path: Path) -> None:
     """Nothing is said about serving before something is served."""
     with subprocess.Popen(
         [sys.executable, "-m", "ottla.cli.main", "serve", "--read-only", str(tmp_path / "nope")],
@@ -318,7 +318,7 @@ def test_a_start_that_is_refused_is_one_line(tmp_path: Path) -> None:
     ],
     ids=lambda words: " ".join(words)[:40].encode("ascii", "backslashreplace").decode(),
 )
-def test_a_word_that_no_request_can_carry_is_wrong_use(ottla: Ottla, words: tuple[str, ...]) -> None:
+def test_an_argument_that_the_protocol_cannot_encode_is_a_usage_error(ottla: Ottla, words: tuple[str, ...]) -> None:
     """Bytes that are not UTF-8 come as surrogates from the command line."""
     with broker_in_thread() as running:
         assert ottla("topics", "create", "t", "-b", running.address).code == 0
@@ -328,7 +328,7 @@ def test_a_word_that_no_request_can_carry_is_wrong_use(ottla: Ottla, words: tupl
 
 
 @pytest.mark.parametrize("words", [("--null", "\udcff"), ("--format", "\udcff%s")], ids=["null", "format"])
-def test_bytes_that_are_no_text_may_stand_for_null_and_in_formats(ottla: Ottla, words: tuple[str, ...]) -> None:
+def test_null_and_format_accept_bytes_that_are_not_utf8(ottla: Ottla, words: tuple[str, ...]) -> None:
     assert ottla("consume", "t", *words, "-b", "127.0.0.1:1").code == 3, "only the cluster is missing"
     assert format_writer("\udcff%s", null=b"-", is_hex=False)(TopicPartition("t", 0), [Record(0, 0, None, b"v")]) == [
         b"\xffv"
@@ -348,7 +348,7 @@ def test_bytes_that_are_no_text_may_stand_for_null_and_in_formats(ottla: Ottla, 
     ],
     ids=lambda line: line[:40].decode(),
 )
-def test_a_record_that_cannot_be_is_told_by_its_line(ottla: Ottla, line: bytes) -> None:
+def test_an_invalid_json_record_is_reported_with_its_line_number(ottla: Ottla, line: bytes) -> None:
     with broker_in_thread() as running:
         told = ottla("produce", "t", "--input", "json", "-b", running.address, stdin=b'{"value": 1}\n' + line)
     assert told.code == 1
@@ -356,7 +356,7 @@ def test_a_record_that_cannot_be_is_told_by_its_line(ottla: Ottla, line: bytes) 
     assert "standard input, line 2: invalid JSON record" in told.err
 
 
-def test_a_record_of_old_without_a_time_gets_one(ottla: Ottla) -> None:
+def test_a_record_with_timestamp_minus_one_gets_the_current_time(ottla: Ottla) -> None:
     with broker_in_thread() as running:
         line = b'{"value": "x", "timestamp_ms": -1}'
         assert ottla("produce", "t", "--input", "json", "-q", "-b", running.address, stdin=line).code == 0
@@ -364,7 +364,7 @@ def test_a_record_of_old_without_a_time_gets_one(ottla: Ottla) -> None:
     assert int(out) > 0
 
 
-def test_a_broker_that_advertises_no_address_is_told_by_ping(ottla: Ottla) -> None:
+def test_ping_reports_an_invalid_advertised_host(ottla: Ottla) -> None:
     with broker_in_thread({"advertised.listeners": "PLAINTEXT://a..b:9092"}) as running:
         code, _, err = ottla("ping", "-b", running.address)
     assert (code, err.count("\n")) == (1, 1)
@@ -374,7 +374,7 @@ def test_a_broker_that_advertises_no_address_is_told_by_ping(ottla: Ottla) -> No
 # ---- names that are there already
 
 
-def test_what_was_not_created_is_told_as_json_too(ottla: Ottla) -> None:
+def test_topics_create_json_reports_each_topics_error(ottla: Ottla) -> None:
     with broker_in_thread() as running:
         assert ottla("topics", "create", "old", "-b", running.address).code == 0
         code, out, _ = ottla("topics", "create", "old", "new", "--json", "-b", running.address)

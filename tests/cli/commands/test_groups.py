@@ -54,7 +54,9 @@ def committed(address: str, group_id: str) -> dict[int, int]:
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
-def test_a_group_reads_in_pieces_and_commits_what_is_out(ottla: Ottla, address: str, protocol: str) -> None:
+def test_consume_in_a_group_commits_what_it_printed_and_resumes_there(
+    ottla: Ottla, address: str, protocol: str
+) -> None:
     words = ("consume", "shared", "--group", f"pieces-{protocol}", "--protocol", protocol, "-n", "3")
 
     first, second = ottla(*words), ottla(*words, "-q")
@@ -244,7 +246,7 @@ def test_offsets_are_set_within_what_the_log_has(
     assert committed(address, "reset") == expected
 
 
-def test_an_offset_that_the_log_has_not_is_the_nearest_one_and_said_to_be(ottla: Ottla, address: str) -> None:
+def test_a_reset_outside_the_log_uses_the_nearest_offset_and_warns(ottla: Ottla, address: str) -> None:
     """Kafka's tool warns as well; a number that was mistyped shall not look like done."""
     commit(address, "far", p0=1)
     assert ottla("groups", "reset", "far", "--to", "99").err == "shared-0 ends at 3, and 99 is after that: using 3\n"
@@ -258,7 +260,7 @@ def test_an_offset_that_the_log_has_not_is_the_nearest_one_and_said_to_be(ottla:
     assert ottla("groups", "reset", "far", "--to", "2").err == ""
 
 
-def test_there_is_no_way_back_from_nowhere(ottla: Ottla, address: str) -> None:
+def test_a_relative_reset_needs_a_committed_offset_in_every_partition(ottla: Ottla, address: str) -> None:
     commit(address, "partly", p0=1)
     code, out, err = ottla("groups", "reset", "partly", "--to", "+1", "--topic", "shared")
     assert (code, out) == (1, "")
@@ -266,7 +268,7 @@ def test_there_is_no_way_back_from_nowhere(ottla: Ottla, address: str) -> None:
     assert committed(address, "partly") == {0: 1}
 
 
-def test_a_partition_that_is_not_there_is_not_passed_over(ottla: Ottla, address: str) -> None:
+def test_a_reset_of_an_unknown_partition_fails_and_changes_nothing(ottla: Ottla, address: str) -> None:
     commit(address, "named", p0=1)
     code, out, err = ottla("groups", "reset", "named", "--to", "end", "-t", "shared", "-p", "0", "-p", "9")
     assert (code, out, err) == (1, "", "ottla: there is no partition 9 in shared\n")
@@ -278,7 +280,7 @@ def test_a_group_may_begin_at_a_time(ottla: Ottla) -> None:
     assert ottla("consume", "shared", "-g", "later", "--from", "@sometime", "-n", "1").code == 2
 
 
-def test_offsets_are_forgotten(ottla: Ottla, address: str) -> None:
+def test_groups_forget_deletes_committed_offsets(ottla: Ottla, address: str) -> None:
     commit(address, "forgets", p0=1, p1=2)
     dry = ottla("groups", "forget", "forgets", "--partition", "1", "--dry-run")
     assert (dry.code, dry.out) == (0, "shared-1 would be forgotten\n")

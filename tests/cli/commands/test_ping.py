@@ -16,7 +16,7 @@ def ping(address: str, *words: str) -> int:
     return int(ended.value.code or 0)
 
 
-def test_an_address_that_is_advertised_and_leads_nowhere_is_named(capsys: pytest.CaptureFixture[str]) -> None:
+def test_ping_reports_an_unreachable_advertised_address(capsys: pytest.CaptureFixture[str]) -> None:
     """The commonest trouble with containers: the first connection works, and nothing after it."""
     with broker_in_thread({"advertised.listeners": "PLAINTEXT://127.0.0.1:1"}) as running:
         assert ping(running.address) == 1
@@ -29,7 +29,7 @@ def test_an_address_that_is_advertised_and_leads_nowhere_is_named(capsys: pytest
         )
 
 
-def test_what_is_advertised_is_told(capsys: pytest.CaptureFixture[str]) -> None:
+def test_ping_json_lists_the_advertised_addresses(capsys: pytest.CaptureFixture[str]) -> None:
     with broker_in_thread() as running:
         assert ping(running.address, "--json") == 0
         (row,) = json.loads(capsys.readouterr().out)

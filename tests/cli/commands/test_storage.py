@@ -29,7 +29,7 @@ def rows(printed: str) -> list[dict[str, object]]:
     return [json.loads(line) for line in printed.splitlines()]
 
 
-def test_damage_is_found_said_and_repaired(tmp_path: Path) -> None:
+def test_verify_finds_corruption_and_repair_removes_it(tmp_path: Path) -> None:
     directory = unpack("torn", tmp_path)
     before = {path: path.read_bytes() for path in directory.rglob("*.log")}
     runner = CliRunner()
@@ -43,7 +43,7 @@ def test_damage_is_found_said_and_repaired(tmp_path: Path) -> None:
     assert (whole.exit_code, json.loads(whole.stdout)) == (0, [])
 
 
-def test_damaged_metadata_is_cut_only_when_that_is_asked_for(tmp_path: Path) -> None:
+def test_corrupt_metadata_is_cut_only_with_cut_metadata(tmp_path: Path) -> None:
     """All topics are known by it alone."""
     directory = unpack("plain", tmp_path)
     log = next((directory / "__cluster_metadata-0").glob("*.log"))
@@ -73,7 +73,7 @@ def test_info_lists_partitions(tmp_path: Path) -> None:
     )
 
 
-def test_info_is_told_in_words_and_in_the_order_of_numbers(tmp_path: Path) -> None:
+def test_info_prints_words_for_flags_and_sorts_partitions_numerically(tmp_path: Path) -> None:
     directory = unpack("plain", tmp_path)
     for number in (2, 10, 1):
         (directory / f"many-{number}").mkdir()

@@ -24,7 +24,7 @@ def test_the_format_language() -> None:
 
 
 @pytest.mark.parametrize("template", ["%q", r"\q", "%"])
-def test_what_the_language_does_not_have_is_refused(template: str) -> None:
+def test_an_unknown_placeholder_or_escape_is_refused(template: str) -> None:
     with pytest.raises(ValueError, match=r"unknown (placeholder|escape)|incomplete placeholder"):
         format_writer(template, null=b"", is_hex=False)
 

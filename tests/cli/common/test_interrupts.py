@@ -33,7 +33,7 @@ def start(*words: str) -> subprocess.Popen[bytes]:
     )
 
 
-def test_while_a_command_is_imported_the_process_just_ends() -> None:
+def test_sigint_during_imports_ends_the_process_without_a_traceback() -> None:
     """An import that is cut off anywhere shows a traceback, or another error in its place."""
     code = """
 import os, signal
@@ -46,7 +46,7 @@ main.main(["topics", "list"])
         assert process.returncode == -signal.SIGINT
 
 
-def test_a_command_that_is_there_gets_its_interrupts() -> None:
+def test_sigint_is_handled_normally_once_the_command_is_imported() -> None:
     code = """
 import signal
 from ottla.cli.common.process import exit_on_interrupt
@@ -61,7 +61,7 @@ assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
         assert process.returncode == 0
 
 
-def test_one_who_types_records_may_stop(address: str) -> None:
+def test_sigint_ends_produce_while_it_waits_for_input(address: str) -> None:
     """The thread that waits for the terminal must not keep the interpreter from ending."""
     with start("-m", "ottla.cli.main", "produce", "typed", "-b", address) as process:
         assert process.stdin is not None
@@ -77,7 +77,7 @@ def test_one_who_types_records_may_stop(address: str) -> None:
         assert err.count(b"\n") == 1
 
 
-def test_a_measurement_says_how_far_it_was(address: str) -> None:
+def test_an_interrupted_perf_run_reports_its_progress(address: str) -> None:
     with start(
         "-m", "ottla.cli.main", "perf", "produce", "measured", "-n", "1000000", "-r", "1000", "-b", address
     ) as process:

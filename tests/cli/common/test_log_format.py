@@ -24,7 +24,7 @@ def test_fields_stand_behind_the_message() -> None:
     assert line.endswith(" WARNING ottla.test: a group rebalances: 3 group=g-1 members=2")
 
 
-def test_record_without_fields_is_as_it_was() -> None:
+def test_a_log_record_without_fields_has_no_suffix() -> None:
     assert line_of("stopping").endswith(" WARNING ottla.test: stopping")
 
 
@@ -40,11 +40,11 @@ def test_record_without_fields_is_as_it_was() -> None:
         (None, "None"),
     ],
 )
-def test_no_value_looks_like_more_than_one(value: object, written: str) -> None:
+def test_field_values_are_quoted_and_escaped(value: object, written: str) -> None:
     assert line_of("m", key=value).endswith(f": m key={written}")
 
 
-def test_no_message_looks_like_more_than_one() -> None:
+def test_control_characters_in_a_message_are_escaped() -> None:
     assert line_of("odd\nkey\x1b[31m is not a setting").endswith(r": odd\nkey\x1b[31m is not a setting")
 
 

@@ -26,7 +26,7 @@ def test_times(text: str, expected_ms: int) -> None:
     assert parse_time(text, NOW_MS) == expected_ms
 
 
-def test_what_is_no_time_is_refused() -> None:
+def test_an_invalid_time_is_refused() -> None:
     with pytest.raises(click.BadParameter, match="is not a time"):
         parse_time("yesterday", NOW_MS)
 

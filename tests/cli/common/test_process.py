@@ -35,19 +35,19 @@ def run(shell: str, *words: str, **environment: str) -> subprocess.CompletedProc
 
 
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-", "<&- >&- 2>&-"])
-def test_a_stream_that_the_caller_closed_is_not_missed(address: str, closed: str) -> None:
+def test_commands_work_with_closed_standard_streams(address: str, closed: str) -> None:
     """A socket in its place makes libuv end the process with a signal."""
     done = run(closed, "topics", "list", "-b", address)
     assert (done.returncode, done.stderr) == (0, b"")
     assert (b"t\t1\t1" in done.stdout) == (">&-" not in closed.replace("2>&-", ""))
 
 
-def test_without_anybody_who_hears_of_it_a_failure_is_still_one() -> None:
+def test_a_failure_keeps_its_exit_code_with_stderr_closed() -> None:
     assert run("2>&-", "topics", "list", "-b", DEAD).returncode == 3
 
 
 @pytest.mark.parametrize(("words", "code"), [(("topics", "list", "-b", DEAD), 3), (("nonsense",), 2), (("topics",), 2)])
-def test_when_nobody_hears_what_went_wrong_any_more_the_code_tells_it(words: tuple[str, ...], code: int) -> None:
+def test_a_failure_keeps_its_exit_code_if_stderr_is_a_broken_pipe(words: tuple[str, ...], code: int) -> None:
     reading, writing = os.pipe()
     os.close(reading)
     with subprocess.Popen(
@@ -61,7 +61,7 @@ def test_when_nobody_hears_what_went_wrong_any_more_the_code_tells_it(words: tup
         assert process.wait(60) == code
 
 
-def test_an_output_that_cannot_have_all_letters_gets_them_escaped(address: str) -> None:
+def test_characters_that_the_output_encoding_lacks_are_escaped(address: str) -> None:
     with sync.Consumer(address, group="grüße") as consumer:
         consumer.commit({TopicPartition("t", 0): 0})
     assert b"gr\\xfc\\xdfe" in run("", "groups", "list", "-b", address, PYTHONIOENCODING="ascii").stdout

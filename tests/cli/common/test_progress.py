@@ -89,7 +89,7 @@ def test_a_long_read_on_a_terminal_shows_how_far_it_is(address: str) -> None:
 
 
 @pytest.mark.parametrize("words", [("short",), ("long", "--quiet")], ids=["a short read", "a quiet one"])
-def test_no_bar_where_nobody_waits_or_wants_it(address: str, words: tuple[str, ...]) -> None:
+def test_no_bar_for_a_short_or_quiet_read(address: str, words: tuple[str, ...]) -> None:
     _, seen = seen_at_terminal(address, *words)
     assert "/" not in seen.replace("/s)", "")
     assert "\x1b" not in seen

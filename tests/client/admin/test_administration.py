@@ -45,7 +45,7 @@ def with_admin(work: Callable[[Admin, RunningBroker], Coroutine[Any, Any, None]]
     asyncio.run(main())
 
 
-def test_log_directories_with_what_lies_in_them() -> None:
+def test_log_dirs_lists_replicas_with_their_sizes() -> None:
     async def work(client: Admin, running: RunningBroker) -> None:
         async with Producer(running.address) as producer:
             await producer.send_and_wait("t", b"x" * 100)
@@ -60,7 +60,7 @@ def test_log_directories_with_what_lies_in_them() -> None:
     with_admin(work)
 
 
-def test_moving_to_a_directory_that_is_none_is_refused() -> None:
+def test_moving_to_an_unknown_directory_gives_log_dir_not_found() -> None:
     async def work(client: Admin, running: RunningBroker) -> None:
         assert isinstance((await client.replicas.move_to_directories(1, {T0: "/nowhere"}))[T0], LogDirNotFound)
 
@@ -157,7 +157,7 @@ def test_the_quorum_its_features_and_its_brokers() -> None:
     with_admin(work)
 
 
-def test_what_has_settings_of_its_own() -> None:
+def test_list_config_resources_filters_by_type() -> None:
     async def work(client: Admin, running: RunningBroker) -> None:
         assert ConfigResource.topic("t") in await client.list_config_resources()
         assert await client.list_config_resources([ResourceType.TOPIC]) == [ConfigResource.topic("t")]

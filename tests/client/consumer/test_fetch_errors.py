@@ -32,7 +32,7 @@ def test_a_position_that_retention_overtook_is_reset_as_the_settings_say(reset: 
     cluster.run(work)
 
 
-def test_without_a_policy_the_application_hears_of_it_once_and_seeks() -> None:
+def test_without_a_reset_policy_offset_out_of_range_is_raised_once() -> None:
     cluster = filled(brokers=1)
 
     async def work() -> None:
@@ -50,7 +50,7 @@ def test_without_a_policy_the_application_hears_of_it_once_and_seeks() -> None:
 
 
 @pytest.mark.parametrize("reset", ["latest", "none"])
-def test_what_was_fetched_comes_before_what_is_missing(reset: str) -> None:
+def test_buffered_records_are_returned_before_offset_out_of_range(reset: str) -> None:
     """The next fetch finds the log cut off while the application still has records to read."""
     cluster = ScriptedCluster()
     cluster.fill(0, b"a", b"b")
@@ -76,7 +76,7 @@ def test_what_was_fetched_comes_before_what_is_missing(reset: str) -> None:
     cluster.run(work)
 
 
-def test_a_broker_that_answers_nothing_is_told_of_when_a_call_would_be_over() -> None:
+def test_a_silent_broker_fails_a_poll_after_the_api_timeout() -> None:
     """Ten failures of half a minute each are more than anybody waits for."""
     cluster = ScriptedCluster()
     cluster.fill(0, b"a")

@@ -26,7 +26,7 @@ def test_the_first_request_names_everything() -> None:
     assert said.positions == [(A, at(5)), (B, at(7))]
 
 
-def test_later_requests_name_what_moved() -> None:
+def test_incremental_requests_list_only_changed_positions() -> None:
     session = established(FetchSessionHandler())
 
     said = session.plan({A: at(6), B: at(7)})
@@ -37,13 +37,13 @@ def test_later_requests_name_what_moved() -> None:
     assert session.plan({A: at(6), B: at(7)}).session_epoch == 2
 
 
-def test_a_partition_that_is_not_wanted_is_forgotten_under_its_old_id() -> None:
+def test_a_removed_partition_is_forgotten_under_its_topic_id() -> None:
     session = established(FetchSessionHandler())
 
     assert session.plan({B: at(7)}).forgotten == [(A, ID)]
 
 
-def test_a_topic_made_anew_is_forgotten_and_named_again() -> None:
+def test_a_recreated_topic_is_forgotten_and_added_under_its_new_id() -> None:
     session = established(FetchSessionHandler())
 
     said = session.plan({A: at(0, OTHER_ID), B: at(7)})
@@ -52,7 +52,7 @@ def test_a_topic_made_anew_is_forgotten_and_named_again() -> None:
     assert said.positions == [(A, at(0, OTHER_ID))]
 
 
-def test_a_broker_without_sessions_is_told_everything_each_time() -> None:
+def test_a_broker_without_sessions_gets_full_requests() -> None:
     session = FetchSessionHandler()
     session.plan({A: at(5)})
     session.accept(0)
@@ -62,7 +62,7 @@ def test_a_broker_without_sessions_is_told_everything_each_time() -> None:
     assert (said.session_id, said.session_epoch, said.positions) == (0, 0, [(A, at(5))])
 
 
-def test_after_trouble_everything_is_named_and_the_session_replaced() -> None:
+def test_a_reset_starts_a_new_session_with_a_full_request() -> None:
     session = established(FetchSessionHandler())
     session.reset()
     assert session.plan({A: at(5)})[:2] == (42, 0)

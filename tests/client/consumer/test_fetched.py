@@ -80,7 +80,7 @@ def test_a_batch_with_a_wrong_checksum_stops_before_itself() -> None:
     assert found.next_offset == 2
 
 
-def test_a_seek_outdates_what_was_fetched() -> None:
+def test_a_seek_discards_fetched_records() -> None:
     found = fetched(batch(0, 2))
     assert not found.is_outdated
 

@@ -22,7 +22,7 @@ from tests.client.scripted_consumer import a_consumer, filled, values
 
 
 @pytest.mark.parametrize("error", [NotLeaderOrFollower, FencedLeaderEpoch, UnknownLeaderEpoch])
-def test_a_leader_that_refuses_is_left_for_the_one_in_fresh_metadata(error: type[KafkaError]) -> None:
+def test_a_leader_error_refreshes_the_metadata_and_fetches_from_the_new_leader(error: type[KafkaError]) -> None:
     cluster = filled()
 
     async def work() -> None:
@@ -39,7 +39,7 @@ def test_a_leader_that_refuses_is_left_for_the_one_in_fresh_metadata(error: type
     assert cluster.sent(FetchRequest)[-1][0] == 2
 
 
-def test_a_leader_that_the_answer_names_is_asked_without_metadata() -> None:
+def test_a_leader_hint_in_the_response_needs_no_metadata_request() -> None:
     """KIP-951."""
     cluster = filled()
 
@@ -65,7 +65,7 @@ def test_a_leader_that_the_answer_names_is_asked_without_metadata() -> None:
     cluster.run(work)
 
 
-def test_a_broker_that_dies_hands_over_without_a_gap() -> None:
+def test_fetching_continues_without_a_gap_after_the_leader_dies() -> None:
     cluster = filled()
 
     async def work() -> None:
@@ -80,7 +80,7 @@ def test_a_broker_that_dies_hands_over_without_a_gap() -> None:
     cluster.run(work)
 
 
-def test_a_node_that_turns_up_elsewhere_is_followed() -> None:
+def test_a_broker_is_followed_to_its_new_address() -> None:
     """What Kubernetes does to a pod: the same node id, another address."""
     cluster = filled(brokers=1)
 
@@ -102,7 +102,7 @@ def test_a_node_that_turns_up_elsewhere_is_followed() -> None:
 # ---- logs with damage
 
 
-def test_a_batch_whose_offset_went_back_does_not_take_the_position_along() -> None:
+def test_a_batch_with_a_lower_base_offset_does_not_rewind_the_position() -> None:
     """No checksum covers a base offset: what stands before it would come again, and for ever where it is the last."""
     cluster = ScriptedCluster()
     for value in (b"a", b"b", b"damaged", b"behind"):

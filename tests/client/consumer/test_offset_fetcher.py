@@ -34,7 +34,7 @@ def cut_to(cluster: ScriptedCluster, *kept: bytes, then: bytes) -> None:
     cluster.fill(0, then)
 
 
-def test_a_log_that_was_cut_off_is_read_again_from_where_it_differs() -> None:
+def test_a_truncated_log_is_read_again_from_the_diverging_offset() -> None:
     cluster = filled()
 
     async def work() -> None:
@@ -47,7 +47,7 @@ def test_a_log_that_was_cut_off_is_read_again_from_where_it_differs() -> None:
     cluster.run(work)
 
 
-def test_without_a_policy_a_log_that_was_cut_off_is_an_error_that_says_where() -> None:
+def test_without_a_reset_policy_truncation_raises_with_the_diverging_offset() -> None:
     cluster = filled()
 
     async def work() -> None:
@@ -64,7 +64,7 @@ def test_without_a_policy_a_log_that_was_cut_off_is_an_error_that_says_where() -
     cluster.run(work)
 
 
-def test_a_leader_that_does_not_know_the_epoch_leads_to_the_default_position() -> None:
+def test_an_undefined_epoch_end_offset_resets_the_position() -> None:
     cluster = filled()
 
     def cannot_tell(broker: ScriptedBroker, request: OffsetForLeaderEpochRequest) -> Message:
@@ -82,7 +82,7 @@ def test_a_leader_that_does_not_know_the_epoch_leads_to_the_default_position() -
     cluster.run(work)
 
 
-def test_a_question_about_epochs_that_fails_is_asked_again_before_anything_is_fetched() -> None:
+def test_a_failed_offset_for_leader_epoch_is_retried_before_fetching() -> None:
     cluster = filled()
 
     def fenced(broker: ScriptedBroker, request: OffsetForLeaderEpochRequest) -> Message:
@@ -117,7 +117,7 @@ def test_a_position_with_a_leader_epoch_is_checked_before_the_first_fetch() -> N
     cluster.run(work)
 
 
-def test_what_is_not_drained_is_read_before_the_new_leader_is_asked() -> None:
+def test_buffered_records_are_returned_before_the_position_is_validated() -> None:
     cluster = filled()
 
     async def work() -> None:

@@ -20,11 +20,11 @@ NOW_MS = 1_000_000_000_000
         ("by_duration:P40000D", 0),
     ],
 )
-def test_words_are_the_timestamps_that_leaders_know(text: str, timestamp_ms: int | None) -> None:
+def test_reset_policies_map_to_list_offsets_timestamps(text: str, timestamp_ms: int | None) -> None:
     assert OffsetReset(text, lambda: NOW_MS).timestamp_ms() == timestamp_ms
 
 
-def test_an_age_is_counted_from_when_it_is_asked() -> None:
+def test_by_duration_counts_from_the_time_of_the_reset() -> None:
     now_ms = [NOW_MS]
     reset = OffsetReset("by_duration:PT10S", lambda: now_ms[0])
     now_ms[0] += 5_000
@@ -40,7 +40,7 @@ def test_durations_are_those_that_java_reads(text: str, milliseconds: int) -> No
 
 
 @pytest.mark.parametrize("text", ["", "P", "PT", "P1DT", "1D", "P-1D", "-P1D", "P1Y", "P1W", "P1H", "PT1D"])
-def test_what_is_no_age_is_refused(text: str) -> None:
+def test_an_invalid_duration_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="is not an ISO 8601 duration"):
         Consumer("localhost:1", auto_offset_reset=f"by_duration:{text}")
 

@@ -50,7 +50,7 @@ def owning(topic: str, *numbers: int, generation_id: int = 1) -> SubscribedMembe
     return SubscribedMember([topic], None, [TopicPartition(topic, number) for number in numbers], generation_id)
 
 
-def test_what_moves_is_given_to_nobody_until_its_owner_has_let_go() -> None:
+def test_a_moved_partition_is_assigned_only_after_its_owner_revokes_it() -> None:
     members = {"a": owning("t", 0, 1, 2, 3), "b": SubscribedMember(["t"])}
 
     first = assign_cooperative_sticky(members, {"t": 4})
@@ -66,7 +66,7 @@ def test_claims_of_an_earlier_generation_count_for_nothing() -> None:
     assert short(assign_cooperative_sticky(members, {"t": 2}))["b"] == "t0"
 
 
-def test_what_two_members_claim_belongs_to_neither() -> None:
+def test_a_partition_that_two_members_claim_is_assigned_once() -> None:
     members = {"a": owning("t", 0, 1), "b": owning("t", 1, 2)}
 
     assigned = assign_cooperative_sticky(members, {"t": 3})
@@ -100,7 +100,7 @@ def groups(draw: st.DrawFn) -> tuple[dict[str, SubscribedMember], dict[str, int]
 @pytest.mark.parametrize("assignor", ASSIGNORS)
 @given(groups())
 @settings(max_examples=50, deadline=None)
-def test_nothing_is_given_twice_or_to_who_does_not_want_it(
+def test_each_partition_is_assigned_at_most_once_and_only_to_a_subscriber(
     assignor: str, group: tuple[dict[str, SubscribedMember], dict[str, int]]
 ) -> None:
     members, topics = group

@@ -188,7 +188,7 @@ def test_a_member_that_dies_is_replaced_and_nothing_is_lost(protocol: str) -> No
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_a_group_goes_on_where_it_had_got(protocol: str) -> None:
+def test_a_group_resumes_at_its_committed_offsets(protocol: str) -> None:
     async def work(address: str) -> None:
         await send(address, 0, 20)
         first = await Reader(address, group(protocol)).start()
@@ -206,7 +206,7 @@ def test_a_group_goes_on_where_it_had_got(protocol: str) -> None:
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_a_partition_is_given_up_only_when_the_application_asks_for_more(protocol: str) -> None:
+def test_partitions_are_revoked_only_during_a_poll(protocol: str) -> None:
     async def work(address: str) -> None:
         await send(address, 0, 4)
         consumer = Consumer(address, group=group(protocol), auto_offset_reset="earliest")
@@ -234,7 +234,7 @@ def test_a_partition_is_given_up_only_when_the_application_asks_for_more(protoco
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_an_application_that_does_not_ask_for_too_long_is_out_and_comes_back(protocol: str) -> None:
+def test_a_member_that_exceeds_max_poll_interval_leaves_and_rejoins(protocol: str) -> None:
     async def work(address: str) -> None:
         first = await Reader(address, group(protocol, max_poll_interval_ms=400)).start()
         await is_shared(first)
@@ -326,7 +326,7 @@ def test_a_static_member_comes_back_without_a_rebalance(protocol: str) -> None:
     with_broker(work)
 
 
-def test_who_is_fenced_hears_of_it() -> None:
+def test_a_fenced_static_member_raises_fenced_instance_id() -> None:
     async def work(address: str) -> None:
         first = await Reader(address, group("eager", group_instance_id="one")).start()
         await is_shared(first)

@@ -129,7 +129,7 @@ def test_a_coordinator_that_is_loading_is_waited_for(cluster: GroupCluster) -> N
     cluster.run(work)
 
 
-def test_a_member_that_was_given_up_hears_that_it_lost_and_begins_anew(cluster: GroupCluster, protocol: str) -> None:
+def test_a_removed_member_loses_its_partitions_and_rejoins(cluster: GroupCluster, protocol: str) -> None:
     """What is read then was committed by nobody: it comes again."""
     journal = Journal()
 
@@ -308,7 +308,7 @@ def test_a_read_until_the_end_waits_only_until_a_crashed_instance_would_have_exp
     cluster.run(work)
 
 
-def test_a_member_that_speaks_otherwise_than_its_protocol_is_told_of(cluster: GroupCluster) -> None:
+def test_an_unreadable_subscription_raises_inconsistent_group_protocol(cluster: GroupCluster) -> None:
     def unreadable(broker: ScriptedBroker, request: JoinGroupRequest) -> Message:
         response = broker.usual(request)
         assert isinstance(response, JoinGroupResponse)

@@ -108,7 +108,7 @@ def test_a_record_larger_than_a_request_is_refused() -> None:
     on_a_loop(work())
 
 
-def test_of_what_is_refused_nothing_is_kept() -> None:
+def test_repeated_refusals_do_not_accumulate_tracebacks() -> None:
     async def work() -> None:
         accumulator = Accumulator(SETTINGS, lambda: None)
         accumulator.refuse(InvalidProducerEpoch())
@@ -120,7 +120,7 @@ def test_of_what_is_refused_nothing_is_kept() -> None:
     on_a_loop(work())
 
 
-def test_a_delivery_knows_its_records_place() -> None:
+def test_a_delivery_resolves_to_its_records_offset_and_timestamp() -> None:
     async def work() -> None:
         accumulator, queue = Accumulator(SETTINGS, lambda: None), a_queue()
         accumulator.append(queue, 5, None, b"x", ())

@@ -19,7 +19,7 @@ from tests.client.scripted import (
 from tests.client.scripted_producer import a_producer
 
 
-def test_what_a_delivery_calls_hears_of_errors_and_does_not_hide_them_from_a_flush() -> None:
+def test_a_done_callback_does_not_hide_the_error_from_flush() -> None:
     cluster = ScriptedCluster()
     cluster.reply(ApiKey.PRODUCE, refuse(TopicAuthorizationFailed))
 

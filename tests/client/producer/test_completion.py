@@ -43,7 +43,7 @@ from tests.client.scripted_producer import a_producer, send_each, sequences
 # ---- sequences
 
 
-def test_a_lost_answer_is_asked_for_again_and_written_once() -> None:
+def test_a_batch_whose_response_is_lost_is_retried_and_written_once() -> None:
     cluster = ScriptedCluster()
     cluster.reply(ApiKey.PRODUCE, write_and_hang_up, hang_up)
 
@@ -72,7 +72,7 @@ def test_batches_behind_one_that_failed_wait_for_it_without_a_new_epoch() -> Non
 
 
 @pytest.mark.parametrize("error", [OutOfOrderSequenceNumber, UnknownProducerId, InvalidProducerEpoch])
-def test_a_broker_with_another_idea_of_the_sequence_gets_a_new_epoch(error: type[KafkaError]) -> None:
+def test_a_sequence_error_bumps_the_producer_epoch(error: type[KafkaError]) -> None:
     cluster = ScriptedCluster()
 
     async def work() -> None:
@@ -131,7 +131,7 @@ def test_a_batch_behind_a_failed_one_is_not_confirmed_by_a_broker_that_has_lost_
     assert cluster.logs[0].values == [b"a", b"d"]
 
 
-def test_an_epoch_that_stays_fenced_is_given_up_while_a_gap_is_tried_until_the_delivery_timeout() -> None:
+def test_a_persistently_fenced_epoch_fails_but_unknown_producer_id_is_retried() -> None:
     cluster = ScriptedCluster()
     cluster.reply(ApiKey.PRODUCE, *[refuse(InvalidProducerEpoch)] * 4, *[refuse(UnknownProducerId)] * 10)
 
@@ -166,7 +166,7 @@ def test_partitions_without_trouble_keep_their_epoch() -> None:
 # ---- time
 
 
-def test_what_nobody_takes_ends_with_the_delivery_timeout() -> None:
+def test_a_record_expires_after_the_delivery_timeout_without_a_broker() -> None:
     cluster = ScriptedCluster()
 
     async def work() -> None:
@@ -185,7 +185,7 @@ def test_what_nobody_takes_ends_with_the_delivery_timeout() -> None:
     assert cluster.logs[0].values == [b"b"]
 
 
-def test_what_is_in_flight_ends_with_the_delivery_timeout_too() -> None:
+def test_an_in_flight_record_also_expires_after_the_delivery_timeout() -> None:
     """The answer may still come: what is sent after it goes out under a sequence that fits either way."""
     cluster = ScriptedCluster()
 
@@ -227,7 +227,7 @@ def test_records_that_expire_between_two_attempts_leave_no_gap() -> None:
 # ---- batches that are refused
 
 
-def test_a_batch_that_is_too_large_is_sent_as_smaller_ones_and_every_record_knows_its_place() -> None:
+def test_an_oversized_batch_is_split_and_each_record_gets_its_offset() -> None:
     cluster = ScriptedCluster()
 
     def at_most_three(broker: ScriptedBroker, request: ProduceRequest) -> Message:
@@ -293,7 +293,7 @@ def test_a_single_record_that_is_too_large_fails_alone(is_idempotent: bool) -> N
     assert cluster.logs[0].values == [b"a", b"b", b"c"]
 
 
-def test_the_error_of_one_record_is_its_own_and_the_others_hear_that_they_were_with_it() -> None:
+def test_a_record_error_fails_that_record_and_marks_the_rest_as_refused_with_it() -> None:
     """KIP-467; like Kafka's producer, nothing of the batch is sent again."""
     cluster = ScriptedCluster()
 
@@ -322,7 +322,7 @@ def test_the_error_of_one_record_is_its_own_and_the_others_hear_that_they_were_w
     assert cluster.logs[0].values == [b"d"]
 
 
-def test_errors_of_several_records_are_told_by_their_texts() -> None:
+def test_several_record_errors_each_keep_their_message() -> None:
     """One code for all of them cannot be right for each."""
     cluster = ScriptedCluster()
     rows = [
@@ -346,7 +346,7 @@ def test_errors_of_several_records_are_told_by_their_texts() -> None:
     cluster.run(work)
 
 
-def test_what_waiting_does_not_mend_fails_at_once() -> None:
+def test_a_non_retriable_error_fails_without_a_retry() -> None:
     cluster = ScriptedCluster()
     cluster.reply(ApiKey.PRODUCE, refuse(TopicAuthorizationFailed))
 

@@ -117,7 +117,7 @@ def send_through(faults: list[str], sizes: list[int], pauses: list[bool]) -> Non
     faults=st.lists(st.sampled_from(sorted(FAULTS)), max_size=8),
     batches=st.lists(st.tuples(st.integers(1, 5), st.booleans()), min_size=1, max_size=6),
 )
-def test_nothing_is_lost_doubled_or_turned_around(faults: list[str], batches: list[tuple[int, bool]]) -> None:
+def test_faults_cause_no_loss_duplicate_or_reordering(faults: list[str], batches: list[tuple[int, bool]]) -> None:
     send_through(faults, [size for size, _ in batches], [pause for _, pause in batches])
 
 

@@ -16,7 +16,7 @@ from tests.client.scripted import (
 from tests.client.scripted_producer import a_producer
 
 
-def test_a_producer_that_may_not_have_an_id_says_why() -> None:
+def test_a_denied_init_producer_id_fails_the_send_with_its_error() -> None:
     cluster = ScriptedCluster()
     code = ClusterAuthorizationFailed.code
     cluster.reply(

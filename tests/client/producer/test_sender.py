@@ -36,7 +36,7 @@ from tests.client.scripted_producer import a_producer, send_each, sequences
 
 
 @pytest.mark.parametrize("error", [NotLeaderOrFollower, FencedLeaderEpoch])
-def test_a_leader_that_is_one_no_more_is_left_for_the_one_in_fresh_metadata(error: type[KafkaError]) -> None:
+def test_a_leader_error_refreshes_the_metadata_and_retries_at_the_new_leader(error: type[KafkaError]) -> None:
     cluster = ScriptedCluster(brokers=2)
 
     def move(broker: ScriptedBroker, request: Any) -> Message:
@@ -55,7 +55,7 @@ def test_a_leader_that_is_one_no_more_is_left_for_the_one_in_fresh_metadata(erro
     assert [node_id for node_id, _ in cluster.sent(ProduceRequest)][-1] == 2
 
 
-def test_a_leader_that_the_answer_names_is_asked_at_once_and_without_metadata() -> None:
+def test_a_leader_hint_in_the_response_needs_no_backoff_or_metadata_request() -> None:
     """KIP-951: the broker knows who leads now, and where that one is."""
     cluster = ScriptedCluster(brokers=2)
     times: list[float] = []
@@ -84,7 +84,7 @@ def test_a_leader_that_the_answer_names_is_asked_at_once_and_without_metadata() 
     assert times[1] - times[0] < 0.05, "there was no pause"
 
 
-def test_what_two_leaders_refuse_in_any_order_is_written_in_the_order_of_sending() -> None:
+def test_batches_that_fail_out_of_order_are_retried_in_order() -> None:
     """The second batch fails at the new leader before the first one does at the old one."""
     cluster = ScriptedCluster(brokers=2)
 

@@ -9,7 +9,7 @@ import pytest
 from ottla.cli.commands.perf.latencies import MAX_SAMPLES, Latencies, figures_line, timed_each
 
 
-def test_figures_are_those_of_kafkas_tools() -> None:
+def test_percentiles_match_those_of_kafkas_producer_perf_tool() -> None:
     """ProducerPerformance takes the time at place int(count * percentile) of all in order."""
     latencies = Latencies()
     milliseconds = list(range(1, 2001))
@@ -28,7 +28,7 @@ def test_figures_are_those_of_kafkas_tools() -> None:
     }
 
 
-def test_a_single_time_is_every_figure() -> None:
+def test_a_single_sample_gives_every_percentile() -> None:
     latencies = Latencies()
     latencies.note(0.0125)
     figures = latencies.figures()
@@ -40,9 +40,9 @@ def test_a_single_time_is_every_figure() -> None:
 @pytest.mark.parametrize(
     ("records", "each"), [(1, 1), (1999, 1), (2000, 2), (10_000, 10), (1_000_000, 16), (8_000_000, 16)]
 )
-def test_few_records_are_all_timed_and_of_many_a_part(records: int, each: int) -> None:
+def test_the_sampling_interval_grows_with_the_record_count(records: int, each: int) -> None:
     assert timed_each(records) == each
 
 
-def test_never_more_are_timed_than_are_kept() -> None:
+def test_samples_never_exceed_their_limit() -> None:
     assert -(-1_000_000_000 // timed_each(1_000_000_000)) <= MAX_SAMPLES

@@ -33,7 +33,7 @@ def quiet(line: str) -> None:
 
 
 @pytest.mark.parametrize("asked", [1, 2, 500, 1000])
-def test_exactly_so_many_records_are_counted(address: str, asked: int) -> None:
+def test_a_consume_load_counts_exactly_the_requested_records(address: str, asked: int) -> None:
     """kafka-consumer-perf-test counts whole polls, up to 499 records more than were asked for."""
     count, size_bytes, seconds = asyncio.run(consume_load(address, "read", asked, quiet))
     assert count == asked
@@ -41,12 +41,12 @@ def test_exactly_so_many_records_are_counted(address: str, asked: int) -> None:
     assert seconds > 0
 
 
-def test_the_end_ends_a_load_as_well(address: str) -> None:
+def test_a_consume_load_stops_at_the_end_of_the_topic(address: str) -> None:
     assert asyncio.run(consume_load(address, "read", None, quiet))[0] == 1000
     assert asyncio.run(consume_load(address, "read", 1001, quiet))[0] == 1000
 
 
-def test_values_are_letters_that_do_not_compress_to_nothing(address: str) -> None:
+def test_produced_values_are_random_letters_that_compress_poorly(address: str) -> None:
     settings = ProducerSettings(linger_ms=0)
     seconds, latencies = asyncio.run(produce_load(address, "letters", 400, 1000, None, settings, quiet))
     with sync.Consumer(address, auto_offset_reset="earliest") as consumer:
@@ -65,7 +65,7 @@ def test_values_are_letters_that_do_not_compress_to_nothing(address: str) -> Non
     assert 0 < latencies.figures()["max"] / 1000 <= seconds
 
 
-def test_a_long_load_says_how_far_it_is(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_load_reports_its_progress(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(workloads, "INTERVAL_SECONDS", 0.02)
     told: list[str] = []
     settings = ProducerSettings(linger_ms=0)
