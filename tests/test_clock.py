@@ -10,7 +10,7 @@ from ottla.clock import COMPACT_ABOVE, SystemClock, Timers
 from ottla.testing.clock import ManualClock
 
 
-def test_the_system_clock_gives_milliseconds_since_1970_and_never_goes_back_on_the_other_scale() -> None:
+def test_the_system_clock_has_unix_milliseconds_and_a_monotonic_time() -> None:
     clock = SystemClock()
     assert clock.wall_ms() > 1_700_000_000_000
     assert clock.monotonic() <= clock.monotonic()

@@ -63,7 +63,7 @@ def test_reading_is_a_filter_by_offset(path: str, start_offset: int) -> None:
         assert list(log.read(start_offset)) == RECORDS[start_offset:]
 
 
-def test_every_cut_is_told_from_a_clean_end_and_hides_no_good_record(path: str) -> None:
+def test_truncation_at_any_byte_is_reported_after_the_intact_records(path: str) -> None:
     for cut in range(len(GOLDEN) + 1):
         write(path, GOLDEN[:cut])
         whole = sum(1 for end in ENDS[1:] if end <= cut)
@@ -77,7 +77,7 @@ def test_a_missing_file_is_an_error_for_readers(path: str) -> None:
         read_log(path)
 
 
-def test_readers_take_lower_offsets_after_higher_ones_as_they_are(path: str) -> None:
+def test_readers_accept_offsets_that_go_backwards(path: str) -> None:
     write(path, struct.pack(">QI", 5, 1) + b"a" + struct.pack(">QI", 0, 1) + b"b")
 
     assert list(read_log(path, 1)) == [LogRecord(5, b"a")]
@@ -176,7 +176,7 @@ def test_a_closed_log_refuses_calls(path: str) -> None:
         next(reading)
 
 
-def test_a_value_above_the_limit_is_refused_with_all_that_come_with_it(path: str) -> None:
+def test_an_oversized_value_rejects_the_whole_append(path: str) -> None:
     with CommitLog(path, max_value_bytes=4) as log:
         with pytest.raises(MessageTooLarge):
             log.append_many([b"tiny", b"large"])

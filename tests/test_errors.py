@@ -34,7 +34,7 @@ def test_every_row_of_kafkas_table_is_a_class_and_no_other_code_is() -> None:
 
 
 @pytest.mark.parametrize(("code", "name", "retriable", "superclass"), [(r[0], r[1], r[2], r[4]) for r in ROWS])
-def test_row(code: str, name: str, retriable: str, superclass: str) -> None:
+def test_each_error_matches_its_row_in_kafkas_table(code: str, name: str, retriable: str, superclass: str) -> None:
     error = error_for_code(int(code), "what happened")
     if int(code) == NONE:
         assert error is None

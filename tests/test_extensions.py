@@ -20,6 +20,6 @@ def test_the_package_around_an_extension_is_not_run() -> None:
 
 
 @pytest.mark.parametrize(("package", "name"), [("fastcrc", "_missing"), ("missing_package", "module")])
-def test_what_is_not_there_is_an_import_error(package: str, name: str) -> None:
+def test_a_missing_extension_raises_import_error(package: str, name: str) -> None:
     with pytest.raises(ImportError, match=f"there is no {package}.{name}"):
         load_extension(package, name)

@@ -31,12 +31,12 @@ def setting(
     return changes
 
 
-def test_what_stays_the_same_is_not_recorded_except_of_brokers() -> None:
+def test_an_unchanged_value_is_recorded_only_for_brokers() -> None:
     assert setting(TOPIC, "retention.ms", "5", {"retention.ms": "5"}) == {}
     assert setting(THIS_BROKER, "log.retention.ms", "5", {"log.retention.ms": "5"}) == {"log.retention.ms": "5"}
 
 
-def test_the_whole_of_what_a_topic_would_have_is_checked() -> None:
+def test_a_change_is_validated_together_with_the_topics_other_settings() -> None:
     with pytest.raises(InvalidConfig, match="above"):
         setting(TOPIC, "min.compaction.lag.ms", "6", {"max.compaction.lag.ms": "5"})
 
@@ -46,7 +46,7 @@ def test_replacing_removes_what_is_not_named() -> None:
     assert changes == {"flush.ms": "7", "retention.ms": None}
 
 
-def test_a_topics_format_stays_what_it_was_made_with() -> None:
+def test_a_topics_format_cannot_be_changed() -> None:
     current = {"ottla.format": "jafka"}
     assert setting(TOPIC, "ottla.format", "jafka", current) == {}
     assert replace_all(TOPIC, current, []) == {}
@@ -112,7 +112,9 @@ def test_a_topics_format_stays_what_it_was_made_with() -> None:
         (AlteredResource(ResourceType.CLIENT_METRICS, "m"), "interval.ms", "often", InvalidConfig),
     ],
 )
-def test_refused(resource: AlteredResource, name: str, value: str, error: type[KafkaError]) -> None:
+def test_an_invalid_change_gets_kafkas_error(
+    resource: AlteredResource, name: str, value: str, error: type[KafkaError]
+) -> None:
     with pytest.raises(error):
         setting(resource, name, value)
 
@@ -138,7 +140,7 @@ def test_refused(resource: AlteredResource, name: str, value: str, error: type[K
         ),
     ],
 )
-def test_a_group_is_told_its_bounds_in_kafkas_words(name: str, value: str, words: str) -> None:
+def test_a_group_setting_out_of_bounds_gets_kafkas_message(name: str, value: str, words: str) -> None:
     with pytest.raises(InvalidConfig) as refusal:
         setting(AlteredResource(ResourceType.GROUP, "g"), name, value)
     assert str(refusal.value) == words
@@ -168,7 +170,7 @@ def test_a_group_is_told_its_bounds_in_kafkas_words(name: str, value: str, words
         (AlteredResource(ResourceType.CLIENT_METRICS, "m"), "match", "client_id=a.*,client_source_port=90..\\d"),
     ],
 )
-def test_taken(resource: AlteredResource, name: str, value: str) -> None:
+def test_a_valid_change_is_accepted(resource: AlteredResource, name: str, value: str) -> None:
     assert setting(resource, name, value) == {name: value}
 
 
@@ -192,7 +194,7 @@ def test_lists_grow_from_and_shrink_to_what_is_set() -> None:
     ],
 )
 @pytest.mark.parametrize("operation", [ConfigOperation.APPEND, ConfigOperation.SUBTRACT])
-def test_what_is_no_list_of_a_topic_or_broker_does_not_grow(
+def test_append_and_subtract_need_a_list_setting_of_a_topic_or_broker(
     resource: AlteredResource, name: str, operation: ConfigOperation
 ) -> None:
     with pytest.raises(InvalidConfig):
@@ -200,7 +202,7 @@ def test_what_is_no_list_of_a_topic_or_broker_does_not_grow(
 
 
 @pytest.mark.parametrize(("resource_type", "name"), [(77, "x"), (4, "2"), (4, "x"), (4, "1_0"), (8, ""), (8, "2")])
-def test_impossible_resources(resource_type: int, name: str) -> None:
+def test_an_invalid_resource_gets_invalid_request(resource_type: int, name: str) -> None:
     with pytest.raises(InvalidRequest):
         check_resource(resource_type, name, node_id=1)
 
@@ -210,13 +212,13 @@ def test_a_brokers_id_may_be_written_in_several_ways(name: str) -> None:
     assert check_resource(ResourceType.BROKER, name, node_id=1) == THIS_BROKER
 
 
-def test_what_cannot_change_is_refused_before_what_needs_one_value_for_all() -> None:
+def test_a_read_only_setting_is_rejected_before_a_cluster_wide_one() -> None:
     changes: dict[str, str | None] = {"min.insync.replicas": "2", "num.partitions": "3"}
     with pytest.raises(InvalidRequest):
         check_values(THIS_BROKER, {}, changes, BROKER)
 
 
-def test_nobody_may_be_let_in_by_default_where_exceptions_are_made() -> None:
+def test_max_connections_per_ip_may_be_0_with_overrides() -> None:
     changes: dict[str, str | None] = {"max.connections.per.ip": "0", "max.connections.per.ip.overrides": "10.0.0.1:5"}
     check_values(THIS_BROKER, {}, changes, BROKER)
     exceptions = BROKER.with_changes({"max.connections.per.ip.overrides": "10.0.0.1:5"})

@@ -28,7 +28,7 @@ def test_log_dirs_wins_over_log_dir() -> None:
     assert config(log_dir="/a", log_dirs="/b,/c").log_dirs == ("/b", "/c")
 
 
-def test_node_id_and_broker_id_are_one() -> None:
+def test_node_id_and_broker_id_are_synonyms() -> None:
     assert config(broker_id="7").node_id == 7
     assert config(node_id="7", broker_id="-1").raw == {"node.id": "7", "broker.id": "7"}
     with pytest.raises(ConfigError, match=r"node\.id: 7 differs"):
@@ -55,7 +55,7 @@ def test_kafkas_own_kraft_file_starts_without_its_controller_listener() -> None:
     assert kraft.warnings == ["without effect here: controller.quorum.bootstrap.servers, num.network.threads"]
 
 
-def test_addresses_of_the_sixth_version_and_free_ports_are_taken() -> None:
+def test_listeners_accept_ipv6_and_port_0() -> None:
     listeners = config(
         listeners="PLAINTEXT://[::1]:0,inside://host.example:0",
         listener_security_protocol_map="PLAINTEXT:PLAINTEXT,INSIDE:PLAINTEXT",
@@ -67,7 +67,7 @@ def test_addresses_of_the_sixth_version_and_free_ports_are_taken() -> None:
     assert str(listeners[0]) == "PLAINTEXT://[::1]:0"
 
 
-def test_what_binds_every_address_is_advertised_under_a_name_that_the_server_finds() -> None:
+def test_a_wildcard_listener_is_advertised_with_an_empty_host() -> None:
     assert config(listeners="PLAINTEXT://0.0.0.0:9092").advertised_listeners[0].host == ""
     assert config(listeners="PLAINTEXT://:9092").advertised_listeners[0].host == ""
 
@@ -126,7 +126,7 @@ def test_what_binds_every_address_is_advertised_under_a_name_that_the_server_fin
         ({"max.connections.per.ip.overrides": "10.0.0.1"}, "address:number"),
     ],
 )
-def test_what_cannot_be_done_ends_the_start_in_one_line(settings: dict[str, str], message: str) -> None:
+def test_an_invalid_setting_fails_startup_with_one_line(settings: dict[str, str], message: str) -> None:
     with pytest.raises(ConfigError, match=message) as caught:
         BrokerConfig.from_properties(settings)
     assert "\n" not in str(caught.value)
@@ -156,7 +156,7 @@ def test_settings_of_one_listener_are_known() -> None:
     ]
 
 
-def test_brokers_meet_at_a_listener_for_clients_in_any_case_of_letters() -> None:
+def test_an_explicit_inter_broker_listener_must_name_a_client_listener() -> None:
     """One broker needs none: where nothing is set, what Kafka would take does not have to be there."""
     inside = {"listeners": "INSIDE://:9092", "listener.security.protocol.map": "INSIDE:PLAINTEXT"}
     for more in ({}, {"inter.broker.listener.name": "inside"}):
@@ -185,7 +185,7 @@ def test_values_come_typed_and_by_name() -> None:
         taken.text("num.partitions")
 
 
-def test_exceptions_for_addresses_are_pairs() -> None:
+def test_per_ip_overrides_are_parsed_as_address_and_count() -> None:
     limits = config(max_connections_per_ip_overrides="10.0.0.1:5, [::1]:7,")
     assert limits.max_connections_per_ip_overrides == {"10.0.0.1": 5, "::1": 7}
 

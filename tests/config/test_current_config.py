@@ -16,7 +16,7 @@ def current(for_this_broker: dict[str, str] | None = None, for_all: dict[str, st
     return config
 
 
-def test_this_brokers_change_goes_before_that_of_all_and_both_before_the_file() -> None:
+def test_a_per_broker_value_overrides_the_cluster_default_and_the_file() -> None:
     key = "message.max.bytes"
     assert current().values.integer(key) == 1000
     assert current({}, {key: "2000"}).values.integer(key) == 2000
@@ -40,13 +40,13 @@ def test_topics_with_the_same_overrides_share_their_settings() -> None:
 @pytest.mark.parametrize(
     ("name", "text"), [("num.partitions", "9"), ("message.max.bytes", "many"), ("no.such.setting", "9")]
 )
-def test_what_is_read_only_or_not_allowed_counts_as_not_changed(name: str, text: str) -> None:
+def test_read_only_invalid_and_unknown_dynamic_values_are_ignored(name: str, text: str) -> None:
     config = current({name: text})
     assert config.values.num_partitions == 3
     assert config.values.integer("message.max.bytes") == 1000
 
 
-def test_watchers_hear_of_every_change_and_of_nothing_else() -> None:
+def test_watchers_are_notified_only_of_real_changes() -> None:
     config = current()
     heard: list[int] = []
     config.watch(lambda values: heard.append(values.integer("message.max.bytes")))

@@ -31,7 +31,7 @@ def only(entries: list[DescribedSetting]) -> DescribedSetting:
     return entry
 
 
-def test_sources_come_before_nearness_of_names() -> None:
+def test_synonyms_are_ordered_by_source_before_name() -> None:
     entry = only(
         describe_topic(
             layers({"log.retention.hours": "1"}, {"log.retention.ms": "7"}, {"log.retention.ms": "8"}),
@@ -54,7 +54,7 @@ def test_a_topic_shows_what_it_inherits_in_its_own_unit() -> None:
     assert entry.value == "300000"
 
 
-def test_weaker_names_alone_are_not_spoken_of_but_to_whoever_creates_a_topic() -> None:
+def test_a_weaker_synonym_alone_is_shown_as_the_source_only_by_create_topics() -> None:
     static = layers({"log.retention.minutes": "5"})
     entry = only(describe_topic(static, {}, ["retention.ms"]))
     assert (entry.source, entry.synonyms) == (ConfigSource.DEFAULT, [])
@@ -64,7 +64,7 @@ def test_weaker_names_alone_are_not_spoken_of_but_to_whoever_creates_a_topic() -
     assert created["segment.ms"].source is ConfigSource.DEFAULT
 
 
-def test_one_listeners_setting_stands_before_the_general_one() -> None:
+def test_a_listeners_setting_precedes_the_general_one() -> None:
     name = "listener.name.plaintext.max.connections"
     entry = only(describe_broker(layers({"max.connections": "9"}, {name: "5"}), [name]))
     assert (entry.value, entry.read_only, entry.config_type) == ("5", True, ConfigType.INT)
@@ -75,7 +75,7 @@ def test_one_listeners_setting_stands_before_the_general_one() -> None:
     ]
 
 
-def test_only_groups_speak_of_defaults_of_their_own() -> None:
+def test_only_groups_list_their_own_default_as_a_synonym() -> None:
     group = only(describe_group(layers(), {}, ["share.auto.offset.reset"]))
     assert group.synonyms == [ConfigSynonym("share.auto.offset.reset", "latest", ConfigSource.DEFAULT)]
     assert only(describe_topic(layers(), {}, ["remote.storage.enable"])).synonyms == []
@@ -83,7 +83,7 @@ def test_only_groups_speak_of_defaults_of_their_own() -> None:
     assert metrics.synonyms == [ConfigSynonym("interval.ms", "6000", ConfigSource.CLIENT_METRICS)]
 
 
-def test_of_a_brokers_synonyms_only_the_weaker_ones_stand_behind_it() -> None:
+def test_a_broker_setting_lists_only_its_weaker_synonyms() -> None:
     static = layers({"log.retention.ms": "5", "log.retention.hours": "1"})
     hours = only(describe_broker(static, ["log.retention.hours"]))
     assert (hours.value, hours.source) == ("1", ConfigSource.STATIC_BROKER)
@@ -99,7 +99,7 @@ def test_a_password_is_never_shown() -> None:
     assert (entry.value, entry.is_sensitive, entry.source) == (None, True, ConfigSource.STATIC_BROKER)
 
 
-def test_a_key_that_nothing_knows_may_be_a_secret() -> None:
+def test_an_unknown_key_is_described_as_sensitive() -> None:
     entry = only(describe_broker(layers({"my.plugin.token": "s3cret"}), ["my.plugin.token"]))
     assert (entry.value, entry.is_sensitive, entry.read_only, entry.config_type) == (None, True, True, 0)
 
@@ -118,7 +118,7 @@ def test_internal_settings_show_only_where_they_are_set() -> None:
     assert describe_broker(layers(), ["unstable.api.versions.enable"]) == []
 
 
-def test_settings_of_our_own_are_answered_by_name_only() -> None:
+def test_ottla_settings_are_described_only_if_requested_by_name() -> None:
     assert not any(entry.name.startswith("ottla.") for entry in describe_broker(layers({"ottla.flush.policy": "os"})))
     assert only(describe_broker(layers({"ottla.flush.policy": "os"}), ["ottla.flush.policy"])).value == "os"
 
@@ -132,7 +132,7 @@ def test_a_stored_value_that_is_no_longer_allowed_is_shown_as_it_stands() -> Non
     assert only(describe_topic(layers(), {"segment.bytes": "1000"}, ["segment.bytes"])).value == "1000"
 
 
-def test_sentences_are_added_on_demand() -> None:
+def test_documentation_is_included_only_on_request() -> None:
     entries = describe_topic(layers(), {}, ["segment.bytes"])
     assert only(entries).documentation is None
     assert only(documented(entries, Scope.TOPIC)).documentation == "Size in bytes at which a segment is rolled."

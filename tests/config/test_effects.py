@@ -60,11 +60,11 @@ def test_a_setting_has_an_effect_or_says_that_it_has_none(scope: Scope) -> None:
     assert not too_modest, "these are documented as without effect, and read"
 
 
-def test_what_one_listener_may_have_of_its_own_is_read_for_it() -> None:
+def test_every_per_listener_setting_is_read_per_listener() -> None:
     assert names_read(LISTENER_READERS, 2) == LISTENER_SETTINGS
 
 
-def test_what_a_client_can_be_told_is_read() -> None:
+def test_every_client_setting_is_read() -> None:
     """Its settings are fields: of `ProducerSettings`, `FetchSettings`, `GroupSettings` and so on."""
     trees = [ast.parse(path.read_text(encoding="utf-8")) for path in (SOURCE / "client").rglob("*.py")]
     nodes = [node for tree in trees for node in ast.walk(tree)]
@@ -80,7 +80,7 @@ def test_what_a_client_can_be_told_is_read() -> None:
     assert not [field for field in fields if field.partition(".")[2] not in read]
 
 
-def test_the_search_finds_what_is_read_and_nothing_else() -> None:
+def test_the_source_search_finds_exactly_the_settings_that_are_read() -> None:
     example = ast.parse(EXAMPLE)
     assert set(settings_read(example, {"LIMIT": "max.connections"})) == {
         Read("integer", 1, "num.partitions"),
@@ -221,5 +221,5 @@ def _last_name(node: ast.expr) -> str:
     return node.id if isinstance(node, ast.Name) else ""
 
 
-def test_what_is_taken_to_have_an_effect_without_a_look_has_one() -> None:
+def test_settings_exempt_from_the_search_are_documented_as_effective() -> None:
     assert all(has_effect(Scope.BROKER, name) for name in PLAINLY_EFFECTIVE)

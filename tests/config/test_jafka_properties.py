@@ -64,7 +64,7 @@ def test_defaults_are_jafkas() -> None:
     assert config.integer("ottla.jafka.max.message.bytes") == 1 << 20
 
 
-def test_what_has_no_counterpart_is_told() -> None:
+def test_an_unsupported_jafka_setting_draws_a_warning() -> None:
     properties = {"brokerid": "0", "log.dir": "/data", "log.rolling.strategy": "some.Class"}
 
     assert any("log.rolling.strategy" in warning for warning in BrokerConfig.from_properties(properties).warnings)
@@ -80,12 +80,12 @@ def test_what_has_no_counterpart_is_told() -> None:
         ("port", "high", "not of the form"),
     ],
 )
-def test_what_cannot_be_served_ends_the_start(name: str, value: str, reason: str) -> None:
+def test_an_unusable_jafka_setting_fails_startup(name: str, value: str, reason: str) -> None:
     with pytest.raises(ConfigError, match=reason):
         BrokerConfig.from_properties({"brokerid": "0", "log.dir": "/data", name: value})
 
 
-def test_other_listeners_can_open_kafkas_for_jafka_too() -> None:
+def test_a_jafka_configuration_may_add_a_kafka_listener() -> None:
     config = BrokerConfig.from_properties(
         {"brokerid": "0", "log.dir": "/data", "listeners": "JAFKA://:9092,PLAINTEXT://127.0.0.1:9093"}
     )

@@ -63,7 +63,7 @@ def test_a_stored_value_that_is_no_longer_allowed_counts_as_not_set() -> None:
     assert resolved.segment_ms == 9
 
 
-def test_policies_and_timestamp_types_come_as_what_they_are() -> None:
+def test_cleanup_policy_and_timestamp_type_are_parsed_into_their_types() -> None:
     resolved = LogConfig.resolve(
         DEFAULTS, {}, {"cleanup.policy": "compact,delete,compact", "message.timestamp.type": "LogAppendTime"}
     )
@@ -98,7 +98,7 @@ def test_policies_and_timestamp_types_come_as_what_they_are() -> None:
         {"ottla.format": "jafka", "cleanup.policy": "delete,compact"},
     ],
 )
-def test_what_a_topic_may_not_set(overrides: dict[str, str | None]) -> None:
+def test_invalid_topic_configs_are_refused_by_name(overrides: dict[str, str | None]) -> None:
     with pytest.raises(InvalidConfig) as caught:
         validate_topic_configs(overrides)
     assert any(name in str(caught.value) for name in overrides)
@@ -119,5 +119,5 @@ def test_what_a_topic_may_not_set(overrides: dict[str, str | None]) -> None:
         {"ottla.format": "kafka", "cleanup.policy": "compact"},
     ],
 )
-def test_what_a_topic_may_set(overrides: dict[str, str | None]) -> None:
+def test_valid_topic_configs_are_accepted(overrides: dict[str, str | None]) -> None:
     validate_topic_configs(overrides)

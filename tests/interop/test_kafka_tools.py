@@ -37,7 +37,7 @@ def test_kafka_topics_shows_a_topics_life(tools: Tools, topic: str) -> None:
     assert "does not exist" in tools.fails("kafka-topics", "--describe", "--topic", topic)
 
 
-def test_kafka_topics_refuses_what_cannot_be(tools: Tools, topic: str) -> None:
+def test_kafka_topics_reports_invalid_names_and_replication_factors(tools: Tools, topic: str) -> None:
     assert "InvalidTopicException" in tools.fails("kafka-topics", "--create", "--topic", "bad name")
     assert "InvalidReplicationFactor" in tools.fails(
         "kafka-topics", "--create", "--topic", topic, "--replication-factor", "3"

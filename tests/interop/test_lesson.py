@@ -16,7 +16,7 @@ from tests.support.ports import find_free_port
 LESSON: Final = os.environ.get("LESSON", str(ROOT / ".cache/interop/lesson"))
 
 
-def test_each_reads_what_the_other_wrote_and_goes_on_with_it(tmp_path: Path) -> None:
+def test_ottla_and_the_lesson_program_read_and_extend_each_others_files(tmp_path: Path) -> None:
     path = tmp_path / "partition-0.log"
     with CommitLog(str(path)) as log:
         assert [log.append(value) for value in (b"hello", b"", b"world!")] == [0, 1, 2]
@@ -28,7 +28,7 @@ def test_each_reads_what_the_other_wrote_and_goes_on_with_it(tmp_path: Path) -> 
     assert run([LESSON, "read", str(path), "4"]).splitlines() == ['"Go"', '"last"']
 
 
-def test_its_client_fetches_from_our_listener(tmp_path: Path) -> None:
+def test_the_lesson_client_fetches_from_a_lite_listener(tmp_path: Path) -> None:
     port = find_free_port()
     broker = OttlaBroker(tmp_path / "broker", f"listeners=PLAINTEXT://127.0.0.1:0,LITE://127.0.0.1:{port}")
     broker.start()
@@ -40,7 +40,7 @@ def test_its_client_fetches_from_our_listener(tmp_path: Path) -> None:
     broker.stop()
 
 
-def test_our_client_fetches_from_its_server(tmp_path: Path) -> None:
+def test_the_lite_client_fetches_from_the_lesson_server(tmp_path: Path) -> None:
     path = tmp_path / "partition-0.log"
     run([LESSON, "append", str(path), "hello", "", "world!"])
     with subprocess.Popen([LESSON, "serve", str(path)], stdout=subprocess.PIPE, text=True) as server:

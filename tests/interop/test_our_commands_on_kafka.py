@@ -38,7 +38,7 @@ def changed(name: str, error: str | None = None) -> list[dict[str, str | None]]:
     return [{"name": name, "error": error}]
 
 
-def test_the_command_line_says_the_same_on_every_broker(broker: Broker, topic: str) -> None:
+def test_commands_behave_the_same_on_ottla_and_kafka(broker: Broker, topic: str) -> None:
     assert ottla(broker, "ready").returncode == 0
     assert ottla(broker, "topics", "create", topic, "-p", "1", "-r", "1").returncode == 0
     assert ottla(broker, "produce", topic, "-k", ":", "-q", data=b"a:1\nb:2\n").returncode == 0

@@ -70,7 +70,7 @@ def test_a_block_that_nobody_runs_says_so() -> None:
             assert known, f"{block}: {block.language!r} is not run by anything"
 
 
-def test_a_block_that_is_left_to_nobody_is_noticed(tmp_path: Path) -> None:
+def test_a_block_assigned_to_a_missing_test_is_noticed(tmp_path: Path) -> None:
     for test in (
         "tests/nowhere.py::test_it",
         "tests/project/test_docs.py::test_nothing",
@@ -81,7 +81,7 @@ def test_a_block_that_is_left_to_nobody_is_noticed(tmp_path: Path) -> None:
             check_is_taken(block)
 
 
-def test_a_page_is_held_to_its_words_and_not_to_its_numbers() -> None:
+def test_output_comparison_ignores_timings_but_not_words_or_counts() -> None:
     assert is_like(["3 records in 0.02 s (170/s)"], ["3 records in 1.31 s (2,017/s)", ""])
     assert not is_like(["3 records in 0.02 s (170/s)"], ["4 records in 0.02 s (170/s)"])
     assert is_like(["a", "...", "z"], ["a", "b", "c", "z"])
@@ -89,7 +89,7 @@ def test_a_page_is_held_to_its_words_and_not_to_its_numbers() -> None:
     assert not is_like(["a", "b"], ["a"])
 
 
-def test_a_console_is_commands_and_what_they_say(tmp_path: Path) -> None:
+def test_a_console_block_is_parsed_into_commands_and_their_output(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("```console\n$ one \\\n> more\nsaid\nby it\n$ two\n```\n")
     (block,) = blocks(page)
@@ -180,7 +180,7 @@ def test_every_command_is_in_the_overview(capsys: pytest.CaptureFixture[str]) ->
         assert re.search(rf"^  {name} +{re.escape(entry.summary)}$", overview, re.MULTILINE), name
 
 
-def test_every_command_that_answers_can_do_it_in_json() -> None:
+def test_every_command_with_output_has_a_json_flag() -> None:
     for path, context in leaf_commands():
         flags = {flag for parameter in context.command.params for flag in parameter.opts}
         assert "--json" in flags or path in WITHOUT_JSON, path

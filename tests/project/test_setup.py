@@ -51,7 +51,7 @@ def calls_in_slices(tree: ast.AST) -> list[str]:
     ]
 
 
-def test_no_bound_of_a_slice_does_anything_in_what_is_compiled(setup):
+def test_compiled_modules_have_no_calls_in_slice_bounds(setup):
     """mypyc (seen in 2.4.1) runs them twice: a short write was followed by its rest, twice."""
     files = [ROOT / source for source in setup["compiled_sources"]()]
     assert len(files) > 60

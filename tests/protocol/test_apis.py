@@ -31,7 +31,7 @@ def test_every_api_of_the_broker_listener_is_there() -> None:
 
 
 @pytest.mark.parametrize("api", API.values(), ids=lambda api: api.name)
-def test_row_says_what_kafka_says(api: Api) -> None:
+def test_api_versions_and_header_versions_match_kafkas(api: Api) -> None:
     row = ROWS[api.key]
     announced = dict(part.split(":") for part in row["announced"].split(","))["broker"]
     versions = range(api.min_version, api.max_version + 1)

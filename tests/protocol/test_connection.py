@@ -55,7 +55,7 @@ def test_frames_of_one_read_come_out_in_order() -> None:
     assert own_bytes(reader) == 0
 
 
-def test_frames_that_are_there_may_be_looked_at_before_they_are_taken() -> None:
+def test_buffered_frames_can_be_inspected_before_they_are_consumed() -> None:
     reader = FrameReader(ReceiveBuffers())
     bodies = [body(8 + 300 * number, number) for number in range(4)]
     data = b"".join(frame(each) for each in bodies) + frame(body(50))[:-1]
@@ -78,7 +78,7 @@ def test_frames_that_are_there_may_be_looked_at_before_they_are_taken() -> None:
     assert reader.pending_bytes == 53
 
 
-def test_the_next_frame_is_received_apart_when_the_one_that_was_skipped_was_large() -> None:
+def test_skipping_a_large_frame_prepares_a_buffer_for_the_next_one() -> None:
     reader = FrameReader(ReceiveBuffers())
     large = frame(body(SCRATCH_BYTES))
     for left_bytes in received(reader, large):
@@ -91,7 +91,7 @@ def test_the_next_frame_is_received_apart_when_the_one_that_was_skipped_was_larg
 
 
 @pytest.mark.parametrize("size_bytes", [-(2**31), -1, 0, 7, 101, 2**31 - 1])
-def test_a_size_that_no_frame_has_is_no_frame_that_is_there(size_bytes: int) -> None:
+def test_a_frame_with_an_invalid_size_is_not_shown_by_front(size_bytes: int) -> None:
     reader = FrameReader(ReceiveBuffers(), limit_bytes=100)
     data = struct.pack(">i", size_bytes) + bytes(200)
     reader.get_buffer()[: len(data)] = data
@@ -208,7 +208,7 @@ def test_batches_of_a_usual_size_are_received_several_at_once() -> None:
         assert view.obj is buffer.obj
 
 
-def test_a_read_that_was_full_is_followed_by_one_as_large() -> None:
+def test_a_full_read_is_followed_by_an_equally_large_buffer() -> None:
     reader = FrameReader(ReceiveBuffers())
     usual = frame(body(64 * 1024))
     sent = 20 * usual
@@ -242,7 +242,7 @@ def test_resting_buffers_are_bounded() -> None:
     assert sum(len(buffer) for buffer in buffers._pool) <= 8 * 1024 * 1024
 
 
-def test_held_frames_are_there_when_their_time_has_come() -> None:
+def test_held_frames_survive_reuse_of_the_shared_buffer() -> None:
     buffers = ReceiveBuffers()
     reader, neighbour = FrameReader(buffers), FrameReader(buffers)
     data = frame(body(30)) + frame(body(40, 2)) + frame(body(50, 3))[:20]
@@ -321,12 +321,12 @@ def test_an_answer_to_another_request_is_refused() -> None:
         connection.receive(response_frame(7, ApiVersionsResponse(), 0, 0))
 
 
-def test_an_answer_to_nothing_is_refused() -> None:
+def test_a_response_without_a_request_is_refused() -> None:
     with pytest.raises(InvalidFrame):
         ClientConnection("test").receive(response_frame(0, ApiVersionsResponse(), 0, 0))
 
 
-def test_a_request_without_an_answer_waits_for_none() -> None:
+def test_a_request_that_expects_no_response_is_not_in_flight() -> None:
     connection = ClientConnection("test")
     connection.send(ApiKey.API_VERSIONS, 0, ApiVersionsRequest(), expects_response=False)
 
@@ -344,7 +344,7 @@ def detached(reader: FrameReader, data: bytes) -> list[memoryview]:
 
 @pytest.mark.parametrize("size_bytes", [100, SCRATCH_BYTES, 2 * SCRATCH_BYTES, 5 * AHEAD_BYTES])
 @pytest.mark.parametrize("behind_bytes", [8, 50, SCRATCH_BYTES])
-def test_a_detached_frame_stays_whatever_comes_behind_it(size_bytes: int, behind_bytes: int) -> None:
+def test_a_detached_frame_is_not_overwritten_by_later_ones(size_bytes: int, behind_bytes: int) -> None:
     reader = FrameReader(ReceiveBuffers())
 
     frames = detached(reader, frame(body(size_bytes)) + frame(body(behind_bytes, 2)))
@@ -364,7 +364,7 @@ def test_a_large_frame_is_detached_without_a_copy() -> None:
     assert own_bytes(reader) == 0
 
 
-def test_a_very_large_frame_is_moved_once_and_not_while_it_is_large() -> None:
+def test_a_very_large_frame_is_copied_only_while_it_is_small() -> None:
     """What is moved, or made to be written, at once holds up everybody for as long."""
     reader = FrameReader(ReceiveBuffers())
     data = frame(body(3 * RESTING_BYTES))

@@ -66,7 +66,7 @@ def test_new_structs_are_what_their_classes_make(module: str) -> None:
     assert made == [type(struct)() for struct in made]
 
 
-def test_a_new_struct_has_what_it_is_given_and_lists_of_its_own() -> None:
+def test_a_new_struct_does_not_share_mutable_defaults() -> None:
     first, second = new_partition_produce_response(index=3, base_offset=7), new_partition_produce_response()
 
     assert first == PartitionProduceResponse(index=3, base_offset=7)
@@ -100,7 +100,7 @@ def request_of(partitions: int, records_bytes: int, tag_bytes: int = 0) -> Produ
 
 @pytest.mark.parametrize("records_bytes", [0, 4, 100, WINDOW_BYTES - 32, WINDOW_BYTES, WINDOW_BYTES + 4, 100_000])
 @pytest.mark.parametrize("tag_bytes", [0, 1, LOW_WINDOW_BYTES, WINDOW_BYTES, 3 * WINDOW_BYTES])
-def test_windows_change_nothing(records_bytes: int, tag_bytes: int) -> None:
+def test_decoding_through_windows_gives_the_same_request(records_bytes: int, tag_bytes: int) -> None:
     """A large buffer is read through windows, a bytes object as it is; both give the same."""
     request = request_of(30, records_bytes, tag_bytes)
     data = encode(request, 9)
@@ -110,14 +110,14 @@ def test_windows_change_nothing(records_bytes: int, tag_bytes: int) -> None:
     assert through_windows == decode(ProduceRequest, 9, data) == request
 
 
-def test_end_in_a_later_window_is_found() -> None:
+def test_truncation_in_a_later_window_is_detected() -> None:
     data = encode(request_of(3, 10_000), 9)
     for cut in range(1, 60):
         with pytest.raises(DecodeError):
             decode(ProduceRequest, 9, memoryview(bytearray(data[:-cut])))
 
 
-def test_windows_serve_responses_too() -> None:
+def test_responses_are_decoded_through_windows_too() -> None:
     row = PartitionData(records=bytes(5000), unknown_tags=[UnknownTag(7, b"x" * 700)])
     response = FetchResponse(responses=[FetchableTopicResponse(topic="t", partitions=[row] * 20)])
     assert decode(FetchResponse, 12, bytearray(encode(response, 12))) == response

@@ -169,19 +169,19 @@ def test_the_response_equals_the_codecs(version: int, count: int) -> None:
         several(*[batch(value=bytes(MAX_SHARED_BYTES // 2))] * 2),
     ],
 )
-def test_what_is_not_usual_goes_the_general_way(version: int, request_: ProduceRequest) -> None:
+def test_unusual_requests_fall_back_to_the_general_path(version: int, request_: ProduceRequest) -> None:
     assert read(frame_of(request_, version)) is None
 
 
 @pytest.mark.parametrize("version", range(MIN_VERSION, TOPIC_ID_FROM))
 @pytest.mark.parametrize("topic", ["", "t" * 600])
-def test_names_that_no_topic_has_go_the_general_way(version: int, topic: str) -> None:
+def test_invalid_topic_names_fall_back_to_the_general_path(version: int, topic: str) -> None:
     assert read(frame_of(usual(topic=topic), version)) is None
 
 
 @pytest.mark.parametrize("version", [MIN_VERSION, FLEXIBLE_FROM, MAX_VERSION])
 @pytest.mark.parametrize("count", [1, 3])
-def test_a_frame_that_ends_anywhere_or_goes_on_is_not_usual(version: int, count: int) -> None:
+def test_a_truncated_or_overlong_frame_falls_back_to_the_general_path(version: int, count: int) -> None:
     frame = frame_of(several(*[batch()] * count), version)
 
     assert all(read(frame[:end]) is None for end in range(8, len(frame)))
@@ -208,7 +208,7 @@ def test_whatever_byte_is_changed_both_ways_read_the_same(version: int, count: i
             assert [(data.index, data.records) for data in topic.partition_data] == batches_of(asked, damaged)
 
 
-def test_kafkas_own_requests_are_read_alike_or_left() -> None:
+def test_kafkas_sample_requests_are_parsed_or_left_to_the_general_path() -> None:
     for case in golden_cases("requests.jsonl.gz")["ProduceRequest"]:
         header = RequestHeader(ApiKey.PRODUCE, case["v"], 1, "c")
         parts = encode_request_frame(header, ProduceRequest())
@@ -240,7 +240,7 @@ def plain(
     return asked
 
 
-def test_requests_are_alike_for_one_partition_under_one_promise() -> None:
+def test_requests_are_combined_only_for_the_same_partition_acks_and_version() -> None:
     assert plain().is_like(plain())
     assert plain(producer_id=0).is_like(plain()), "which batches go together is the log's to know"
     assert not plain(acks=-1).is_like(plain())
@@ -250,7 +250,7 @@ def test_requests_are_alike_for_one_partition_under_one_promise() -> None:
     assert not plain(version=10).is_like(plain()), "they are answered in one form"
 
 
-def test_a_request_is_read_behind_others_without_taking_them() -> None:
+def test_a_later_request_is_parsed_without_consuming_earlier_ones() -> None:
     frames = [frame_of(usual(records=batch(value=b"%d" % number), topic="orders"), 9) for number in range(3)]
     reader = reader_of(*frames)
     behind_bytes = 0

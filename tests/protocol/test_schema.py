@@ -80,7 +80,7 @@ def test_every_message_of_kafka_is_declared_and_no_other() -> None:
 
 
 @pytest.mark.parametrize("message", schemas(), ids=lambda message: message["name"])
-def test_declaration_says_what_kafka_says(message: Json) -> None:
+def test_message_declarations_match_kafkas_schemas(message: Json) -> None:
     declared = message_types()[message["name"]]
     schema = declared.SCHEMA
     versions = set(range(message["minVersion"], message["maxVersion"] + 1))
@@ -94,7 +94,7 @@ def test_declaration_says_what_kafka_says(message: Json) -> None:
     check_fields(declared, message["fields"], versions, message)
 
 
-def test_every_message_says_what_it_is() -> None:
+def test_every_message_has_a_docstring() -> None:
     undescribed = [name for name, cls in message_types().items() if len((vars(cls)["__doc__"] or "").split()) < 3]
     assert undescribed == []
 

@@ -111,7 +111,7 @@ def test_the_walk_stops_at_a_torn_batch(left: int) -> None:
 
 
 @pytest.mark.parametrize("length", [0, 13, -1, -(1 << 31), (1 << 31) - 1, (1 << 31) - 12])
-def test_a_length_that_no_batch_has_is_corrupt(length: int) -> None:
+def test_an_impossible_batch_length_is_corrupt(length: int) -> None:
     damaged = bytearray(batch_of(1))
     damaged[8:12] = length.to_bytes(4, "big", signed=True)
 

@@ -70,7 +70,7 @@ def test_we_read_what_other_clients_build(builder_class: Any, records: list[Prod
 
 @given(records=RECORDS)
 @settings(max_examples=60, deadline=None)
-def test_the_size_is_known_before_and_while_it_grows(records: list[Produced]) -> None:
+def test_size_with_predicts_the_size_after_each_append(records: list[Produced]) -> None:
     builder = BatchBuilder()
     for record in records:
         expected = builder.size_with(*record)

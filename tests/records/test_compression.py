@@ -30,7 +30,7 @@ DATA = st.binary(max_size=1_000) | st.binary(min_size=1, max_size=20).map(lambda
 
 @given(data=DATA, codec=st.sampled_from(list(Codec)))
 @settings(max_examples=100, deadline=None)
-def test_what_is_packed_comes_out_again(data: bytes, codec: Codec) -> None:
+def test_compression_round_trips(data: bytes, codec: Codec) -> None:
     assert inflate(codec, memoryview(deflate(codec, data))) == data
 
 
@@ -40,7 +40,7 @@ def test_levels_are_kafkas(codec: Codec, level: int) -> None:
 
 
 @pytest.mark.parametrize("codec", PACKING)
-def test_nothing_comes_out_above_the_bound(codec: Codec) -> None:
+def test_decompression_beyond_the_bound_is_invalid(codec: Codec) -> None:
     packed = memoryview(deflate(codec, TEXT))
 
     assert len(inflate(codec, packed, len(TEXT))) == len(TEXT)
@@ -50,7 +50,7 @@ def test_nothing_comes_out_above_the_bound(codec: Codec) -> None:
 
 @given(cut=st.integers(1, 200), flip=st.integers(0, 199), codec=st.sampled_from(PACKING))
 @settings(max_examples=200, deadline=None)
-def test_damage_is_invalid_and_nothing_else(cut: int, flip: int, codec: Codec) -> None:
+def test_corrupt_input_raises_only_invalid_record(cut: int, flip: int, codec: Codec) -> None:
     packed = bytearray(deflate(codec, bytes(range(256)) * 2))
     packed[flip % len(packed)] ^= 0xFF
     for damaged in (packed, packed[:-cut]):

@@ -38,13 +38,13 @@ def test_payloads_come_out_in_order_from_any_depth() -> None:
     assert check_produced(data, LIMIT) == (data, [b"hello", b"a", b"", b"b", b"c"])
 
 
-def test_a_last_entry_that_is_cut_is_left_out_wherever_it_is_cut() -> None:
+def test_a_truncated_last_message_is_dropped() -> None:
     data = HELLO + HELLO
     for cut in range(len(HELLO), len(data)):
         assert check_produced(data[:cut], LIMIT) == (HELLO, [b"hello"]), cut
 
 
-def test_a_set_of_which_nothing_is_whole_is_refused() -> None:
+def test_a_set_without_a_complete_message_is_corrupt() -> None:
     for cut in range(1, len(HELLO)):
         with pytest.raises(CorruptMessage):
             check_produced(HELLO[:cut], LIMIT)
@@ -52,7 +52,7 @@ def test_a_set_of_which_nothing_is_whole_is_refused() -> None:
 
 
 @pytest.mark.parametrize("size", [-1, 0, 5])
-def test_sizes_that_no_message_has_are_refused(size: int) -> None:
+def test_an_impossible_message_size_is_corrupt(size: int) -> None:
     for front in (b"", HELLO):
         with pytest.raises(CorruptMessage):
             check_produced(front + struct.pack(">i", size) + bytes(20), LIMIT)
@@ -84,7 +84,7 @@ def test_many_messages_that_deflate_to_nothing_are_a_bomb_too() -> None:
             check_produced(bomb, LIMIT, max_inflated_bytes=broker)
 
 
-def test_depth_has_an_end() -> None:
+def test_nesting_of_compressed_sets_is_limited() -> None:
     data = message(b"x")
     for _ in range(20):
         data = packed(data)
@@ -92,13 +92,13 @@ def test_depth_has_an_end() -> None:
         check_produced(data, LIMIT)
 
 
-def test_a_message_says_how_large_it_is() -> None:
+def test_entry_size_is_read_from_the_first_four_bytes() -> None:
     assert entry_size(HELLO[:4]) == len(HELLO)
     with pytest.raises(CorruptMessage):
         entry_size(bytes(4))
 
 
-def test_a_set_is_gone_through_in_steps_whatever_is_within_what() -> None:
+def test_nested_sets_are_walked_in_bounded_steps() -> None:
     inner = packed(message(b"a") * 1000) + message(b"b") * 1000
     walk = SetWalk(memoryview(packed(inner) + message(b"c") * 1000), 1 << 20)
     steps: list[list[bytes]] = []
@@ -110,7 +110,7 @@ def test_a_set_is_gone_through_in_steps_whatever_is_within_what() -> None:
 
 
 @pytest.mark.parametrize("is_packed", [False, True])
-def test_a_large_set_has_pieces_that_end_with_a_message(is_packed: bool) -> None:
+def test_a_large_set_is_split_at_message_boundaries(is_packed: bool) -> None:
     noise = Random(1).randbytes(1000)
     one = packed(message(noise) + message(noise[::-1])) if is_packed else message(noise)
     data = one * (2 * PIECE_BYTES // len(one) + 20)

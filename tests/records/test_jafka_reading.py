@@ -35,7 +35,7 @@ def test_records_are_counted_as_far_as_messages_are_whole() -> None:
         assert count_records(DATA[:cut]) == expected, cut
 
 
-def test_counting_stops_before_the_message_that_would_be_too_much() -> None:
+def test_counting_stops_before_the_message_that_exceeds_the_limit() -> None:
     assert count_records(DATA, 0) == Walked(0, 0, True)
     for wanted in (1, 2, 3):
         assert count_records(DATA, wanted) == Walked(ENDS[0], 1, True)
@@ -43,12 +43,12 @@ def test_counting_stops_before_the_message_that_would_be_too_much() -> None:
     assert count_records(DATA, 5) == Walked(ENDS[2], 5, False)
 
 
-def test_a_batch_gets_the_values_behind_those_that_are_skipped() -> None:
+def test_a_batch_is_filled_from_the_first_value_after_the_skipped_ones() -> None:
     for skipped in range(6):
         assert fill(DATA, skipped) == (VALUES[skipped:], Walked(len(DATA), 5, False))
 
 
-def test_a_batch_that_is_full_ends_the_walk_before_the_message_of_its_last_record() -> None:
+def test_a_full_batch_resumes_at_the_message_of_its_last_record() -> None:
     assert fill(DATA, 0, max_count=1) == (VALUES[:1], Walked(0, 0, True))
     assert fill(DATA, 0, max_count=3) == (VALUES[:3], Walked(ENDS[0], 1, True))
     assert fill(DATA, 2, max_count=2) == (VALUES[2:4], Walked(ENDS[0], 1, True))
@@ -57,7 +57,7 @@ def test_a_batch_that_is_full_ends_the_walk_before_the_message_of_its_last_recor
     assert fill(DATA, 0, max_bytes=0) == (VALUES[:1], Walked(ENDS[0], 1, True))
 
 
-def test_a_batch_may_stay_empty_where_that_is_allowed() -> None:
+def test_a_batch_stays_empty_without_at_least_one() -> None:
     batch = BatchBuilder()
     assert fill_batch(batch, DATA, 1, 0, 10, at_least_one=False) == Walked(ENDS[0], 1, True)
     assert batch.count == 0
@@ -76,7 +76,7 @@ def test_a_batch_may_stay_empty_where_that_is_allowed() -> None:
     ],
     ids=["zeros", "ones", "checksum", "codec", "no gzip", "cut in gzip", "magic"],  # gzip has the time in it
 )
-def test_damage_ends_a_walk_and_is_told_to_one_that_begins_with_it(damaged: bytes) -> None:
+def test_corruption_ends_a_walk_and_raises_only_at_its_start(damaged: bytes) -> None:
     assert count_records(HELLO + damaged) == Walked(len(HELLO), 1, False)
     assert fill(HELLO + damaged, 0) == ([b"hello"], Walked(len(HELLO), 1, False))
     for walk in (count_records, lambda data: fill(data, 0)):

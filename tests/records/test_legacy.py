@@ -131,6 +131,6 @@ def test_conversion_keeps_offsets_times_and_contents() -> None:
         assert list(batch.records()) == records, case["id"]
 
 
-def test_nothing_converts_to_nothing() -> None:
+def test_converting_no_messages_is_invalid() -> None:
     with pytest.raises(InvalidRecord):
         convert([])

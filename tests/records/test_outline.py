@@ -39,7 +39,7 @@ def test_an_outline_has_key_offset_and_time_and_says_whether_there_is_a_value(
 
 
 @pytest.mark.parametrize("position", range(61, 61 + 10))
-def test_damage_is_an_invalid_record_or_is_in_what_is_skipped(position: int) -> None:
+def test_a_corrupt_byte_raises_invalid_record_or_is_skipped(position: int) -> None:
     data = bytearray(build([(5, b"k", b"vv", [])], Codec.NONE))
     data[position] ^= 0x55
     batch = RecordBatch(bytes(data))

@@ -92,7 +92,7 @@ def test_every_vector_is_decoded_as_written(vector: dict[str, Any]) -> None:
     assert described(found) == vector["expected"], vector["note"]
 
 
-def test_the_package_root_gives_the_decoder_when_it_is_asked() -> None:
+def test_the_package_root_exports_decode_lazily() -> None:
     assert ottla.decode is decode
     with pytest.raises(AttributeError, match="nothing_of_ours"):
         ottla.nothing_of_ours  # noqa: B018
@@ -107,7 +107,7 @@ def test_any_cut_gives_the_whole_batches_before_it_and_no_error() -> None:
         assert (offsets(found), found.error) == (expected, None), f"cut at {end}"
 
 
-def test_a_cut_batch_is_left_alone_whatever_else_is_wrong_with_it() -> None:
+def test_a_truncated_batch_is_not_validated() -> None:
     odd = bytearray(batch(0, 1))
     odd[16] = 9
     assert decode(bytes(odd[:-1]), 0, 1).error is None
@@ -152,7 +152,7 @@ def test_an_empty_batch_that_compaction_left_is_passed() -> None:
     assert (found.records, found.error, found.position, found.next_fetch_offset) == ([], None, 0, 1)
 
 
-def test_what_compaction_left_at_the_end_of_a_batch_does_not_hold_up_the_next_fetch() -> None:
+def test_the_next_fetch_offset_passes_a_batchs_compacted_tail() -> None:
     builder = BatchBuilder(base_offset=0)
     builder.append(1000, b"k", b"v")
     builder.extend_to(4)
@@ -170,7 +170,7 @@ def test_the_limit_of_committed_records_is_the_last_stable_offset() -> None:
     assert (offsets(found), found.position, found.lag) == ([0, 1], 2, 0)
 
 
-def test_a_transaction_that_ended_below_the_fetch_offset_voids_nothing_above_it() -> None:
+def test_an_abort_below_the_fetch_offset_hides_no_later_record() -> None:
     transactional: dict[str, Any] = {"producer_id": 7, "producer_epoch": 0, "is_transactional": True}
     marker = bytearray(
         end_transaction_batch(
@@ -187,7 +187,7 @@ def test_a_transaction_that_ended_below_the_fetch_offset_voids_nothing_above_it(
         assert offsets(found) == seen, fetch_offset
 
 
-def test_a_broken_marker_below_the_fetch_offset_is_nobodys_concern() -> None:
+def test_a_corrupt_marker_below_the_fetch_offset_is_ignored() -> None:
     builder = BatchBuilder(base_offset=0, producer_id=7, producer_epoch=0, is_transactional=True, is_control=True)
     builder.append(1000, control_key(ControlType.ABORT)[:2], b"")
     log = builder.build() + batch(1, 1)

@@ -43,7 +43,7 @@ def decoded(payload: bytes, count: int) -> list[Record]:
 
 @given(ROWS)
 @settings(deadline=None)
-def test_the_walk_finds_out_what_the_records_say(rows: list[Row]) -> None:
+def test_the_walk_summarizes_the_records_as_the_decoder_reads_them(rows: list[Row]) -> None:
     payload = payload_of(rows)
     records = decoded(payload, len(rows))
     walk = walk_records(payload, len(rows), BASE_TIMESTAMP)

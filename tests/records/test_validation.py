@@ -205,7 +205,7 @@ def test_junk_behind_the_batch_is_cut_off() -> None:
 
 
 @pytest.mark.parametrize("codec", [Codec.GZIP, Codec.SNAPPY, Codec.LZ4, Codec.ZSTD])
-def test_a_bomb_is_refused_at_the_bound(codec: Codec) -> None:
+def test_a_decompression_bomb_gets_message_too_large(codec: Codec) -> None:
     records = produced(codec, value=bytes(1_000_000), count=8)
 
     with pytest.raises(MessageTooLarge, match="decompresses to more than 4000000 bytes"):

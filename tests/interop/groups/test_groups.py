@@ -121,7 +121,7 @@ def test_a_static_member_that_comes_back_disturbs_nobody(
 
 
 @pytest.mark.parametrize("assignor", ["cooperative-sticky", "roundrobin"])
-def test_other_assignors_are_the_clients_own_matter(
+def test_classic_groups_work_with_other_client_side_assignors(
     assignor: str, broker: Broker, topic: str, start_member: Start
 ) -> None:
     wanted = produce(broker, topic, 100)

@@ -102,7 +102,7 @@ def test_damaged_coordinator_records_are_refused(key: bytes, value: bytes | None
         framing.decode_group_record(key, value)
 
 
-def test_members_that_are_newer_are_read_as_far_as_known() -> None:
+def test_a_newer_subscription_version_is_read_as_the_highest_known() -> None:
     subscription = ConsumerProtocolSubscription(topics=["t"], rack_id="r")
     highest = ConsumerProtocolSubscription.SCHEMA.versions.highest
     data = framing.encode_versioned(subscription, highest)

@@ -34,13 +34,13 @@ def value_of(version: int, metadata: str = "", topic_id: bytes = bytes(16)) -> b
 
 @pytest.mark.parametrize("version", [3, 4])
 @pytest.mark.parametrize("metadata", ["", "noted by its committer", "größer"])
-def test_what_brokers_write_is_of_the_usual_form(version: int, metadata: str) -> None:
+def test_the_fast_reader_decodes_versions_3_and_4(version: int, metadata: str) -> None:
     topic_id = TOPIC_ID if version == 4 else bytes(16)
     found = read_stored_offset(KEY, value_of(version, metadata, topic_id))
     assert found == ("group", "topic", 7, 2**40, 3, metadata, 1_700_000_000_000, topic_id)
 
 
-def test_other_keys_and_versions_and_long_metadata_go_the_general_way() -> None:
+def test_other_keys_versions_and_long_metadata_fall_back_to_the_codec() -> None:
     assert read_stored_offset(encode_coordinator_key(GroupMetadataKey(group="a group")), value_of(3)) is None
     assert [version for version in range(5) if read_stored_offset(KEY, value_of(version)) is not None] == [3, 4]
     assert read_stored_offset(KEY, value_of(4, "x" * 126)) is not None
@@ -54,7 +54,7 @@ def test_other_keys_and_versions_and_long_metadata_go_the_general_way() -> None:
     damage=st.lists(st.tuples(st.booleans(), st.integers(0, 99), st.integers(0, 255)), max_size=3),
     cut=st.integers(0, 30),
 )
-def test_damaged_or_not_it_says_what_the_general_way_says(
+def test_the_fast_reader_never_disagrees_with_the_codec(
     key: bytes, value: bytes, damage: list[tuple[bool, int, int]], cut: int
 ) -> None:
     """Where it says anything: it may leave a record to the general way, never read another thing out of it."""
