@@ -53,6 +53,17 @@ def test_the_form_encodes_with_the_subjects_schema_and_marks_raw_values(ottla_br
     asyncio.run(check())
 
 
+def test_the_form_refuses_a_value_that_commands_store_with_a_warning(ottla_broker, registry):
+    async def check():
+        await registry.register("t-value", Schema(json.dumps([CUSTOMER, CUSTOMER | {"name": "Clerk"}])))
+        async with visiting(ottla_broker.address, registry=with_registry(registry.url)) as client:
+            failed = await submit(client, "/topics/t/produce", value='{"age": 3}')
+            assert "could be Customer or Clerk" in field_errors(failed)["value"]
+        assert stored(ottla_broker) == []
+
+    asyncio.run(check())
+
+
 def test_without_a_subject_the_form_follows_the_stored_records(ottla_broker, registry):
     async def check():
         schema_id = await registry.register("shop.B", PROTOBUF)

@@ -2,6 +2,7 @@ import io
 import json
 import math
 import random
+import re
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from http import HTTPStatus
@@ -226,23 +227,47 @@ def test_a_tuple_names_the_branch_of_a_python_value():
         (PRICE, "NaN", "finite"),
         (MOMENT, "2024-01-02 03:04", "needs a time zone"),
         (logical("int", "date"), "01/02/2024", "ISO 8601"),
-        *(
-            (PRICE, text, "expected a decimal number")
-            for text in ("£19.90", "½", "£", "1_0", "1\0", "\x80 5", "\1" * 4)
-        ),
+        *((PRICE, text, "expected a decimal number") for text in ("£19.90", "£5", "n/a", "1_0", "\x80 5", "\1" * 4)),
         (logical("fixed", "uuid", size=16) | {"name": "U"}, ID[:16], "expected a UUID"),
-        (logical("int", "time-millis"), "1230", "ISO 8601"),
+        (logical("int", "time-millis"), "12.5", "ISO 8601"),
+        (logical("int", "time-millis"), "9999", "ISO 8601"),
         (logical("long", "local-timestamp-millis"), "1701011200000", "ISO 8601"),
-        (logical("long", "local-timestamp-millis"), "2024-01-02T03:04+01:00", "has a time zone"),
         ("long", load_value("1.00000000000000001"), "expected long"),
-        (EVENT, {"id": 7}, 'a: the value could be Created or Deleted; name the branch, as in {"Created"'),
-        ([record("A", x=EVENT), mapping(mapping("long"))], {"x": {"id": 7}}, "a.x: the value could be Created or"),
-        ([record("B", id="long", note=("int", 0)), record("A", id="long")], {"id": 7}, "could be B or A"),
-        ([SIZE, SIZE | {"name": "Cup"}], "S", "could be Size or Cup"),
-        (["string", mapping("string")], {"string": "a"}, "could be map or string"),
-        ([record("a.P"), record("b.P")], {"P": {}}, "could be a.P or b.P"),
     ],
 )
 def test_a_value_that_does_not_fit_names_the_field(field, value, message):
     with pytest.raises(InvalidValue, match=message):
         avro(record(a=field)).encode({"a": value}, from_json=True)
+
+
+@pytest.mark.parametrize(
+    ("field", "value", "plainly", "message"),
+    [
+        (EVENT, {"id": 7}, {"Created": {"id": 7}}, 'could be Created or Deleted, .* as in {"Created"'),
+        ([record("A", x=EVENT), mapping("long")], {"x": {"id": 7}}, {"x": {"Created": {"id": 7}}}, "Created or"),
+        ([record("B", id="long", note=("int", 0)), record("A", id="long")], {"id": 7}, {"B": {"id": 7}}, "B or A"),
+        ([SIZE, SIZE | {"name": "Cup"}], "S", {"Size": "S"}, "could be Size or Cup"),
+        (["string", mapping("string")], {"string": "a"}, {"map": {"string": "a"}}, "could be map or string"),
+        ([record("a.P"), record("b.P")], {"P": {}}, {"a.P": {}}, "could be a.P or b.P"),
+        (logical("long", "local-timestamp-millis"), "2024-01-02T03:04+01:00", "2024-01-02T03:04", "has a time zone"),
+        (logical("int", "time-millis"), "1230", "12:30", "counts as the time 12:30:00"),
+        (PRICE, "\x079", "18.49", "counts as the bytes of a decimal"),
+        (PRICE, "\xf8:", "-19.90", "counts as the bytes of a decimal"),
+    ],
+)
+def test_a_doubtful_value_is_stored_as_in_0_3_0_with_one_warning(caplog, field, value, plainly, message):
+    schema = avro(record(a=field))
+    expected = schema.encode({"a": plainly}, from_json=True)
+    schema.refuse_doubts({"a": plainly})
+    assert not caplog.messages
+    assert [schema.encode({"a": value}, from_json=True) for _ in range(2)] == [expected] * 2
+    (warning,) = caplog.messages
+    assert re.search(message, warning)
+    with pytest.raises(InvalidValue, match=message):
+        schema.refuse_doubts({"a": value})
+
+
+def test_a_doubt_in_a_branch_that_does_not_fit_draws_no_warning(caplog):
+    schema = avro([record("A", x=EVENT, y="int"), record("B", x=mapping("long"), y="string")])
+    assert schema.encode({"x": {"id": 7}, "y": "text"}, from_json=True)[0] == 2
+    assert not caplog.messages

@@ -83,6 +83,10 @@ class ParsedSchema(ABC):
     def encode(self, value: Any, *, from_json: bool = False, message: str | None = None) -> bytes:
         """Invert `decode`. `message` selects a Protobuf message other than the first. Raises `InvalidValue`."""
 
+    def refuse_doubts(self, document: Any) -> None:
+        """Raise `InvalidValue` for JSON that may mean something else than `encode` stores. That only logs a warning."""
+        return
+
     def message_of(self, payload: bytes) -> str | None:
         """Return the `message` with which `encode` writes a valid payload again, if it needs one."""
         return None

@@ -265,7 +265,8 @@ def test_a_replay_keeps_each_records_version_unless_one_is_selected(ottla, ottla
         ottla(f"produce t -i csv --key-field name --key-schema text.avsc --schema {file}", CSV)
     ottla("schemas delete t-value 1")
     for words in ("t --encode", "copy --encode", "copy --encode", "new --subject t-value:latest"):
-        assert replay(ottla, f"{words} --encode-key") == (0, "", "")
+        code, out, err = replay(ottla, f"{words} --encode-key")
+        assert (code, out, [line for line in err.splitlines() if "which is not the latest" not in line]) == (0, "", [])
     first, second, *replayed = [(each.key, each.value) for each in ottla_broker.records("t")]
     assert replayed == [first, second]
     assert [(each.key, each.value) for each in ottla_broker.records("copy")] == [first, second] * 4
@@ -308,6 +309,23 @@ def test_a_replay_warns_that_it_encodes_unless_it_is_told_to(ottla, ottla_broker
     assert {each.value for each in ottla_broker.records("c")} == {ottla_broker.records("t")[0].value}
 
 
+def test_a_replay_that_keeps_an_old_schema_names_the_option_that_converts_it(ottla):
+    ottla("produce t -i csv --schema order.avsc", CSV)
+    lines = ottla("consume t -u end --decode --json").out
+    ottla("schemas register t-value order2.avsc")
+    assert ottla("produce t -i json --encode", lines * 2).err.count("use --subject t-value:latest") == 1
+    assert ottla("produce t -i json -q --subject t-value:latest", lines) == (0, "", "")
+    assert [each["value_schema"]["id"] for each in decoded(ottla)] == [1, 1, 1, 2]
+
+
+def test_a_decoded_line_without_its_schema_fields_is_stored_as_json(ottla, ottla_broker):
+    ottla("produce t --schema long.avsc", "7")
+    (line,) = decoded(ottla)
+    del line["value_schema"]
+    assert ottla("produce c -i json -q", json.dumps(line)) == (0, "", "")
+    assert ottla_broker.records("c")[0].value == b"7"
+
+
 def test_a_line_may_be_any_stored_timestamp(ottla):
     Path("moment.avsc").write_text('{"type": "long", "logicalType": "timestamp-millis"}')
     assert "86400000 is in 1970" in ottla("produce t --schema moment.avsc", "86400000").err
@@ -332,7 +350,7 @@ def test_bytes_have_no_length_but_older_records_stay_readable(ottla, ottla_broke
         assert [consumer.next_record(60_000).value for _ in range(2)] == [b"hello", b"old"]
 
 
-def test_a_number_in_a_time_column_must_be_unmistakable(ottla):
+def test_a_doubtful_number_in_a_time_column_is_stored_with_a_warning(ottla):
     kinds = {"at": ("long", "timestamp-millis"), "day": ("int", "date"), "time": ("int", "time-millis")}
     fields = {name: ["null", {"type": kind, "logicalType": logical}] for name, (kind, logical) in kinds.items()}
     Path("visit.avsc").write_text(avro(**fields))
@@ -341,19 +359,21 @@ def test_a_number_in_a_time_column_must_be_unmistakable(ottla):
     stored = {0: "1970-01-01", -315619200000: "1960-01-01", 157766400000: "1975-01-01", 253402300799999: "9999-12-31"}
     ottla("produce t -i csv --encode", "\n".join(["at", *map(str, stored)]))
     assert [each["value"]["at"][:10] for each in decoded(ottla)[1:]] == list(stored.values())
-    cells = [
-        ("at", cell) for cell in ("1772619300", "20260304", "46085", "46085.5", "202603041015", "1772619300000000")
-    ]
-    for column, cell in (*cells, ("at", "260304101500"), ("day", "46085"), ("time", "1015")):
+    for column, cell in (("at", "46085.5"), ("day", "46085")):
         refused = ottla("produce t -i csv --encode", f"{column}\n{cell}")
         assert (refused.code, "ISO 8601" in refused.err) == (1, True), cell
+    for cell in ("1772619300", "20260304", "46085", "202603041015", "1772619300000000", "260304101500"):
+        warned = ottla("produce t -i csv --encode", f"at\n{cell}\n{cell}")
+        assert (warned.code, warned.err.count("does not look like milliseconds")) == (0, 1), cell
+    assert "write a time as 12:30:00" in ottla("produce t -i csv --encode", "at,time\n86400000,36000000").err
+    assert decoded(ottla)[-1]["value"] == {"at": "1970-01-02T00:00:00.000Z", "day": None, "time": "10:00:00.000"}
 
 
-def test_nanoseconds_in_a_cell_must_be_unmistakable(ottla):
+def test_doubtful_nanoseconds_in_a_cell_draw_a_warning(ottla):
     Path("nanos.avsc").write_text(avro(at={"type": "long", "logicalType": "timestamp-nanos"}))
-    refused = ottla("produce t -i csv --schema nanos.avsc", "at\n1772619300000000001\n1772619300")
-    assert "line 3: column 'at': '1772619300' does not look like nanoseconds" in refused.err
-    assert [each["value"] for each in decoded(ottla)] == [{"at": 1772619300000000001}]
+    warned = ottla("produce t -i csv --schema nanos.avsc", "at\n1772619300000000001\n1772619300")
+    assert "column 'at': '1772619300' does not look like nanoseconds" in warned.err
+    assert [each["value"]["at"] for each in decoded(ottla)] == [1772619300000000001, 1772619300]
 
 
 def test_protobuf_fields_that_the_schema_lacks_draw_a_warning_and_stop_a_replay(ottla, ottla_broker):
@@ -376,7 +396,9 @@ def test_a_quoted_empty_cell_is_an_empty_string(ottla):
         ['"', None, "Prague", 5],
         ["", None, "Prague", 5],
     ]
-    assert "use --null ''" in ottla("produce t -i csv --encode", '"name","note"\n"a",""').err
+    assert "use --null ''" in ottla("produce t -i csv --encode", 'name,note\na,""').err
+    assert ottla("produce t -i csv --encode -q --null=", 'name,note,city\na,"",""') == (0, "", "")
+    assert decoded(ottla)[-1]["value"] == {"name": "a", "note": None, "city": "Prague", "n": 5}
 
 
 def test_a_line_or_cell_may_name_its_branch(ottla):

@@ -24,7 +24,9 @@ class ChosenSchema:
 
     def payload(self, text: str) -> bytes:
         """Encode a JSON document, without the schema's id. Raises `InvalidValue`."""
-        return self.parsed.encode(load_value(text), from_json=True, message=self.message)
+        document = load_value(text)
+        self.parsed.refuse_doubts(document)  # a visitor does not see the log
+        return self.parsed.encode(document, from_json=True, message=self.message)
 
     def example(self) -> str:
         """Return JSON to start from. Raises `InvalidValue` for a Protobuf schema without a message."""

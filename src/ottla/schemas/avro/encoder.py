@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from avro.schema import make_avsc_object
 
+from ottla.schemas.avro.logical import TRUNCATED
 from ottla.schemas.avro.scalars import Output, ValueForm, Writer, expected, scalar_writer, write_long
 from ottla.schemas.avro.unions import RECORDS, Union
 from ottla.schemas.json_text import shortened, shown
@@ -32,8 +33,8 @@ class AvroEncoder:
         self._unions: dict[int, Union] = {}
         self._warned: set[str] = set()
 
-    def encode(self, type_: Any, value: Any) -> bytes:
-        """Return the encoding of `value`. Raises `InvalidValue`."""
+    def encode(self, type_: Any, value: Any, *, refuses_doubts: bool = False) -> bytes:
+        """Return the encoding of `value`, with a warning if it may mean something else. Raises `InvalidValue`."""
         out = Output()
         try:
             self.writer(type_)(out, value, 0)
@@ -42,6 +43,8 @@ class AvroEncoder:
         except RecursionError:
             raise InvalidValue("the value is nested too deeply for this schema's unions") from None
         for kind, problem in out.doubts.items() if out.doubts else ():
+            if refuses_doubts and kind != TRUNCATED:
+                raise InvalidValue(problem)
             if kind not in self._warned:
                 self._warned.add(kind)
                 _log.warning("%s; further %s get no warning", problem, kind)

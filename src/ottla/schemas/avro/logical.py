@@ -49,9 +49,10 @@ _ISO: Final[dict[type, re.Pattern[str]]] = {
 }
 _MAX_PRECISION: Final = 1000  # PostgreSQL's; converting longer numbers takes quadratic time
 _MAX_DECIMAL_BYTES: Final = 512
-# Avro's JSON encoding has the stored bytes. They are accepted only where no one could have meant a number or a UUID.
+_BASIC_TIME: Final = re.compile(r"\d{4}|\d{6}")
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0e-\x1f]")
 _DIGIT: Final = re.compile(r"[0-9]")
+TRUNCATED: Final = "truncated times"
 
 
 class Doubtful(Exception):
@@ -144,17 +145,22 @@ class _Moments:
 
     def _parsed(self, text: str) -> date | time:
         try:
+            if self._kind is time and _BASIC_TIME.fullmatch(text):
+                meant = time.fromisoformat(text)
+                problem = f"{shown(text)} counts as the time {meant}; write it with colons, or a number without quotes"
+                raise Doubtful("times without colons", problem, self.stored(meant))
             if (found := _ISO[self._kind].fullmatch(text)) is None:
                 raise ValueError
             moment = self._kind.fromisoformat(text)
         except ValueError:
             raise Mismatch(f"expected a {self._name} in ISO 8601 format, got {shown(text)}") from None
         if self._is_local and isinstance(moment, datetime) and moment.utcoffset():
-            raise Mismatch(f"{shown(text)} has a time zone, which a {self._name} cannot keep; leave it out")
+            problem = f"{shown(text)} has a time zone, which a {self._name} cannot keep; leave it out"
+            raise Doubtful("dropped time zones", problem, self.stored(moment))
         digits = 3 if self._unit == _MILLISECOND else 6
         if found.lastindex and found[1][digits:].strip("0"):
             problem = f"a {self._name} keeps only {digits} decimals of {shown(text)}"
-            raise Doubtful("truncated times", problem, self.stored(moment))
+            raise Doubtful(TRUNCATED, problem, self.stored(moment))
         return moment
 
     def _check_unit(self, number: float) -> None:
@@ -189,9 +195,7 @@ class _Decimals:
         if isinstance(value, bool) or not isinstance(value, Decimal | int | float | str):
             return value
         if isinstance(value, str) and not is_numeral(value):
-            if self._is_stored(value):
-                return value
-            raise Mismatch(f"expected a decimal number, got {shown(value)}")
+            return self._stored_bytes(value)
         try:
             number = Decimal(value) if isinstance(value, str) else exact(value)
             if not number.is_finite():
@@ -207,7 +211,14 @@ class _Decimals:
             raise Mismatch(f"{shown(value)} cannot be stored in {size} bytes")
         return unscaled.to_bytes(size, signed=True)
 
-    def _is_stored(self, text: str) -> bool:
-        if not _CONTROL.search(text) or _DIGIT.search(text) or max(text) > "\xff":
-            return False
-        return bool(abs(int.from_bytes(text.encode("latin-1"), signed=True)) < 10**self._precision)
+    def _stored_bytes(self, text: str) -> str:
+        """Accept the stored bytes, as Avro's JSON encoding has them, unless they read as text such as "£19.90"."""
+        has_control, has_digit = _CONTROL.search(text), _DIGIT.search(text)
+        is_text = not has_control and (has_digit or text.isascii())
+        unscaled = int.from_bytes(text.encode("latin-1", "replace"), signed=True)
+        if is_text or max(text) > "\xff" or abs(unscaled) >= 10**self._precision:
+            raise Mismatch(f"expected a decimal number, got {shown(text)}")
+        if has_digit or not has_control:
+            problem = f'{shown(text)} is not a number, so it counts as the bytes of a decimal; write one as "19.90"'
+            raise Doubtful("decimals in bytes", problem, text)
+        return text

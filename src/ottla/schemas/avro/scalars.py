@@ -34,7 +34,7 @@ class Output(bytearray):
         allowance: The values that defaults may still add.
         choices: What each union made of each object or array. Without it, every level of nested unions of records
             would double the attempts.
-        doubts: The warnings about its times, by their kind.
+        doubts: The warnings about parts that may not mean what is stored, by their kind.
     """
 
     allowance = MAX_EXPANSION

@@ -1,7 +1,7 @@
 """Decides which branch of a union a value belongs to. The decoder asks the same code whether it must name a branch.
 
 A plain value takes the first branch that holds it, among those that would change it least. JSON may instead name the
-branch, as in `{"Deleted": {"id": 7}}`, and must do so where the plain value could mean two things.
+branch, as in `{"Deleted": {"id": 7}}`, and gets a warning where a plain value could mean two things.
 """
 
 from __future__ import annotations
@@ -36,10 +36,6 @@ class BranchRecord(dict[str, Any]):
     name = ""
 
 
-class Ambiguous(Mismatch):
-    """The value fits in more than one way. That is no reason to try another branch of an enclosing union."""
-
-
 class _Branch(NamedTuple):
     type: Any
     prefix: bytes
@@ -48,11 +44,13 @@ class _Branch(NamedTuple):
 
 
 class _Interpretation(NamedTuple):
-    """A way in which a value fits, with its encoding or the ambiguity further inside it."""
+    """A way in which a value fits, with its encoding and the doubts about it. `is_ambiguous` if there are others."""
 
     branch: _Branch
     is_named: bool
-    result: bytes | Ambiguous
+    encoding: bytes
+    doubts: dict[str, str] | None
+    is_ambiguous: bool = False
 
 
 class Union:
@@ -78,10 +76,10 @@ class Union:
         if len(plain) != 1 or isinstance(value, dict | tuple):
             plain = self._candidates(value)
             if len(plain) != 1 or self._named(value)[0]:
-                result = self._choose(out, value, depth).result
-                if isinstance(result, Ambiguous):
-                    raise result
-                out += result
+                chosen = self._choose(out, value, depth)
+                out += chosen.encoding
+                if chosen.doubts:
+                    out.doubts = chosen.doubts | (out.doubts or {})
                 return
         _, prefix, write, _ = plain[0]
         out += prefix
@@ -99,7 +97,7 @@ class Union:
             reading = self._choose(out, value, depth)
         except Mismatch:
             return False
-        return reading.branch.type is branch and not reading.is_named
+        return reading.branch.type is branch and not reading.is_named and not reading.is_ambiguous
 
     def _candidates(self, value: Any) -> Sequence[_Branch]:
         """Return the branches that may hold a plain value, the preferred one first."""
@@ -134,7 +132,7 @@ class Union:
         return self._by_name.get(name, ()) if isinstance(name, str) else (), content
 
     def _choose(self, out: Output, value: Any, depth: int) -> _Interpretation:
-        """Raises `Mismatch` if the value fits no branch, or several."""
+        """Raises `Mismatch` if the value fits no branch."""
         if not isinstance(value, _CONTAINERS):
             outcome = self._examine(out, value, depth)
         else:
@@ -144,12 +142,8 @@ class Union:
             if key not in out.choices:
                 out.choices[key] = self._examine(out, value, depth), value  # keeping the value keeps its id unique
             outcome = out.choices[key][0]
-            if (
-                self._form is ValueForm.DEFAULT
-                and isinstance(outcome, _Interpretation)
-                and isinstance(outcome.result, bytes)
-            ):
-                out.allowance -= len(outcome.result)
+            if self._form is ValueForm.DEFAULT and isinstance(outcome, _Interpretation):
+                out.allowance -= len(outcome.encoding)
         if isinstance(outcome, Mismatch):
             raise outcome
         return outcome
@@ -169,7 +163,7 @@ class Union:
         if plain and len(named) == 1 and not self.selects(out, content, named[0].branch.type, depth):
             return named[0]  # there is no other way to write that, whereas the plain reading can be named
         if len(readings := plain + named) > 1:
-            return _ambiguity(readings)
+            return _first_of(readings)
         if readings:
             return readings[0]
         telling = [error for error in errors if error.path or not isinstance(error, WrongType)]
@@ -198,19 +192,20 @@ def _attempt(
     out: Output, branch: _Branch, is_named: bool, value: Any, depth: int, errors: list[Mismatch]
 ) -> list[_Interpretation]:
     """Return the reading if the value fits, and otherwise add to `errors`. Either way, nothing stays written."""
-    start = len(out)
+    start, doubts, out.doubts = len(out), out.doubts, None
     try:
         branch.write(out, value, depth)
-        return [_Interpretation(branch, is_named, branch.prefix + out[start:])]
-    except Ambiguous as error:
-        return [_Interpretation(branch, is_named, error)]
+        return [_Interpretation(branch, is_named, branch.prefix + out[start:], out.doubts)]
     except Mismatch as error:
         errors.append(error)
         return []
     finally:
         del out[start:]
+        out.doubts = doubts
 
 
-def _ambiguity(readings: Sequence[_Interpretation]) -> Ambiguous:
+def _first_of(readings: Sequence[_Interpretation]) -> _Interpretation:
     names = [shortened(label(reading.branch.type)) for reading in readings[:5]]
-    return Ambiguous(f'the value could be {" or ".join(names)}; name the branch, as in {{"{names[0]}": ...}}')
+    remedy = f'name the branch, as in {{"{names[0]}": ...}}'
+    problem = f"a value could be {' or '.join(names)}, and counts as the first; {remedy}"
+    return readings[0]._replace(doubts={"ambiguous values": problem, **(readings[0].doubts or {})}, is_ambiguous=True)

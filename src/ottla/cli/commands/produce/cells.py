@@ -47,8 +47,16 @@ class Numbers(NamedTuple):
     separator: str = ","
 
 
+class DoubtfulTime(Exception):
+    """A cell is a time's stored `number`, but may be in another unit or the digits of a date."""
+
+    def __init__(self, problem: str, number: int) -> None:
+        super().__init__(problem)
+        self.number = number
+
+
 def convert(text: str, shape: Shape, numbers: Numbers) -> Any:
-    """Return text as a value of that shape. Raises `ValueError`."""
+    """Return text as a value of that shape. Raises `ValueError` or `DoubtfulTime`."""
     kinds, bare = shape.kinds, text.strip()
     if shape.branches and (found := _ONE_NAME.match(bare)) and found[1] in shape.branches:
         return load_value(bare)
@@ -64,6 +72,9 @@ def convert(text: str, shape: Shape, numbers: Numbers) -> Any:
         return _BOOLEANS[bare.lower()]
     if kinds & _TIMESTAMPS and is_numeral(bare):
         return _stored_timestamp(bare, kinds)
+    if Kind.TIME_OF_DAY in kinds and (whole := _INTEGER.fullmatch(bare)):
+        problem = f"{shown(bare)} is stored as a count of the field's units since midnight; write a time as 12:30:00"
+        raise DoubtfulTime(problem, int(whole[1]))
     if Kind.SYMBOL in kinds:
         return bare
     raise ValueError(f"expected {' or '.join(_NAMES[kind] for kind in kinds)}, got {shown(text)}")
@@ -72,9 +83,12 @@ def convert(text: str, shape: Shape, numbers: Numbers) -> Any:
 def _stored_timestamp(text: str, kinds: Kind) -> int:
     unit = kinds & _TIMESTAMPS
     whole = _INTEGER.fullmatch(text)
-    if whole is None or unit not in _PER_SECOND or not _is_unmistakable(int(whole[1]), _PER_SECOND[unit]):
-        hint = "; use ISO 8601, such as 2026-03-04T10:15:00Z" * (Kind.SYMBOL in kinds)
-        raise ValueError(f"{shown(text)} does not look like {str(unit.name).lower()} since 1970{hint}")
+    hint = "; use ISO 8601, such as 2026-03-04T10:15:00Z" * (Kind.SYMBOL in kinds)
+    problem = f"{shown(text)} does not look like {str(unit.name).lower()} since 1970"
+    if whole is None:
+        raise ValueError(problem + hint)
+    if unit not in _PER_SECOND or not _is_unmistakable(int(whole[1]), _PER_SECOND[unit]):
+        raise DoubtfulTime(f"{problem}, but is stored as such{hint}", int(whole[1]))
     return int(whole[1])
 
 

@@ -24,9 +24,6 @@ _TITLE_HINT: Final = "if a title precedes the header, use --skip-lines"
 class QuotedEmpty(str):
     """The cell `""`. It is an empty string, whereas a cell with nothing in it has no value."""
 
-    is_doubtful = False
-    """Whether the file quotes even its header, and so may write a missing value in the same way."""
-
 
 @dataclass(frozen=True, slots=True)
 class CsvOptions:
@@ -70,7 +67,6 @@ class _Table:
         self._columns = None if options.columns is None else _checked_names(options.columns, "--columns")
         self._dropped = options.dropped
         self._is_padded: bool | None = None
-        self._quoted_empty = QuotedEmpty()
         self._pending: list[str] = []
         self._number = 1
         """The line number of the first pending line."""
@@ -144,7 +140,7 @@ class _Table:
                 position += 1
             if text.startswith('"', position):
                 position += 2 + cell.count('"')
-                cells[index] = cell or self._quoted_empty
+                cells[index] = cell or QuotedEmpty()
             position += len(cell) + 1
         return cells
 
@@ -155,7 +151,6 @@ class _Table:
             return None
         if self._columns is None:
             self._columns = _checked_names(cells, self._where())
-            self._quoted_empty.is_doubtful = line.startswith('"')
             if len(self._columns) == 1 and self._columns[0].startswith(("# ", "```")):
                 raise Refused(f"{self._where()} looks like a comment instead of the header; use --skip-lines")
             if any(map(_NUMBER.fullmatch, self._columns)):

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, Final
 
-from ottla.cli.commands.produce.cells import Numbers, convert
+from ottla.cli.commands.produce.cells import DoubtfulTime, Numbers, convert
 from ottla.cli.commands.produce.csv_input import QuotedEmpty
 from ottla.cli.commands.produce.json_input import load_line
 from ottla.cli.commands.produce.options import SchemaChoice
@@ -31,7 +31,7 @@ class SchemaEncoder:
         self._numbers = Numbers(decimal_mark)
         self._by_spelling = {_spelling(name): name for name in shape.fields}
         self._is_timestamp = bool(shape.kinds & (Kind.MILLISECONDS | Kind.MICROSECONDS)) and not _takes_text(shape)
-        self._has_warned = False
+        self._warned: set[str | None] = set()
 
     @property
     def is_scalar(self) -> bool:
@@ -52,7 +52,7 @@ class SchemaEncoder:
 
     def from_cell(self, text: str, separator: str) -> bytes:
         """Encode one cell as the whole key or value."""
-        return self.encoding(convert(text, self._shape, self._numbers._replace(separator=separator)))
+        return self.encoding(self._convert(text, self._shape, self._numbers._replace(separator=separator)))
 
     def from_row(self, cells: Mapping[str, str | None], separator: str) -> bytes:
         """Encode a record whose fields are the cells. None is null."""
@@ -71,9 +71,7 @@ class SchemaEncoder:
             field = self._shape.fields.get(name) or _UNDECLARED
             try:
                 if text is not None and _has_value(text, field):
-                    record[name] = convert(text, field, numbers)
-                    if isinstance(text, QuotedEmpty):
-                        self._check_empty(text, field, column)
+                    record[name] = self._convert(text, field, numbers, column)
                 elif Kind.NULL in field.kinds:
                     record[name] = None
                 elif not field.is_optional:
@@ -84,10 +82,19 @@ class SchemaEncoder:
                 raise ValueError(f"column {shown(column)}: {error}") from None
         return self.encoding(record)
 
-    def _check_empty(self, cell: QuotedEmpty, field: Shape, column: str) -> None:
-        if cell.is_doubtful and (field.is_optional or Kind.NULL in field.kinds) and not self._has_warned:
-            self._has_warned = True
-            warn(f"""column {shown(column)}: "" is sent as an empty string; if it means no value, use --null ''""")
+    def _convert(self, text: str, shape: Shape, numbers: Numbers, column: str | None = None) -> Any:
+        if isinstance(text, QuotedEmpty) and (shape.is_optional or Kind.NULL in shape.kinds):
+            self._warn_once(column, "\"\" is sent as an empty string; if it means no value, use --null ''")
+        try:
+            return convert(text, shape, numbers)
+        except DoubtfulTime as doubt:
+            self._warn_once(column, str(doubt))
+            return doubt.number
+
+    def _warn_once(self, column: str | None, problem: str) -> None:
+        if column not in self._warned:
+            self._warned.add(column)
+            warn(problem if column is None else f"column {shown(column)}: {problem}")
 
     def _field_of(self, column: str) -> str:
         fields = self._shape.fields

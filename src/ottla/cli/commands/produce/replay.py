@@ -83,6 +83,13 @@ class Replayer:
                     f"the {name} is encoded with the {schema.type} schema in {name}_schema; remove that field to "
                     f"store plain JSON, or confirm with {'--encode-key' if name == 'key' else '--encode'}"
                 )
+            latest = self._prepared.get(name)
+            if latest and latest.schema_id != schema_id and name not in self._warned:  # 0.3.0 converted the line
+                self._warned.add(name)
+                warn(
+                    f"the {name} keeps the schema in {name}_schema, which is not the latest; to convert it, "
+                    f"use {'--key-subject' if name == 'key' else '--subject'} {subject}:latest"
+                )
             return _TargetSchema(schema_id, schema, await registry.parse(schema, subject=subject))
 
 
