@@ -6,6 +6,7 @@ TIME_LIMITS = (
     "pages.selection.SUBJECT_SECONDS",
     "queries.lag.TIME_LAG_SECONDS",
     "queries.outcomes.MAX_SECONDS",
+    "queries.sampling.MAX_SECONDS",
 )
 
 

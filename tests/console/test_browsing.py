@@ -4,6 +4,7 @@ import pytest
 
 from ottla.client.sync import Admin, Producer
 from ottla.console.queries.browsing import Search, browse
+from ottla.console.queries.filtering import RecordFilter
 from ottla.model import TopicPartition
 
 SIZES = (300, 0, 7, 90)
@@ -31,9 +32,9 @@ def test_pages_cover_all_matches_in_order(ottla_broker, is_newest_first):
     async def check(admin):
         for text in ("", "ä2", "77", "absent"):
             expected = [row for row in records if text in f"ä{row[1]}"]
-            complete = await read_all(admin, Search(13, is_newest_first, text, seconds=60))
+            complete = await read_all(admin, Search(13, is_newest_first, RecordFilter(text), seconds=60))
             assert complete == sorted(expected, reverse=is_newest_first)
-            assert await read_all(admin, Search(13, is_newest_first, text, seconds=0)) == complete
+            assert await read_all(admin, Search(13, is_newest_first, RecordFilter(text), seconds=0)) == complete
 
     with Producer(ottla_broker.address) as producer, Admin(ottla_broker.address) as admin:
         producer.call(fill)

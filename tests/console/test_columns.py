@@ -8,6 +8,8 @@ import re
 import msgpack
 import pytest
 
+from ottla.console.formats import Part
+from ottla.console.queries.fields import Fields, field_names
 from ottla.console.queries.wrappers import connect_payload, message_pack_as_json
 from tests.console.support import rows, values, visiting
 from tests.support.memory import allocated_by
@@ -83,5 +85,27 @@ def test_wrapped_records_are_shown_searched_and_split_into_columns(ottla_broker)
             ]
             assert "<b>" not in page.text
             assert (await client.get("/topics/t?columns=a..b")).status_code == 400
+
+    asyncio.run(check())
+
+
+def test_offering_columns_does_not_repeat_a_long_name_for_each_field():
+    data = json.dumps({"k" * 40_000: dict.fromkeys(range(3000), 1), "id": 1}).encode()
+    record = Fields(Part(None), Part(data), ())
+    assert list(field_names(record)) == ["id"]
+    assert allocated_by(lambda: list(field_names(record))).peak_bytes < 10 * len(data)
+
+
+def test_binary_headers_are_shown_as_numbers_or_hex(ottla_broker):
+    headers = [("offset", (4711).to_bytes(8)), ("id", b"\xff\0\1"), ("text", b"abcd"), *[("twice", b"\0")] * 2]
+    ottla_broker.produce("t", "v", headers=headers)
+    query = {"columns": "headers.offset, headers.id, headers.text, headers.twice"}
+
+    async def check():
+        async with visiting(ottla_broker.address) as client:
+            (row,) = rows(await client.get("/topics/t", params=query))
+            assert row[4:-1] == ["int64 4711", "hex ff 00 01", "abcd", '["00", "00"]']
+            assert "As an integer: 4711" in (await client.get(f"/topics/t/records/{row[1]}/0")).text
+            assert ",ff 00 01," in (await client.get("/topics/t/export", params=query | {"format": "csv"})).text
 
     asyncio.run(check())

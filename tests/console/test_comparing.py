@@ -1,10 +1,12 @@
-"""A search can compare one field."""
+"""A search can compare fields."""
+
+import json
 
 import pytest
 
 from ottla.console.formats import Part
 from ottla.console.problems import Rejected
-from ottla.console.queries.comparing import FieldCondition
+from ottla.console.queries.conditions import FieldFilter
 from ottla.console.queries.fields import Fields
 
 VALUE = (
@@ -12,11 +14,11 @@ VALUE = (
     rb' "total": "12.50", "items": [{"sku": "A", "n": 1}, {"sku": "B", "n": 5}], "tags": [], "a.b": 1, "key": "inner",'
     rb' "day": "2026-05-04", "note": "x = y", "count": 1}'
 )
-HEADERS = (("trace.id", b"abc"), ("retries", b"2"), ("none", None))
+HEADERS = (("trace.id", b"abc"), ("retries", b"2"), ("none", None), ("offset", (42).to_bytes(8)))
 
 
 def matches(text, value=VALUE):
-    return FieldCondition(text).matches(Fields(Part(b"order-7"), Part(value), HEADERS))
+    return FieldFilter(text).matches(Fields(Part(b"order-7"), Part(value), HEADERS))
 
 
 @pytest.mark.parametrize(
@@ -59,4 +61,60 @@ def test_a_tombstone_equals_null():
 @pytest.mark.parametrize("text", ["age", "= 3", "age >", "age => 3", "a..b = 1", "a[x] = 1", '"a = 1', r'a = "\x"'])
 def test_malformed_comparisons_are_explained(text):
     with pytest.raises(Rejected, match="Field: "):
-        FieldCondition(text)
+        FieldFilter(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("count = 1 and zip = '042'", True),
+        ("count = 1 AND zip = 7", False),
+        ("count=1&&customer.age>=30&&key=order-7", True),
+        ("count != 2 and zip = 7", False),
+        ("count = 2 or zip = 42", True),
+        ("count = 2 || zip = 7", False),
+        ("count = 1 or count = 2 and zip = 7", True),
+        ("(count = 1 or count = 2) and zip = 7", False),
+        ("zip = 42 and ((count = 2) or ( note = x = y ))", True),
+        ("(count = 1)", True),
+        ('note != "a and b = c" and "a.b" = 1', True),
+        ("note != O'Brien and zip = '042'", True),
+        ("note != OR and count = 1", True),
+        ("headers.offset = 42 and headers.offset ~ 00 2a", True),
+    ],
+)
+def test_conditions_are_joined(text, expected):
+    assert matches(text) is expected
+    assert not FieldFilter(text).doubt or "x = y" in text
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        *(("title", "War and Peace"), ("title", "rock and"), ("dn", "CN=a, OU=b"), ("url", "/?a=1&b=2")),
+        *(("sql", "a = 1 and (b = 2 or c > 3)"), ("terms and conditions", "yes"), ("(net) price", "f(x)")),
+        ("not after", "2026"),
+    ],
+)
+@pytest.mark.parametrize("operator", "=~")
+def test_names_and_values_need_no_quotes(name, operator, value):
+    assert matches(f"{name} {operator} {value}", json.dumps({name: value}).encode())
+    assert not matches(f"{name} {operator} {value}", json.dumps({name: value[:-1]}).encode())
+
+
+@pytest.mark.parametrize("text", ["a = 1, b = 2", "a = 1 b = 2", "a = 1 or 2", "a = 1 and", "not a = 1"])
+def test_a_likely_mistake_gets_a_warning(text):
+    assert "is taken as" in FieldFilter(text).doubt
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *("a = 1 and b =", "a = and b = 2", "a = 1 and b => 2", "(a = 1 or b = 2", "(a = 1)) or b = 2"),
+        *("a = 1 and not b = 2", "a = 1 and !b = 2", "(" * 5000 + "a = 1", " or ".join(["a = 1"] * 101)),
+    ],
+    ids=range(9),
+)
+def test_malformed_conditions_are_refused(text):
+    with pytest.raises(Rejected, match="Field: "):
+        FieldFilter(text)

@@ -4,12 +4,14 @@ import asyncio
 import html
 import json
 import re
+from collections import Counter
 
 import msgpack
 import pytest
 
 from ottla.client.registry import RegistryClient, Schema, SchemaType
 from ottla.console.editing import MAX_EDITED_BYTES
+from ottla.records.hashing import partition_for_key
 from ottla.schemas.wire import frame, frame_in_header
 from tests.console.support import field_errors, form_of, submit, text_of, values, visiting, with_registry
 from tests.support.ports import find_free_port
@@ -157,5 +159,68 @@ def test_a_resend_creates_no_topic_and_asks_before_breaking_a_schema(ottla_broke
             for page in ("/topics/t", "/topics/t/records/0/0"):
                 assert "Resend" not in text_of((await client.get(page)).text)
             assert (await client.get(path)).status_code == 403
+
+    asyncio.run(check())
+
+
+def test_the_form_writes_the_topics_message_unless_another_is_chosen(ottla_broker, registry):
+    reordered = Schema(
+        'syntax = "proto3"; message A { int32 n = 1; } message C {} message B { string s = 1; }', SchemaType.PROTOBUF
+    )
+    path = "/topics/t/produce"
+
+    async def check():
+        first = await registry.register("t-value", PROTOBUF)
+        async with visiting(ottla_broker.address, registry=with_registry(registry.url)) as client:
+            assert "check this choice" in (await client.get(path)).text
+            await submit(client, path, value='{"s": "a"}', value_message="B")
+            await submit(client, path, key="k", tombstone="on")
+            latest = await registry.register("t-value", reordered)
+            await submit(client, path, value='{"s": "b"}')
+            await submit(client, path, value='{"s": "c"}', value_message=None)  # a script from before the choice
+            await submit(client, path, value='{"n": 1}', value_message="A")
+            assert (await submit(client, path, value="{}", value_message="D")).status_code == 400
+            assert "Value Protobuf B" in text_of((await client.get("/topics/t/records/0/0")).text)
+        assert [row[1] for row in stored(ottla_broker)] == [
+            *(frame(first, b"\2\2\n\1a"), None, frame(latest, b"\2\4\n\1b"), frame(latest, b"\2\4\n\1c")),
+            frame(latest, b"\0\x08\1"),
+        ]
+
+    asyncio.run(check())
+
+
+def test_a_record_that_keeps_its_topic_and_key_keeps_its_partition(ottla_broker):
+    for topic in ("t", "copy"):
+        ottla_broker.create_topic(topic, partitions=6)
+    ours = partition_for_key(b"ann", 6)
+    theirs, chosen = (ours + 1) % 6, (ours + 2) % 6
+    ottla_broker.produce("t", "original", key="ann", partition=theirs)
+    path = f"/topics/t/records/{theirs}/0/resend"
+
+    async def check():
+        async with visiting(ottla_broker.address) as client:
+            assert "placed in another way" in (await client.get("/topics/t/produce")).text
+            await submit(client, (await submit(client, "/topics/t/resend", target="t")).url)
+            await submit(client, path, tombstone="on")
+            await submit(client, path, value="chosen", partition=str(chosen))
+            await submit(client, path, value="renamed", key="bob")
+            await submit(client, path, target="copy")
+
+    asyncio.run(check())
+    assert Counter((record.value, record.partition) for record in ottla_broker.records("t")) == {
+        **{(b"original", theirs): 2, (None, theirs): 1, (b"chosen", chosen): 1},
+        (b"renamed", partition_for_key(b"bob", 6)): 1,
+    }
+    assert [record.partition for record in ottla_broker.records("copy")] == [ours]
+
+
+def test_a_small_record_is_not_decoded_to_huge_json(ottla_broker, registry):
+    item = {"type": "record", "name": "R", "fields": [{"name": "n" * 40_000, "type": "boolean"}]}
+
+    async def check():
+        schema_id = await registry.register("t-value", Schema(json.dumps({"type": "array", "items": item})))
+        ottla_broker.produce("t", frame(schema_id, b"\xd0\x0f" + bytes(1001)))  # 1,000 items
+        async with visiting(ottla_broker.address, registry=with_registry(registry.url)) as client:
+            assert "its JSON is larger than" in (await values(client, "/topics/t"))[0]
 
     asyncio.run(check())

@@ -18,6 +18,7 @@ MAX_INDENT: Final = 20
 VIEWS: Final = ("auto", "json", "text", "hex")
 ENVELOPE: Final = "Connect"
 MESSAGE_PACK: Final = "MessagePack"
+INTERNAL: Final = "Kafka internal"
 
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
 _JSON_ESCAPE: Final = re.compile(r"\\\\|\\u(?i:d[89ab][0-9a-f]{2}(?-i:\\u)d[c-f][0-9a-f]{2}|[0-9a-f]{4})")
@@ -65,7 +66,10 @@ def schema_format(schema_type: str) -> str:
 
 
 class ShownContent(NamedTuple):
-    """The first `shown` of `size` bytes as text. `view` is "null", "json", "text" or "hex"."""
+    """The first `shown` of `size` bytes as text. `view` is "null", "json", "text" or "hex".
+
+    `integer` is the number that a binary header may stand for.
+    """
 
     view: str
     text: str = ""
@@ -73,6 +77,7 @@ class ShownContent(NamedTuple):
     shown: int = 0
     problem: str = ""
     format: str = ""
+    integer: int | None = None
 
 
 @dataclass(slots=True)
@@ -84,7 +89,8 @@ class Part:
         encoded: The stored bytes, if they were decoded.
         schema_id: The id or GUID of the schema that they name.
         problem: Why they could not be decoded.
-        format: `ENVELOPE` or `MESSAGE_PACK`, if they were decoded from that.
+        format: The format from which they were decoded, such as `ENVELOPE` or "Avro".
+        unconverted: An envelope's payload as it was written, if `data` shows its decimals and dates in another way.
     """
 
     data: bytes | None
@@ -92,6 +98,7 @@ class Part:
     schema_id: int | str | None = None
     problem: str = ""
     format: str = ""
+    unconverted: bytes | None = None
 
     @property
     def stored(self) -> bytes | None:
@@ -100,7 +107,21 @@ class Part:
 
 def preview_part(part: Part) -> ShownContent:
     """Return the `preview` of what is displayed, with any reason why it is raw."""
-    return preview(part.data)._replace(problem=part.problem[:PREVIEW_BYTES], format=part.format)
+    wrapper = part.format if part.format in (ENVELOPE, MESSAGE_PACK) else ""
+    return preview(part.data)._replace(problem=part.problem[:PREVIEW_BYTES], format=wrapper)
+
+
+def preview_cell(cell: str | bytes | None) -> ShownContent:
+    """Return the `preview` of a field in a column."""
+    if isinstance(cell, bytes):
+        return preview(cell)._replace(integer=as_integer(cell))
+    return preview(None if cell is None else cell.encode(errors="backslashreplace"))
+
+
+def as_integer(data: bytes | None) -> int | None:
+    """Read binary data of 4 or 8 bytes as Java writes an int or a long, as in Spring's dead-letter headers."""
+    is_number = data is not None and len(data) in (4, 8) and as_text(data, len(data)) is None
+    return int.from_bytes(data or b"", signed=True) if is_number else None
 
 
 def preview(data: bytes | None) -> ShownContent:

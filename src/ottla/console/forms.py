@@ -14,7 +14,8 @@ from ottla.console.visit import Visit
 class FormField(NamedTuple):
     """An input. `kind` is an input type, "textarea", or "note" for only a hint; `choices` make it a drop-down list.
 
-    Choices may map values to labels. A button inserts the `example`.
+    Choices may map values to labels. A button inserts the `example`, or the one that `examples` has for the choice in
+    the list `NAME_message`.
     """
 
     name: str
@@ -25,6 +26,7 @@ class FormField(NamedTuple):
     choices: Sequence[str] | Mapping[str, str] = ()
     is_required: bool = False
     example: str = ""
+    examples: Mapping[str, str] = {}
 
 
 class InvalidFields(Rejected):

@@ -62,6 +62,8 @@ def explain(error: Exception) -> PageProblem:
         return PageProblem(403, "No access", detail, "Ask an administrator for an ACL that allows this.")
     if isinstance(error, errors.SaslAuthenticationFailed):
         return PageProblem(403, "Login failed", str(error))
+    if isinstance(error, errors.UnsupportedVersion):
+        return PageProblem(400, "Not supported by this cluster", detail)
     if isinstance(error, _MISSING):
         return PageProblem(404, _TITLES[404], detail, "It may have been deleted.")
     return PageProblem(503 if error.retriable else 400, "The cluster rejected the request", detail)

@@ -87,6 +87,10 @@ class ParsedSchema(ABC):
         """Raise `InvalidValue` for JSON that may mean something else than `encode` stores. That only logs a warning."""
         return
 
+    def message_names(self, *, nested: bool = True) -> list[str]:
+        """Return the full names of a Protobuf schema's messages, in their order. Other formats have none."""
+        return []
+
     def message_of(self, payload: bytes) -> str | None:
         """Return the `message` with which `encode` writes a valid payload again, if it needs one."""
         return None

@@ -44,3 +44,18 @@ def test_lag_is_visible_on_a_small_screen(page, console, admin, producer, topic)
         expect(page.locator("th", has_text="lag").first).to_be_visible()
         edges = page.evaluate(LAG_EDGES)  # in one step, since the page replaces its table
         assert 0 < min(edges) <= max(edges) <= 420
+
+
+def test_columns_are_as_wide_as_their_content_and_scroll_sideways(page, console, producer, topic):
+    headers = [(f"kafka_dlt-exception-{name}", b"java.util.concurrent.TimeoutException") for name in "abcdef"]
+    producer.send(topic, b"{}", key=b"customer-59", headers=headers)
+    page.set_viewport_size({"width": 1280, "height": 800})
+    page.goto(f"{console.url}/topics/{topic}?columns=" + ",".join(f"headers.{name}" for name, _ in headers))
+    clipped = "all => all.filter(it => it.scrollWidth > it.clientWidth + 1).map(it => it.innerText)"
+    assert page.eval_on_selector_all(".records :is(th, td)", clipped) == []
+    page.locator(".expand").click()
+    page.locator(".records th").last.scroll_into_view_if_needed()
+    expect(page.locator(".records th").last).to_be_in_viewport()
+    details = page.locator(".details .part").first.bounding_box()
+    assert 0 < details["x"] < details["x"] + details["width"] <= 1280
+    assert page.evaluate("document.documentElement.scrollWidth") <= 1280

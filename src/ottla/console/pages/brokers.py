@@ -14,7 +14,7 @@ from ottla.console.problems import Rejected
 from ottla.console.queries.partitions import all_topics
 from ottla.console.tables import paginate, search
 from ottla.console.visit import Visit, parse_integer
-from ottla.errors import KafkaError
+from ottla.errors import KafkaError, UnsupportedVersion
 
 
 async def index(visit: Visit) -> Response:
@@ -35,7 +35,10 @@ async def show(visit: Visit) -> Response:
     broker = next((one for one in (await visit.admin.describe_cluster()).brokers if one.node_id == node_id), None)
     if broker is None:
         raise Rejected(f"The cluster has no live broker {node_id}.", 404)
-    entries = only(await visit.admin.describe_configs([ConfigResource.broker(node_id)])).values()
+    try:
+        entries = only(await visit.admin.describe_configs([ConfigResource.broker(node_id)])).values()
+    except UnsupportedVersion as error:
+        return visit.render("broker.html", broker=broker, unsupported=error)
     return visit.render("broker.html", broker=broker, entries=search(visit, entries, lambda entry: entry.name))
 
 

@@ -26,7 +26,7 @@ from ottla.console.problems import EXPECTED, Rejected, explain
 from ottla.console.queries.browsing import Search, examine_all
 from ottla.console.queries.decoding import Decoder
 from ottla.console.queries.fetching import Ranges
-from ottla.console.queries.fields import Fields
+from ottla.console.queries.fields import Fields, spelled
 from ottla.console.visit import Visit
 from ottla.model import TopicPartition
 from ottla.records.record import Record
@@ -66,7 +66,7 @@ class _Csv:
         self.heading = "\ufeff" + csv_line(["partition", "offset", "time", "key", *names])  # Excel needs the BOM
 
     async def line(self, partition: TopicPartition, record: Record, fields: Fields) -> str:
-        cells = [column.cell(fields) or "" for column in self._columns]
+        cells = [spelled(column.cell(fields) or "") for column in self._columns]
         if not cells:
             headers = ", ".join([f"{name}={_as_cell(value)}" for name, value in record.headers])
             cells = [_as_cell(fields.value.data), headers]
@@ -112,7 +112,7 @@ def _output(visit: Visit, search: Search) -> _JsonLines | _Csv:
 
 async def _chunks(visit: Visit, ranges: Ranges, search: Search, output: _JsonLines | _Csv) -> AsyncGenerator[str]:
     """Yield a first chunk as soon as one record has been read."""
-    needs_fields = search.has_filter or isinstance(output, _Csv)
+    needs_fields = search.filter or isinstance(output, _Csv)
     decoder = selection.decoder_of(visit) if needs_fields else Decoder()
     lines, size, due, is_first = [output.heading], 0, 0.0, True
     async for run, record, fields in examine_all(visit.admin.cluster, ranges, search, decoder):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
@@ -16,20 +16,20 @@ from ottla.console.editing import ENCODINGS, parse_bytes
 from ottla.console.forms import Form, FormField, encode_fields, parse_pairs, run_form
 from ottla.console.pages import selection
 from ottla.console.pages.topics import check_not_mirror
-from ottla.console.problems import Rejected
-from ottla.console.queries.browsing import Search, browse
-from ottla.console.queries.decoding import may_name_schema
-from ottla.console.queries.fetching import log_ranges
+from ottla.console.queries.sampling import sample_topic
 from ottla.console.queries.writing import ChosenSchema, stored_schema, subject_schema
 from ottla.console.resending import PRODUCER
 from ottla.console.visit import Visit, parse_integer, url
-from ottla.errors import KafkaError
-from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Headers, Record
 from ottla.schemas.model import InvalidSchema, InvalidValue
 from ottla.schemas.wire import frame
 
 RAW: Final = "raw"
+MAX_EXAMPLES: Final = 50
+_OTHER_PARTITIONER: Final = (
+    "Leave empty to choose by key, with Java's hash. This topic has keys that were placed in another way, so enter the "
+    "key's partition if this record is to replace or delete an earlier one."
+)
 PARTITION: Final = FormField("partition", "Partition", "number", hint="Leave empty to choose by key.")
 TOMBSTONE: Final = FormField(
     "tombstone", "Send a tombstone instead", "checkbox", hint="In a compacted topic, this deletes the key."
@@ -40,19 +40,34 @@ TOMBSTONE: Final = FormField(
 class _Schemas:
     """What a key or value can be encoded with, by id and best first. `doubt` says why there may be another.
 
-    `is_unknown` means that the registry failed.
+    `is_unknown` means that the registry failed. `stored_message` is the Protobuf message of the latest record.
     """
 
     by_id: dict[str, ChosenSchema] = field(default_factory=dict)
     doubt: str = ""
     is_unknown: bool = False
+    stored_message: str | None = None
+
+    @property
+    def messages(self) -> dict[str, ChosenSchema]:
+        """The best schema for each Protobuf message."""
+        found: dict[str, ChosenSchema] = {}
+        for schema in self.by_id.values():
+            for name in schema.parsed.message_names():
+                found.setdefault(name, replace(schema, message=name))
+        return found
+
+    @property
+    def default_message(self) -> str:
+        messages = self.messages
+        return self.stored_message if self.stored_message in messages else next(iter(messages), "")
 
 
 async def produce(visit: Visit) -> Response:
     topic = await visit.admin.describe_topic(visit.text("topic"))
     await check_not_mirror(visit, topic)
-    sample = await _sample(visit, topic)
-    schemas = {part: await _schemas_for(visit, topic, part, sample) for part in ("key", "value")}
+    sample = await sample_topic(visit.admin, topic)
+    schemas = {part: await _schemas_for(visit, topic, part, sample.with_schema.get(part)) for part in ("key", "value")}
 
     async def submit() -> Response:
         encoded = encode_fields({part: partial(_encode, visit, part, schemas[part]) for part in schemas})
@@ -67,63 +82,68 @@ async def produce(visit: Visit) -> Response:
             "encoding", "Encoding", choices=ENCODINGS, hint="How a key or value without a schema is written above."
         ),
         FormField("headers", "Headers", "textarea", hint="One NAME=VALUE per line."),
-        PARTITION,
+        PARTITION._replace(hint=_OTHER_PARTITIONER) if sample.has_other_partitioner else PARTITION,
     ]
     form = Form("Produce record", url(f"/topics/{topic.name}"), fields, topic.name, note=schemas["value"].doubt)
     return await run_form(visit, form, submit)
 
 
-async def send(visit: Visit, topic: TopicInfo, key: bytes | None, value: bytes | None, headers: Headers) -> Response:
-    """Produce a record to the form's partition, and continue at its topic."""
+async def send(
+    visit: Visit,
+    topic: TopicInfo,
+    key: bytes | None,
+    value: bytes | None,
+    headers: Headers,
+    partition: int | None = None,
+) -> Response:
+    """Produce a record to the form's partition, or else to `partition` or that of its key. Continue at its topic."""
     text = visit.form.get("partition", "").strip()  # the path of a resent record has one too
-    partition = parse_integer("partition", text, 0, len(topic.partitions) - 1) if text else None
+    partition = parse_integer("partition", text, 0, len(topic.partitions) - 1) if text else partition
     async with Producer(visit.session.bootstrap, settings=PRODUCER, cluster=visit.admin.cluster.settings) as producer:
         written = await producer.send_and_wait(topic.name, value, key=key, partition=partition, headers=headers)
     notice = f"Produced to partition {written.partition} at offset {written.offset}."
     return visit.redirect(url(f"/topics/{topic.name}"), notice)
 
 
-async def _sample(visit: Visit, topic: TopicInfo) -> Record | None:
-    """Return a recent record, if the visitor may read one."""
-    with suppress(KafkaError, Rejected):
-        logs = await log_ranges(visit.admin, selection.available(topic), IsolationLevel.READ_UNCOMMITTED)
-        filled = dict([(key, log) for key, log in logs.items() if log][:1])
-        for row in (await browse(visit.admin.cluster, filled, Search(1, seconds=0))).rows:
-            run = await selection.read_one(visit, TopicPartition(topic.name, row.partition), row.offset)
-            return None if run is None else run.records[0]
-    return None
-
-
 async def _schemas_for(visit: Visit, topic: TopicInfo, part: str, sample: Record | None) -> _Schemas:
     """Offer the subject's schema, and that of a stored record, since subjects may also be named after records."""
-    data: bytes | None = getattr(sample, part, None)
-    headers = () if sample is None else sample.headers
     if (registry := selection.registry_of(visit)) is None:
-        if may_name_schema(data, headers, is_key=part == "key"):
-            return _Schemas(doubt="This topic's records seem to have a schema, but the console has no registry.")
-        return _Schemas()
+        doubt = "This topic's records seem to have a schema, but the console has no registry."
+        return _Schemas(doubt="" if sample is None else doubt)
+    stored = None
     try:
-        found = [await subject_schema(registry, topic.name, part)]
+        latest = await subject_schema(registry, topic.name, part)
         with suppress(InvalidValue):
-            found.append(None if data is None else await stored_schema(registry, data, headers, part))
+            stored = sample and await stored_schema(registry, getattr(sample, part), sample.headers, part)
     except (RegistryError, InvalidSchema) as error:
         return _Schemas(doubt=f"This topic may have a schema, but it cannot be loaded: {error}", is_unknown=True)
-    schemas = _Schemas()
-    for schema in found:
+    schemas = _Schemas(stored_message=stored.message if stored else None)
+    messages = latest.parsed.message_names() if latest else []
+    lacks_message = bool(messages) and schemas.stored_message not in (None, *messages)
+    for schema in (stored, latest) if lacks_message else (latest, stored):
         if schema is not None and isinstance(schema.id, int):
             schemas.by_id.setdefault(str(schema.id), schema)
     return schemas
 
 
 def _inputs(text: FormField, schemas: _Schemas) -> list[FormField]:
-    """Return the input for a key or value, after the choice of its schema if there is one."""
+    """Return the input for a key or value, after the choices of its schema and message if there are any."""
     choices = {name: schema.label for name, schema in schemas.by_id.items()} | {RAW: "None: store it raw"}
     choice = FormField(f"{text.name}_schema", f"{text.label} schema", value=next(iter(choices)), choices=choices)
     if not schemas.by_id:
         return [choice, text] if schemas.is_unknown else [text]
-    with suppress(InvalidValue):
-        text = text._replace(example=schemas.by_id[choice.value].example())
-    return [choice, text._replace(kind="textarea", hint=f"With a schema, write the {text.name} as JSON. {text.hint}")]
+    text = text._replace(kind="textarea", hint=f"With a schema, write the {text.name} as JSON. {text.hint}")
+    messages, default = schemas.messages, schemas.default_message
+    if not messages:
+        with suppress(InvalidValue):
+            text = text._replace(example=schemas.by_id[choice.value].example())
+        return [choice, text]
+    hint = f"The topic's latest record has the message {default}."
+    if default != schemas.stored_message:
+        hint = "No recent record shows which message this topic holds, so check this choice." * (len(messages) > 1)
+    message = FormField(f"{text.name}_message", f"{text.label} message", "text", default, hint, list(messages))
+    examples = {name: messages[name].example() for name in [default, *messages][:MAX_EXAMPLES]}
+    return [choice, message, text._replace(example=examples[default], examples=examples)]
 
 
 def _encode(visit: Visit, part: str, schemas: _Schemas) -> bytes | None:
@@ -137,4 +157,7 @@ def _encode(visit: Visit, part: str, schemas: _Schemas) -> bytes | None:
     if choice == RAW:
         return parse_bytes(text, encoding)
     schema = schemas.by_id[choice]
+    if messages := schema.parsed.message_names():
+        usual = schemas.stored_message if schemas.stored_message in messages else messages[0]
+        schema = replace(schema, message=visit.text(f"{part}_message") or usual)
     return frame(int(schema.id), schema.payload(text))

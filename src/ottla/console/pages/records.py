@@ -13,7 +13,7 @@ from starlette.responses import Response
 
 from ottla.client.metadata import TopicInfo
 from ottla.console.cursors import CursorExpired
-from ottla.console.formats import TEXT_BYTES, VIEWS, Part, content
+from ottla.console.formats import TEXT_BYTES, VIEWS, Part, as_integer, content, schema_format
 from ottla.console.pages import selection
 from ottla.console.pages.topics import render_topic
 from ottla.console.problems import Rejected, explain
@@ -22,11 +22,13 @@ from ottla.console.queries.decoding import Decoder, may_name_schema
 from ottla.console.queries.fetching import Ranges, count, log_ranges
 from ottla.console.queries.fields import MAX_COLUMNS, Fields, field_names
 from ottla.console.queries.outcomes import Outcome, Outcomes, Write, find_outcomes
+from ottla.console.queries.writing import stored_schema
 from ottla.console.tables import PAGE_ROWS
 from ottla.console.visit import Visit, url
 from ottla.errors import CorruptMessage, InvalidRecord, TopicAuthorizationFailed
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Headers
+from ottla.schemas.model import SchemaType
 from ottla.times import InvalidTime
 
 MAX_HEADERS: Final = 200
@@ -45,7 +47,7 @@ async def index(visit: Visit) -> Response:
     decoder, search = selection.decoder_of(visit), Search(PAGE_ROWS)
     try:
         search = selection.search_of(visit)
-        if search.has_filter:
+        if search.filter:
             search = replace(search, seconds=PROGRESS_SECONDS)
         partitions = shown = selection.shown_partitions(visit, topic)
         ranges = await _unread(visit, topic, shown, search)
@@ -130,7 +132,7 @@ async def _offered_columns(visit: Visit, rows: Sequence[RecordRow], search: Sear
         return []
     record, chosen = run.records[0], {column.text for column in search.columns}
     names = field_names(Fields(*await decoder.decode(record), record.headers))
-    usable = (name for name in names if name not in chosen and len(name) <= 200 and name.isprintable())
+    usable = (name for name in names if name not in chosen and name.isprintable())
     return list(islice(usable, MAX_OFFERED_COLUMNS))
 
 
@@ -170,10 +172,19 @@ async def show(visit: Visit) -> Response:
         view=view,
         views=VIEWS,
         parts=parts,
+        messages={name: await _message_of(visit, name, part, record.headers) for name, part in parts.items()},
         needs_registry=[name for name, part in parts.items() if _needs_registry(name, part, record.headers)],
         contents={name: content(part.stored if view in RAW_VIEWS else part.data, view) for name, part in parts.items()},
-        headers=[(name, content(value, view)) for name, value in record.headers[:MAX_HEADERS]],
+        headers=[(name, content(value, view), as_integer(value)) for name, value in record.headers[:MAX_HEADERS]],
     )
+
+
+async def _message_of(visit: Visit, name: str, part: Part, headers: Headers) -> str | None:
+    """Return the name of a Protobuf message, since its schema may declare several."""
+    if part.format == schema_format(SchemaType.PROTOBUF) and (registry := selection.registry_of(visit)):
+        schema = await stored_schema(registry, part.stored or b"", headers, name)
+        return schema.message if schema else None
+    return None
 
 
 def _needs_registry(name: str, part: Part, headers: Headers) -> bool:

@@ -51,7 +51,11 @@ async def one(visit: Visit) -> Response:
         is_raw = value is not None and not may_name_schema(value, headers, is_key=False)
         if is_raw and not visit.text(_ALLOW_RAW.name) and await selection.has_schema(visit, target.name):
             raise InvalidFields({_ALLOW_RAW.name: f"{target.name} has a schema, so its consumers may fail on this."})
-        return await produce.send(visit, target, edited["key"], value, headers)
+        # The record's producer may hash keys in another way than ours, as librdkafka does.
+        stays = target.name == source.name and edited["key"] == record.key
+        return await produce.send(
+            visit, target, edited["key"], value, headers, run.partition.partition if stays else None
+        )
 
     fields = [FormField("target", "Send to topic", value=source.name, is_required=True)]
     for name, editor in editors.items():
@@ -64,7 +68,8 @@ async def one(visit: Visit) -> Response:
         fields.append(
             FormField("headers", "Headers", "note", hint="They are too many to edit, and are sent as stored.")
         )
-    fields += [produce.PARTITION, *([_ALLOW_RAW] if visit.settings.registry else [])]
+    hint = f"Leave empty to stay in partition {run.partition.partition}. With another topic or key, the key decides."
+    fields += [produce.PARTITION._replace(hint=hint), *([_ALLOW_RAW] if visit.settings.registry else [])]
     subject = f"{source.name}, partition {run.partition.partition}, offset {record.offset}"
     back = url(visit.path.removesuffix("/resend"))
     return await run_form(visit, Form("Resend record", back, fields, subject, note=_uncommitted(outcomes)), submit)
@@ -103,7 +108,7 @@ async def matches(visit: Visit) -> Response:
 
     async def submit() -> Response:
         target = await _target(visit)
-        keeps_partitions = bool(visit.text("keep_partitions"))
+        keeps_partitions = bool(visit.text("keep_partitions")) or target.name == source.name
         if keeps_partitions and partitions[-1].partition >= len(target.partitions):
             problem = f"{target.name} has no partition {partitions[-1].partition}."
             raise InvalidFields({"keep_partitions": problem})
@@ -115,7 +120,12 @@ async def matches(visit: Visit) -> Response:
 
     fields = [
         FormField("target", "Send to topic", hint="Keys, values and headers are sent as stored.", is_required=True),
-        FormField("keep_partitions", "Keep each record's partition", "checkbox", hint="Otherwise its key decides."),
+        FormField(
+            "keep_partitions",
+            "Keep each record's partition",
+            "checkbox",
+            hint="Within one topic, it is always kept. Otherwise its key decides.",
+        ),
     ]
     back = url(f"/topics/{source.name}", **visit.request.query_params)
     return await run_form(visit, Form("Preview resend", back, fields, description), submit)

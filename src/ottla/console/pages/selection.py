@@ -12,10 +12,10 @@ from ottla.client.registry.client import RegistryClient
 from ottla.client.registry.errors import RegistryError
 from ottla.console.problems import Rejected
 from ottla.console.queries.browsing import Search
-from ottla.console.queries.comparing import FieldCondition
 from ottla.console.queries.decoding import Decoder, decoder_for
 from ottla.console.queries.fetching import Ranges, RecordRun, list_offsets, log_ranges, read_ranges
 from ottla.console.queries.fields import parse_columns
+from ottla.console.queries.filtering import RecordFilter
 from ottla.console.queries.partitions import Offsets, partitions_of
 from ottla.console.tables import PAGE_ROWS
 from ottla.console.visit import INT64_MAX, Visit, parse_integer
@@ -32,14 +32,11 @@ SUBJECT_SECONDS: Final = 2.0
 
 def search_of(visit: Visit) -> Search:
     """Return the filter and the columns. Raises `Rejected`."""
-    where = visit.text("where").strip()
     return Search(
         PAGE_ROWS,
         is_newest_first=is_newest_first(visit),
-        text=visit.text("q"),
-        field=visit.text("in"),
+        filter=RecordFilter(visit.text("q"), visit.text("in"), visit.text("where")),
         isolation=isolation_of(visit),
-        comparison=FieldCondition(where) if where else None,
         columns=parse_columns(visit.text("columns")),
     )
 

@@ -26,9 +26,10 @@ from ottla.console.problems import Rejected
 from ottla.console.queries.lag import list_groups
 from ottla.console.queries.mirrors import mirror_source, source_in
 from ottla.console.queries.partitions import all_topics, describe_partitions, total
+from ottla.console.queries.settings import topic_settings
 from ottla.console.tables import paginate, search
 from ottla.console.visit import Visit, parse_integer, url
-from ottla.errors import KafkaError
+from ottla.errors import KafkaError, UnsupportedVersion
 
 MAX_REPLICAS: Final = 2**15 - 1
 PROPAGATION_SECONDS: Final = 0.15
@@ -67,18 +68,16 @@ async def _add_sizes(admin: Admin, rows: Sequence[TopicRow]) -> None:
 
 
 async def _add_settings(admin: Admin, rows: Sequence[TopicRow]) -> None:
-    by_resource = {ConfigResource.topic(row.name): row for row in rows}
-    results = await admin.describe_configs(list(by_resource), ["cleanup.policy", "retention.ms", MIRROR])
-    for resource, entries in results.items():
-        if not isinstance(entries, KafkaError):
-            row, values = by_resource[resource], {name: entry.value or "" for name, entry in entries.items()}
-            row.cleanup = values.get("cleanup.policy", UNKNOWN)
-            row.mirror_source = source_in(entries)
-            if row.mirror_source:
-                row.retention = "as its source"
-            elif retention := values.get("retention.ms"):
-                expires = "delete" in row.cleanup and retention.isdecimal()
-                row.retention = duration(int(retention)) if expires else "no time limit"
+    by_name = {row.name: row for row in rows}
+    for topic, entries in (await topic_settings(admin, by_name, ["cleanup.policy", "retention.ms", MIRROR])).items():
+        row, values = by_name[topic], {name: entry.value or "" for name, entry in entries.items()}
+        row.cleanup = values.get("cleanup.policy", UNKNOWN)
+        row.mirror_source = source_in(entries)
+        if row.mirror_source:
+            row.retention = "as its source"
+        elif retention := values.get("retention.ms"):
+            expires = "delete" in row.cleanup and retention.isdecimal()
+            row.retention = duration(int(retention)) if expires else "no time limit"
 
 
 async def render_topic(visit: Visit, topic: TopicInfo, template: str, status: int = 200, **values: object) -> Response:
@@ -103,7 +102,10 @@ async def partitions(visit: Visit) -> Response:
 
 async def consumers(visit: Visit) -> Response:
     topic = await visit.admin.describe_topic(visit.text("topic"))
-    groups = await list_groups(visit.admin, topic.name)
+    try:
+        groups = await list_groups(visit.admin, topic.name)
+    except UnsupportedVersion as error:
+        return await render_topic(visit, topic, "consumers.html", unsupported=error)
     return await render_topic(
         visit, topic, "consumers.html", table=paginate(visit, groups, "name", "type", "state", "lag")
     )
@@ -111,7 +113,10 @@ async def consumers(visit: Visit) -> Response:
 
 async def settings(visit: Visit) -> Response:
     topic = await visit.admin.describe_topic(visit.text("topic"))
-    entries = search(visit, (await _settings_of(visit)).values(), lambda entry: entry.name)
+    try:
+        entries = search(visit, (await _settings_of(visit)).values(), lambda entry: entry.name)
+    except UnsupportedVersion as error:
+        return await render_topic(visit, topic, "settings.html", unsupported=error)
     return await render_topic(visit, topic, "settings.html", entries=entries)
 
 

@@ -11,6 +11,7 @@ from ottla.client.metadata import TopicInfo
 from ottla.clock import Clock
 from ottla.console.queries.lag import GroupRow, list_groups
 from ottla.console.queries.partitions import Offsets, all_topics, offsets_at, partitions_of
+from ottla.errors import UnsupportedVersion
 from ottla.model import LATEST_TIMESTAMP
 
 HISTORY_MS: Final = 15 * 60_000
@@ -28,6 +29,7 @@ class Activity:
         self._sampled_ms = -HISTORY_MS
         self.topics: list[TopicInfo] = []
         self.groups: list[GroupRow] = []
+        self.lists_groups = True
         self.rates: dict[str, float] | None = None
         self.throughput: deque[tuple[int, float]] = deque()
         self.lag: deque[tuple[int, float]] = deque()
@@ -38,7 +40,10 @@ class Activity:
             if 0 <= self._clock.wall_ms() - self._sampled_ms < MIN_INTERVAL_MS:
                 return
             topics = [topic for topic in await all_topics(self._admin) if not topic.is_internal]
-            groups = await list_groups(self._admin)
+            try:
+                groups, self.lists_groups = await list_groups(self._admin), True
+            except UnsupportedVersion:
+                groups, self.lists_groups = [], False
             ends = await offsets_at(self._admin, partitions_of(topics), LATEST_TIMESTAMP)
             self.topics, self.groups = topics, groups
             self._record(ends, self._clock.wall_ms())

@@ -13,20 +13,18 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
-from functools import cached_property
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from ottla.client.cluster import Cluster
-from ottla.console.formats import ShownContent, preview, preview_part
-from ottla.console.queries.comparing import FieldCondition
+from ottla.console.formats import ShownContent, preview_cell, preview_part
 from ottla.console.queries.decoding import Decoder, lacks_schema
 from ottla.console.queries.fetching import PARTITION_BYTES, RESPONSE_BYTES, Ranges, RecordRun, read_ranges
 from ottla.console.queries.fields import FieldPath, Fields
-from ottla.console.queries.matching import TextFilter
+from ottla.console.queries.filtering import RecordFilter
 from ottla.console.queries.outcomes import Write
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.records.record import Headers, Record
+from ottla.records.record import Record
 
 FIRST_WINDOW: Final = 8
 WINDOW_GROWTH: Final = 3
@@ -42,37 +40,14 @@ SLICE_SECONDS: Final = 0.002
 
 @dataclass(frozen=True)
 class Search:
-    """What to find. `field` is where `text` is looked for: "key", "value", "headers" or "" for all."""
+    """What to find, and which fields of it to show."""
 
     limit: int
     is_newest_first: bool = True
-    text: str = ""
-    field: str = ""
+    filter: RecordFilter = field(default_factory=RecordFilter)
     isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED
     seconds: float = 3.0
-    comparison: FieldCondition | None = None
     columns: Sequence[FieldPath] = ()
-
-    @cached_property
-    def _filter(self) -> TextFilter:
-        return TextFilter(self.text)
-
-    @property
-    def has_filter(self) -> bool:
-        return bool(self.text or self.comparison)
-
-    def matches(self, record: Fields) -> bool:
-        if self.text and not self._has_text(record.key.data, record.value.data, record.headers):
-            return False
-        return self.comparison is None or self.comparison.matches(record)
-
-    def _has_text(self, key: bytes | None, value: bytes | None, headers: Headers) -> bool:
-        field, matches = self.field, self._filter.matches
-        if (value and field in ("", "value") and matches(value)) or (key and field in ("", "key") and matches(key)):
-            return True
-        if not headers or field not in ("", "headers"):
-            return False
-        return any(matches(name.encode(errors="replace") + b"=" + (data or b"")) for name, data in headers)
 
 
 class RecordRow(NamedTuple):
@@ -94,7 +69,6 @@ class RecordRow(NamedTuple):
 
 def row_of(run: RecordRun, record: Record, fields: Fields, columns: Sequence[FieldPath]) -> RecordRow:
     """Return the previews of a record of `run`."""
-    cells = [column.cell(fields) for column in columns]
     return RecordRow(
         record.timestamp,
         record.offset,
@@ -103,7 +77,7 @@ def row_of(run: RecordRun, record: Record, fields: Fields, columns: Sequence[Fie
         preview_part(fields.value),
         len(record.key or b"") + len(record.value or b""),
         write_of(run, record),
-        [preview(None if cell is None else cell.encode(errors="backslashreplace")) for cell in cells],
+        [preview_cell(column.cell(fields)) for column in columns],
         lacks_schema(record),
     )
 
@@ -166,7 +140,7 @@ class _PartitionScan:
             if len(found) == space:
                 break
             fields = Fields(*await decoder.decode(record), record.headers)
-            if self._search.matches(fields):
+            if self._search.filter.matches(fields):
                 found.append(row_of(run, record, fields, self._search.columns))
             if time.monotonic() > pacer.due:
                 await pacer.pause()
@@ -234,7 +208,7 @@ async def examine_all(
     async for run in read_ranges(cluster, ranges, search.isolation):
         for record in run.records:
             fields = Fields(*await decoder.decode(record), record.headers)
-            yield run, record, fields if search.matches(fields) else None
+            yield run, record, fields if search.filter.matches(fields) else None
             if time.monotonic() > pacer.due:
                 await pacer.pause()
 

@@ -8,11 +8,14 @@ from decimal import Decimal
 from typing import Final
 from unicodedata import normalize
 
+from ottla.console.formats import as_integer
 from ottla.console.problems import Rejected
 from ottla.console.queries.fields import QUOTED, FieldPath, Fields, spelled, unquote
 from ottla.console.queries.matching import TextFilter
 
-_COMPARISON: Final = re.compile(rf'((?:{QUOTED}|[^"=!<>~])++)(==|!=|<=|>=|[=<>~])(.*)', re.DOTALL)
+OPERATOR: Final = r"(?:==|!=|<=|>=|[=<>~])"
+_COMPARISON: Final = re.compile(rf'((?:{QUOTED}|[^"=!<>~])++)({OPERATOR})(.*)', re.DOTALL)
+_LIKE_A_CONDITION: Final = re.compile(rf"[\s,;&|][\w.-]++\s*+{OPERATOR}|\s(?i:and|or|&&|\|\|)(?!\S)")
 _NUMBER: Final = re.compile(r"-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]{1,9})?")
 _ORDERS: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 _USAGE: Final = "expected a field, one of = != < <= > >= ~ and a value, as in customer.age >= 30"
@@ -23,6 +26,9 @@ class FieldCondition:
 
     An array matches if an element does, and a missing field never matches. An unquoted number also equals a string
     with that number, which is how Protobuf's 64-bit integers and Avro's decimals are displayed.
+
+    Attributes:
+        doubt: A warning if the value has no quotes and looks as if it contained a further condition.
     """
 
     def __init__(self, text: str) -> None:
@@ -30,7 +36,7 @@ class FieldCondition:
         found = _COMPARISON.fullmatch(text.strip())
         if found is None or not (literal := found[3].strip()) or literal[0] in "=<>~":
             raise Rejected(f"Field: {_USAGE}, got {text[:80]!r}")
-        self._operator = found[2]
+        self.operator = found[2]
         self._path = FieldPath(found[1].strip(), "Field")
         self._is_quoted = len(literal) > 1 and literal[0] == literal[-1] and literal[0] in "\"'"
         if self._is_quoted:
@@ -38,17 +44,28 @@ class FieldCondition:
         self._text = normalize("NFC", literal)
         self._number = None if self._is_quoted else _as_number(literal)
         self._contained = TextFilter(literal)
+        self.doubt = ""
+        if not self._is_quoted and _LIKE_A_CONDITION.search(literal):
+            self.doubt = (
+                f"{literal[:80]!r} is taken as one value. Put it in double quotes if it is one, "
+                "or write whole conditions, as in a = 1 and (b = 2 or b = 3)."
+            )
+        elif found[1].lower().startswith("not "):
+            self.doubt = f"{found[1].strip()[:80]!r} is taken as the name of a field. Negate a condition with !=."
 
     def matches(self, record: Fields) -> bool:
         fields = self._path.select(record)
-        if self._operator == "!=":
+        if record.unconverted is not None:  # a date also matches as its stored count, and a decimal as its base64
+            stored = self._path.select(record.unconverted)
+            fields += [field for field in stored if self._number is None or not isinstance(field, str)]
+        if self.operator == "!=":
             return bool(fields) and not any(map(self._equals, fields))
         return any(map(self._holds, fields))
 
     def _holds(self, field: object) -> bool:
-        if self._operator == "~":
+        if self.operator == "~":
             return self._contained.matches(_spelled(field).encode(errors="replace"))
-        if (order := _ORDERS.get(self._operator)) is None:
+        if (order := _ORDERS.get(self.operator)) is None:
             return self._equals(field)
         if self._number is not None:
             number = _as_number(field)
@@ -62,6 +79,8 @@ class FieldCondition:
 
 
 def _as_number(field: object) -> Decimal | None:
+    if isinstance(field, bytes) and (number := as_integer(field)) is not None:
+        return Decimal(number)
     if isinstance(field, str) and _NUMBER.fullmatch(field):
         return Decimal(field)
     return field if isinstance(field, Decimal) else None

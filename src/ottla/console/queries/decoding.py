@@ -9,7 +9,8 @@ from typing import Any, Final
 
 from ottla.client.registry.client import RegistryClient
 from ottla.client.registry.decoder import Decoded, RecordDecoder, json_text, named_schema
-from ottla.console.formats import ENVELOPE, MESSAGE_PACK, Part, size
+from ottla.console.formats import ENVELOPE, INTERNAL, MESSAGE_PACK, Part, schema_format, size
+from ottla.console.queries.connect_types import readable_payload
 from ottla.console.queries.wrappers import connect_payload, message_pack_as_json
 from ottla.errors import UnsupportedVersion
 from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment, ConsumerProtocolSubscription
@@ -24,6 +25,7 @@ from ottla.schemas.model import InvalidValue
 THREAD_BYTES: Final = 32 * 1024
 """Larger keys and values are decoded in a thread, so that other requests are served meanwhile."""
 MAX_DECODED_BYTES: Final = 4 * 1024 * 1024
+MAX_JSON_CHARACTERS: Final = 32 * 1024 * 1024
 MAX_FAILED_IDS: Final = 25
 """Binary data may start like a schema id, and each such id costs a request to the registry."""
 
@@ -51,7 +53,8 @@ class Decoder:
 def _unwrap(data: bytes | None) -> Part:
     if data and len(data) <= MAX_DECODED_BYTES:
         if (payload := connect_payload(data)) is not None:
-            return Part(payload, data, format=ENVELOPE)
+            readable = readable_payload(data)
+            return Part(readable or payload, data, format=ENVELOPE, unconverted=readable and payload)
         if (text := message_pack_as_json(data)) is not None:
             return Part(text, data, format=MESSAGE_PACK)
     return Part(data)
@@ -111,9 +114,28 @@ class _RegistryDecoder(Decoder):
     async def _decode(self, data: bytes, headers: Headers, is_key: bool) -> Part:
         result = await self._decoder.decode(data, headers, is_key=is_key)
         if isinstance(result, Decoded):
-            return Part(json_text(result, data, headers, is_key=is_key, space=" "), data, result.schema_id)
+            if _is_longer(result.value, MAX_JSON_CHARACTERS):
+                problem = f"its JSON is larger than {size(MAX_JSON_CHARACTERS)}; use ottla consume"
+                return self._raw(data, problem, result.schema_id)
+            text = json_text(result, data, headers, is_key=is_key, space=" ")
+            return Part(text, data, result.schema_id, format=schema_format(result.schema_type))
         self.outage = self._decoder.outage or ""
         return self._raw(data, result.reason, result.schema_id)
+
+
+def _is_longer(value: object, limit: int) -> bool:
+    """Add up the names and strings before printing them. Each element of an array repeats its schema's names."""
+    pending = [value]
+    while pending and limit >= 0:
+        node = pending.pop()
+        if isinstance(node, dict):
+            limit -= sum(map(len, node))
+            pending += node.values()
+        elif isinstance(node, list):
+            pending += node
+        elif isinstance(node, str):
+            limit -= len(node)
+    return limit < 0
 
 
 class _InternalDecoder(Decoder):
@@ -131,7 +153,7 @@ class _InternalDecoder(Decoder):
             return Part(record.key), self._raw(record.value, str(error))
         key = _as_json({"type": type_name(decoded.key), **to_plain(decoded.key)})
         value = None if decoded.value is None else _as_json(_with_assignments(decoded.value))
-        return Part(key, record.key), Part(value, record.value)
+        return Part(key, record.key, format=INTERNAL), Part(value, record.value, format=INTERNAL if value else "")
 
 
 def _with_assignments(value: Message) -> Any:

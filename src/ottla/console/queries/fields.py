@@ -6,6 +6,7 @@ import json
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from decimal import Decimal, InvalidOperation
 from functools import cached_property
 from typing import Any, Final
@@ -15,6 +16,7 @@ from ottla.console.problems import Rejected
 from ottla.records.record import Headers
 
 MAX_COLUMNS: Final = 12
+MAX_OFFERED_NAME: Final = 200
 QUOTED: Final = r'"(?:[^"\\]|\\.)*+"'
 _STEP: Final = re.compile(rf'\[(\d{{1,9}})\]|\.({QUOTED})|\.([^."\[\]]+)')
 _COLUMN: Final = re.compile(rf"(?:{QUOTED}|[^,])++")
@@ -38,6 +40,16 @@ class Fields:
     def parsed_value(self) -> list[Any]:
         return _parse(self.value.data)
 
+    @cached_property
+    def unconverted(self) -> Fields | None:
+        """The record with Connect's decimals and dates as they were written, if it has any."""
+        if self.key.unconverted is None and self.value.unconverted is None:
+            return None
+        key, value = (
+            replace(part, data=part.unconverted or part.data, unconverted=None) for part in (self.key, self.value)
+        )
+        return Fields(key, value, self.headers)
+
 
 class FieldPath:
     """A field of the value, or one that starts with `key`, `value` or `headers`."""
@@ -60,19 +72,25 @@ class FieldPath:
         steps = self._steps
         if self._part == "headers":  # names such as `trace.id` need no quotes
             wanted = ".".join(map(str, steps))
-            roots = [root for name, data in record.headers if name == wanted for root in _parse(data)]
+            roots = [root for name, data in record.headers if name == wanted for root in _parse(data) or [data]]
             return _select(roots, (), flatten)
         is_key = self._part == "key"
-        found = _select(record.parsed_key if is_key else record.parsed_value, steps, flatten)
-        part = record.key if is_key else record.value
-        if not found and part.format == ENVELOPE and steps[:1] in (["payload"], ["schema"]):
+        part, roots = (record.key, record.parsed_key) if is_key else (record.value, record.parsed_value)
+        found = _select(roots, steps, flatten)
+        if not found and part.format == ENVELOPE and steps[:1] == ["payload"]:
+            return _select(roots, steps[1:], flatten)
+        if not found and part.format == ENVELOPE and steps[:1] == ["schema"]:
             return _select(_parse(part.stored), steps, flatten)
         return found
 
-    def cell(self, record: Fields) -> str | None:
-        """Return the field as a column shows it, or None if the record lacks it."""
+    def cell(self, record: Fields) -> str | bytes | None:
+        """Return the field as a column shows it, the bytes of a binary header, or None if the record lacks it."""
         found = self.select(record, flatten=False)
-        return spelled(found[0] if len(found) == 1 else found) if found else None
+        if not found and record.unconverted is not None:
+            found = self.select(record.unconverted, flatten=False)
+        if len(found) == 1:
+            return found[0] if isinstance(found[0], bytes) else spelled(found[0])
+        return spelled(found) if found else None
 
 
 def parse_columns(text: str) -> list[FieldPath]:
@@ -84,15 +102,19 @@ def parse_columns(text: str) -> list[FieldPath]:
 
 
 def field_names(record: Fields) -> Iterator[str]:
-    """Yield the paths of the value's fields that are not objects, and those of the headers."""
-    pending = [("", root) for root in record.parsed_value]
-    while pending:
-        path, node = pending.pop()
-        if isinstance(node, dict):
-            pending += [(f"{path}.{_as_step(name, path)}", item) for name, item in reversed(node.items())]
-        elif path:
-            yield path[1:]
-    yield from dict.fromkeys(f"headers.{_as_step(name, 'headers')}" for name, _ in record.headers)
+    """Yield the paths of the value's fields that are not objects, and those of the headers. Long ones are left out."""
+    headers = dict.fromkeys(name for name, _ in record.headers)
+    for root in record.parsed_value:
+        yield from _paths_below("", root)
+    yield from _paths_below("headers", headers)
+
+
+def _paths_below(parent: str, node: object) -> Iterator[str]:
+    """Each path repeats its parent, so they are made one at a time, and not at all below a parent that is too long."""
+    for name, item in node.items() if isinstance(node, dict) else ():
+        path = f"{parent}{'.' * bool(parent)}{_as_step(name, parent)}"
+        if len(path) <= MAX_OFFERED_NAME:
+            yield from _paths_below(path, item) if isinstance(item, dict) else [path]
 
 
 def _as_step(name: str, parent: str) -> str:
@@ -109,7 +131,9 @@ def unquote(text: str, label: str) -> str:
 
 
 def spelled(field: object) -> str:
-    """Return a string as it is, and anything else as JSON."""
+    """Return a string as it is, bytes in hex, and anything else as JSON."""
+    if isinstance(field, bytes):
+        return field.hex(" ")
     try:
         return field if isinstance(field, str) else _as_json(field)
     except RecursionError:
@@ -121,7 +145,7 @@ def _as_json(field: object) -> str:
         return "{" + ", ".join([f"{_as_json(name)}: {_as_json(item)}" for name, item in field.items()]) + "}"
     if isinstance(field, list):
         return "[" + ", ".join([_as_json(item) for item in field]) + "]"
-    return str(field) if isinstance(field, Decimal) else json.dumps(field, ensure_ascii=False)
+    return str(field) if isinstance(field, Decimal) else json.dumps(field, ensure_ascii=False, default=spelled)
 
 
 def _parse(data: bytes | None) -> list[Any]:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.configs import ConfigEntry, ConfigResource
+from ottla.client.admin.configs import ConfigEntry
 from ottla.config.mirror_mark import MirrorMark
 from ottla.config.topic_settings import MIRROR
 from ottla.config.values import ConfigError
-from ottla.errors import KafkaError
+from ottla.console.queries.settings import topic_settings
 
 
 def source_in(settings: Mapping[str, ConfigEntry]) -> str | None:
@@ -24,6 +24,5 @@ def source_in(settings: Mapping[str, ConfigEntry]) -> str | None:
 
 
 async def mirror_source(admin: Admin, topic: str) -> str | None:
-    """Return a mirror's source. Without permission to read the settings, None; the broker still refuses writes."""
-    (settings,) = (await admin.describe_configs([ConfigResource.topic(topic)], [MIRROR])).values()
-    return None if isinstance(settings, KafkaError) else source_in(settings)
+    """Return a mirror's source. If the settings cannot be read, None; the broker still refuses writes."""
+    return source_in((await topic_settings(admin, [topic], [MIRROR])).get(topic, {}))

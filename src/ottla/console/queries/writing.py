@@ -15,7 +15,7 @@ from ottla.schemas.model import ParsedSchema
 
 @dataclass(frozen=True)
 class ChosenSchema:
-    """A schema by its id or GUID, and for Protobuf one of its messages."""
+    """A schema by its id or GUID, and for Protobuf the full name of one of its messages."""
 
     id: int | str
     label: str
@@ -26,13 +26,17 @@ class ChosenSchema:
         """Encode a JSON document, without the schema's id. Raises `InvalidValue`."""
         document = load_value(text)
         self.parsed.refuse_doubts(document)  # a visitor does not see the log
-        return self.parsed.encode(document, from_json=True, message=self.message)
+        return self.parsed.encode(document, from_json=True, message=self._selector)
 
     def example(self) -> str:
         """Return JSON to start from. Raises `InvalidValue` for a Protobuf schema without a message."""
         from ottla.schemas.examples import example_of  # needs the `schemas` extra
 
-        return json.dumps(example_of(self.parsed, self.message), indent=2, ensure_ascii=False)
+        return json.dumps(example_of(self.parsed, self._selector), indent=2, ensure_ascii=False)
+
+    @property
+    def _selector(self) -> str | None:
+        return self.message and f".{self.message}"  # without the dot, it could be relative to the package
 
 
 async def subject_schema(registry: RegistryClient, topic: str, part: str) -> ChosenSchema | None:
@@ -53,4 +57,6 @@ async def stored_schema(registry: RegistryClient, data: bytes, headers: Headers,
     (schema_id, payload), (schema, parsed) = named, found
     parsed.decode(payload)  # binary data may only look as if it had a schema id
     label = f"schema {schema_id} ({schema_format(schema.type)})"
-    return ChosenSchema(schema_id, label, parsed, parsed.message_of(payload))
+    return ChosenSchema(
+        schema_id, label, parsed, parsed.message_of(payload) or next(iter(parsed.message_names()), None)
+    )

@@ -33,8 +33,10 @@ function handleKey(event) {
   awaitsSection = !awaitsSection && event.key === "g";
 }
 
-function insertExample({ for: name, example }) {
-  Object.assign(document.getElementById(name), { value: example }).focus();
+function insertExample({ for: name, example, examples }) {
+  const message = document.getElementById(`${name}_message`)?.value;
+  const value = message ? (JSON.parse(examples)[message] ?? "{}") : example;
+  Object.assign(document.getElementById(name), { value }).focus();
 }
 
 function handleClick(event) {

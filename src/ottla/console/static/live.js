@@ -5,7 +5,7 @@ const MAX_TAIL_ROWS = 500;
 const MAX_UNDECIDED = 100; // per poll, since proxies limit the length of a URL
 const IDLE_FACTOR = 5; // slow pages are polled less often, which bounds the load on the cluster
 
-const scrollable = (parent) => [parent, ...parent.querySelectorAll(".card, .tabs, pre")];
+const scrollable = (parent) => [parent, ...parent.querySelectorAll(".card, .scroller, .tabs, pre")];
 
 async function poll(seconds, update) {
   let busyMs = 0;

@@ -1,0 +1,38 @@
+"""The record filter of the console's search and of `ottla consume`."""
+
+from __future__ import annotations
+
+from ottla.console.queries.conditions import FieldFilter
+from ottla.console.queries.fields import Fields
+from ottla.console.queries.matching import TextFilter
+
+
+class RecordFilter:
+    """Text to find, and conditions on fields. A record must match both, and a filter with neither is false.
+
+    Attributes:
+        doubt: A warning if the conditions may be read in another way than they were meant.
+    """
+
+    def __init__(self, text: str = "", part: str = "", where: str = "") -> None:
+        """`part` is where `text` is looked for: "key", "value", "headers" or "" for all. Raises `Rejected`."""
+        self._text = TextFilter(text) if text else None
+        self._part = part
+        self._fields = FieldFilter(where) if where.strip() else None
+        self.doubt = self._fields.doubt if self._fields else ""
+
+    def __bool__(self) -> bool:
+        return bool(self._text or self._fields)
+
+    def matches(self, record: Fields) -> bool:
+        if self._text is not None and not self._has_text(self._text, record):
+            return False
+        return self._fields is None or self._fields.matches(record)
+
+    def _has_text(self, text: TextFilter, record: Fields) -> bool:
+        for name, part in (("value", record.value), ("key", record.key)):
+            if self._part in ("", name) and any(map(text.matches, filter(None, (part.data, part.unconverted)))):
+                return True
+        if not record.headers or self._part not in ("", "headers"):
+            return False
+        return any(text.matches(name.encode(errors="replace") + b"=" + (data or b"")) for name, data in record.headers)
