@@ -1,4 +1,4 @@
-"""Replays recorded conversations against a broker over TCP and says where its answers differ.
+"""Replays recorded conversations against a broker over TCP and says where its responses differ.
 
 Owns the connections of one run of one conversation. What a step means for variables and comparison is `scenario`'s;
 how a body becomes bytes is the protocol room's codec, which the golden bytes judge.
@@ -22,7 +22,7 @@ LARGEST_RESPONSE_BYTES = 200_000_000
 
 @dataclass(eq=False, slots=True)
 class Expected:
-    """An answer that a connection owes us, and what it turned out to be."""
+    """A response that a connection owes us, and what it turned out to be."""
 
     connection: Connection
     key: int
@@ -33,7 +33,7 @@ class Expected:
 
 @dataclass(slots=True)
 class Connection:
-    """One TCP connection with the answers it still owes, in order."""
+    """One TCP connection with the responses it still owes, in order."""
 
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
@@ -95,7 +95,7 @@ class Run:
         return self.comparison.difference(expected, response, ordered=step.get("ordered", False))
 
     async def response_to(self, step: dict[str, Json]) -> Json:
-        """Do what a step says; returns the answer, None when there is nothing to compare."""
+        """Do what a step says; returns the response, None when there is nothing to compare."""
         await asyncio.sleep(step.get("after_ms", 0) / 1000)
         match step.get("op"):
             case None:

@@ -1,4 +1,4 @@
-"""One recorded conversation with Apache Kafka: its variables, its record bytes, and how an answer is compared.
+"""One recorded conversation with Apache Kafka: its variables, its record bytes, and how a response is compared.
 
 Pure: the wire belongs to `replayer`. The format is described in `tests/golden/behaviour/README.md`.
 """
@@ -161,7 +161,7 @@ def find_at(node: Json, pointer: str) -> Json:
 
 
 def should_retry(step: dict[str, Json], response: Json, variables: Variables) -> bool:
-    """Whether the recording sent this request again on such an answer."""
+    """Whether the recording sent this request again on such a response."""
     if (rule := step.get("retry_while")) is not None:
         return find_at(response, rule["at"]) in rule["in"]
     if (rule := step.get("retry_until")) is not None:

@@ -1,4 +1,4 @@
-"""Settings that change while a broker runs: they hold at once, for whoever inherits them too, and after a restart."""
+"""Dynamic settings apply at once, also to the topics that inherit them, and survive a restart."""
 
 from __future__ import annotations
 

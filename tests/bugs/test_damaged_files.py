@@ -1,4 +1,4 @@
-"""Small files beside the records, damaged: they are made again, or the start says which one is wrong."""
+"""Corrupt indexes, snapshots and checkpoints are rebuilt, or startup fails and names the file."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def fill(broker: WireBroker) -> None:
 
 
 async def responses(broker: WireBroker) -> dict[str, Any]:
-    """What readers are told at every offset, for every time, and what producers that come back are."""
+    """The responses to fetches at every offset, to lookups of every time, and to producers' retries."""
     start, end = await broker.bounds("t")
     told: dict[str, Any] = {"bounds": (start, end), "fetch": [], "times": []}
     for offset in range(end):
@@ -70,7 +70,7 @@ async def responses(broker: WireBroker) -> dict[str, Any]:
 
 @pytest.fixture(scope="module")
 def left(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, dict[str, Any]]:
-    """A directory that was stopped in order, and the answers that it gives."""
+    """A directory that was stopped in order, and the responses that it gives."""
     directory = tmp_path_factory.mktemp("left") / "data"
 
     async def scenario() -> dict[str, Any]:

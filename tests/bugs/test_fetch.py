@@ -38,7 +38,7 @@ MIB = 1 << 20
 
 
 def sizes(response: FetchResponse) -> dict[int, int]:
-    """Bytes of records that an answer has, by partition."""
+    """Bytes of records that a response has, by partition."""
     rows = [row for topic in response.responses for row in topic.partitions]
     return {row.partition_index: len(cast(memoryview, row.records)) for row in rows}
 

@@ -38,7 +38,7 @@ def asked(key: int, version: int, body: bytes, *, is_flexible: bool = False) -> 
 
 
 async def is_served(peer: Peer) -> bool:
-    """Whether a connection gets a right answer."""
+    """Whether a connection gets a right response."""
     response = await peer.request(MetadataRequest(topics=[]), 12)
     return len(response.brokers) == 1
 

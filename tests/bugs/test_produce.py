@@ -1,4 +1,4 @@
-"""Produce: which batches are taken, what they become, and what a producer is told about the others."""
+"""Produce: which batches are accepted, how they are stored, and the errors for the others."""
 
 from __future__ import annotations
 

@@ -94,7 +94,7 @@ def test_a_signal_during_produce_loses_and_duplicates_nothing(tmp_path: Path, nu
     first_unknown = 0
 
     async def produce(address: str, end: Callable[[int], None]) -> int:
-        """Send twenty requests, end the broker after a few answers; returns the count of answers."""
+        """Send twenty requests, end the broker after a few responses; returns the count of responses."""
         answered = 0
         async with broker_at(address) as wire_broker:
             for sequence in range(first_unknown, first_unknown + 20):

@@ -95,7 +95,7 @@ async def leave_hanging_transaction(address):
 
 @pytest.fixture(scope="module")
 def places(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
-    """A cluster that has something of everything, and a directory with damage that nobody uses."""
+    """A cluster that has something of everything, and a directory with corruption that nobody uses."""
     stopped = tmp_path_factory.mktemp("stopped")
     with broker_in_thread({"log.dirs": str(stopped)}) as running, sync.Producer(running.address) as producer:
         producer.send("damaged", b"x")

@@ -1,7 +1,7 @@
 """A cluster that does what a test says, in memory, on a loop whose time is moved instead of waited for.
 
     cluster = ScriptedCluster(brokers=2, partitions=1)
-    cluster.reply(ApiKey.PRODUCE, refuse(NotLeaderOrFollower))   # the next Produce; after it, the usual answer
+    cluster.reply(ApiKey.PRODUCE, refuse(NotLeaderOrFollower))   # the next Produce; after it, the usual response
     cluster.run(work)                                            # `work` is a coroutine function of a test
 
 Requests and answers go through the real codecs and frames; only sockets are missing. Brokers keep what is produced to
@@ -86,15 +86,15 @@ T = TypeVar("T")
 
 
 class Silence(Exception):
-    """A broker that gets this as its answer never answers."""
+    """A broker that gets this as its response never answers."""
 
 
 class HangUp(Exception):
-    """A broker that gets this as its answer closes the connection."""
+    """A broker that gets this as its response closes the connection."""
 
 
 Responder = Callable[["ScriptedBroker", Any], Message]
-"""What a broker makes of a request. It may call `usual` for the answer without a script."""
+"""What a broker makes of a request. It may call `usual` for the response without a script."""
 
 
 @dataclass(slots=True)
@@ -190,7 +190,7 @@ class ScriptedBroker:
         elif not (isinstance(request, ProduceRequest) and request.acks == 0):
             wire.deliver(header, response)
 
-    # ---- the usual answers
+    # ---- the usual responses
 
     def usual(self, request: Message) -> Message:
         """Answer as a broker does that has no trouble."""
@@ -372,7 +372,7 @@ class ScriptedCluster:
     # ---- what a test says
 
     def reply(self, key: ApiKey, *responses: Responder) -> None:
-        """Script the next answers to requests of one kind, whichever broker gets them."""
+        """Script the next responses to requests of one kind, whichever broker gets them."""
         self.scripts[key].extend(responses)
 
     def fill(self, partition: int, *values: bytes) -> None:
@@ -387,7 +387,7 @@ class ScriptedCluster:
     # ---- what a test asks
 
     def sent(self, request_type: type[T]) -> list[tuple[int, T]]:
-        """Return who was asked what, of one kind."""
+        """Return the requests of one type, each with the broker that received it."""
         return [(node_id, request) for node_id, request in self.requests if isinstance(request, request_type)]
 
     # ---- within
@@ -439,7 +439,7 @@ def refuse(error: type[KafkaError]) -> Responder:
 
 
 def produced(request: ProduceRequest, row: PartitionProduceResponse) -> ProduceResponse:
-    """Return an answer in which one row stands for every partition of the request."""
+    """Return a response in which one row stands for every partition of the request."""
     return ProduceResponse(
         responses=[
             TopicProduceResponse(
@@ -472,7 +472,7 @@ def hang_up(broker: ScriptedBroker, request: Any) -> Message:
 
 
 def write_and_hang_up(broker: ScriptedBroker, request: Any) -> Message:
-    """Do what was asked, and close the connection before the answer."""
+    """Do what was asked, and close the connection before the response."""
     broker.usual(request)
     raise HangUp
 
@@ -499,7 +499,7 @@ T1: Final = TopicPartition(TOPIC, 1)
 
 
 def refuse_to_find(code: int) -> Any:
-    """An answer to FindCoordinator that names none."""
+    """A response to FindCoordinator that names none."""
 
     def respond(broker: ScriptedBroker, request: FindCoordinatorRequest) -> Message:
         rows = [

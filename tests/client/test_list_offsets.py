@@ -1,4 +1,4 @@
-"""Offsets by time, asked of leaders that change."""
+"""ListOffsets while leaders change."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A broker that is asked too much says for how long it wants to be left in peace (KIP-219)."""
+"""The client waits for the throttle time that a broker reports (KIP-219)."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from ottla.protocol.messages.produce import ProduceRequest, ProduceResponse
 from tests.client.scripted import BOOTSTRAP, T0, TOPIC, ScriptedBroker, ScriptedCluster, settings
 
 
-class Watch:
-    """Notes when requests of one kind come, and asks for peace in the answers to some of them."""
+class Throttler:
+    """Records when requests of one API arrive, and puts a throttle time in some of their responses."""
 
     def __init__(self, *throttle_times_ms: int) -> None:
         self.times: list[float] = []
@@ -45,33 +45,33 @@ async def produce(*values: bytes, acks: int | str = "all", request_timeout_ms: i
 
 
 def test_a_producer_waits_as_long_as_it_is_asked_to() -> None:
-    cluster, watch = ScriptedCluster(), Watch(5_000, 2_000)
-    cluster.reply(ApiKey.PRODUCE, watch, watch, watch, watch)
+    cluster, throttler = ScriptedCluster(), Throttler(5_000, 2_000)
+    cluster.reply(ApiKey.PRODUCE, throttler, throttler, throttler, throttler)
     cluster.run(lambda: produce(b"a", b"b", b"c", b"d"))
-    assert watch.pauses == [5, 2, 0]
+    assert throttler.pauses == [5, 2, 0]
     assert cluster.logs[0].values == [b"a", b"b", b"c", b"d"]
 
 
 def test_throttle_time_does_not_count_toward_the_request_timeout() -> None:
-    cluster, watch = ScriptedCluster(), Watch(60_000)
-    cluster.reply(ApiKey.PRODUCE, watch, watch)
+    cluster, throttler = ScriptedCluster(), Throttler(60_000)
+    cluster.reply(ApiKey.PRODUCE, throttler, throttler)
     cluster.run(lambda: produce(b"a", b"b", request_timeout_ms=1_000))
-    assert watch.pauses == [60]
+    assert throttler.pauses == [60]
     assert len(cluster.sent(ProduceRequest)) == 2
 
 
 def test_closing_sends_throttled_records_with_acks_0() -> None:
-    """Without acks nobody is told, so that closing must not lose it."""
-    cluster, watch = ScriptedCluster(), Watch(60_000)
-    cluster.reply(ApiKey.METADATA, watch)
+    """With acks=0 a loss would go unnoticed, so closing must still send the record."""
+    cluster, throttler = ScriptedCluster(), Throttler(60_000)
+    cluster.reply(ApiKey.METADATA, throttler)
     cluster.run(lambda: produce(b"a", acks=0))
     assert len(cluster.sent(ProduceRequest)) == 1
 
 
 def test_a_consumer_waits_too() -> None:
-    cluster, watch = ScriptedCluster(), Watch(7_000)
+    cluster, throttler = ScriptedCluster(), Throttler(7_000)
     cluster.fill(0, b"first")
-    cluster.reply(ApiKey.FETCH, watch, watch, watch)
+    cluster.reply(ApiKey.FETCH, throttler, throttler, throttler)
 
     async def work() -> None:
         async with Consumer(BOOTSTRAP, auto_offset_reset="earliest", cluster=settings()) as consumer:
@@ -82,11 +82,11 @@ def test_a_consumer_waits_too() -> None:
             assert await consumer.next_batch(5_000) is not None
 
     cluster.run(work)
-    assert watch.pauses[0] == 7
+    assert throttler.pauses[0] == 7
 
 
 def test_the_client_adds_no_throttle_wait_for_brokers_before_2_0() -> None:
-    """Before 2.0 the answer came late, and told how late."""
+    """Before 2.0 a broker delayed the response itself, and reported the delay."""
 
     def old_versions(broker: ScriptedBroker, request: Any) -> Message:
         response = cast(ApiVersionsResponse, broker.usual(request))
@@ -95,8 +95,8 @@ def test_the_client_adds_no_throttle_wait_for_brokers_before_2_0() -> None:
                 row.max_version = 1
         return response
 
-    cluster, watch = ScriptedCluster(), Watch(5_000)
+    cluster, throttler = ScriptedCluster(), Throttler(5_000)
     cluster.reply(ApiKey.API_VERSIONS, old_versions, old_versions, old_versions)
-    cluster.reply(ApiKey.PRODUCE, watch, watch)
+    cluster.reply(ApiKey.PRODUCE, throttler, throttler)
     cluster.run(lambda: produce(b"a", b"b"))
-    assert watch.pauses == [0]
+    assert throttler.pauses == [0]

@@ -1,4 +1,4 @@
-"""The challenge's requests, and the answers of a real Kafka to them, in bytes.
+"""The challenge's requests, and the responses of a real Kafka to them, in bytes.
 
 All requests have a header of version 2. Answers to ApiVersions have one without tags, the others one with.
 """
@@ -75,7 +75,7 @@ def batch_of(*texts: str) -> bytes:
 
 
 def versions_in(response: bytes, correlation_id: int = CORRELATION_ID) -> dict[int, tuple[int, int]]:
-    """Return which versions of which requests an answer to ApiVersions tells."""
+    """Return which versions of which requests a response to ApiVersions tells."""
     assert response[:6] == struct.pack(">ih", correlation_id, 0)
     rows = [struct.unpack_from(">hhhb", response, 7 + 7 * index) for index in range(response[6] - 1)]
     assert all(tags == 0 for *_, tags in rows)
@@ -102,12 +102,12 @@ def described_unknown(name: str) -> bytes:
 
 
 def without_session(response: bytes) -> bytes:
-    """Take the session's number out of an answer to Fetch: behind correlation id, tags, throttle time and error."""
+    """Take the session's number out of a response to Fetch: behind correlation id, tags, throttle time and error."""
     return response[:11] + response[15:]
 
 
 def fetched(topic_id: bytes, records: bytes, count: int) -> bytes:
-    """The answer to a fetch, without its session: so many records, all of a log that begins at 0."""
+    """The response to a fetch, without its session: so many records, all of a log that begins at 0."""
     offsets = struct.pack(">qqq", count, count, 0)
     row = plain("02 00000000 0000") + offsets + plain("00 ffffffff") + _sized(records) + bytes(2)
     return _answer(bytes(6) + b"\x02" + topic_id + row + b"\x00")
@@ -123,7 +123,7 @@ def fetched_nothing() -> bytes:
 
 
 def produced(topics: Produced, error_code: int = 0) -> bytes:
-    """The answer to a produce to new logs, in the order of the request."""
+    """The response to a produce to new logs, in the order of the request."""
     body = bytes([len(topics) + 1])
     place = -1 if error_code else 0
     for name, partitions in topics:

@@ -107,7 +107,7 @@ def test_nh4_requests_are_answered_one_after_the_other(start: Start) -> None:
 
 
 def test_sk0_requests_are_answered_side_by_side(start: Start) -> None:
-    """All are asked before the first answer is read, and read from the last one on."""
+    """All are asked before the first response is read, and read from the last one on."""
     with start() as program:
         clients = [program.connect() for _ in range(3)]
         for number, client in enumerate(clients):

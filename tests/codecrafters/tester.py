@@ -26,7 +26,7 @@ PROGRAM: Final = Path(__file__).parents[2] / "tools" / "codecrafters" / "your_pr
 STAGE_SECONDS: Final = 10.0
 """From the start of the program to the end of a stage."""
 RESPONSE_SECONDS: Final = 0.1
-"""Within this an answer follows its first bytes, and what is sent is taken."""
+"""Within this a response follows its first bytes, and what is sent is taken."""
 STOP_SECONDS: Final = 20.0
 """The challenge allows 2 s, but a busy machine can pause the program for that long."""
 ADDRESS_SPACE_KIB: Final = 6 * 1024 * 1024
@@ -47,7 +47,7 @@ class Client:
         self._socket.sendall(len(frame).to_bytes(4, "big") + frame)
 
     def receive(self) -> bytes:
-        """Return an answer behind its size: the first bytes may take the stage's time, the others follow at once."""
+        """Return a response behind its size: the first bytes may take the stage's time, the others follow at once."""
         self._socket.settimeout(self._until - time.monotonic())
         size = self._socket.recv(4)
         self._socket.settimeout(RESPONSE_SECONDS)

@@ -1,4 +1,4 @@
-"""The layers of a running broker's settings, and who hears of changes."""
+"""The layers of a running broker's settings, and the notification of changes."""
 
 from __future__ import annotations
 

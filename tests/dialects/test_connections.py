@@ -95,7 +95,7 @@ def test_a_metadata_request_between_produces_does_not_stall_them() -> None:
 
 
 def test_responses_to_acks_1_and_acks_all_keep_their_order() -> None:
-    """An answer that is ready may not overtake one that waits."""
+    """A response that is ready may not overtake one that waits."""
 
     @on_broker({"ottla.flush.policy": "fsync"})
     async def test(broker: WireBroker) -> None:

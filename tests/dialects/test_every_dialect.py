@@ -32,8 +32,8 @@ POST = b"POST / HTTP/1.1\r\nkey: PRODUCE\r\ntopic: t\r\npartition: 0\r\n"
 
 
 @dataclass(frozen=True)
-class Spoken:
-    """A dialect: its listener, a request with the answer's beginning, and what is not to be believed."""
+class DialectCase:
+    """A dialect's listener, a valid request with the start of its response, and invalid requests."""
 
     listener: int
     request: bytes
@@ -52,7 +52,7 @@ def h(text: str) -> bytes:
     return bytes.fromhex(text)
 
 
-LITE = Spoken(
+LITE = DialectCase(
     1,
     h("0005 0001 74 00000000"),
     h("0000000000000000"),
@@ -64,7 +64,7 @@ LITE = Spoken(
 )
 
 DIALECTS = {
-    "kafka": Spoken(
+    "kafka": DialectCase(
         0,
         h("0000000e 0012 0000 00000007 0004 74657374"),  # ApiVersions
         h("00000007 0000"),
@@ -77,7 +77,7 @@ DIALECTS = {
     "lite": LITE,
     "lite in silence": replace(LITE, listener=4, beyond_response=b"", unknown_response=b""),
     "lite that stays": replace(LITE, listener=5),
-    "jafka": Spoken(
+    "jafka": DialectCase(
         2,
         h("00000015 0004 0001 74 00000000 ffffffffffffffff 0000000a"),
         h("0000"),
@@ -87,7 +87,7 @@ DIALECTS = {
         h("00000002 0007"),
         b"",
     ),
-    "jafka over http": Spoken(
+    "jafka over http": DialectCase(
         3,
         POST + b"Content-Length: 3\r\n\r\none",
         b"HTTP/1.1 200 OK\r\n",
@@ -104,13 +104,13 @@ DIALECTS = {
 class Peer:
     """One connection."""
 
-    def __init__(self, spoken: Spoken, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def __init__(self, spoken: DialectCase, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.spoken = spoken
         self.reader = reader
         self.writer = writer
 
     async def response(self) -> bytes:
-        """Return as much of an answer as is looked at; what there is of it where the connection ends before."""
+        """Return as much of a response as is looked at; what there is of it where the connection ends before."""
         wanted = len(self.spoken.response) + 4 * (self.spoken.listener in (0, 2))
         async with asyncio.timeout(SECONDS):
             try:
@@ -129,12 +129,12 @@ class Peer:
         self.writer.close()
 
 
-async def connect(running: RunningBroker, spoken: Spoken) -> Peer:
+async def connect(running: RunningBroker, spoken: DialectCase) -> Peer:
     port = running.server.listeners[spoken.listener].port
     return Peer(spoken, *await asyncio.open_connection("127.0.0.1", port))
 
 
-async def is_served(running: RunningBroker, spoken: Spoken) -> bool:
+async def is_served(running: RunningBroker, spoken: DialectCase) -> bool:
     peer = await connect(running, spoken)
     peer.writer.write(spoken.request)
     response = await peer.response()
@@ -142,7 +142,7 @@ async def is_served(running: RunningBroker, spoken: Spoken) -> bool:
     return response == spoken.response
 
 
-def on_every_dialect(test: Callable[[RunningBroker, Spoken], Awaitable[None]]) -> Callable[[str], None]:
+def on_every_dialect(test: Callable[[RunningBroker, DialectCase], Awaitable[None]]) -> Callable[[str], None]:
     """Run a test on each dialect, the topic `t` being there."""
 
     @pytest.mark.parametrize("name", list(DIALECTS))
@@ -162,7 +162,7 @@ def on_every_dialect(test: Callable[[RunningBroker, Spoken], Awaitable[None]]) -
 
 
 @on_every_dialect
-async def test_a_request_may_come_byte_by_byte(running: RunningBroker, spoken: Spoken) -> None:
+async def test_a_request_may_come_byte_by_byte(running: RunningBroker, spoken: DialectCase) -> None:
     slow = await connect(running, spoken)
     for number, byte in enumerate(spoken.request):
         slow.writer.write(bytes([byte]))
@@ -174,7 +174,7 @@ async def test_a_request_may_come_byte_by_byte(running: RunningBroker, spoken: S
 
 
 @on_every_dialect
-async def test_truncated_requests_do_not_affect_other_connections(running: RunningBroker, spoken: Spoken) -> None:
+async def test_truncated_requests_do_not_affect_other_connections(running: RunningBroker, spoken: DialectCase) -> None:
     silent = [await connect(running, spoken) for _ in range(20)]
     for number, peer in enumerate(silent):
         peer.writer.write(spoken.request[: 1 + number % (len(spoken.request) - 1)])
@@ -189,7 +189,9 @@ async def test_truncated_requests_do_not_affect_other_connections(running: Runni
 
 
 @on_every_dialect
-async def test_an_unknown_request_type_affects_only_its_own_connection(running: RunningBroker, spoken: Spoken) -> None:
+async def test_an_unknown_request_type_affects_only_its_own_connection(
+    running: RunningBroker, spoken: DialectCase
+) -> None:
     other = await connect(running, spoken)
     other.writer.write(spoken.request[:3])
     peer = await connect(running, spoken)
@@ -202,7 +204,9 @@ async def test_an_unknown_request_type_affects_only_its_own_connection(running: 
 
 
 @on_every_dialect
-async def test_an_oversized_request_is_rejected_by_its_announced_size(running: RunningBroker, spoken: Spoken) -> None:
+async def test_an_oversized_request_is_rejected_by_its_announced_size(
+    running: RunningBroker, spoken: DialectCase
+) -> None:
     peer = await connect(running, spoken)
     peer.writer.write(spoken.beyond)
     async with asyncio.timeout(SECONDS):
@@ -214,7 +218,7 @@ async def test_an_oversized_request_is_rejected_by_its_announced_size(running: R
 
 @on_every_dialect
 async def test_an_announced_request_takes_memory_only_as_its_bytes_arrive(
-    running: RunningBroker, spoken: Spoken
+    running: RunningBroker, spoken: DialectCase
 ) -> None:
     assert await is_served(running, spoken)
     tracemalloc.start()

@@ -43,7 +43,7 @@ class Client:
         return client
 
     async def is_answered(self) -> bool:
-        """True for an answer, false for a connection that was ended (and is closed here, too)."""
+        """True for a response, false for a connection that was ended (and is closed here, too)."""
         try:
             is_answered = bool(await asyncio.wait_for(self.reader.read(65536), SECONDS))
         except ConnectionError:

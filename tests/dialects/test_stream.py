@@ -39,7 +39,7 @@ class Span:
 
 
 class Silent:
-    """A session that only notes what it is told."""
+    """A session that only records the stream's calls."""
 
     def __init__(self) -> None:
         self.resumed = 0

@@ -22,7 +22,7 @@ def _rows(name: str) -> list[dict[str, Any]]:
 
 @cache
 def request_frames() -> list[bytes]:
-    """Whole requests without their size: good ones of every API and version, and damaged ones."""
+    """Whole requests without their size: good ones of every API and version, and corrupt ones."""
     frames = [bytes.fromhex(row["hex"])[4:] for row in _rows("messages/frames.jsonl.gz") if row["kind"] == "request"]
     for name in ("messages/requests.jsonl.gz", "messages/malformed.jsonl.gz"):
         for row in _rows(name):
@@ -47,7 +47,7 @@ def batches() -> list[bytes]:
 
 @cache
 def logs() -> list[bytes]:
-    """The bytes of whole segments, some with damaged ends."""
+    """The bytes of whole segments, some with corrupt ends."""
     return [data for row in _rows("records/iterate.jsonl.gz") if (data := bytes.fromhex(row["hex"]))]
 
 

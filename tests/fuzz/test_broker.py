@@ -1,4 +1,4 @@
-"""Damaged requests to a whole broker over TCP: it answers or hangs up, logs no fault of its own, and serves others.
+"""Corrupt requests to a whole broker over TCP: it answers or hangs up, logs no fault of its own, and serves others.
 
 Changing settings is left out: a good one may well tell the broker under test to take no more connections.
 """
@@ -144,7 +144,7 @@ def is_fuzzed(data: bytes) -> bool:
 
 
 def with_right_size(data: bytes) -> bytes:
-    """The same bytes, where the size in front counts them: most damage should be behind it."""
+    """The same bytes, where the size in front counts them: most corruption should be behind it."""
     return (max(len(data) - 4, 0)).to_bytes(4, "big") + data[4:]
 
 

@@ -1,4 +1,4 @@
-"""Damaged files of a partition: the log opens with what is still whole, and goes on from there."""
+"""Corrupt files of a partition: the log opens with what is still whole, and goes on from there."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def whole_log() -> dict[str, bytes]:
 def check_usable(log: PartitionLog) -> None:
     """All that is there can be read, and more can follow.
 
-    No checksum covers a batch's magic and base offset; where those are damaged recovery keeps them, as in Kafka.
+    No checksum covers a batch's magic and base offset; where those are corrupt recovery keeps them, as in Kafka.
     """
     position = log.log_start_offset
     while position < log.log_end_offset:

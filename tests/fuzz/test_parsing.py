@@ -1,4 +1,4 @@
-"""Any bytes as a request or as an answer: a message, or a `DecodeError`, within memory that the bytes account for."""
+"""Any bytes as a request or as a response: a message, or a `DecodeError`, within memory that the bytes account for."""
 
 from __future__ import annotations
 

@@ -14,6 +14,6 @@ def dump(*arguments: str) -> str:
 
 
 def complaints(printed: str) -> list[str]:
-    """Return the lines that speak of damage; `isvalid: true` and field names are no complaint."""
+    """Return the lines that speak of corruption; `isvalid: true` and field names are no complaint."""
     lines = (line for line in printed.splitlines() if "isvalid: true" not in line or "isvalid: false" in line)
     return [line for line in lines if COMPLAINT.search(line)]

@@ -105,7 +105,7 @@ def packed(*payloads: bytes) -> bytes:
 
 
 def exchange(port: int, kind: int, body: bytes) -> bytes:
-    """Send a request about partition 0 of the topic `t`, and return the answer without its size and error."""
+    """Send a request about partition 0 of the topic `t`, and return the response without its size and error."""
     request = struct.pack(">h1si", 1, b"t", 0) + body
     with socket.create_connection(("127.0.0.1", port)) as connection, connection.makefile("rb") as responses:
         connection.sendall(struct.pack(">ih", 2 + len(request), kind) + request)

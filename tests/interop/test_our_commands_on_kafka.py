@@ -1,4 +1,4 @@
-"""Our command line on the shared broker, whichever that is: the same answers from Ottla and from Apache Kafka.
+"""Our command line on the shared broker, whichever that is: the same responses from Ottla and from Apache Kafka.
 
 `OTTLA_INTEROP_BROKER=kafka` makes the broker a real Kafka.
 """

@@ -191,7 +191,7 @@ def test_a_truncated_or_overlong_frame_falls_back_to_the_general_path(version: i
 @pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize("count", [1, 2])
 def test_whatever_byte_is_changed_both_ways_read_the_same(version: int, count: int) -> None:
-    """No damage makes the short way see another request than the codec, or fail."""
+    """No corruption makes the short way see another request than the codec, or fail."""
     frame = frame_of(several(*[batch()] * count), version)
     for at in range(len(frame)):
         for value in (0, 1, 2, 0x7F, 0x80, 0xFF):

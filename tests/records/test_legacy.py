@@ -1,4 +1,4 @@
-"""Message sets of magic 0 and 1 as Kafka reads them, and buffers with damaged ends."""
+"""Message sets of magic 0 and 1 as Kafka reads them, and buffers with corrupt ends."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ def hex_or_none(data: bytes | None) -> str | None:
 
 
 def described(found: Decoded) -> dict[str, Any]:
-    """Return an answer in the vectors' form."""
+    """Return a response in the vectors' form."""
     response: dict[str, Any] = {
         "records": [
             {

@@ -1,6 +1,6 @@
-"""A broker whose `__consumer_offsets` has a damaged partition, asked over a socket: every API that names a group.
+"""A broker whose `__consumer_offsets` has a corrupt partition, asked over a socket: every API that names a group.
 
-The answers are those of Apache Kafka 4.4.0, which was started on such a partition (a bit turned in a batch's length,
+The responses are those of Apache Kafka 4.4.0, which was started on such a partition (a bit turned in a batch's length,
 in a segment behind which others follow) and asked the same.
 """
 

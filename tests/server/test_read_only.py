@@ -1,4 +1,4 @@
-"""A directory that is served read-only: all of it can be read, nothing of it is changed, and who tries is told."""
+"""A directory that is served read-only: everything can be read, nothing changes, and writes get an error."""
 
 from __future__ import annotations
 
@@ -126,7 +126,7 @@ def expected_sizes(expected: dict[str, Any]) -> dict[str, dict[str, int]]:
 
 @pytest.mark.parametrize("case", CASES)
 def test_kafkas_directories_are_served_unchanged(case: str, tmp_path: Path) -> None:
-    """Also where it was not stopped in order, or is damaged: what recovery does, it does in memory."""
+    """Also where it was not stopped in order, or is corrupt: what recovery does, it does in memory."""
     directories = unpack(case, tmp_path)
     expected, before = expectation(case), state_of(tmp_path)
 
@@ -170,7 +170,7 @@ def test_a_killed_brokers_directory_is_served_unchanged(tmp_path: Path) -> None:
 
 
 def codes(response: Message) -> set[int]:
-    """Every error code in an answer."""
+    """Every error code in a response."""
     return {int(code) for code in re.findall(r"error_code=(-?[0-9]+)", repr(response))}
 
 

@@ -1,4 +1,4 @@
-"""Starts on damaged directories: what Apache Kafka did with each, and that we do as well or better.
+"""Starts on corrupt directories: what Apache Kafka did with each, and that we do as well or better.
 
 `starts.json` names 39 changes of one directory that Kafka wrote, what Kafka 4.4.0 then did and what it served for the
 partition `mixed-0`. A start may end with a refusal that names what is wrong and has changed nothing, never with a hang,

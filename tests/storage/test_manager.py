@@ -605,7 +605,7 @@ def test_an_emptied_log_does_not_prevent_a_clean_shutdown(tmp_path: Path) -> Non
 def test_a_log_that_cannot_be_opened_is_reported_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, *, is_clean: bool
 ) -> None:
-    """Whoever asks for it hears it each time, and clients ask again and again."""
+    """Every request gets the error, and clients retry constantly, so it must be logged only once."""
     manager = with_partition(tmp_path)
     manager.begin_append(TP, make_batch(3), leader_epoch=0)
     manager.close()

@@ -90,7 +90,7 @@ def test_empty_shard_loads_nothing(tmp_path: Path) -> None:
 
 
 def test_a_load_terminates_if_a_base_offset_goes_backwards(tmp_path: Path) -> None:
-    """What is damaged after a clean stop is not looked for; a start that read the same batches for ever would hang."""
+    """What is corrupt after a clean stop is not looked for; a start that read the same batches for ever would hang."""
     logs = start_manager(tmp_path)
     logs.create(PARTITION, TOPIC_ID, LogConfig(index_interval_bytes=1))
     store = LocalStateStore(logs, ManualClock(START_WALL_MS))

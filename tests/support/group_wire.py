@@ -51,7 +51,7 @@ async def find_coordinator(broker: WireBroker) -> None:
 
 @dataclass
 class Member:
-    """One member with what it says of itself, and the latest answer to its join."""
+    """One member with what it says of itself, and the latest response to its join."""
 
     peer: Peer
     group_id: str = "g"
@@ -70,7 +70,7 @@ class Member:
         return cls(await broker.connect(), **said)
 
     async def begin_join(self) -> Member:
-        """Ask to join, for `end_join` to wait for the answer. Ids that are given first are taken."""
+        """Ask to join, for `end_join` to wait for the response. Ids that are given first are taken."""
         if self.version >= IDS_FIRST_FROM_VERSION and not self.member_id and self.instance_id is None:
             await self.request_id()
         self._send_join()
@@ -95,7 +95,7 @@ class Member:
         self.asked = self.peer.send(request, self.version)
 
     async def end_join(self) -> int:
-        """Wait for the answer; returns its error."""
+        """Wait for the response; returns its error."""
         self.joined = await self.peer.receive_response(JoinGroupResponse, self.version, self.asked)
         self.member_id = self.joined.member_id or self.member_id
         code: int = self.joined.error_code

@@ -152,7 +152,7 @@ VARYING: Final = (
 
 @dataclass
 class Reader:
-    """Somebody who does what a page says."""
+    """Runs the commands and programs of a page."""
 
     directory: Path
     _broker: ServerProcess | None = None

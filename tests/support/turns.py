@@ -1,4 +1,4 @@
-"""Turns of a loop, counted: on a clock that moves with every look at it work takes time, and nobody waits."""
+"""Counts event-loop iterations, on a clock that advances whenever it is read, so that no test has to sleep."""
 
 from __future__ import annotations
 

@@ -45,7 +45,7 @@ from ottla.testing.cluster import RunningBroker, running_broker
 from tests.support.batches import batch
 
 SECONDS: Final = 10.0
-"""No answer takes longer; a test that waits that long has failed."""
+"""No response takes longer; a test that waits that long has failed."""
 
 PRODUCE_VERSION: Final = 12
 FETCH_VERSION: Final = 12
@@ -74,7 +74,7 @@ class Peer:
         self.writer.write(data)
 
     def send(self, request: Message, version: int, *, client_id: str | None = "test") -> int:
-        """Send a request without waiting for its answer; returns its correlation id."""
+        """Send a request without waiting for its response; returns its correlation id."""
         correlation_id = next(self._correlation_ids)
         self.write(frame(request, version, correlation_id, client_id=client_id))
         return correlation_id
@@ -86,11 +86,11 @@ class Peer:
             return await self.reader.readexactly(size)
 
     async def receive_response(self, response: type[Message], version: int, correlation_id: int) -> Any:
-        """Return the next answer, which must be the one to `correlation_id` and fill its frame."""
+        """Return the next response, which must be the one to `correlation_id` and fill its frame."""
         return read_response(await self.receive(), response, version, correlation_id)
 
     async def request(self, request: Message, version: int, *, client_id: str | None = "test") -> Any:
-        """Send a request and return its answer."""
+        """Send a request and return its response."""
         correlation_id = self.send(request, version, client_id=client_id)
         key = type(request).SCHEMA.key
         assert key is not None
@@ -98,11 +98,11 @@ class Peer:
 
     @property
     def has_received(self) -> bool:
-        """Whether bytes have come that nobody took."""
+        """Whether unread bytes have arrived."""
         return bool(self.reader._buffer)  # type: ignore[attr-defined]  # asyncio has no other way to ask
 
     async def is_ended(self) -> bool:
-        """Return whether the broker hangs up without a word; False when it answers."""
+        """Return True if the broker closes the connection, and False if it responds."""
         try:
             async with asyncio.timeout(SECONDS):
                 return not await self.reader.read(1)
@@ -130,7 +130,7 @@ def sized(body: bytes) -> bytes:
 
 
 def read_response(data: bytes, response: type[Message], version: int, correlation_id: int) -> Any:
-    """Decode a frame that must be the answer to `correlation_id` and hold nothing behind it."""
+    """Decode a frame that must be the response to `correlation_id` and hold nothing behind it."""
     key = response.SCHEMA.key
     assert key is not None
     answered, position = decode_response_header(memoryview(data), API[key].response_header_version(version))

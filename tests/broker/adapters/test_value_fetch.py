@@ -24,7 +24,7 @@ ALL = 1 << 40
 
 
 class PendingFetch:
-    """A fetch, what it was answered, and how many values it opened each time that it did."""
+    """A fetch, its responses, and the number of values that each of its reads decoded."""
 
     def __init__(
         self,
@@ -73,7 +73,7 @@ def append(running: RunningBroker, *values: bytes) -> None:
 
 
 def take_turns(running: RunningBroker, asked: PendingFetch) -> int:
-    """Let time's callbacks run until there is an answer; returns how often that took."""
+    """Run timers until the fetch has a response, and return the number of rounds."""
     turns = 0
     while not asked.responses:
         running.advance(0)

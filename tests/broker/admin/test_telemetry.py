@@ -1,4 +1,4 @@
-"""Client metrics that nobody takes. The answers were seen on a running 4.4.0."""
+"""Client telemetry, whose metrics are discarded. The responses were observed on Kafka 4.4.0."""
 
 from __future__ import annotations
 

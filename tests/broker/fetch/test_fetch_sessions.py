@@ -45,7 +45,7 @@ def entries(context: FetchContext) -> list[FetchEntry]:
 def told(
     context: FetchContext, *, high_watermark: int = 5, records: Sequence[int] = (), errors: Sequence[int] = ()
 ) -> list[int]:
-    """Answer every partition and return which ones the answer names."""
+    """Answer every partition and return which ones the response names."""
     named = []
     for entry in entries(context):
         offsets = LogOffsets(0, high_watermark, high_watermark, high_watermark)

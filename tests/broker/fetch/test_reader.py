@@ -46,7 +46,7 @@ def now(running: RunningBroker, wanted: FetchPlan) -> Reads:
 
 
 def later(running: RunningBroker, wanted: FetchPlan) -> tuple[list[Reads], Waiting[FetchPlan]]:
-    """Fetch what must wait; the list gets the answer."""
+    """Fetch what must wait; the list gets the response."""
     responses: list[Reads] = []
     result = running.broker.fetches.fetch(wanted, responses.append)
     assert isinstance(result, Waiting)

@@ -117,7 +117,7 @@ class ConsumerHarness(GroupHarness):
         return self.coordinator.describe_consumer(group_id).group
 
     def beat(self, *consumers: Consumer, rounds: int = 4) -> None:
-        """Let members report and follow what they are told, a few times each."""
+        """Let each member send a few heartbeats and follow the responses."""
         for _ in range(rounds):
             for consumer in consumers:
                 consumer.beat()
@@ -162,7 +162,7 @@ class Consumer:
         return self.send(member_epoch=epoch)
 
     def send(self, **said: object) -> Consumer:
-        """Send one heartbeat and do what the answer says: give up at once what is not assigned any more."""
+        """Send one heartbeat and do what the response says: give up at once what is not assigned any more."""
         said = {
             "group_id": self.group_id,
             "member_id": self.member_id,
@@ -191,14 +191,14 @@ class Consumer:
 
     @property
     def response(self) -> HeartbeatOutcome:
-        """The latest answer, which must be no error."""
+        """The latest response, which must be no error."""
         latest = self.responses[-1]
         assert isinstance(latest, HeartbeatOutcome), latest
         return latest
 
     @property
     def error(self) -> KafkaError:
-        """The latest answer, which must be an error."""
+        """The latest response, which must be an error."""
         latest = self.responses[-1]
         assert isinstance(latest, KafkaError), latest
         return latest
@@ -223,7 +223,7 @@ def owners(consumers: Sequence[Consumer], topic: str) -> dict[int, str]:
 
 
 def first_heartbeat(group_id: str) -> Heartbeat:
-    """What somebody sends who would join."""
+    """The heartbeat with which a member joins."""
     return Heartbeat(
         group_id=group_id,
         member_id="m",

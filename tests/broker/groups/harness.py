@@ -97,7 +97,7 @@ def subscription(*topics: str) -> bytes:
 
 @dataclass(eq=False)
 class Member:
-    """A member as its client sees it: what it says, and the answers that it got."""
+    """A member as its client sees it: what it says, and the responses that it got."""
 
     harness: GroupHarness
     group_id: str = "g"
@@ -138,7 +138,7 @@ class Member:
 
     @property
     def joined(self) -> JoinOutcome:
-        """The latest answer to a join."""
+        """The latest response to a join."""
         return self.joins[-1]
 
     @property

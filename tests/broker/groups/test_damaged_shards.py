@@ -30,7 +30,7 @@ A_DAY_SECONDS = 24 * 3600
 
 
 class DamagedShards(MemoryShards):
-    """State shards of which one ends in damage, until it is repaired."""
+    """State shards of which one is corrupt at its end, until it is repaired."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -43,7 +43,7 @@ class DamagedShards(MemoryShards):
 
 
 def committed_harness(make: Callable[..., GroupHarness] = GroupHarness) -> GroupHarness:
-    """A coordinator in whose groups something was committed, restarted when one shard had become damaged."""
+    """A coordinator in whose groups something was committed, restarted when one shard had become corrupt."""
     store = DamagedShards()
     before = make(store)
     assert [before.coordinator.shards.partition_of(group_id) for group_id in (LOST, FINE)] == [2, 3]
@@ -126,7 +126,7 @@ def test_a_corrupt_shard_is_logged_once_with_its_cause(caplog: pytest.LogCapture
 
 
 def test_nothing_is_appended_to_a_corrupt_shard() -> None:
-    """Neither what expires nor what is forgotten with a topic: what it has is all there for whoever repairs it."""
+    """Neither expiry nor a topic's deletion may write tombstones, so that a repair finds every record."""
     harness = committed_harness()
     before = list(harness.store.batches[DAMAGED])
     harness.coordinator.forget_topics(["t"])

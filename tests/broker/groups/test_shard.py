@@ -1,4 +1,4 @@
-"""Shards: what is left of a log when it is loaded, and what is done with records that nobody knows."""
+"""Shards: the state that loading a log gives, and how records of unknown types are treated."""
 
 from __future__ import annotations
 

@@ -102,7 +102,7 @@ def test_features_of_kafkas_directories_are_kept(taken_over: list[tuple[Metadata
 
 
 def test_a_start_raises_leader_epochs_as_kafkas_start_does(taken_over: list[tuple[MetadataState, Any]]) -> None:
-    """The answers were taken from a Kafka that was started once more on the directory."""
+    """The responses were taken from a Kafka that was started once more on the directory."""
     for state, expected in taken_over:
         state.raise_leader_epochs()
         compared = 0

@@ -35,8 +35,8 @@ class Opened:
         os.fdatasync(self.sync_descriptor)
 
 
-class Ends:
-    """What became of each file, in the order of their ends."""
+class SyncResults:
+    """The result of each file's sync, in order of completion."""
 
     def __init__(self) -> None:
         self.errors: dict[int, BaseException | None] = {}
@@ -87,7 +87,7 @@ def run_with_offload(scenario: Callable[[LoopOffload], Awaitable[None]]) -> None
 
 async def sync_by_threads(offload: LoopOffload, file: Opened) -> None:
     """Have as many files synced as threads do before the kernel is asked."""
-    ends = Ends()
+    ends = SyncResults()
     offload.sync([(file, ends.note(number)) for number in range(SYNCED_BY_THREADS)])
     await ends.wait(SYNCED_BY_THREADS)
     assert file.synced == SYNCED_BY_THREADS
@@ -101,7 +101,7 @@ def refuse(package: str, name: str) -> Any:
 def test_the_kernel_syncs_all_submitted_files(files: list[Opened]) -> None:
     async def run() -> None:
         syncs = AsyncFsync(asyncio.get_running_loop())
-        ends = Ends()
+        ends = SyncResults()
         assert syncs.open()
         assert syncs.begin([(file, ends.note(number)) for number, file in enumerate(files)]) == 3
         assert not ends.errors
@@ -129,7 +129,7 @@ def test_a_callback_does_not_wait_for_another_iteration(files: list[Opened]) -> 
 
 def test_a_callback_that_raises_does_not_strand_the_others(files: list[Opened]) -> None:
     async def run() -> list[str]:
-        loop, reported, ends = asyncio.get_running_loop(), [], Ends()
+        loop, reported, ends = asyncio.get_running_loop(), [], SyncResults()
         loop.set_exception_handler(lambda _, context: reported.append(type(context["exception"]).__name__))
         syncs = AsyncFsync(loop)
         assert syncs.open()
@@ -184,7 +184,7 @@ def test_a_failed_fsync_is_reported_with_its_errno(files: list[Opened]) -> None:
 
     async def run() -> None:
         syncs = AsyncFsync(asyncio.get_running_loop(), lambda package, name: Module)
-        ends = Ends()
+        ends = SyncResults()
         assert syncs.open()
         assert syncs.begin([(files[0], ends.note(0))]) == 1
         syncs.close()
@@ -199,7 +199,7 @@ def test_a_failed_fsync_is_reported_with_its_errno(files: list[Opened]) -> None:
 def test_threads_sync_the_first_files_and_the_kernel_the_others(files: list[Opened]) -> None:
     async def run(offload: LoopOffload) -> None:
         await sync_by_threads(offload, files[0])
-        ends = Ends()
+        ends = SyncResults()
         offload.sync([(file, ends.note(number)) for number, file in enumerate(files)])
         await ends.wait(3)
         assert set(ends.errors.values()) == {None}
@@ -229,7 +229,7 @@ def test_a_signal_does_not_interrupt_the_wait_for_running_syncs(files: list[Open
 
     async def run() -> None:
         syncs = AsyncFsync(asyncio.get_running_loop(), lambda package, name: Module)
-        ends = Ends()
+        ends = SyncResults()
         assert syncs.open()
         assert syncs.begin([(file, ends.note(number)) for number, file in enumerate(files)]) == 3
         syncs.close()
@@ -242,7 +242,7 @@ def test_a_signal_does_not_interrupt_the_wait_for_running_syncs(files: list[Open
 def test_files_that_the_kernel_refuses_are_synced_by_threads(files: list[Opened], pipe: Opened) -> None:
     async def run(offload: LoopOffload) -> None:
         await sync_by_threads(offload, files[0])
-        ends = Ends()
+        ends = SyncResults()
         offload.sync([(file, ends.note(number)) for number, file in enumerate([pipe, *files])])
         await ends.wait(4)
         error = ends.errors.pop(0)
@@ -257,7 +257,7 @@ def test_files_that_the_kernel_refuses_are_synced_by_threads(files: list[Opened]
 def test_a_file_without_a_sync_descriptor_is_not_submitted(files: list[Opened]) -> None:
     async def run() -> None:
         syncs = AsyncFsync(asyncio.get_running_loop())
-        ends = Ends()
+        ends = SyncResults()
         own = files[1].sync_descriptor
         files[1].sync_descriptor = -1
         assert syncs.open()
@@ -272,7 +272,7 @@ def test_a_file_without_a_sync_descriptor_is_not_submitted(files: list[Opened]) 
 def test_syncs_beyond_the_queue_depth_are_not_submitted(files: list[Opened]) -> None:
     async def run() -> None:
         syncs = AsyncFsync(asyncio.get_running_loop())
-        ends = Ends()
+        ends = SyncResults()
         assert syncs.open()
         assert syncs.begin([(files[0], ends.note(number)) for number in range(QUEUE_DEPTH + 5)]) == QUEUE_DEPTH
         syncs.close()

@@ -7,7 +7,7 @@ from ottla.clock import Timers
 from ottla.testing.clock import START_WALL_MS, ManualClock
 
 
-class Watch:
+class DeadlineHarness:
     """One deadline, and how often it expired."""
 
     def __init__(self) -> None:
@@ -27,64 +27,64 @@ class Watch:
 
 
 def test_a_deadline_expires_once() -> None:
-    watch = Watch()
-    watch.deadline.set(1000)
-    assert [watch.advance(seconds) for seconds in (0.5, 0.4, 0.1, 5)] == [0, 0, 1, 1]
-    assert not watch.deadline.is_set
+    harness = DeadlineHarness()
+    harness.deadline.set(1000)
+    assert [harness.advance(seconds) for seconds in (0.5, 0.4, 0.1, 5)] == [0, 0, 1, 1]
+    assert not harness.deadline.is_set
 
 
 def test_extending_a_deadline_reuses_one_timer() -> None:
-    watch = Watch()
+    harness = DeadlineHarness()
     for _ in range(100):
-        watch.deadline.set(1000)
-        assert watch.advance(0.9) == 0
-    assert len(watch.timers) == 1
-    assert watch.advance(0.1) == 1
+        harness.deadline.set(1000)
+        assert harness.advance(0.9) == 0
+    assert len(harness.timers) == 1
+    assert harness.advance(0.1) == 1
 
 
 def test_a_deadline_can_be_moved_earlier() -> None:
-    watch = Watch()
-    watch.deadline.set(300_000)
-    watch.deadline.set(1000)
-    assert watch.advance(1) == 1
-    assert len(watch.timers) == 0
+    harness = DeadlineHarness()
+    harness.deadline.set(300_000)
+    harness.deadline.set(1000)
+    assert harness.advance(1) == 1
+    assert len(harness.timers) == 0
 
 
 def test_a_cancelled_deadline_does_not_expire_until_it_is_set_again() -> None:
-    watch = Watch()
-    watch.deadline.set(1000)
-    watch.deadline.cancel()
-    assert watch.advance(5) == 0
-    watch.deadline.set(1000)
-    assert watch.advance(1) == 1
+    harness = DeadlineHarness()
+    harness.deadline.set(1000)
+    harness.deadline.cancel()
+    assert harness.advance(5) == 0
+    harness.deadline.set(1000)
+    assert harness.advance(1) == 1
 
 
 def test_a_stall_of_the_loop_extends_a_deadline() -> None:
-    watch = Watch()
-    watch.deadline.set(10_000)
-    assert watch.advance(16, lag_seconds=6) == 0
-    assert [watch.advance(seconds) for seconds in (5.9, 0.1)] == [0, 1]
+    harness = DeadlineHarness()
+    harness.deadline.set(10_000)
+    assert harness.advance(16, lag_seconds=6) == 0
+    assert [harness.advance(seconds) for seconds in (5.9, 0.1)] == [0, 1]
 
 
 def test_a_stall_extends_a_deadline_by_at_most_its_duration() -> None:
-    watch = Watch()
-    watch.deadline.set(1000)
-    assert watch.advance(60, lag_seconds=59) == 0
-    assert watch.advance(1) == 1
+    harness = DeadlineHarness()
+    harness.deadline.set(1000)
+    assert harness.advance(60, lag_seconds=59) == 0
+    assert harness.advance(1) == 1
 
 
 def test_a_deadline_expires_even_if_the_loop_always_lags() -> None:
-    watch = Watch()
-    watch.deadline.set(1000)
-    watch.advance(1.2, lag_seconds=0.2)
+    harness = DeadlineHarness()
+    harness.deadline.set(1000)
+    harness.advance(1.2, lag_seconds=0.2)
     rounds = 0
-    while not watch.expired:
-        watch.advance(0.4, lag_seconds=0.2)
+    while not harness.expired:
+        harness.advance(0.4, lag_seconds=0.2)
         rounds += 1
     assert rounds <= 5
 
 
 def test_ordinary_timer_latency_does_not_extend_a_deadline() -> None:
-    watch = Watch()
-    watch.deadline.set(1000)
-    assert watch.advance(1.002, lag_seconds=0.002) == 1
+    harness = DeadlineHarness()
+    harness.deadline.set(1000)
+    assert harness.advance(1.002, lag_seconds=0.002) == 1

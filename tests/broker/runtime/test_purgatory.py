@@ -1,4 +1,4 @@
-"""Who waits in purgatory leaves it once: answered, expired or cancelled."""
+"""A waiter leaves the purgatory exactly once: completed, expired or cancelled."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from ottla.broker.runtime.purgatory import Purgatory
 from ottla.clock import Timers
 
 
-class Errand:
+class CountingWaiter:
     """A waiter that is done after so many wakes."""
 
     def __init__(self, wakes_needed: int = 1) -> None:
@@ -24,27 +24,27 @@ class Errand:
 
 def test_a_waiter_is_woken_by_each_of_its_keys_and_no_other() -> None:
     purgatory: Purgatory[str] = Purgatory(Timers())
-    errand = Errand(wakes_needed=9)
-    purgatory.wait(errand, ["a", "b"], deadline=5.0)
+    waiter = CountingWaiter(wakes_needed=9)
+    purgatory.wait(waiter, ["a", "b"], deadline=5.0)
 
     for key in "a", "c", "b":
         purgatory.wake(key)
 
-    assert errand.woken_by == ["a", "b"]
+    assert waiter.woken_by == ["a", "b"]
 
 
 def test_a_waiter_that_is_done_finishes_once_and_leaves_all_its_keys() -> None:
     timers = Timers()
     purgatory: Purgatory[str] = Purgatory(timers)
-    errand = Errand()
-    purgatory.wait(errand, ["a", "b"], deadline=5.0)
+    waiter = CountingWaiter()
+    purgatory.wait(waiter, ["a", "b"], deadline=5.0)
 
     purgatory.wake("b")
     purgatory.wake("a")
     timers.run_due(10.0)
 
-    assert errand.woken_by == ["b"]
-    assert errand.finished == 1
+    assert waiter.woken_by == ["b"]
+    assert waiter.finished == 1
     assert len(purgatory) == 0
     assert timers.next_deadline() is None
 
@@ -52,23 +52,23 @@ def test_a_waiter_that_is_done_finishes_once_and_leaves_all_its_keys() -> None:
 def test_a_waiter_expires_at_its_deadline_once() -> None:
     timers = Timers()
     purgatory: Purgatory[str] = Purgatory(timers)
-    errand = Errand()
-    purgatory.wait(errand, ["a"], deadline=5.0)
+    waiter = CountingWaiter()
+    purgatory.wait(waiter, ["a"], deadline=5.0)
 
     assert timers.run_due(4.9) == 0
     timers.run_due(5.0)
     timers.run_due(6.0)
     purgatory.wake("a")
 
-    assert errand.finished == 1
-    assert errand.woken_by == []
+    assert waiter.finished == 1
+    assert waiter.woken_by == []
 
 
 def test_a_cancelled_waiter_is_neither_woken_nor_finished() -> None:
     timers = Timers()
     purgatory: Purgatory[str] = Purgatory(timers)
-    errand = Errand()
-    waiting = purgatory.wait(errand, ["a"], deadline=5.0)
+    waiter = CountingWaiter()
+    waiting = purgatory.wait(waiter, ["a"], deadline=5.0)
 
     waiting.cancel()
     waiting.cancel()
@@ -76,25 +76,25 @@ def test_a_cancelled_waiter_is_neither_woken_nor_finished() -> None:
     purgatory.wake("a")
     timers.run_due(10.0)
 
-    assert (errand.woken_by, errand.finished) == ([], 0)
+    assert (waiter.woken_by, waiter.finished) == ([], 0)
 
 
 def test_finish_now_completes_and_removes_a_waiter() -> None:
     purgatory: Purgatory[str] = Purgatory(Timers())
-    errand = Errand()
-    waiting = purgatory.wait(errand, ["a"], deadline=5.0)
+    waiter = CountingWaiter()
+    waiting = purgatory.wait(waiter, ["a"], deadline=5.0)
 
     waiting.finish_now()
 
-    assert errand.finished == 1
+    assert waiter.finished == 1
     assert len(purgatory) == 0
 
 
 def test_a_waiter_cancelled_by_an_earlier_one_is_not_woken() -> None:
     purgatory: Purgatory[str] = Purgatory(Timers())
-    second = Errand()
+    second = CountingWaiter()
 
-    class First(Errand):
+    class First(CountingWaiter):
         def is_done(self, key: str) -> bool:
             waiting_second.cancel()
             return True
@@ -110,24 +110,24 @@ def test_a_waiter_cancelled_by_an_earlier_one_is_not_woken() -> None:
 def test_a_waiter_that_wakes_its_own_key_finishes_once() -> None:
     purgatory: Purgatory[str] = Purgatory(Timers())
 
-    class Talkative(Errand):
+    class SelfWaking(CountingWaiter):
         def finish(self) -> None:
             super().finish()
             purgatory.wake("a")
 
-    errand = Talkative()
-    purgatory.wait(errand, ["a"], deadline=5.0)
+    waiter = SelfWaking()
+    purgatory.wait(waiter, ["a"], deadline=5.0)
 
     purgatory.wake("a")
 
-    assert errand.finished == 1
+    assert waiter.finished == 1
     assert len(purgatory) == 0
 
 
 def test_a_long_chain_of_waiters_does_not_recurse() -> None:
     purgatory: Purgatory[str] = Purgatory(Timers())
 
-    class Link(Errand):
+    class Link(CountingWaiter):
         def __init__(self, following: str) -> None:
             super().__init__()
             self.following = following

@@ -1,4 +1,4 @@
-"""What a consumer makes of positions that are gone, and when its application hears of errors that do not pass."""
+"""How a consumer handles positions out of range, and when it raises errors that persist."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whom a consumer asks for records, and what it makes of damaged ones."""
+"""Which broker a consumer fetches from, and how it handles corrupt batches."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def test_a_broker_is_followed_to_its_new_address() -> None:
     assert "moved:1" in cluster.attempts
 
 
-# ---- logs with damage
+# ---- logs with corruption
 
 
 def test_a_batch_with_a_lower_base_offset_does_not_rewind_the_position() -> None:

@@ -50,7 +50,7 @@ def group(protocol: str, **said: Any) -> GroupSettings:
     )
 
 
-class Journal(RebalanceListener):
+class RecordingListener(RebalanceListener):
     """Notes what is read, and who let go of what."""
 
     def __init__(self) -> None:
@@ -75,7 +75,7 @@ class Reader:
 
     def __init__(self, address: str, settings: GroupSettings) -> None:
         self.consumer = Consumer(address, group=settings, auto_offset_reset="earliest")
-        self.journal = Journal()
+        self.journal = RecordingListener()
         self.values: list[bytes] = []
         self._task: asyncio.Task[None] | None = None
 
@@ -210,7 +210,7 @@ def test_partitions_are_revoked_only_during_a_poll(protocol: str) -> None:
     async def work(address: str) -> None:
         await send(address, 0, 4)
         consumer = Consumer(address, group=group(protocol), auto_offset_reset="earliest")
-        journal = Journal()
+        journal = RecordingListener()
         await consumer.start()
         await consumer.subscribe("t", listener=journal)
         for _ in range(4):

@@ -37,8 +37,8 @@ JOIN = {"classic": ApiKey.JOIN_GROUP, "consumer": ApiKey.CONSUMER_GROUP_HEARTBEA
 BEATS: dict[str, type[Message]] = {"classic": HeartbeatRequest, "consumer": ConsumerGroupHeartbeatRequest}
 
 
-class Journal(RebalanceListener):
-    """What the application heard."""
+class RecordingListener(RebalanceListener):
+    """Records the calls of the rebalance listener."""
 
     def __init__(self) -> None:
         self.heard: list[str] = []
@@ -71,7 +71,7 @@ def cluster() -> GroupCluster:
 
 
 def test_a_member_follows_its_coordinator_and_keeps_its_partitions(cluster: GroupCluster, protocol: str) -> None:
-    journal = Journal()
+    journal = RecordingListener()
 
     async def work() -> None:
         async with a_member(protocol) as consumer:
@@ -131,7 +131,7 @@ def test_a_coordinator_that_is_loading_is_waited_for(cluster: GroupCluster) -> N
 
 def test_a_removed_member_loses_its_partitions_and_rejoins(cluster: GroupCluster, protocol: str) -> None:
     """What is read then was committed by nobody: it comes again."""
-    journal = Journal()
+    journal = RecordingListener()
 
     async def work() -> None:
         async with a_member(protocol) as consumer:
@@ -196,7 +196,7 @@ def test_a_cluster_that_cannot_be_reached_is_warned_of_less_and_less_often(
 def test_a_group_without_a_coordinator_is_warned_of_once_that_lasts(
     cluster: GroupCluster, protocol: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """What groups in a damaged partition of `__consumer_offsets` get for ever, and others while one moves."""
+    """What groups in a corrupt partition of `__consumer_offsets` get for ever, and others while one moves."""
 
     async def work() -> None:
         async with a_member(protocol) as consumer:
@@ -332,7 +332,7 @@ def test_a_static_member_that_missed_a_generation_has_lost_its_partitions(cluste
         cluster.group.generation_id += 1
         return HeartbeatResponse(error_code=RebalanceInProgress.code)
 
-    journal = Journal()
+    journal = RecordingListener()
 
     async def work() -> None:
         group = GroupSettings(group_id="g", group_instance_id="a", assignors=["cooperative-sticky"])

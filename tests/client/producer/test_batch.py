@@ -1,4 +1,4 @@
-"""Deliveries tell whoever asked."""
+"""The callbacks of deliveries."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What becomes of batches that were refused, lost or waited too long: order, single writing, and who hears of what."""
+"""Batches that are rejected, lost or expired: their order, no duplicates, and which record gets which error."""
 
 from __future__ import annotations
 
@@ -186,7 +186,7 @@ def test_a_record_expires_after_the_delivery_timeout_without_a_broker() -> None:
 
 
 def test_an_in_flight_record_also_expires_after_the_delivery_timeout() -> None:
-    """The answer may still come: what is sent after it goes out under a sequence that fits either way."""
+    """The response may still come: what is sent after it goes out under a sequence that fits either way."""
     cluster = ScriptedCluster()
 
     async def work() -> None:

@@ -61,7 +61,7 @@ class Client:
         return cls(*await asyncio.open_connection("127.0.0.1", running.server.listeners[listener].port))
 
     async def request(self, request: bytes | str) -> str | None:
-        """Return the answer in hex, None when the connection was closed instead."""
+        """Return the response in hex, None when the connection was closed instead."""
         self.writer.write(bytes.fromhex(request) if isinstance(request, str) else request)
         try:
             size = await asyncio.wait_for(self.reader.readexactly(4), SECONDS)
@@ -72,7 +72,7 @@ class Client:
         return response.hex()
 
     async def tell(self, request: bytes | str) -> None:
-        """Send what has no answer: that it was done shows in the answer to what is asked behind it."""
+        """Send a request that has no response, and wait for the response to a later one."""
         self.writer.write(bytes.fromhex(request) if isinstance(request, str) else request)
         assert await self.request(offsets("nobody", 0, -1)) == "00000006000000000000"
 

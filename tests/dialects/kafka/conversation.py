@@ -19,8 +19,8 @@ from tests.support.batches import writable_batch
 TOPIC = "t"
 
 
-class RecordingCarrier:
-    """Keeps what a session says; `is_congested` is for the test to set."""
+class RecordingChannel:
+    """A channel that records a session's output. The test sets `is_congested`."""
 
     def __init__(self) -> None:
         self.said = bytearray()
@@ -53,11 +53,11 @@ class RecordingCarrier:
 
 
 class Conversation:
-    """A client's machine and a session, mouth to ear."""
+    """A client's protocol state, connected directly to a session without a socket."""
 
     def __init__(self, harness: HandlerHarness) -> None:
         self.harness = harness
-        self.channel = RecordingCarrier()
+        self.channel = RecordingChannel()
         context = RequestContext(harness.broker, Peer("PLAINTEXT", "localhost", 50_000))
         self.router = Router()
         self.session = KafkaSession(self.router, context, self.channel, FrameReader(ReceiveBuffers()))

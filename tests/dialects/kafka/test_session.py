@@ -1,4 +1,4 @@
-"""One Kafka connection without a socket: order of answers, what waits for what, and what ends the connection."""
+"""One Kafka connection without a socket: the order of responses, what waits, and what closes the connection."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ from ottla.protocol.messages.produce import (
 from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from ottla.storage.log.segment import SPAN_FROM_BYTES
-from tests.dialects.kafka.conversation import TOPIC, Conversation, RecordingCarrier, base_offsets, batch, fetch, produce
+from tests.dialects.kafka.conversation import TOPIC, Conversation, RecordingChannel, base_offsets, batch, fetch, produce
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.storage.harness import ManualOffload
 from tests.support.batches import writable_batch
@@ -90,7 +90,7 @@ def test_a_waiting_fetch_delays_later_requests_of_its_connection(connection: Con
 
 
 def test_a_waiting_fetch_fails_if_its_session_has_advanced(connection: Conversation, tmp_path: Path) -> None:
-    """Else what it is told counts as known to the one who came later."""
+    """Otherwise the session would assume that the later fetch's client has seen this response."""
     harness = connection.harness
     opening = fetch()
     opening.session_epoch = 0
@@ -277,7 +277,7 @@ OF_TOPICS: tuple[dict[str, str], ...] = (
 def test_requests_of_one_read_have_the_same_effects_as_one_by_one(
     tmp_path: Path, seed: int, configs: dict[str, str]
 ) -> None:
-    """Batches that come together go to the disk together, which nobody can tell."""
+    """Pipelined batches share one write, which does not change their responses."""
     rng = Random(seed)
     said, kept = [], []
     settings = {"log.segment.bytes": "1048576", "log.index.interval.bytes": "200", "auto.create.topics.enable": "false"}
@@ -341,8 +341,8 @@ def test_a_rejected_batch_does_not_affect_pipelined_ones(connection: Conversatio
     assert rows == [(CorruptMessage.code, -1), (0, 0), (0, 1), (CorruptMessage.code, -1), (0, 2), (0, 3)]
 
 
-class Acting(RecordingCarrier):
-    """A channel that does something as soon as the session says anything."""
+class CallbackChannel(RecordingChannel):
+    """A channel that calls a function as soon as the session writes."""
 
     def __init__(self, act: Callable[[], object]) -> None:
         super().__init__()
@@ -371,7 +371,7 @@ def test_a_topic_deleted_during_a_pipelined_run_gets_no_more_appends(connection:
         )
 
     other = Conversation(harness)
-    channel = Acting(act)
+    channel = CallbackChannel(act)
     context = RequestContext(harness.broker, Peer("PLAINTEXT", "localhost", 50_000))
     other.session = KafkaSession(Router(), context, channel, FrameReader(ReceiveBuffers()))
     other.send(other.frame(ApiKey.FETCH, 12, fetch()))
@@ -402,7 +402,7 @@ def test_an_invalid_frame_size_closes_the_connection_after_earlier_responses(con
 
 
 def test_a_pending_response_is_sent_before_an_acks_0_error_closes_the_connection(tmp_path: Path) -> None:
-    """With acks=0 an error is told by ending the connection, which is no answer to the request before."""
+    """With acks=0 an error closes the connection, which must not cost the earlier request its response."""
     disk = ManualOffload()
     harness = HandlerHarness(tmp_path, disk)
     harness.controller.create_topics([TopicSpec(TOPIC, 1, 1)])
@@ -483,8 +483,8 @@ def test_a_sequence_gap_is_rejected_on_a_log_append_time_topic(tmp_path: Path) -
 MANY = MAX_INLINE_ELEMENTS + 1
 
 
-class Busy:
-    """Two connections on a loop on which every look at the time takes some, and its turns."""
+class BusyBroker:
+    """Two connections on a broker whose clock advances whenever it is read, so that time slices end."""
 
     def __init__(self, directory: Path, disk: ManualOffload | None = None, *, partitions: int = 1) -> None:
         self.harness = HandlerHarness(directory, disk)
@@ -498,7 +498,7 @@ class Busy:
         self.harness.timers.run_due(self.clock.monotonic())
 
     def until_answered(self, count: int) -> tuple[list[ReceivedResponse], int]:
-        """Take turns until the one has so many answers; the other one asks in each and is answered at once."""
+        """Run the loop until `one` has this many responses. `other` is served at once in every iteration."""
         responses = self.one.responses()
         turns = 0
         while len(responses) < count:
@@ -512,16 +512,16 @@ class Busy:
         return responses, turns
 
 
-Begin = Callable[..., Busy]
+Begin = Callable[..., BusyBroker]
 
 
 @pytest.fixture
 def begin(tmp_path: Path) -> Iterator[Begin]:
     """Makes such loops; their logs are closed at the end."""
-    made: list[Busy] = []
+    made: list[BusyBroker] = []
 
-    def make(disk: ManualOffload | None = None, *, partitions: int = 1) -> Busy:
-        made.append(Busy(tmp_path, disk, partitions=partitions))
+    def make(disk: ManualOffload | None = None, *, partitions: int = 1) -> BusyBroker:
+        made.append(BusyBroker(tmp_path, disk, partitions=partitions))
         return made[-1]
 
     yield make
@@ -807,7 +807,7 @@ def test_large_requests_that_arrive_one_per_read_end_the_time_slice(begin):
 
 
 def test_a_small_request_gives_way_between_slow_batches(tmp_path):
-    busy = Busy(tmp_path, partitions=20)
+    busy = BusyBroker(tmp_path, partitions=20)
     records = bytes(writable_batch(bytes(100_000), codec=Codec.ZSTD))
     request = produce_request({TOPIC: dict.fromkeys(range(20), records)})
     busy.one.send(busy.one.frame(ApiKey.PRODUCE, 9, request))

@@ -1,4 +1,4 @@
-"""Produce requests get the same answers and leave the same log whichever of the two ways they go.
+"""Produce requests get the same responses and leave the same log whichever of the two ways they go.
 
 A request with a tagged field that nobody knows is not of the usual form, and means the same (KIP-482). So one session
 is sent requests as they are, cut anywhere, and another one the same with such a field, one by one.

@@ -1,4 +1,4 @@
-"""Lite requests from bytes in any pieces, and answers to bytes."""
+"""Parsing lite requests from bytes in any pieces, and encoding responses."""
 
 from __future__ import annotations
 

@@ -332,7 +332,7 @@ def test_a_compressed_set_is_deleted_whole(tmp_path: Path) -> None:
     assert values(log, 1) == [(1, b"1"), (2, b"2"), (3, b"3")]
 
 
-# ---- crashes and damage
+# ---- crashes and corruption
 
 
 @pytest.mark.parametrize("seed", range(5))

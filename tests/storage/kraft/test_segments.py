@@ -1,4 +1,4 @@
-"""Reading the metadata log's files as they are: from where, up to where, and what is no end but damage."""
+"""Reading the metadata log's files: where a read starts and ends, and a torn tail as opposed to corruption."""
 
 from __future__ import annotations
 

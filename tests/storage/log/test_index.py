@@ -1,4 +1,4 @@
-"""Offset and time indexes: Kafka's own files, entry by entry, and what happens to damaged ones."""
+"""Offset and time indexes: Kafka's own files, entry by entry, and what happens to corrupt ones."""
 
 from __future__ import annotations
 

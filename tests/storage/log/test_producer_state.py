@@ -1,4 +1,4 @@
-"""Producers of a log: sequences of appends and their answers, and snapshots, as Kafka has them."""
+"""Producers of a log: sequences of appends and their responses, and snapshots, as Kafka has them."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ CASES = list(golden_lines("indexes"))
 
 
 def append_step(log: PartitionLog, step: dict[str, Any], leader_epoch: int) -> None:
-    """Validate and append one step of a recorded sequence, and compare the answer."""
+    """Validate and append one step of a recorded sequence, and compare the response."""
     origin = AppendOrigin[step["origin"]]
     try:
         records = bytearray.fromhex(step["hex"])

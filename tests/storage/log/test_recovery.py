@@ -1,4 +1,4 @@
-"""Recovery: what a damaged segment keeps, and what a directory is worth after any stop."""
+"""Recovery: what a corrupt segment keeps, and the state of a log after any kind of shutdown."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Produced batches through validation into a log at offset 1000, with the answers that Kafka gave.
+"""Produced batches through validation into a log at offset 1000, with the responses that Kafka gave.
 
 `tests/records` holds validation to every line; here are those lines again that get past it, since what the log knows
 (producers, its segment size) decides the rest.

@@ -1,4 +1,4 @@
-"""Logs that move to another log directory: nobody notices, and wherever it ends in the middle, nothing is lost."""
+"""Moving logs to another log directory: clients do not notice, and a crash at any step loses nothing."""
 
 from __future__ import annotations
 

@@ -92,7 +92,7 @@ def test_an_empty_group_takes_any_protocol_type() -> None:
 
 
 def test_a_rebalancing_group_without_members_accepts_any_protocol_of_its_type() -> None:
-    """Somebody got an id and did not come back yet."""
+    """A pending member has its id, but has not joined with it yet."""
     group = group_of(member("a", "x"))
     group.step(ClassicEvent.REBALANCE, 0)
     group.remove("a")

@@ -1,4 +1,4 @@
-"""Joining, assigning and leaving: who is in a generation, when it begins, and what its members are told."""
+"""Joining, syncing and leaving: when a generation begins, who is in it, and the responses to its members."""
 
 from __future__ import annotations
 

@@ -102,7 +102,7 @@ def harness(tmp_path: Path) -> HandlerHarness:
 
 
 def settled_with_failure(harness: HandlerHarness, module: Any, request: Any, version: int) -> Any:
-    """Return the answer to a request whose records never became durable."""
+    """Return the response to a request whose records never became durable."""
     responses = []
     start(module.handle(request, harness.context(version)), responses.append)
     harness.store.tickets[-1].settle(KafkaStorageError("the disk is gone"))
@@ -137,7 +137,7 @@ def test_log_directories_have_the_sizes_of_what_was_appended(harness: HandlerHar
 
 
 def test_sizes_are_reported_without_opening_the_logs(tmp_path: Path) -> None:
-    """Whoever looks at ten thousand partitions shall not open them all."""
+    """Describing ten thousand partitions must not open them all."""
     (tmp_path / "t-0").mkdir()
     (tmp_path / "t-0" / "00000000000000000000.log").write_bytes(bytes(100))
     (tmp_path / "t-0" / "00000000000000000005.log").write_bytes(bytes(11))

@@ -149,7 +149,7 @@ def test_a_rebalancing_group_is_described_with_its_previous_assignments(harness:
 
 
 def test_a_cluster_without_consumer_groups_describes_none(harness: HandlerHarness) -> None:
-    """Where `group.version` is 0, the answer is not that the group is unknown."""
+    """Where `group.version` is 0, the response is not that the group is unknown."""
     run_to_completion(
         harness.broker.administration.update_features([FeatureUpdate("group.version", 0, SAFE_DOWNGRADE)])
     )
@@ -243,7 +243,7 @@ def test_shutdown_ends_a_waiting_join_with_not_coordinator(harness: HandlerHarne
     response.finish_now()
     assert isinstance(response.response, JoinGroupResponse)
     assert response.response.error_code == NOT_COORDINATOR
-    harness.broker.groups.shards.close()  # an answer that comes now has nowhere to go
+    harness.broker.groups.shards.close()  # a response that comes now has nowhere to go
 
 
 def test_deleting_the_offsets_topic_ends_a_waiting_join_with_not_coordinator(harness: HandlerHarness) -> None:

@@ -1,4 +1,4 @@
-"""Fetch and ListOffsets: what is asked for in odd ways, beside the recordings."""
+"""Fetch and ListOffsets: unusual requests that the recordings do not cover."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Produce, beside the recordings: to a log that is damaged, and to a partition that one request names several times."""
+"""Produce, beside the recordings: to a log that is corrupt, and to a partition that one request names several times."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ NO_OFFSET = -1
 def test_a_batch_for_a_log_that_cannot_be_opened_is_answered(
     tmp_path: Path, keys: tuple[bytes | None], code: int
 ) -> None:
-    """Also one that is refused for itself, whose answer would tell where the log starts."""
+    """Also one that is refused for itself, whose response would tell where the log starts."""
 
     async def scenario(*, is_damaged: bool) -> None:
         async with running_broker({"log.dirs": str(tmp_path)}) as running:
@@ -83,7 +83,7 @@ SEVERAL_AND_WHAT_KAFKA_SAYS = [
     ("old " + "good " * ABOVE_ONE_TURN, INVALID_RECORD, b"%d" % ABOVE_ONE_TURN),
     ("good " * ABOVE_ONE_TURN + "transactional torn", TRANSACTIONAL_ID_AUTHORIZATION_FAILED, None),
 ]
-"""What stands for one partition in a request, the code of the answer, and the record that is in the log."""
+"""What stands for one partition in a request, the code of the response, and the record that is in the log."""
 
 
 def records_of(kind: str, number: int) -> bytes:

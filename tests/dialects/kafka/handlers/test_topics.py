@@ -1,6 +1,6 @@
 """CreateTopics, DeleteTopics and CreatePartitions: rows, texts and what waits for the disk.
 
-That the answers are Kafka's in all versions is shown by the recorded conversations; here is what they don't show.
+That the responses are Kafka's in all versions is shown by the recorded conversations; here is what they don't show.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ def test_settings_are_answered_as_they_were_written_with_their_source(harness: H
 def test_create_topics_with_timeout_0_creates_nothing(
     harness: HandlerHarness, names: tuple[str, ...], codes: list[int]
 ) -> None:
-    """Seen on a running 4.4.0: rows that fail before the controller is asked are told so."""
+    """Observed on Kafka 4.4.0: entries that fail before they reach the controller keep their own error."""
     response = harness.request(create_topics, creation(*names, timeout_ms=0), 7)
     assert [row.error_code for row in response.topics] == codes
     assert list(harness.broker.image.topic_names()) == []
