@@ -107,7 +107,10 @@ class ProblemKind(StrEnum):
     CACHE = "cache"
     """Outage in a cluster: the cache disk keeps failing."""
     DATABASE = "database"
-    """Outage in a cluster: the database keeps failing."""
+    """Outage in a cluster: the database keeps failing, or is too full for a write that clients wait for."""
+    PEER = "peer"
+    """Warning in a cluster: another broker's peer port cannot be reached, so transactions and share groups that involve
+    both brokers wait."""
     STORE = "store"
     """Outage in a cluster: the store keeps failing."""
     LOAD = "load"

@@ -89,6 +89,12 @@ class Postgres(Service):
             lambda: not self._run(_program("pg_isready"), *self.login, "-d", "postgres", check=False).returncode,
         )
 
+    def clone(self):
+        """Return a server that is not started yet, with a copy of this one's data. That is cheaper than a new one."""
+        server = Postgres()
+        server._run(_program("pg_basebackup"), *self.login, "-D", "data", "-c", "fast", "--no-sync", "--no-manifest")
+        return server
+
     def sql(self, statement, database="postgres"):
         """Run a statement in a database, given by name or URL, and return its output."""
         return self._run(_program("psql"), *self.login, "-XAtq", "-d", database, "-c", statement).stdout.strip()
@@ -242,6 +248,9 @@ def isolated_seaweedfs():
 
 
 def _program(name):
+    """Return a program of the installation that OTTLA_TEST_POSTGRES names, or else of the system's latest."""
+    if installation := os.environ.get("OTTLA_TEST_POSTGRES"):
+        return Path(installation, "bin", name)
     found = max(Path("/usr/lib/postgresql").glob(f"*/bin/{name}"), default=None) or shutil.which(name)
     if found is None:
         raise RuntimeError(f"PostgreSQL's {name} is not installed; on Debian run `apt-get install postgresql`")

@@ -4,8 +4,10 @@ import asyncio
 import time
 from contextlib import closing
 
+import asyncpg
 import pytest
 
+from ottla.cluster import stalled_sessions
 from ottla.cluster.database import Database
 from ottla.cluster.database_url import parse_database_url
 from ottla.cluster.errors import ClusterError, DatabaseError
@@ -13,6 +15,7 @@ from ottla.cluster.services import open_services
 from tests.cluster.proxy import Proxy
 from tests.cluster.services import PgBouncer, Postgres
 from tests.cluster.tools.harness import contents, fill, serve
+from tests.support.polling import until
 from tests.support.ports import find_free_port
 
 
@@ -138,6 +141,36 @@ def test_commits_are_synchronous_behind_a_session_pooler(postgres, database_url,
 
 
 @pytest.mark.parametrize("mode", ["transaction", "statement"])
-def test_a_pooler_that_shares_sessions_is_refused(postgres, database_url, tmp_path, mode):
-    with PgBouncer(postgres, mode) as pooler, pytest.raises(ClusterError, match="pool_mode=session"):
-        asyncio.run(open_services(pooler.route(database_url), tmp_path.as_uri()))
+def test_a_pooler_that_shares_sessions_is_refused_before_they_are_changed(postgres, database_url, tmp_path, mode):
+    # PgBouncer sets the two excluded parameters for each client.
+    changes = """select name from pg_settings
+        where source = 'session' and name not in ('application_name', 'client_encoding')
+        union all select name from pg_prepared_statements
+        union all select mode from pg_locks where locktype = 'advisory' and pid = pg_backend_pid()"""
+    with PgBouncer(postgres, mode) as pooler:
+        with pytest.raises(ClusterError, match="pool_mode=session"):
+            asyncio.run(open_services(pooler.route(database_url), tmp_path.as_uri()))
+        assert postgres.sql(changes, pooler.route(database_url)) == ""
+
+
+def test_only_ottlas_stalled_sessions_are_ended(database_url, monkeypatch):
+    async def stall(connection):
+        await connection.execute("begin; select pg_current_xact_id()")
+        await connection.prepare("select 1")
+
+    async def scenario(database):
+        foreign, own, reader = await asyncpg.connect(database_url), await database.connect(), await database.connect()
+        await asyncio.gather(stall(foreign), stall(own), reader.prepare("select 1"))
+
+        async def has_ended():
+            async with database.session().use() as connection:
+                await stalled_sessions.end_stalled_sessions(connection)
+            return own.is_closed()
+
+        await until(has_ended)
+        for connection in (foreign, reader):
+            assert await connection.fetchval("select 1") == 1
+            await connection.close()
+
+    monkeypatch.setattr(stalled_sessions, "STALL_SECONDS", 0)
+    run(database_url, scenario)

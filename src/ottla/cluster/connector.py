@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from typing import Final, NamedTuple, TypeAlias
-from uuid import uuid4
 
 import asyncpg
 
@@ -16,6 +15,10 @@ Connection: TypeAlias = asyncpg.Connection
 
 NEXT_HOST_SECONDS: Final = 1.0
 """How long a host may be silent before the next one is tried as well."""
+STALL_SECONDS: Final = 5
+"""How long a transaction may wait for its process. See also `stalled_sessions.py`."""
+SESSION_MARK: Final = int.from_bytes(b"ottla-s")
+"""A shared advisory lock that tells Ottla's sessions from those of other programs."""
 DRIVER_ERRORS: Final = (OSError, asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError)
 
 _SETTINGS: Final = {
@@ -25,7 +28,7 @@ _SETTINGS: Final = {
     "client_min_messages": "warning",
     "default_transaction_isolation": "read committed",
     # A paused broker must release its lease row, or it could not be fenced.
-    "idle_in_transaction_session_timeout": "5s",
+    "idle_in_transaction_session_timeout": f"{STALL_SECONDS}s",
     # Abandoned statements must not pile up behind a commit that waits for a standby.
     "lock_timeout": "8s",
     # Sessions have their own timeouts.
@@ -47,6 +50,7 @@ _LACKS_STANDBY: Final = """current_setting('synchronous_standby_names') <> '' an
     not exists (select from pg_stat_replication where coalesce(sync_state, 'sync') in ('sync', 'quorum'))
     or exists (select from pg_stat_activity where wait_event = 'SyncRep' and query_start < now() - interval '2 s'))"""
 """An ordinary role sees that standbys are connected but not their state, and the waits of its own sessions."""
+_POOLING_ROUNDS: Final = 4
 _FORMER: Final = "the server is a former primary"
 
 
@@ -67,7 +71,10 @@ class Connector:
         self.former_primaries: list[str] = []
         """The URLs of the hosts that also acted as primaries when all were asked."""
         self._url = url
-        self._set_up_statements = f"{_SET_UP} set ottla.format_version = {format_version}"
+        self._set_up_statements = (
+            f"{_SET_UP} set ottla.format_version = {format_version}; select pg_advisory_lock_shared({SESSION_MARK})"
+        )
+        self._hosts_with_own_sessions: set[int] = set()
         self._is_suspect = False
         self._timelines: dict[int, str] = {}
         """The latest of each installation. A new one, as pg_upgrade creates, counts from 1 again."""
@@ -83,7 +90,7 @@ class Connector:
     async def connect(self, *, asks_all: bool = False) -> Connection:
         """Connect to the first primary that responds and is not known to be replaced, or with `asks_all` to the latest.
 
-        Raises `DatabaseError`, or `ClusterError` for invalid URL parameters.
+        Raises `DatabaseError`, or `ClusterError` for invalid URL parameters or an unsuitable pooler.
         """
         untried = sorted(
             range(len(self._url.host_urls)), key=lambda host: host != self.current_host, reverse=self._is_suspect
@@ -131,8 +138,9 @@ class Connector:
     async def _connect_to(self, host: int) -> _Primary:
         try:
             async with asyncio.timeout(self._url.connect_seconds):
-                connection = await asyncpg.connect(self._url.host_urls[host], timeout=None, target_session_attrs="any")
+                connection = await self._open(host)
                 try:
+                    await self._check_pooling(host, connection)
                     return await self._set_up(connection)
                 except BaseException:
                     connection.terminate()
@@ -144,14 +152,34 @@ class Connector:
         except AttributeError:  # raised inside asyncpg
             raise DatabaseError("the connection was closed") from None
 
+    async def _open(self, host: int) -> Connection:
+        return await asyncpg.connect(self._url.host_urls[host], timeout=None, target_session_attrs="any")
+
+    async def _check_pooling(self, host: int, connection: Connection) -> None:
+        """Refuse a pooler that shares server sessions, before any setting can reach its other clients."""
+        if host in self._hosts_with_own_sessions:
+            return
+        other = await self._open(host)
+        try:
+            if not await _have_own_sessions(connection, other):
+                raise ClusterError(
+                    f"{self._url.host_names[host]} is a pooler in transaction or statement mode, which loses the "
+                    "settings that make commits durable; use pool_mode=session, or connect to PostgreSQL directly"
+                )
+        finally:
+            other.terminate()
+        self._hosts_with_own_sessions.add(host)
+
     async def _set_up(self, connection: Connection) -> _Primary:
         await connection.execute(self._set_up_statements)
         # A read-only role can still inspect a cluster, but a host that was made read-only must yield to the others.
         is_alone = len(self._url.host_urls) == 1
-        if await _holds(connection, "pg_is_in_recovery()" if is_alone else _IS_READ_ONLY):
+        if await _holds(connection, "pg_is_in_recovery()"):
             raise DatabaseError("the server is not the primary")
         if is_alone:
             return _Primary(connection)
+        if await _holds(connection, _IS_READ_ONLY):
+            raise DatabaseError("the server is read-only")
         system_id, timeline = 0, ""
         with suppress(*_UNAVAILABLE_FUNCTION):  # some managed services hide their WAL
             ((system_id, timeline),) = await connection.fetch(
@@ -168,12 +196,14 @@ async def is_standby_missing(connection: Connection) -> bool:
     return False
 
 
-async def have_own_sessions(first: Connection, second: Connection) -> bool:
+async def _have_own_sessions(first: Connection, second: Connection) -> bool:
     """Return False if a pooler shares server sessions between connections, or moves a connection between them."""
-    mark = uuid4().hex
-    has_mark = f"current_setting('ottla.mark', true) = '{mark}'"
-    await first.execute(f"set ottla.mark = '{mark}'")
-    return await _holds(first, has_mark) and not await _holds(second, has_mark) and await _holds(first, has_mark)
+    unnamed = await first.prepare("select pg_backend_pid()", name="")  # a named one would stay in the server session
+    is_first = f"pg_backend_pid() = {await unnamed.fetchval():d}"
+    for _ in range(_POOLING_ROUNDS):
+        if not await _holds(first, is_first) or await _holds(second, is_first):
+            return False
+    return True
 
 
 def describe_error(error: BaseException) -> str:

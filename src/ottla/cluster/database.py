@@ -6,14 +6,14 @@ import asyncio
 import math
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Final, NamedTuple
 
 import asyncpg
 
-from ottla.cluster.connector import DRIVER_ERRORS, Connection, Connector, describe_error, have_own_sessions
+from ottla.cluster.connector import DRIVER_ERRORS, Connection, Connector, describe_error
 from ottla.cluster.database_url import parse_database_url
-from ottla.cluster.errors import ClusterError, DatabaseError
+from ottla.cluster.errors import ClusterError, DatabaseError, DatabaseFull, ServiceError
 from ottla.cluster.schema import FORMAT_VERSION
 
 __all__ = ["Connection", "Database", "DatabaseSession"]
@@ -28,7 +28,7 @@ _RETRIED_WITHIN_SECONDS: Final = 5.0
 class _Failure(NamedTuple):
     """The latest of a session's consecutive failures."""
 
-    message: str
+    error: DatabaseError
     is_repeated: bool
     occurred_at: float
 
@@ -46,6 +46,7 @@ class Database:
         self.sessions: set[DatabaseSession] = set()
         """Those that have been used and not closed."""
         self.connector = Connector(parsed, format_version)
+        self._retried: dict[object, ServiceError] = {}
         self._host = self.connector.current_host
 
     def session(self, *, is_background: bool = False) -> DatabaseSession:
@@ -53,7 +54,7 @@ class Database:
         return DatabaseSession(self, is_background=is_background)
 
     async def connect(self) -> Connection:
-        """Open a connection for a session. Raises `DatabaseError`, or `ClusterError` for invalid URL parameters."""
+        """Open a connection for a session. Raises as `Connector.connect` does."""
         connection = await self.connector.connect()
         if self._host != self.connector.current_host:
             self._host = self.connector.current_host
@@ -66,19 +67,22 @@ class Database:
         (await self.connector.connect(asks_all=True)).terminate()
         self._host = self.connector.current_host
 
-    async def check_pooling(self) -> None:
-        """Raise `ClusterError` if a pooler would run commits without their connection's settings."""
-        with closing(self.session()) as one, closing(self.session()) as other:
-            async with one.use() as first, other.use() as second:
-                if not await have_own_sessions(first, second):
-                    raise ClusterError(
-                        f"{self.name} is a pooler in transaction or statement mode, which loses the settings that make "
-                        "commits durable; use pool_mode=session, or connect to PostgreSQL directly"
-                    )
+    @contextmanager
+    def retrying(self) -> Iterator[Callable[[ServiceError], None]]:
+        """Surround the attempts of a write that clients wait for. Yields a function that takes each attempt's error.
 
-    def lasting_failure(self) -> str | None:
-        """Return the error of a session that keeps retrying without success while clients wait for it."""
-        return next(filter(None, (one.lasting_failure for one in self.sessions if not one.is_background)), None)
+        The error counts as lasting until the block ends, even if other statements succeed between the attempts.
+        """
+        write = object()
+        try:
+            yield lambda error: self._retried.update({write: error})
+        finally:
+            self._retried.pop(write, None)
+
+    def lasting_failure(self) -> ServiceError | None:
+        """Return the error of a write or a session that keeps retrying without success while clients wait for it."""
+        of_sessions = (one.lasting_failure for one in self.sessions if not one.is_background)
+        return next(filter(None, (*self._retried.values(), *of_sessions)), None)
 
     def close(self) -> None:
         """Close the connections of all sessions."""
@@ -95,7 +99,7 @@ class DatabaseSession:
 
     def __init__(self, database: Database, *, is_background: bool) -> None:
         self.is_background = is_background
-        self._database = database
+        self.database = database
         self._connection: Connection | None = None
         self._lock = asyncio.Lock()
         self._problem: str | None = None
@@ -103,12 +107,12 @@ class DatabaseSession:
         self._used_at = -math.inf
 
     @property
-    def lasting_failure(self) -> str | None:
+    def lasting_failure(self) -> DatabaseError | None:
         failure = self._failure
         if failure is None or not failure.is_repeated:
             return None
         is_retried = self._lock.locked() or time.monotonic() - failure.occurred_at < _RETRIED_WITHIN_SECONDS
-        return failure.message if is_retried else None
+        return failure.error if is_retried else None
 
     @asynccontextmanager
     async def use(self, timeout: float = TIMEOUT_SECONDS) -> AsyncIterator[Connection]:
@@ -124,7 +128,7 @@ class DatabaseSession:
                 with self._guard(connection, timeout):
                     yield connection
             except DatabaseError as error:
-                self._failure = _Failure(str(error), self._failure is not None, time.monotonic())
+                self._failure = _Failure(error, self._failure is not None, time.monotonic())
                 raise
             self._failure, self._used_at = None, time.monotonic()
 
@@ -145,7 +149,7 @@ class DatabaseSession:
 
     def close(self) -> None:
         """Close the connection, which rolls back an open transaction."""
-        self._database.sessions.discard(self)
+        self.database.sessions.discard(self)
         self._disconnect()
 
     async def _live_connection(self) -> Connection:
@@ -153,8 +157,8 @@ class DatabaseSession:
             with suppress(DatabaseError), self._guard(self._connection, PING_SECONDS):
                 await self._connection.execute("select")
         if self._connection is None or self._connection.is_closed():
-            self._database.sessions.add(self)
-            self._connection = await self._database.connect()
+            self.database.sessions.add(self)
+            self._connection = await self.database.connect()
             with self._guard(self._connection, PING_SECONDS):  # the server may have closed it already
                 self._connection.add_log_listener(self._on_warning)
         return self._connection
@@ -169,6 +173,9 @@ class DatabaseSession:
         except BaseException as error:
             was_closed = connection.is_closed()
             self._disconnect()
+            if isinstance(error, asyncpg.DiskFullError):
+                remedy = "add space, or lower the topics' retention"
+                raise DatabaseFull(f"{self.database.name} is full ({describe_error(error)}); {remedy}") from None
             if isinstance(error, DRIVER_ERRORS):
                 self._raise_problem(describe_error(error))
             # asyncpg raises arbitrary errors if the connection closes between two steps of a query.
@@ -185,10 +192,10 @@ class DatabaseSession:
 
     def _raise_problem(self, fallback: str | None = None) -> None:
         if problem := self._problem or fallback:
-            raise DatabaseError(f"{self._database.name}: {problem}") from None
+            raise DatabaseError(f"{self.database.name}: {problem}") from None
 
     def _on_timeout(self, timeout: float) -> None:
-        self._database.connector.suspect_host()
+        self.database.connector.suspect_host()
         self.interrupt(f"no response within {timeout:g} s")
 
     def _on_warning(self, connection: Connection, message: asyncpg.PostgresLogMessage) -> None:

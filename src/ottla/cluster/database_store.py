@@ -14,8 +14,8 @@ from collections.abc import AsyncIterator, Sequence
 from time import perf_counter
 from typing import Any, Final
 
-from ottla.cluster.database import Database
-from ottla.cluster.errors import CorruptData, DatabaseError, MissingObject, StoreError
+from ottla.cluster.database import Connection, Database
+from ottla.cluster.errors import CorruptData, DatabaseError, DatabaseFull, MissingObject, StoreError, StoreFull
 from ottla.cluster.store import Store, StoredObject
 
 DATABASE_STORE: Final = "database"
@@ -52,6 +52,11 @@ _STAT: Final = f"select ({_SIZE}) from (select object_key from chunk where objec
 _LIST: Final = f"""select key, ({_SIZE}) from (
     select distinct object_key from chunk where object_key > $1 and starts_with(object_key, $2)
     order by 1 limit {LIST_KEYS}) as page (key) order by key"""
+
+
+async def has_object(connection: Connection, key: str, size_bytes: int) -> bool:
+    """Return whether the server behind this connection has the whole object."""
+    return bool(await connection.fetchval(_STAT, key) == size_bytes)
 
 
 class DatabaseStore(Store):
@@ -145,7 +150,8 @@ class DatabaseStore(Store):
                 give_back = self._idle.append
             except DatabaseError as error:
                 self.failure_count += 1
-                raise StoreError(f"cannot {operation} objects in {self.name}: {error}") from None
+                kind = StoreFull if isinstance(error, DatabaseFull) else StoreError
+                raise kind(f"cannot {operation} objects in {self.name}: {error}") from None
             finally:
                 give_back(slot)
         return rows

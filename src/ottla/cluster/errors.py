@@ -15,8 +15,16 @@ class DatabaseError(ServiceError):
     """A PostgreSQL request failed, timed out or drew a warning."""
 
 
+class DatabaseFull(DatabaseError):
+    """PostgreSQL refused a write for lack of space. Another broker would fare no better."""
+
+
 class StoreError(ServiceError):
     """An object store request failed."""
+
+
+class StoreFull(StoreError):
+    """`DatabaseFull` where the database is the store."""
 
 
 class CorruptData(ClusterError):

@@ -1,4 +1,4 @@
-"""Recognises the states that a database failover leaves behind: a missing standby, and a second primary."""
+"""Recognises the states that a database failover leaves behind: no standby, a read-only server, a second primary."""
 
 from __future__ import annotations
 
@@ -24,6 +24,20 @@ async def find_missing_standby(database: Database, session: DatabaseSession) -> 
         f"{database.connector.current_name} cannot commit, because its synchronous standby is missing or does not "
         "respond; start the standby or change synchronous_standby_names, unless the standby was promoted: then make it "
         "reachable through ottla.cluster.database"
+    )
+
+
+async def find_read_only(database: Database, session: DatabaseSession) -> str | None:
+    """Return the problem if the server or database is read-only, and not just this role. Raises `DatabaseError`."""
+    async with session.use() as connection:
+        if not await connection.fetchval(
+            """select setting = 'on' and source not in ('user', 'database user', 'client')
+               from pg_settings where name = 'default_transaction_read_only'"""
+        ):
+            return None
+    return (
+        f"{database.connector.current_name} is read-only, so brokers can neither write nor renew their leases; turn "
+        "default_transaction_read_only off, after adding space if a managed service set it for a full disk"
     )
 
 

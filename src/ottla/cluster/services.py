@@ -16,6 +16,7 @@ from ottla.cluster.errors import ClusterError, MissingObject, StoreError
 from ottla.cluster.failover import rule_out_second_primary
 from ottla.cluster.migrations import SCHEMA_LOCK, migrate, migrate_new_tables
 from ottla.cluster.schema import ACTIVE, CREATING, DATABASE_STORE_VERSION, FORMAT_VERSION, TABLES
+from ottla.cluster.stalled_sessions import ending_stalled_sessions
 from ottla.cluster.store import ObjectStore, Store
 from ottla.model import format_uuid
 from ottla.random_ids import random_uuid
@@ -61,16 +62,18 @@ async def open_services(
     session = database.session()
     try:
         await database.find_primary()
-        await database.check_pooling()
         await rule_out_second_primary(database)
-        services = await _find(session, database, store)
-        if services is None or services.state == CREATING:
-            if create_as is None:
-                raise ClusterError(f"{database.name} contains no Ottla cluster")
-            services = await _create(session, database, store, cluster_id or format_uuid(random_uuid()), create_as)
-        if cluster_id and cluster_id != services.cluster_id:
-            raise ClusterError(f"{database.name} belongs to cluster {services.cluster_id} (expected {cluster_id!a})")
-        await migrate(session)
+        async with ending_stalled_sessions(database):
+            services = await _find(session, database, store)
+            if services is None or services.state == CREATING:
+                if create_as is None:
+                    raise ClusterError(f"{database.name} contains no Ottla cluster")
+                services = await _create(session, database, store, cluster_id or format_uuid(random_uuid()), create_as)
+            if cluster_id and cluster_id != services.cluster_id:
+                raise ClusterError(
+                    f"{database.name} belongs to cluster {services.cluster_id} (expected {cluster_id!a})"
+                )
+            await migrate(session)
     finally:
         database.close()
     _require_marker(services)

@@ -18,6 +18,7 @@ from ottla.cluster.errors import ClusterError
 from ottla.cluster.failover import naming_missing_standby
 from ottla.cluster.schema import IMPORTING
 from ottla.cluster.services import Services, open_services
+from ottla.cluster.stalled_sessions import ending_stalled_sessions
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Offload
 from ottla.engines.base import EngineParts, ObserverFactory, StartError
@@ -73,7 +74,7 @@ class ClusterEngine:
                 config, self._offload, services, self.log, health=self.health, probe_cache=cache.probe
             )
             self._cleanup.push_async_callback(self.control.close)
-            async with naming_missing_standby(services.database):
+            async with naming_missing_standby(services.database), ending_stalled_sessions(services.database):
                 await self.control.open()
         if not services.store.is_in_database:
             _log_backup_limit(config.integer(DELETE_DELAY))

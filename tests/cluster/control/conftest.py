@@ -4,6 +4,13 @@ from tests.cluster.control.harness import Nodes
 
 
 @pytest.fixture
+def frequent_checks(monkeypatch):
+    monkeypatch.setattr("ottla.cluster.control.monitor.MAX_INTERVAL_SECONDS", 0.1)
+    monkeypatch.setattr("ottla.cluster.control.leases.RENEW_EVERY", 0.002)
+    monkeypatch.setattr("ottla.cluster.control.leases.WATCH_EVERY", 0.002)
+
+
+@pytest.fixture
 def nodes(tmp_path, postgres, cluster_settings, caplog, request):
     yield Nodes(tmp_path, postgres, cluster_settings)
     if not request.node.get_closest_marker("xfail"):

@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack
 from ottla.cli.common.cluster_services import existing_cluster
 from ottla.client import Admin
 from ottla.cluster.errors import ClusterError
+from ottla.cluster.tools.health import read_health
 from ottla.cluster.tools.recovery import accept_loss
 from ottla.config.broker_config import BrokerConfig
 from ottla.model import TopicPartition
@@ -49,9 +50,9 @@ class Nodes:
         self._folder = folder
         self._starts = 0
 
-    async def start(self, node_id, settings=None):
+    async def start(self, node_id, settings=None, *, proxy=None):
         self._starts += 1
-        proxy = self.cleanup.enter_context(Proxy(self.postgres.port))
+        proxy = proxy or self.cleanup.enter_context(Proxy(self.postgres.port))
         own = {
             "node.id": str(node_id),
             "log.dirs": str(self._folder / str(self._starts)),
@@ -106,6 +107,13 @@ class Nodes:
         results = await (await self.admin(node)).replicas.reassign({TopicPartition(topic, 0): [node.id]})
         assert not any(results.values())
         await until(lambda: 0 in node.led(topic))
+
+
+async def until_reported(nodes, text):
+    async def is_reported():
+        return text in "".join((await nodes.tool(read_health)).problems)
+
+    await until(is_reported, text)
 
 
 def clustered(test):

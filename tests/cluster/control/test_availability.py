@@ -10,29 +10,15 @@ from ottla.cli.commands.ready import why_not_ready
 from ottla.cluster.control.monitor import Monitor
 from ottla.cluster.errors import ClusterError, StoreError
 from ottla.cluster.store import ObjectStore
-from ottla.cluster.tools.health import read_health
 from ottla.cluster.tools.removal import remove_broker
 from ottla.model import TopicPartition
-from tests.cluster.control.harness import LARGE, clustered
+from tests.cluster.control.harness import LARGE, clustered, until_reported
 from tests.cluster.proxy import EXPIRED_TOKEN, Proxy
 from tests.support.polling import until
 from tests.support.process import started
 
 STORE = "ottla.cluster.store"
-
-
-@pytest.fixture(autouse=True)
-def frequent_checks(monkeypatch):
-    monkeypatch.setattr("ottla.cluster.control.monitor.MAX_INTERVAL_SECONDS", 0.1)
-    monkeypatch.setattr("ottla.cluster.control.leases.RENEW_EVERY", 0.002)
-    monkeypatch.setattr("ottla.cluster.control.leases.WATCH_EVERY", 0.002)
-
-
-async def until_reported(nodes, text):
-    async def is_reported():
-        return text in "".join((await nodes.tool(read_health)).problems)
-
-    await until(is_reported, text)
+pytestmark = pytest.mark.usefixtures("frequent_checks")
 
 
 async def gives_up_and_returns(nodes, faulty, healthy, reason, repair):

@@ -10,6 +10,7 @@ import pytest
 from ottla.cluster.data import orphans, writer
 from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.writer import LeaseWriter
+from ottla.cluster.errors import CommitsLost, DatabaseError, DatabaseFull
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower, OutOfOrderSequenceNumber
 from ottla.storage.log.producer_state import decode_snapshot, encode_snapshot
 from ottla.storage.remote import restore
@@ -197,8 +198,45 @@ async def test_the_promotion_of_an_asynchronous_standby_is_detected(cluster, rep
     assert node.events == ["regression"] and not ticket.is_durable, "the loss went unnoticed"
 
 
+def trust_uploads(patch):
+    patch.setattr(LeaseWriter, "_check_upload", lambda *_: asyncio.sleep(0))
+
+
+@control(trust_uploads, AssertionError, "unnoticed")
+@pytest.mark.usefixtures("database_store")
+@on_loop
+async def test_a_segment_whose_upload_a_failover_lost_does_not_replace_the_wal(cluster):
+    node = await cluster.start(TP)
+    await node.write(b"only copy")
+    stored, release = node.hold_next_upload()
+    sealing = asyncio.create_task(node.seal())
+    await stored.wait()
+    await cluster.sql("delete from chunk where object_key like '%/%'")
+    release.set()
+    (outcome,) = await asyncio.gather(sealing, return_exceptions=True)
+    assert isinstance(outcome, CommitsLost), "the loss went unnoticed"
+    assert await (await cluster.fail_over(node)).values() == [b"only copy"]
+
+
+@on_loop
+async def test_a_delayed_commit_cannot_take_the_number_of_one_that_passes_it_in_a_full_database(cluster):
+    node = await cluster.start(TP)
+    lease_writer, errors, numbers = node.log.leadership.writer, [DatabaseFull("full"), DatabaseError("no response")], []
+
+    async def attempt(seq):
+        numbers.append(seq)
+        raise errors.pop()
+
+    with pytest.raises(DatabaseFull):
+        await lease_writer._commit(attempt)
+    assert numbers == [1, 1]
+    assert await cluster.sql(writer._APPEND, node.lease, 1, b"", None, b"") is None
+    await node.write(b"next")
+
+
 def ignore_object_floor(patch):
     patch.setattr(orphans, "_may_commit", lambda *_: False)
+    trust_uploads(patch)
 
 
 @control(ignore_object_floor, KafkaStorageError, "does not exist")

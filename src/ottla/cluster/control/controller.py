@@ -188,22 +188,25 @@ class SharedController(MetadataController):
                 await self._snapshot()
 
     async def _append(self, proposal: Proposal, lease_id: UUID) -> bool:
-        while self.end_offset == proposal.batch.base_offset:
-            try:
-                async with self._session.transaction() as connection:
-                    is_appended = await proposal.append(connection, lease_id)
-            except LeaseLost:
-                if self.lease_id == lease_id:
-                    self.lease_id = None
-                return False
-            except DatabaseError:  # it may have committed, or still do so; the attempt id will show
-                is_appended = False
-                await asyncio.sleep(POLL_SECONDS)
-            if is_appended:
-                self._replay([proposal.batch])
-                return True
-            if any(batch.attempt_id == proposal.batch.attempt_id for batch in await self._catch_up()):
-                return True
+        with self._session.database.retrying() as note_failure:
+            while self.end_offset == proposal.batch.base_offset:
+                try:
+                    async with self._session.transaction() as connection:
+                        await self._is_behind(connection)  # after a reconnection, the server may have another history
+                        is_appended = await proposal.append(connection, lease_id)
+                except LeaseLost:
+                    if self.lease_id == lease_id:
+                        self.lease_id = None
+                    return False
+                except DatabaseError as error:  # it may have committed, or still do so; the attempt id will show
+                    is_appended = False
+                    note_failure(error)
+                    await asyncio.sleep(POLL_SECONDS)
+                if is_appended:
+                    self._replay([proposal.batch])
+                    return True
+                if any(batch.attempt_id == proposal.batch.attempt_id for batch in await self._catch_up()):
+                    return True
         return False
 
     async def _catch_up(self) -> Sequence[Batch]:

@@ -21,6 +21,7 @@ from ottla.broker.metadata.image import MetadataView
 from ottla.cluster.control.peer_identity import PeerIdentity
 from ottla.cluster.database import Connection, DatabaseSession
 from ottla.cluster.errors import DatabaseError
+from ottla.cluster.stalled_sessions import end_stalled_sessions
 
 # Fractions of the lease timeout.
 WATCH_EVERY: Final = 0.05
@@ -39,7 +40,7 @@ class LeaseHolder(Protocol):
 
     @property
     def confirmed_seq(self) -> int:
-        """The number of the last data commit that the database confirmed."""
+        """The number of the last data commit that the database confirmed, also after its lease has ended."""
 
     def on_renewed(self, expires_at: float) -> None: ...
 
@@ -66,15 +67,17 @@ class LeaseKeeper:
 
     def __init__(self, session: DatabaseSession, view: MetadataView, holder: LeaseHolder, timeout_ms: int) -> None:
         self.watched: dict[UUID, WatchedLease] = {}
+        self.failure: str | None = None
+        """Why the latest attempt to keep the lease failed, if it did."""
         self._session = session
         self._view = view
         self._holder = holder
         self._timeout_ms = timeout_ms
         self._timeout = timeout_ms / 1000
         self._lease_id: UUID | None = None
+        self._released_id: UUID | None = None
         self._renewed_at = -math.inf
         self._watched_at = -math.inf
-        self._is_connected = True
         self._is_due = asyncio.Event()
 
     async def acquire(self, lease_id: UUID, peer: PeerIdentity) -> None:
@@ -90,12 +93,19 @@ class LeaseKeeper:
         self.watch_now()
 
     async def release(self) -> None:
-        """Stop renewing the lease and fence it. If the database is unavailable, it is left to expire."""
-        lease_id, self._lease_id = self._lease_id, None
-        if lease_id is not None:
-            with suppress(DatabaseError):
-                async with self._session.use(QUERY_SECONDS) as connection:
-                    await connection.execute("update lease set fenced = true where id = $1", lease_id)
+        """Stop renewing the lease and fence it. Raises `DatabaseError`, and may then be called again.
+
+        Only this broker knows how many commits were confirmed to it, so this is the last chance to notice a loss.
+        """
+        self._released_id, self._lease_id = self._lease_id or self._released_id, None
+        if self._released_id is not None:
+            confirmed = self._holder.confirmed_seq
+            async with self._session.use(QUERY_SECONDS) as connection:
+                fence = "update lease set fenced = true where id = $1 returning seq"
+                seq = await connection.fetchval(fence, self._released_id)
+            self._released_id = None
+            if seq is not None and seq < confirmed:
+                self._report_regression(seq, confirmed)
 
     def watch_now(self) -> None:
         self._is_due.set()
@@ -105,6 +115,10 @@ class LeaseKeeper:
             self._is_due.clear()
             if self._lease_id is not None:
                 await self._keep(self._lease_id)
+            else:  # a stalled session may keep this broker from releasing its lease or acquiring the next
+                with suppress(DatabaseError):
+                    async with self._session.use(QUERY_SECONDS) as connection:
+                        await end_stalled_sessions(connection)
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(self._timeout * WATCH_EVERY, 1)):
                     await self._is_due.wait()
@@ -118,31 +132,35 @@ class LeaseKeeper:
             async with self._session.use(QUERY_SECONDS) as connection:
                 await self._watch(connection)
         except DatabaseError as error:
-            if self._is_connected:
+            if self.failure is None:
                 _log.warning("the database is unavailable, retrying: %s", error)
-            self._is_connected = False
+            self.failure = str(error)
             for lease in self.watched.values():
                 lease.silent_seconds = 0.0
             return
-        if not self._is_connected:
+        if self.failure is not None:
             _log.info("the database is available again")
-        self._is_connected = True
+        self.failure = None
         if fenced := registered - self.watched.keys() - {lease_id}:
             self._holder.on_peers_fenced(fenced)
 
     async def _renew(self, lease_id: UUID) -> None:
         sent_at, confirmed = time.monotonic(), self._holder.confirmed_seq
         async with self._session.use(QUERY_SECONDS) as connection:
+            await end_stalled_sessions(connection)  # first, because one of this broker's own may lock its lease
             renew = "update lease set beat = beat + 1 where id = $1 returning fenced, seq"
             row = await connection.fetchrow(renew, lease_id)
         if lease_id != self._lease_id:
             return
         if row is not None and row["seq"] < confirmed:
-            self._holder.on_regression(f"the database has {row['seq']} of this broker's {confirmed} commits")
+            self._report_regression(row["seq"], confirmed)
         elif row is None or row["fenced"]:  # the collector deletes fenced leases
             self._holder.on_fenced()
         else:
             self._note_renewal(sent_at)
+
+    def _report_regression(self, seq: int, confirmed: int) -> None:
+        self._holder.on_regression(f"the database has {seq} of this broker's {confirmed} commits")
 
     def _note_renewal(self, sent_at: float) -> None:
         self._renewed_at = sent_at

@@ -80,7 +80,8 @@ class Proposal:
         advance = "update cluster set metadata_end = $2 where metadata_end = $1 returning true"
         if not await connection.fetchval(advance, base_offset, end_offset):
             return False
-        if lease is not None and not await connection.fetchval("select not fenced from lease where id = $1", lease):
+        is_held = "select not fenced from lease where id = $1 for key share"  # holds off a fence, but no commit
+        if lease is not None and not await connection.fetchval(is_held, lease):
             raise LeaseLost("this broker was fenced")
         await connection.execute("insert into metadata values ($1, $2, $3)", base_offset, attempt_id, _pack(values))
         if self._fenced:

@@ -17,7 +17,7 @@ from ottla.cluster.control.access_settings import access_settings, disagreements
 from ottla.cluster.control.leases import QUERY_SECONDS
 from ottla.cluster.control.reports import Report, publish_report, read_reports, withdraw_report
 from ottla.cluster.database import DatabaseSession
-from ottla.cluster.errors import ClusterError, DatabaseError, StoreError
+from ottla.cluster.errors import ClusterError, DatabaseError, DatabaseFull, StoreError, StoreFull
 from ottla.cluster.services import Services
 from ottla.cluster.store_owner import Claimant, StoreClaim, verify_owner
 from ottla.config.broker_config import BrokerConfig
@@ -44,9 +44,11 @@ class MonitoredBroker(Protocol):
 
     def on_storage_failure(self, reason: str) -> None: ...
 
+    async def find_unreachable_peers(self) -> list[str]: ...
+
 
 class Monitor:
-    """Keep `run_probes` and `run_reports` running.
+    """Keep `run_probes`, `run_peer_probes` and `run_reports` running.
 
     `session` is the one that renews the lease, so that a broker can report whenever it can hold partitions.
     `probe_cache` runs on a thread and raises `OSError`.
@@ -76,6 +78,7 @@ class Monitor:
         self._store_failures = 0
         self._faults: dict[ProblemKind, str] = {}
         self._has_successor = False
+        self._is_database_full = False
         self._has_reported = False
         self._absence_rounds = 0
         self._returned_at = -math.inf
@@ -108,6 +111,21 @@ class Monitor:
             with suppress(DatabaseError):  # the lease keeper logs outages
                 self._note(ProblemKind.STORE, await self._store_fault())
             self._note(ProblemKind.CACHE, await self._cache_fault())
+
+    async def run_peer_probes(self) -> None:
+        """Warn of peers that miss two probes in a row. It is no outage, because the fault may be the peer's."""
+        suspects: list[str] = []
+        while True:
+            await asyncio.sleep(self._interval)
+            previous, suspects = suspects, await self._member.find_unreachable_peers() if self._member.is_member else []
+            if peers := ", ".join(peer for peer in suspects if peer in previous):
+                message = (
+                    f"cannot reach {peers}, which transactions and share groups need; if it is running, open that "
+                    "port (ottla.cluster.peer.port)"
+                )
+                self._health.report(Problem(ProblemKind.PEER, "broker", message), _log)
+            else:
+                self._health.resolve(ProblemKind.PEER, "broker")
 
     async def _store_fault(self) -> str | None:
         """Read the claim. Also write one if no other broker has, or if a request has failed since the last probe."""
@@ -147,13 +165,16 @@ class Monitor:
         while True:
             await asyncio.sleep(self._interval)
             await self.report()
-            rounds = rounds + 1 if self._faults and self._has_successor and self._member.is_member else 0
+            may_yield = self._has_successor and self._member.is_member and not self._is_database_full
+            rounds = rounds + 1 if self._faults and may_yield else 0
             if rounds >= ROUNDS:
                 self._member.on_storage_failure(next(iter(self._faults.values())))
 
     async def report(self) -> None:
         """Publish this broker's state and read that of its peers, if the database is available."""
-        self._note(ProblemKind.DATABASE, self._services.database.lasting_failure())
+        failure = self._services.database.lasting_failure()
+        self._is_database_full = isinstance(failure, DatabaseFull | StoreFull)  # peers notice only when they write
+        self._note(ProblemKind.DATABASE, None if failure is None else str(failure))
         warnings = [problem.message for problem in self._health.problems() if not problem.is_outage]
         can_lead = self._member.is_member and not self._faults
         problems = self._health.outages() + warnings[:MAX_LISTED]

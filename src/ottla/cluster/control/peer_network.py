@@ -6,11 +6,12 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
-from ottla.broker.metadata.image import MetadataView
+from ottla.broker.metadata.image import BrokerImage, MetadataView
 from ottla.broker.runtime.lease import Lease
 from ottla.broker.runtime.peers import PEER_TIMEOUT_MS
 from ottla.client.connection import Connection, ConnectionSettings, open_connection
@@ -20,10 +21,12 @@ from ottla.cluster.control.peer_identity import MECHANISM, PeerIdentity, PeerSec
 from ottla.errors import KafkaError
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
+from ottla.protocol.messages.list_offsets import ListOffsetsRequest
 from ottla.security.sasl.scram import ScramVerifier
 
 CONNECT_TIMEOUT_MS: Final = 3_000
 RECONNECT_SECONDS: Final = 0.1
+PROBE_SECONDS: Final = 4.0
 
 _log = logging.getLogger(__name__)
 
@@ -68,9 +71,32 @@ class PeerNetwork:
         live = {one.incarnation_id for one in self._view.brokers() if is_member and not one.is_fenced}
         self._unreachable &= live
         for key in [key for key in self._links if key[0] not in live]:
-            link = self._links.pop(key)
-            if not link.cancel() and (connection := _open_connection_of(link)) is not None:
-                connection.abandon()
+            self._disconnect(key)
+
+    async def probe(self) -> list[str]:
+        """Send an empty request to each live peer, and describe those that do not respond."""
+        others = [one for one in self._view.brokers() if not one.is_fenced and one.node_id != self._view.node_id]
+        return [peer for peer in await asyncio.gather(*map(self._probe, others)) if peer is not None]
+
+    async def _probe(self, broker: BrokerImage) -> str | None:
+        key, response = (broker.incarnation_id, ApiKey.LIST_OFFSETS), asyncio.get_running_loop().create_future()
+        if broker.incarnation_id in self._unreachable:  # a firewall may block only new connections
+            self._disconnect(key)
+        self.send(broker.node_id, ListOffsetsRequest(replica_id=-1, topics=[]), response.set_result)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(PROBE_SECONDS):
+                if await asyncio.shield(response) is not None:
+                    return None
+        self._disconnect(key)
+        watched = self._keeper.watched.get(UUID(bytes=broker.incarnation_id))
+        if watched is None or watched.peer is None:  # it has just been fenced
+            return None
+        return f"broker {broker.node_id} at {watched.peer.host}:{watched.peer.port}"
+
+    def _disconnect(self, key: tuple[bytes, ApiKey]) -> None:
+        link = self._links.pop(key, None)
+        if link is not None and not link.cancel() and (connection := _open_connection_of(link)) is not None:
+            connection.abandon()
 
     async def _connect(self, node_id: int, incarnation_id: bytes) -> Connection | None:
         watched, own_id = self._keeper.watched.get(UUID(bytes=incarnation_id)), self._lease.incarnation_id

@@ -97,8 +97,10 @@ class ControlPlane:
         timeout_ms = config.integer("ottla.cluster.lease.ms")
         self._session = services.database.session()
         self._keeper = LeaseKeeper(self._session, self._view, self, timeout_ms)
-        self._monitor = Monitor(config, services, self._session, health=health, member=self, probe_cache=probe_cache)
         self.network = PeerNetwork(self._view, self._lease, self._keeper)
+        self._monitor = Monitor(config, services, self._session, health=health, member=self, probe_cache=probe_cache)
+        self._final_seq = 0
+        """`confirmed_seq` of the lease that has ended, until the next one is acquired."""
         self._eligible: frozenset[int] = frozenset()
         self._tasks = Tasks(self._fail)
         self._joining: asyncio.Task[None] | None = None
@@ -118,7 +120,12 @@ class ControlPlane:
         """Return why this broker cannot serve; an empty list if it can."""
         if not self.is_member:
             return [f"not a member of the cluster: {self._absence}"]
-        return [] if self._lease.is_valid() else [f"cannot renew the lease in {self._services.database.name}"]
+        if self._lease.is_valid():
+            return []
+        return [f"cannot renew the lease: {self._keeper.failure or f'{self._services.database.name} does not respond'}"]
+
+    async def find_unreachable_peers(self) -> list[str]:
+        return await self.network.probe()
 
     # -- start and stop --
 
@@ -147,6 +154,7 @@ class ControlPlane:
         self._joining.result()
         await self._monitor.report()
         self._tasks.spawn(self._monitor.run_probes())
+        self._tasks.spawn(self._monitor.run_peer_probes())
         self._tasks.spawn(self._monitor.run_reports())
 
     async def hand_over(self) -> None:
@@ -175,7 +183,9 @@ class ControlPlane:
                     await self.metadata.propose(partial(decide_fence, self._view, {incarnation_id}))
         with suppress(TimeoutError):  # if that change was too slow, this lets a peer make it without waiting
             async with asyncio.timeout(LEAVE_SECONDS):
-                await self._keeper.release()
+                await self._try_release()
+        if self._leaving is not None:  # the last statements may have revealed lost commits
+            await asyncio.wait([self._leaving], timeout=LEAVE_SECONDS)
         self._tasks.cancel_running()
         await self._tasks.wait()
         with suppress(TimeoutError):
@@ -185,8 +195,9 @@ class ControlPlane:
     # -- joining --
 
     async def _join(self, *, is_startup: bool = False) -> None:
+        await self._keeper.release()
         await self._monitor.claim_store()
-        lease_id = uuid4()
+        lease_id, self._final_seq = uuid4(), 0
         await self._keeper.acquire(lease_id, self._peer)
         self.metadata.lease_id = lease_id
         await self.metadata.propose(self.metadata.decide_bootstrap)
@@ -228,7 +239,7 @@ class ControlPlane:
 
     async def _join_again(self, *, is_faulty: bool) -> None:
         self.metadata.lease_id = None
-        await self._keeper.release()
+        await self._try_release()
         if is_faulty:
             await self._monitor.wait_until_fit()
         while not self.is_member:
@@ -240,6 +251,10 @@ class ControlPlane:
         _log.info("joined the cluster again")
         await self._monitor.report()
 
+    async def _try_release(self) -> None:
+        with suppress(DatabaseError):  # the lease is then left to expire
+            await self._keeper.release()
+
     def _stop_joining(self) -> None:
         self._is_stopping = True
         if self._joining is not None:
@@ -248,7 +263,7 @@ class ControlPlane:
     def _drop_partitions(self, reason: str) -> None:
         self._absence = reason
         if self._lease.incarnation_id is not None:
-            self._lease.incarnation_id = None
+            self._lease.incarnation_id, self._final_seq = None, self._log.confirmed_seq
             self.leadership.follow(self._view.topic_names())
             self._log.detach()
             self.network.disconnect_fenced()
@@ -269,7 +284,7 @@ class ControlPlane:
 
     @property
     def confirmed_seq(self) -> int:
-        return 0 if self._lease.incarnation_id is None else self._log.confirmed_seq
+        return self._final_seq if self._lease.incarnation_id is None else self._log.confirmed_seq
 
     def on_renewed(self, expires_at: float) -> None:
         self._lease.expires_at = expires_at
@@ -306,7 +321,7 @@ class ControlPlane:
         self.failure.set_result(reason)
         self._stop_joining()
         self._tasks.cancel_running()
-        self._leaving = self._tasks.spawn(self._halt() if isinstance(error, CommitsLost) else self._keeper.release())
+        self._leaving = self._tasks.spawn(self._halt() if isinstance(error, CommitsLost) else self._try_release())
         self._drop_partitions(reason)
 
     async def _halt(self) -> None:

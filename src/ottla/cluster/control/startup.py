@@ -59,10 +59,11 @@ async def _adopt_possible_backup(services: Services, session: DatabaseSession, s
     A restored snapshot of the server's disk looks like a restart, so the first broker skips ids after either.
     """
     async with session.transaction(timeout=60) as connection:
-        await connection.execute("set local idle_in_transaction_session_timeout = '60s'")
         has_metadata = await connection.fetchval("select metadata_end > 0 from cluster for update")
         if not has_metadata or await connection.fetchval(_RUNNING, silent):
             return
+        # Only now, because running brokers would wait this long for the cluster's row if this one paused.
+        await connection.execute("set local idle_in_transaction_session_timeout = '60s'")
         await connection.execute("update lease set fenced = true where id = any($1::uuid[])", silent)
         await skip_ids(connection, services.cluster_id)
     # At once, or a broker that keeps failing later in its startup would use up the epochs.

@@ -121,12 +121,11 @@ class Collector:
     async def _delete_garbage(self) -> None:
         while True:
             async with self._session.use() as connection:
-                # An update, because a read could see rows that a database failover takes back.
+                # A plain read could see rows that a database failover takes back. A lock is replicated like an
+                # update, but needs no space in a full database.
                 rows = await connection.fetch(
-                    """update garbage set since = since where object_key in (
-                           select object_key from garbage
-                           where since <= now() - $1::bigint * interval '1 millisecond' order by since limit $2)
-                       returning object_key""",
+                    """select object_key from garbage where since <= now() - $1::bigint * interval '1 millisecond'
+                       order by since limit $2 for update""",
                     self._delete_delay_ms,
                     _PAGE,
                 )

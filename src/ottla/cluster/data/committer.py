@@ -19,6 +19,7 @@ from ottla.cluster.data.tasks import Tasks, new_ticket
 from ottla.cluster.data.uploader import Uploader
 from ottla.cluster.data.wal import Run, encode_directory
 from ottla.cluster.data.writer import LeaseWriter
+from ottla.cluster.store import StoredObject
 from ottla.engine import Ticket
 
 INLINE_BATCH_BYTES: Final = 256 << 10
@@ -81,7 +82,7 @@ class Committer:
         self.uncommitted_bytes = 0
         self.budget = InlineBudget(resources.inline_bytes_per_second, self._loop.time)
         self._writer = writer
-        self._uploader = Uploader(resources.services.store)
+        self._uploader = Uploader(resources.services)
         self._tasks = tasks
         self._offload = resources.context.offload
         # A partition is in at most one of these queues.
@@ -146,7 +147,7 @@ class Committer:
             batches, self._undecided_batches = self._undecided_batches, 0
             if chosen := self._choose_inline():
                 flush, started_at = self._take(chosen), self._loop.time()
-                await self._writer.append(flush.directory, None, flush.payload)
+                await self._writer.append(flush.directory, flush.payload)
                 seconds = self._loop.time() - started_at
                 self.budget.note_commit(seconds)
                 in_flight = batches + self._undecided_batches
@@ -239,7 +240,7 @@ class Committer:
             for commit in earlier:
                 await commit.wait()
             # An earlier inline flush is ahead of this one in the writer's queue.
-            await self._writer.append(flush.directory, key, None)
+            await self._writer.append(flush.directory, StoredObject(key, flush.size_bytes))
         committed.set()
         for partition in flush.ends:
             if self._last_object[partition] is committed:

@@ -20,7 +20,7 @@ from ottla.cluster.data.segments import (
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database import Connection
 from ottla.cluster.errors import CorruptData
-from ottla.cluster.store import Store
+from ottla.cluster.store import Store, StoredObject
 from ottla.config.broker_config import BrokerConfig
 from ottla.errors import KafkaError
 from ottla.storage.remote import Eligible, LogContext, SealedSegment, Segment, SegmentCompaction, adopt_cleaned, assess
@@ -142,7 +142,9 @@ class Compactor:
             sealed = await upload_segment(self._store, key, cleaned, replaced[-1].modified_ms)
             # Retention may have deleted the oldest inputs meanwhile.
             if not await self._writer.change(
-                statements, lambda: partition.is_serving and replaced[0] in partition.sealed
+                statements,
+                lambda: partition.is_serving and replaced[0] in partition.sealed,
+                upload=StoredObject(key, sealed.object_bytes),
             ):
                 return False
         first = partition.sealed.index(replaced[0])

@@ -15,7 +15,7 @@ from ottla.cluster.data.segments import corrupt_cache, read_exactly
 from ottla.cluster.data.wal import PartitionKey, Run, delete_rows, encode_directory, read_live_runs
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database import Connection, DatabaseSession
-from ottla.cluster.store import Store
+from ottla.cluster.store import Store, StoredObject
 from ottla.records.crc32c import crc32c
 from ottla.storage.remote import log_path
 
@@ -152,5 +152,5 @@ class Packer:
 
         with self._writer.new_object() as key:
             await self._store.put(key, payload)
-            await self._writer.change(statements)
+            await self._writer.change(statements, upload=StoredObject(key, len(payload)))
         self._pack_seqs.add(self._writer.confirmed_seq)

@@ -15,7 +15,7 @@ from ottla.cluster.data.tasks import for_each
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database import Connection
 from ottla.cluster.errors import StoreError
-from ottla.cluster.store import Store
+from ottla.cluster.store import Store, StoredObject
 
 MAX_TAIL_MS: Final = 3_600_000
 MAX_TAIL_BYTES: Final = 1 << 30
@@ -94,7 +94,8 @@ class Sealer:
         with self._writer.new_object() as key:
             is_deleted = end_offset <= partition.log.log_start_offset
             sealed = None if is_deleted else await upload_segment(self._store, key, segment, modified_ms)
-            if not await self._writer.change(statements, lambda: partition.is_serving):
+            upload = None if sealed is None else StoredObject(key, sealed.object_bytes)
+            if not await self._writer.change(statements, lambda: partition.is_serving, upload=upload):
                 return
         del partition.rolled[0], partition.checksums[segment.base_offset]
         partition.sealed_end = end_offset

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Final
 
 from ottla.cluster.data.tasks import LoggedBackoff
-from ottla.cluster.errors import StoreError
-from ottla.cluster.store import Store
+from ottla.cluster.errors import StoreError, StoreFull
+from ottla.cluster.services import Services
 
 TIMEOUT_SECONDS: Final = 30.0
 """After this long the broker surrenders its lease, because another may be able to reach the store."""
@@ -20,14 +20,15 @@ _SMOOTHING: Final = 0.2
 
 
 class Uploader:
-    def __init__(self, store: Store) -> None:
-        self._store = store
+    def __init__(self, services: Services) -> None:
+        self._store = store = services.store
+        self._database = services.database
         self._loop = asyncio.get_running_loop()
         self._average_seconds = MIN_HEDGE_SECONDS
         self._max_hedges = 0 if store.is_in_database else MAX_HEDGES  # a second PUT would queue behind the first
 
     async def upload(self, payload: bytes, new_key: Callable[[], str]) -> str:
-        """Store the payload and return its key. Raises `StoreError` after `TIMEOUT_SECONDS`.
+        """Store the payload and return its key. Raises `StoreError` after `TIMEOUT_SECONDS`, but never `StoreFull`.
 
         Each racing PUT has its own key, so that an abandoned one cannot replace a committed object. If it completes,
         it is collected as an orphan.
@@ -48,14 +49,17 @@ class Uploader:
 
     async def _put(self, key: str, payload: bytes, deadline: float) -> str:
         backoff = LoggedBackoff("an upload")
-        while True:
-            started_at = self._loop.time()
-            try:
-                await self._store.put(key, payload)
-            except StoreError as error:
-                if self._loop.time() >= deadline:
-                    raise
-                await backoff.wait(error)
-            else:
-                self._average_seconds += (self._loop.time() - started_at - self._average_seconds) * _SMOOTHING
-                return key
+        with self._database.retrying() as note_failure:
+            while True:
+                started_at = self._loop.time()
+                try:
+                    await self._store.put(key, payload)
+                except StoreError as error:
+                    if self._loop.time() >= deadline and not isinstance(error, StoreFull):
+                        raise
+                    if self._store.is_in_database:  # the probe of the store is too small to notice
+                        note_failure(error)
+                    await backoff.wait(error)
+                else:
+                    self._average_seconds += (self._loop.time() - started_at - self._average_seconds) * _SMOOTHING
+                    return key

@@ -19,8 +19,10 @@ from uuid import UUID
 from ottla.cluster.data.tasks import LoggedBackoff
 from ottla.cluster.data.wal import RUN_BYTES
 from ottla.cluster.database import Connection
-from ottla.cluster.errors import CommitsLost, DatabaseError, LeaseLost
+from ottla.cluster.database_store import has_object
+from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, DatabaseFull, LeaseLost
 from ottla.cluster.services import Services
+from ottla.cluster.store import StoredObject
 
 _IS_NEXT: Final = "id = $1 and not fenced and last_commit(id, seq) = $2::bigint - 1"
 _ADVANCE: Final = f"update lease set seq = $2, object_floor = $3 where {_IS_NEXT} returning id"
@@ -30,12 +32,14 @@ _CONFIRM: Final = "select id from lease where id = $1 and not fenced and last_co
 """A row lock is logged and replicated like any other write."""
 _TOUCH: Final = "update lease set seq = seq where id = $1 returning seq, fenced"
 """A read could see a commit that the standby lacks. This update waits until everything before it is replicated."""
+_CAUSES: Final = "was an asynchronous standby promoted, or a backup restored?"
 
 
 class LeaseWriter:
     """Commits one change at a time and retries it until its outcome is known.
 
-    Commits raise `LeaseLost` or `CommitsLost`. They may be cancelled only when the lease is abandoned.
+    Commits raise `LeaseLost`, `CommitsLost` or another `ClusterError` that ends the lease. They may be cancelled only
+    when the lease is abandoned.
     """
 
     def __init__(self, services: Services, lease: UUID) -> None:
@@ -46,6 +50,7 @@ class LeaseWriter:
         self._services = services
         self._session = services.database.session()
         self._lock = asyncio.Lock()
+        self._append_order = asyncio.Lock()
         self._next_object = 0
         self._open_objects: set[int] = set()
 
@@ -64,35 +69,42 @@ class LeaseWriter:
     def object_floor(self) -> int:
         return min(self._open_objects, default=self._next_object)
 
-    async def append(self, directory: bytes, object_key: str | None, inline: bytes | None) -> None:
-        """Commit a WAL row, in one round trip."""
+    async def append(self, directory: bytes, payload: bytes | StoredObject) -> None:
+        """Commit a WAL row after those of earlier calls. An inline payload takes one round trip."""
+        upload, inline = (None, payload) if isinstance(payload, bytes) else (payload, None)
 
         async def attempt(seq: int) -> bool:
             async with self._session.use() as connection:
-                return bool(await connection.fetch(_APPEND, self.lease, seq, directory, object_key, inline))
+                await self._check_upload(connection, upload)
+                key = None if upload is None else upload.key
+                return bool(await connection.fetch(_APPEND, self.lease, seq, directory, key, inline))
 
-        async with self._lock:
-            await self._commit(attempt)
+        async with self._append_order:
+            await self._commit_in_turn(attempt, lambda: True)
         self.appended_runs += len(directory) // RUN_BYTES
         self.inline_bytes += len(inline or b"")
 
     async def change(
-        self, statements: Callable[[Connection], Awaitable[None]], is_valid: Callable[[], bool] = lambda: True
+        self,
+        statements: Callable[[Connection], Awaitable[None]],
+        is_valid: Callable[[], bool] = lambda: True,
+        *,
+        upload: StoredObject | None = None,
     ) -> bool:
-        """Commit a transaction if `is_valid` still holds after all earlier commits. Returns whether it did."""
+        """Commit a transaction if `is_valid` still holds when its turn comes. Returns whether it did.
+
+        `upload` is the new object that the statements name, if any.
+        """
 
         async def attempt(seq: int) -> bool:
             async with self._session.transaction() as connection:
                 if not await connection.fetch(_ADVANCE, self.lease, seq, self.object_floor):
                     return False
+                await self._check_upload(connection, upload)
                 await statements(connection)
             return True
 
-        async with self._lock:
-            if not is_valid():
-                return False
-            await self._commit(attempt)
-        return True
+        return await self._commit_in_turn(attempt, is_valid)
 
     async def wait_for_earlier_commits(self) -> None:
         async with self._lock:
@@ -106,20 +118,57 @@ class LeaseWriter:
     def close(self) -> None:
         self._session.close()
 
+    async def _check_upload(self, connection: Connection, upload: StoredObject | None) -> None:
+        """An upload into the database is no numbered commit, so only this check reveals that a failover lost it."""
+        if upload is not None and self._services.store.is_in_database and not await has_object(connection, *upload):
+            await self._has_committed(connection, self.confirmed_seq)  # the uploads of a fenced lease are collected
+            raise CommitsLost(f"the database has lost the object {upload.key}; {_CAUSES}")
+
+    async def _commit_in_turn(self, attempt: Callable[[int], Awaitable[bool]], is_valid: Callable[[], bool]) -> bool:
+        """While the database is full, let other commits pass, because those of retention free its space."""
+        backoff = LoggedBackoff("a commit")
+        with self._services.database.retrying() as note_failure:
+            while True:
+                try:
+                    async with self._lock:
+                        if not is_valid():
+                            return False
+                        await self._commit(attempt)
+                        return True
+                except DatabaseFull as error:
+                    note_failure(error)
+                    await backoff.wait(error)
+
     async def _commit(self, attempt: Callable[[int], Awaitable[bool]]) -> None:
+        """Raises `DatabaseFull` if the commit did not take effect and no longer can."""
         started_at = perf_counter()
         seq = self.confirmed_seq + 1
         backoff = LoggedBackoff("a commit")
         is_unknown = False
-        while True:
-            try:
-                if (is_unknown and await self._resolve()) or await attempt(seq):
-                    break
-            except DatabaseError as error:
-                await backoff.wait(error)
-            is_unknown = True
+        with self._services.database.retrying() as note_failure:
+            while True:
+                try:
+                    if (is_unknown and await self._resolve()) or await attempt(seq):
+                        break
+                except DatabaseError as error:
+                    if isinstance(error, DatabaseFull) and (not is_unknown or await self._skip_number(seq)):
+                        raise
+                    note_failure(error)
+                    await backoff.wait(error)
+                is_unknown = True
         self.confirmed_seq = seq
         self._services.database.on_commit(perf_counter() - started_at)
+
+    async def _skip_number(self, seq: int) -> bool:
+        """Use up a number, so that a delayed attempt cannot commit under it. Returns False if one has done so."""
+        try:
+            async with self._session.use() as connection:
+                is_skipped = bool(await connection.fetch(_ADVANCE, self.lease, seq, self.object_floor))
+        except DatabaseError as error:  # there is no telling whether this or the attempt has the number
+            raise ClusterError(f"the outcome of a commit is unknown: {error}") from None
+        if is_skipped:
+            self.confirmed_seq = seq
+        return is_skipped
 
     async def _resolve(self) -> bool:
         async with self._session.use() as connection:
@@ -131,7 +180,7 @@ class LeaseWriter:
         if row is not None and row["seq"] < confirmed_seq:
             raise CommitsLost(
                 f"the database has lost confirmed commits: this broker's last is number {row['seq']} (expected "
-                f"{confirmed_seq}); was an asynchronous standby promoted, or a backup restored?"
+                f"{confirmed_seq}); {_CAUSES}"
             )
         if row is None or row["fenced"]:
             raise LeaseLost("this broker's lease was fenced")

@@ -1,0 +1,63 @@
+"""Ends the database sessions in which a paused or unreachable Ottla process holds locks.
+
+PostgreSQL ends a session that is idle in a transaction, but only between two requests. A request consists of several
+messages, and the server waits for the next one, or for the client to read a result, without any limit. Locks on the
+broker's lease or on the cluster's row would then block its failover. So other processes apply the same limit there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing, suppress
+from typing import Final
+
+import asyncpg
+
+from ottla.cluster.connector import SESSION_MARK, STALL_SECONDS
+from ottla.cluster.database import Connection, Database
+from ottla.cluster.errors import ClusterError
+
+POLL_SECONDS: Final = 1.0
+
+# A transaction that has locked or changed a row holds an exclusive lock on its own id. `set_config` silences the
+# warning about a session that another broker has just ended.
+_END: Final = f"""select set_config('client_min_messages', 'error', true), pid, pg_terminate_backend(pid)
+    from pg_stat_activity as session
+    where datname = current_database() and state = 'active' and wait_event_type = 'Client'
+    and state_change < now() - $1::float * interval '1 second'
+    and (select bool_or(locktype = 'advisory' and (classid::bigint << 32 | objid::bigint) = {SESSION_MARK})
+            and bool_or(mode = 'ExclusiveLock' and locktype <> 'virtualxid')
+         from pg_locks where pid = session.pid and granted)"""
+
+_log = logging.getLogger(__name__)
+
+
+async def end_stalled_sessions(connection: Connection) -> None:
+    """Roll back the transactions that have waited for their process too long. Other programs' are left alone."""
+    try:
+        for _, process_id, _ in await connection.fetch(_END, STALL_SECONDS):
+            _log.warning("ended database session %d, in which a paused or unreachable broker held locks", process_id)
+    except asyncpg.InsufficientPrivilegeError as error:
+        _log.debug("cannot end stalled sessions: %s", error)
+
+
+@asynccontextmanager
+async def ending_stalled_sessions(database: Database) -> AsyncIterator[None]:
+    """Keep a block from waiting for stalled sessions, where no lease keeper runs yet."""
+
+    async def watch() -> None:
+        with closing(database.session(is_background=True)) as session:
+            while True:
+                await asyncio.sleep(POLL_SECONDS)
+                with suppress(ClusterError):  # the block reports the outage
+                    async with session.use() as connection:
+                        await end_stalled_sessions(connection)
+
+    watching = asyncio.create_task(watch())
+    try:
+        yield
+    finally:
+        watching.cancel()
+        await asyncio.wait([watching])

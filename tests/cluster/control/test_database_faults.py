@@ -1,0 +1,103 @@
+"""Brokers, `health` and `ready` when the database is full, is read-only or has lost commits."""
+
+import asyncio
+
+import pytest
+
+from ottla.cluster.data.maintenance import Maintenance
+from ottla.cluster.tools.health import read_health
+from ottla.model import TopicPartition
+from tests.cluster.control.harness import LARGE, SHORT_LEASE, clustered, until_reported
+from tests.support.polling import until
+
+pytestmark = pytest.mark.usefixtures("database_store", "frequent_checks")
+
+FILL_DISK = """create function refuse() returns trigger language plpgsql as 'begin raise disk_full; end';
+    create trigger refuse before insert on ottla.wal execute function refuse();
+    create trigger refuse before insert on ottla.chunk for each row when (length(new.data) > 1000)
+    execute function refuse()"""
+
+
+@pytest.mark.parametrize("value", [b"small", LARGE], ids=["inline", "uploaded"])
+@clustered
+async def test_a_full_database_is_an_outage_that_retention_can_end(nodes, monkeypatch, value):
+    monkeypatch.setattr(Maintenance, "start", lambda *_: None)
+    monkeypatch.setattr("ottla.cluster.data.uploader.TIMEOUT_SECONDS", 0)
+    node = await nodes.start(1)
+    await node.wire.create("t", configs={"retention.bytes": "1"})
+    await nodes.start(2, {"auto.leader.rebalance.enable": "false"})
+    log, lease_id = node.control.leadership.log, node.lease.incarnation_id
+    jobs = log.leadership.maintenance
+    await node.wire.append("t", b"expired")
+    log.log(TopicPartition("t", 0)).roll()
+    await jobs.seal()
+    await node.wire.append("t", b"kept")
+
+    await nodes.sql(FILL_DISK)
+    waiting = asyncio.create_task(node.wire.append("t", value))
+    await until_reported(nodes, "is full")
+    assert "is full" in node.server.readiness_problems()[0]
+    async with asyncio.timeout(30):
+        await jobs.apply_retention()
+    assert await nodes.sql("select count(*) from ottla.segment") == "0"
+
+    await nodes.sql("drop function refuse cascade")
+    await asyncio.gather(waiting, return_exceptions=True)  # on a busy machine, the request times out first
+    await until(lambda: not node.server.readiness_problems())
+    assert log.offsets(TopicPartition("t", 0)).high_watermark == 3
+    assert node.lease.incarnation_id == lease_id, "the broker gave up its partitions"
+
+
+@clustered
+async def test_a_broker_whose_commits_are_refused_is_not_ready(nodes):
+    node = await nodes.start(1)
+    await node.wire.create("t")
+    await nodes.sql("alter table ottla.wal add constraint refused check (false) not valid")
+    waiting = asyncio.create_task(node.wire.append("t", b"v"))
+    await until_reported(nodes, 'constraint "refused"')
+    assert node.server.readiness_problems()
+    waiting.cancel()
+
+
+@clustered
+async def test_health_and_ready_name_a_read_only_database(nodes, database_url):
+    node, name = await nodes.start(1, SHORT_LEASE), database_url.rpartition("/")[2]
+    await nodes.sql(f"alter database {name} set default_transaction_read_only = on")
+    node.proxy.cut()
+    node.proxy.restore()
+    await until(lambda: "read-only" in "".join(node.control.problems()))
+    problems = (await nodes.tool(read_health)).problems
+    assert "is read-only" in problems[0] and "no broker is running" not in problems
+
+
+@clustered
+async def test_health_passes_for_a_read_only_role(nodes, database_url):
+    await nodes.start(1)
+    nodes.services["ottla.cluster.database"] = f"{database_url}?options=-cdefault_transaction_read_only%3Don"
+    assert (await nodes.tool(read_health)).problems == []
+
+
+@clustered
+async def test_health_names_an_unreachable_peer_port(nodes):
+    reporter, blocked = await nodes.start_all(2)
+    listener = blocked.server._peer_listener
+    listener.stop_accepting()
+    await listener.drain(0)
+    await until_reported(nodes, f"broker 1: cannot reach broker 2 at 127.0.0.1:{listener.port}")
+    assert not reporter.server.readiness_problems()
+
+    await nodes.stop(blocked)
+    await until(lambda: not reporter.broker.health.problems())
+
+
+@clustered
+async def test_a_broker_that_is_fenced_after_its_commits_were_lost_halts_the_cluster(nodes):
+    """It learns of the fence from the metadata, before its next renewal."""
+    node = await nodes.start(1)
+    await node.wire.create("t")
+    await node.wire.append("t", b"lost")
+    async with node.control._session.use():
+        await nodes.sql("delete from ottla.wal; update ottla.lease set seq = 0, fenced = true")
+        node.control.on_fenced()
+    await until(lambda: node.control.failure.done() or node.control.is_member)
+    assert "the database has 0 of this broker's 1 commits" in node.control.failure.result()
