@@ -178,7 +178,7 @@ class Consumer:
 
     # ---- assignment
 
-    async def assign(self, partitions: Iterable[TopicPartition]) -> None:
+    async def assign(self, partitions: Iterable[TopicPartition], *, resume: bool | None = None) -> None:
         """Replace the assignment. Retained partitions keep their position.
 
         New ones start at the group's committed offset if there is one, or else at `auto_offset_reset`. With a group,
@@ -186,6 +186,9 @@ class Consumer:
 
         Args:
             partitions: The partitions to read.
+            resume: Whether to use the group's offsets in that way. With False, new partitions start at
+                `auto_offset_reset`, and assigned partitions are no longer auto-committed. None acts as True, but
+                warns once if that makes a difference, since releases before 0.4.0 acted as False.
 
         Raises:
             UnknownTopicOrPartition: A partition does not exist.
@@ -199,7 +202,7 @@ class Consumer:
         self._poller.unread_unfinished(sys.exception(), kept=wanted)
         self._poller.subscriber = current_task()
         if self._group_settings is not None:
-            await self._require_group().assign_manually(wanted)
+            await self._require_group().assign_manually(wanted, resume)
         else:
             default = self._reset.timestamp_ms()
             for state in self._set_assignment(wanted):
@@ -217,17 +220,18 @@ class Consumer:
         self._buffer.wake()
         return new
 
-    async def assign_topics(self, *topics: Topics) -> None:
+    async def assign_topics(self, *topics: Topics, resume: bool | None = None) -> None:
         """Assign all current partitions of some topics.
 
         Args:
             *topics: Topic names, or lists of them.
+            resume: As for `assign`.
 
         Raises:
             UnknownTopicOrPartition: A topic does not exist.
             ValueError: The consumer is subscribed.
         """
-        await self.assign(await partitions_of_topics(self, topics))
+        await self.assign(await partitions_of_topics(self, topics), resume=resume)
 
     async def partitions_of(self, topic: str) -> list[TopicPartition]:
         """Look up a topic's partitions.

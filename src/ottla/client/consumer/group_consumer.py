@@ -115,6 +115,9 @@ class GroupConsumer:
         self._keeps_own_offsets = False
         """Whether the application manages the offsets of the partitions that it assigns itself."""
         self._polls_before_assign = 0
+        self._resumed_by_default: dict[PartitionState, int] | None = None
+        """From an `assign` without `resume` to the next poll: the seek count of each partition that it resumed."""
+        self._has_warned_of_resuming = False
         self.identity = NON_MEMBER
 
     # ---- lifecycle
@@ -168,20 +171,38 @@ class GroupConsumer:
             finally:
                 self._is_changing = False
 
-    async def assign_manually(self, partitions: Sequence[TopicPartition]) -> None:
+    async def assign_manually(self, partitions: Sequence[TopicPartition], resume: bool | None) -> None:
         """Replace the assignment without joining. Removed partitions are auto-committed, added ones resume."""
         async with self._changing_subscription():
             if self.is_subscribed:
                 raise ValueError("this consumer has subscribed; its group assigns its partitions")
             states = self._subscription.states
             added = [partition for partition in partitions if partition not in states]
-            committed = await self.committed(added) if added else {}
+            committed = await self.committed(added) if added and resume is not False else {}
             await self._auto_commit(list(states.keys() - set(partitions)))
             for state in self._set_assignment(partitions):
                 self.start_at(state, committed.get(state.partition))
+            if resume is False:
+                self._keeps_own_offsets = True
+            elif resume is None and not self._has_warned_of_resuming:
+                resumed = [state for state in self._subscription.states.values() if state.partition in committed]
+                self._resumed_by_default = (self._resumed_by_default or {}) | {one: one.seek_count for one in resumed}
             if self._commit_timer is None:
                 self._polls_before_assign = self._gate.polls
                 self._set_commit_timer()
+
+    def _warn_of_resuming(self) -> None:
+        """Warn if `assign` reads from the group's offsets or moves them, which releases before 0.4.0 did not."""
+        resumed, self._resumed_by_default = self._resumed_by_default or {}, None
+        starts_there = any(state.seek_count == count for state, count in resumed.items())
+        if (starts_there or self.auto_commits) and not self.is_subscribed:
+            self._has_warned_of_resuming = True
+            _log.warning(
+                "assigned partitions start at the offsets of group %s, and auto-commit moves those if it is enabled; "
+                "pass resume=True to assign to confirm that, or resume=False to start at auto_offset_reset and "
+                "not auto-commit, as before Ottla 0.4.0",
+                self._settings.group_id,
+            )
 
     async def subscribe(self, topics: Sequence[str], pattern: str | None, listener: RebalanceListener) -> None:
         """Join the group, unless only the listener changes. Raises `ValueError` for an invalid subscription."""
@@ -275,6 +296,8 @@ class GroupConsumer:
         self._gate.polls += 1
         if self._gate.is_wanted or self._is_changing:
             return False
+        if self._resumed_by_default is not None:
+            self._warn_of_resuming()
         if self._is_commit_due:
             self._commit_in_background()
         if self._error is not None:

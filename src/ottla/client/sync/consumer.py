@@ -138,14 +138,15 @@ class Consumer(Client[async_consumer.Consumer]):
         """See `ottla.client.Consumer.paused`."""
         return self._on_loop(lambda: self._target.paused)
 
-    def assign(self, partitions: Iterable[TopicPartition]) -> None:
+    def assign(self, partitions: Iterable[TopicPartition], *, resume: bool | None = None) -> None:
         """Blocking form of `ottla.client.Consumer.assign`."""
         wanted = list(partitions)
-        self._loop.run(self._give_up(sys.exception(), partial(self._target.assign, wanted), kept=wanted))
+        assign = partial(self._target.assign, wanted, resume=resume)
+        self._loop.run(self._give_up(sys.exception(), assign, kept=wanted))
 
-    def assign_topics(self, *topics: Topics) -> None:
+    def assign_topics(self, *topics: Topics, resume: bool | None = None) -> None:
         """Blocking form of `ottla.client.Consumer.assign_topics`."""
-        self.assign(self._loop.run(async_consumer.partitions_of_topics(self._target, topics)))
+        self.assign(self._loop.run(async_consumer.partitions_of_topics(self._target, topics)), resume=resume)
 
     def subscribe(self, *topics: Topics, pattern: str | None = None, listener: RebalanceListener | None = None) -> None:
         """Join the group. See `ottla.client.Consumer.subscribe`.
