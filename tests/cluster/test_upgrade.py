@@ -37,11 +37,11 @@ def findings(database_url, store_url):
     return asyncio.run(check()).findings
 
 
-def move_into_database(database_url, store_url):
+def move_objects(database_url, store_url, target):
     async def move():
         services = await open_services(database_url, store_url)
         with closing(services.database):
-            await move_store(services, "database", lambda _: lambda _: None)
+            await move_store(services, target, lambda _: lambda _: None)
 
     asyncio.run(move())
 
@@ -65,7 +65,7 @@ def test_a_released_cluster_opens_intact(release, postgres, database_url, tmp_pa
     assert applied_migrations(postgres, database_url) == set(MIGRATIONS)
     assert findings(database_url, store_url) == []
 
-    move_into_database(database_url, store_url)
+    move_objects(database_url, store_url, "database")
     services["ottla.cluster.store"] = "database"
     with serve_with_http(tmp_path / "cache", settings=SETTINGS | COLLECT_AT_ONCE | services) as broker:
         assert without_new_fields(contents(broker, recorded), recorded) == recorded
@@ -98,12 +98,28 @@ def test_a_release_without_the_database_store_refuses_a_cluster_whose_objects_ha
     database_url, previous_source, tmp_path
 ):
     (store := tmp_path / "store").mkdir()
-    move_into_database(database_url, store.as_uri())
+    move_objects(database_url, store.as_uri(), "database")
     serve = command(
         tmp_path / "cache", f"ottla.cluster.database={database_url}", f"ottla.cluster.store={store.as_uri()}"
     )
     status, message = refused(["env", f"PYTHONPATH={previous_source}", *serve])
     assert status == 1 and "has schema version 2" in message
+
+
+@pytest.mark.parametrize("version", ["0.3.0"])
+def test_a_release_without_the_database_store_serves_the_objects_once_they_are_moved_out(
+    database_url, previous_source, tmp_path, monkeypatch
+):
+    (release,) = (one for one in RELEASES if one.name == "0.4.0")
+    unpack(release / "data.tar.gz", tmp_path)
+    restore(tmp_path / "database.sql", database_url)
+    (store := tmp_path / "moved").mkdir()
+    move_objects(database_url, "database", store.as_uri())
+    settings = SETTINGS | {"ottla.cluster.database": database_url, "ottla.cluster.store": store.as_uri()}
+    recorded = {key: value for key, value in facts_of(release)["stored"]["database"].items() if key != "metrics"}
+    monkeypatch.setenv("PYTHONPATH", str(previous_source))
+    with serve_with_http(tmp_path / "cache", settings=settings) as broker:
+        assert without_new_fields(contents(broker, recorded), recorded) == recorded
 
 
 @pytest.mark.timeout(600)

@@ -101,5 +101,6 @@ def test_each_side_has_its_own_credentials(ottla, tmp_path, secure_side):
             properties(target, tmp_path / "t"),
         )
         pair.copy(*options, "--skip", "acls")
+        assert ottla("mirror", "status", "-b", target.address, *options).code == 0
         pair.promote(*options, "--skip", "acls")
         assert values(target) == [b"a"]

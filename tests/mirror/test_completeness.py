@@ -134,6 +134,7 @@ def test_late_topics_and_partitions_are_missing(orders):
     assert (shown.code, dry_run.code, promote.code) == (1, 0, 1)
     assert "refunds: it has no mirror" in promote.err
     orders.copy("--topic", "orders")
+    assert orders.ottla("mirror", "status", "-b", orders.target.address, "--topic", "orders").code == 0
     assert [one.code for one in verdicts(orders, "--exclude-topic", "refunds")] == [0, 0, 0]
 
 

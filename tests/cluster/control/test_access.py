@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ottla.acls import Acl, Operation, Permission, Resource
+from ottla.acls import Acl, AclFilter, Operation, Permission, Resource
 from ottla.client.admin.configs import ConfigResource
 from ottla.errors import MessageTooLarge, TopicAuthorizationFailed
 from ottla.server import StartError
@@ -29,6 +29,16 @@ async def test_a_broker_without_an_authorizer_does_not_join(nodes):
     await nodes.stop(node)
     with pytest.raises(StartError, match="the cluster has ACLs"):
         await nodes.start(2)
+
+
+@clustered
+async def test_a_broker_without_an_authorizer_joins_once_the_acls_are_deleted(nodes):
+    node = await nodes.start(1, AUTHORIZING)
+    acls = (await nodes.admin(node)).acls
+    await acls.create([DENIAL])
+    await acls.delete([AclFilter()])
+    await nodes.stop(node)
+    assert (await nodes.start(2)).control.is_member
 
 
 @clustered
