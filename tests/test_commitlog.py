@@ -97,7 +97,7 @@ def test_a_reopened_log_continues_at_its_end(path: str) -> None:
     assert Path(path).read_bytes() == GOLDEN
 
 
-def test_a_torn_tail_is_cut_at_the_start_wherever_it_was_torn(path: str) -> None:
+def test_a_torn_tail_is_truncated_on_opening_wherever_it_was_torn(path: str) -> None:
     for cut in range(len(GOLDEN) + 1):
         write(path, GOLDEN[:cut])
         whole = sum(1 for end in ENDS[1:] if end <= cut)

@@ -103,7 +103,7 @@ async def test_a_bad_setting_is_named_and_changes_nothing(broker: WireBroker, na
     assert (await describe(broker, (TOPIC, "new"))).error_code == UNKNOWN_TOPIC_OR_PARTITION
 
 
-def test_lists_and_repeated_keys_never_stop_a_start(tmp_path: Path) -> None:
+def test_list_values_and_repeated_keys_never_fail_startup(tmp_path: Path) -> None:
     """KAFKA-7466 apache/kafka#6247 (duplicate keys), KAFKA-19875 apache/kafka#20960 "Duplicated topic config prevents
     broker start", KAFKA-19931 apache/kafka#21005."""
     settings = {"log.dirs": str(tmp_path)}
@@ -163,7 +163,7 @@ async def test_a_value_that_equals_the_default_is_still_the_topics_own(broker: W
 
 
 @on_broker()
-async def test_exactly_the_asked_keys_are_described(broker: WireBroker) -> None:
+async def test_exactly_the_requested_keys_are_described(broker: WireBroker) -> None:
     """KAFKA-12235 "describeConfigs does not work on 2+ config keys", KAFKA-10220 (null keys), KAFKA-6778."""
     await broker.create("t")
 

@@ -262,7 +262,7 @@ async def end_of_epoch(
     return row
 
 
-def test_leader_epochs_are_checked_where_they_are_told(tmp_path: Path) -> None:
+def test_leader_epochs_in_requests_are_validated(tmp_path: Path) -> None:
     """redpanda "k/fetch: validate leader epoch in fetch api" and "k/list_offsets: validate leader epoch", franz-go
     (kfake OffsetForLeaderEpoch), redpanda-data/redpanda#11864, KAFKA-6857: -1 compared literally, replica -2 refused,
     the current epoch answered whatever was asked."""
@@ -350,7 +350,7 @@ async def test_a_reader_that_does_not_read_costs_a_bounded_buffer(broker: WireBr
 
 
 @on_broker()
-async def test_a_topic_is_named_once_however_often_it_is_asked(broker: WireBroker) -> None:
+async def test_a_repeated_partition_appears_once_in_the_response(broker: WireBroker) -> None:
     """redpanda "kafka/s: Remove duplicate responses - offset_fetch" and its kind, for a fetch that names a partition
     twice: the last one counts."""
     await broker.create("t")

@@ -44,7 +44,7 @@ async def is_served(peer: Peer) -> bool:
 
 
 @on_broker()
-async def test_a_newer_api_versions_is_answered_in_the_layout_of_version_0(broker: WireBroker) -> None:
+async def test_a_newer_api_versions_request_gets_a_response_in_version_0(broker: WireBroker) -> None:
     """KIP-511; redpanda "kafka: fix api_versions_response for flex versions", IBM/sarama#3337, franz-go "kfake: fix
     ApiVersions handling for unknown (high) versions": the connection was closed, or the error could not be read."""
     broker.peer.write(asked(ApiKey.API_VERSIONS, 127, b"\x05test\x021\x00", is_flexible=True))
@@ -60,7 +60,7 @@ async def test_a_newer_api_versions_is_answered_in_the_layout_of_version_0(broke
 
 @pytest.mark.parametrize("version", [3, 4])
 @on_broker()
-async def test_the_header_of_an_api_versions_answer_has_no_tags(broker: WireBroker, version: int) -> None:
+async def test_the_header_of_an_api_versions_response_has_no_tags(broker: WireBroker, version: int) -> None:
     """KIP-511; redpanda "kafka: fix api_versions_response for flex versions", ydb-platform/ydb#50358: one byte of tags
     after the correlation id shifts all that follows."""
     broker.peer.send(ApiVersionsRequest(client_software_name="test", client_software_version="1"), version)
@@ -262,7 +262,7 @@ def minimal_request(request: type[Message]) -> Message:
 
 
 @on_broker()
-async def test_every_partition_is_answered_once_and_in_order(broker: WireBroker) -> None:
+async def test_responses_list_every_partition_once_and_in_order(broker: WireBroker) -> None:
     """redpanda "kafka/s: Remove duplicate responses - offset_fetch": six entries for three partitions."""
     await broker.create("t", partitions=3)
     order = [2, 0, 1]
@@ -341,7 +341,7 @@ async def test_a_produce_error_with_acks_0_closes_the_connection(broker: WireBro
 
 @without_full_collections()
 @on_broker()
-async def test_answers_to_many_produces_at_once_come_in_order(broker: WireBroker) -> None:
+async def test_pipelined_produces_get_ordered_responses_in_bounded_memory(broker: WireBroker) -> None:
     """KAFKA-7639 apache/kafka#5920 "Read one request at a time from socket to avoid OOM": five hundred requests of 1 MB
     were buffered. They are taken one after another, and memory stays within a few of them."""
     await broker.create("t", configs={"max.message.bytes": str(2 * MIB), "retention.bytes": str(64 * MIB)})
@@ -381,7 +381,7 @@ async def test_a_topic_named_by_id_alone_is_found(broker: WireBroker) -> None:
     assert (row.error_code, row.name, row.topic_id) == (0, "t", topic_id)
 
 
-def test_no_answer_is_shorter_than_its_schema() -> None:
+def test_every_default_response_decodes_to_its_last_byte() -> None:
     """nisshi-io/nisshi#679, #680 "SyncGroupResponse missing member_assignment payload": every default response decodes
     again to the last byte, in every version."""
     for api in API.values():

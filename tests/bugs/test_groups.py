@@ -115,7 +115,7 @@ async def test_ids_that_are_never_used_do_not_hold_up_a_group(broker: WireBroker
 
 
 @on_groups
-async def test_a_second_member_makes_one_rebalance(broker: WireBroker) -> None:
+async def test_a_second_member_causes_one_rebalance(broker: WireBroker) -> None:
     """nisshi-io/nisshi#625/#626 "Consumer group rebalance fails with UNKNOWN_MEMBER_ID when second consumer joins"."""
     await find_coordinator(broker)
     first, second = [await Member.connect(broker) for _ in range(2)]
@@ -164,7 +164,7 @@ async def test_a_rebalance_ends_though_members_are_dead(broker: WireBroker) -> N
 
 
 @on_groups
-async def test_the_protocol_is_one_that_all_members_speak(broker: WireBroker) -> None:
+async def test_the_chosen_protocol_is_supported_by_all_members(broker: WireBroker) -> None:
     """franz-go "kfake: classic group compliance fixes"."""
     await find_coordinator(broker)
     first = await Member.connect(broker, protocols=[("x", b"1"), ("y", b"1")])
@@ -438,7 +438,7 @@ async def delete_topic(broker: WireBroker, name: str) -> None:
 
 
 @pytest.mark.parametrize("is_restarted", [False, True])
-def test_offsets_of_a_deleted_topic_do_not_come_back_with_its_name(tmp_path: Path, is_restarted: bool) -> None:
+def test_a_recreated_topic_has_no_committed_offsets(tmp_path: Path, is_restarted: bool) -> None:
     """KAFKA-2000 "Delete topic should also delete consumer offsets", twmb/franz-go#1426 (old offsets applied to a
     recreated topic)."""
 

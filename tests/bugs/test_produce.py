@@ -222,7 +222,7 @@ async def test_a_duplicate_must_match_both_first_and_last_sequence(broker: WireB
 
 
 @on_broker()
-async def test_sequences_go_on_at_0_after_the_largest(broker: WireBroker) -> None:
+async def test_sequences_wrap_to_0_after_the_largest(broker: WireBroker) -> None:
     """A sibling of KAFKA-5793: a producer that wrote 2^31 records is not out of order."""
     await broker.create("t")
     await broker.append("t", b"a", b"b", producer=(7, 0, 2**31 - 3))
@@ -249,7 +249,7 @@ async def test_a_stale_producer_epoch_gets_invalid_producer_epoch(broker: WireBr
 
 @pytest.mark.parametrize("expires", [False, True])
 @on_broker({"producer.id.expiration.ms": "1000", "producer.id.expiration.check.interval.ms": "100"}, clock=ManualClock)
-async def test_a_producer_goes_on_after_its_records_were_deleted(broker: WireBroker, expires: bool) -> None:
+async def test_a_producer_continues_after_its_records_were_deleted(broker: WireBroker, expires: bool) -> None:
     """KAFKA-7298 "Raise UnknownProducerIdException if next sequence number is unknown", KIP-360: fatal for a producer
     that did nothing wrong."""
     now = broker.wall_ms()
@@ -324,7 +324,7 @@ async def test_an_invalid_timestamp_is_reported_with_its_record_index(broker: Wi
 
 @pytest.mark.parametrize("codec", list(Codec))
 @on_broker()
-async def test_headers_come_back_as_they_were(broker: WireBroker, codec: Codec) -> None:
+async def test_headers_keep_their_order_and_null_values(broker: WireBroker, codec: Codec) -> None:
     """KAFKA-8142 apache/kafka#6484 "Fix NPE for nulls in Headers", dpkp/kafka-python#2024: order or nullness lost."""
     headers: tuple[tuple[str, bytes | None], ...] = (("k", None), ("k", b""), ("k", b"v"), ("", b"x"), ("ä", b"y"))
     await broker.create("t")

@@ -56,7 +56,7 @@ def test_the_first_connection_that_is_accepted_is_served(tmp_path: Path) -> None
     asyncio.run(main())
 
 
-def test_a_port_in_use_ends_the_start_with_a_reason(tmp_path: Path) -> None:
+def test_a_port_in_use_fails_startup_with_the_cause(tmp_path: Path) -> None:
     """KAFKA-4428 "Kafka does not exit if port is already bound", KAFKA-16369 "Broker may not shut down when
     SocketServer fails to bind"."""
     with started(tmp_path / "first") as first:
@@ -75,7 +75,7 @@ def test_a_port_in_use_ends_the_start_with_a_reason(tmp_path: Path) -> None:
         """What the failed start left behind does not hinder the next one."""
 
 
-def test_a_directory_in_use_ends_the_start_and_is_free_after_a_kill(tmp_path: Path) -> None:
+def test_a_directory_in_use_fails_startup_and_is_free_after_a_kill(tmp_path: Path) -> None:
     """KAFKA-4428 and its kind: two brokers that write the same logs."""
     with started(tmp_path) as first:
         code, said = refused(command(tmp_path))
@@ -88,7 +88,7 @@ def test_a_directory_in_use_ends_the_start_and_is_free_after_a_kill(tmp_path: Pa
         """The lock went with the process."""
 
 
-def test_a_file_that_cannot_be_read_ends_the_start_with_its_name(tmp_path: Path) -> None:
+def test_an_unreadable_file_fails_startup_with_its_name(tmp_path: Path) -> None:
     """KAFKA-4428 and its kind, for what the system refuses."""
     (tmp_path / "meta.properties").mkdir()
 
@@ -99,7 +99,7 @@ def test_a_file_that_cannot_be_read_ends_the_start_with_its_name(tmp_path: Path)
     assert "Traceback" not in said
 
 
-def test_settings_that_cannot_work_end_the_start_with_a_reason(tmp_path: Path) -> None:
+def test_invalid_settings_fail_startup_with_the_cause(tmp_path: Path) -> None:
     """KAFKA-6394 "Prevent misconfiguration of advertised listeners": clients were told to connect to 0.0.0.0."""
     bad = {
         "advertised.listeners=PLAINTEXT://0.0.0.0:9092": "advertised.listeners",

@@ -148,7 +148,7 @@ def test_no_cluster_is_exit_code_3_and_one_line_that_names_the_address(tool: Too
 
 
 @pytest.mark.parametrize("path", [path for path in REMOTE if path not in ALWAYS_ANSWERED | NEED_MORE])
-def test_what_does_not_exist_is_exit_code_1_and_one_line_that_names_it(tool: Tool, path: str) -> None:
+def test_a_missing_resource_is_exit_code_1_and_one_line_that_names_it(tool: Tool, path: str) -> None:
     code, out, err = tool(*words_of(path))
 
     assert (code, out) == (1, "")
@@ -195,7 +195,7 @@ PRINTING = [
 
 
 @pytest.mark.parametrize("words", PRINTING, ids=" ".join)
-def test_a_pipe_that_nobody_reads_ends_a_verb_in_silence(
+def test_a_closed_pipe_ends_a_command_silently(
     tool: Tool, words: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tool("topics", "create", "piped", "--if-not-exists")

@@ -92,7 +92,7 @@ async def test_validation_alone_creates_nothing_and_tells_what_would_be(broker: 
 
 
 @on_broker()
-async def test_a_name_that_is_asked_twice_is_refused(broker: WireBroker) -> None:
+async def test_a_duplicate_name_gets_invalid_request(broker: WireBroker) -> None:
     """KAFKA-8875 and its kind: the first one created, the second one an error, or the other way round."""
     response = await create(broker, topic("twice"), topic("once"), topic("twice"))
 
@@ -257,7 +257,7 @@ async def test_a_topic_with_a_missing_partition_directory_can_be_deleted(broker:
 
 
 @on_broker()
-async def test_a_log_that_could_not_be_made_is_made_with_its_first_record(broker: WireBroker) -> None:
+async def test_a_log_whose_creation_failed_is_created_by_the_next_append(broker: WireBroker) -> None:
     """The disk had no room for it when the topic was created. Until it has, producers are told and may try again."""
     obstacle = Path(broker.running.directory) / "t-0"
     obstacle.write_bytes(b"")
@@ -271,7 +271,7 @@ async def test_a_log_that_could_not_be_made_is_made_with_its_first_record(broker
 
 
 @on_broker()
-async def test_topics_are_deleted_by_id_and_told_by_name(broker: WireBroker) -> None:
+async def test_deleting_by_id_returns_the_topics_name(broker: WireBroker) -> None:
     """redpanda-data/redpanda#194 and its kind, for KIP-516: unknown ids, both id and name, the same topic twice."""
     topic_id = await broker.create("t")
     unknown = bytes(range(1, 17))

@@ -115,7 +115,7 @@ def test_a_full_buffer_makes_senders_wait_and_nothing_is_lost() -> None:
     with_broker(work)
 
 
-def test_waiting_for_room_ends_with_an_error(monkeypatch) -> None:
+def test_a_full_buffer_raises_after_max_block_ms(monkeypatch) -> None:
     monkeypatch.setattr("ottla.client.producer.sender.Sender.wake", lambda _: None)
 
     async def work(address: str) -> None:
@@ -131,7 +131,7 @@ def test_waiting_for_room_ends_with_an_error(monkeypatch) -> None:
     with_broker(work)
 
 
-def test_errors_of_records_that_nobody_awaits_come_with_flush() -> None:
+def test_flush_raises_the_errors_of_records_that_were_not_awaited() -> None:
     async def work(address: str) -> None:
         async with Admin(address) as admin:
             await admin.create_topic("small", configs={"max.message.bytes": "500"})
@@ -242,7 +242,7 @@ def test_a_position_out_of_range_is_reset_or_reported(reset: str, expected: byte
     with_broker(work)
 
 
-def test_a_reset_may_go_by_the_age_of_records() -> None:
+def test_by_duration_resets_to_the_first_recent_record() -> None:
     """KIP-1106: the first record that is young enough, and the end where none is."""
 
     async def work(address: str) -> None:
@@ -279,7 +279,7 @@ def test_batches_and_deserializers() -> None:
     with_broker(work)
 
 
-def test_what_is_fetched_ahead_is_bounded() -> None:
+def test_prefetched_data_is_bounded() -> None:
     async def work(address: str) -> None:
         await send(address, *[b"x" * 1000] * 200, batch_size=2000)
         settings = FetchSettings(max_partition_fetch_bytes=5000, max_buffered_bytes=6000, auto_offset_reset="earliest")
@@ -338,7 +338,7 @@ def test_a_topic_that_is_missing_is_an_error_at_once_for_consumers() -> None:
     with_broker(work)
 
 
-def test_an_address_where_nobody_listens_is_named() -> None:
+def test_an_unreachable_address_is_named_in_the_error() -> None:
     async def work() -> None:
         with pytest.raises(ClusterUnreachable, match=r"127\.0\.0\.1:1: connection refused"):
             async with Consumer("127.0.0.1:1,127.0.0.1:2") as consumer:

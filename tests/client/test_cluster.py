@@ -184,7 +184,7 @@ def test_a_call_to_a_node_that_is_gone_for_good_ends_soon() -> None:
     scripted.run(work)
 
 
-def test_a_call_that_is_cut_off_is_made_again() -> None:
+def test_a_call_is_retried_after_a_disconnect() -> None:
     scripted = ScriptedCluster()
     scripted.reply(ApiKey.LIST_OFFSETS, hang_up, hang_up)
 

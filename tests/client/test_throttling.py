@@ -44,7 +44,7 @@ async def produce(*values: bytes, acks: int | str = "all", request_timeout_ms: i
             await producer.send_and_wait(TOPIC, value, partition=0)
 
 
-def test_a_producer_waits_as_long_as_it_is_asked_to() -> None:
+def test_a_producer_waits_for_the_throttle_time() -> None:
     cluster, throttler = ScriptedCluster(), Throttler(5_000, 2_000)
     cluster.reply(ApiKey.PRODUCE, throttler, throttler, throttler, throttler)
     cluster.run(lambda: produce(b"a", b"b", b"c", b"d"))

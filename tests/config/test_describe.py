@@ -128,7 +128,7 @@ def test_a_group_that_chooses_no_assignor_shows_the_brokers_first() -> None:
     assert (entry.value, entry.config_type) == ("sticky", ConfigType.STRING)
 
 
-def test_a_stored_value_that_is_no_longer_allowed_is_shown_as_it_stands() -> None:
+def test_a_stored_value_that_is_no_longer_allowed_is_described_unchanged() -> None:
     assert only(describe_topic(layers(), {"segment.bytes": "1000"}, ["segment.bytes"])).value == "1000"
 
 

@@ -93,7 +93,7 @@ def test_a_jafka_configuration_may_add_a_kafka_listener() -> None:
     assert [listener.speaks_kafka for listener in config.listeners] == [False, True]
 
 
-def test_listeners_speak_what_their_name_says_or_the_map() -> None:
+def test_a_listeners_protocol_comes_from_its_name_or_the_protocol_map() -> None:
     config = BrokerConfig.from_properties(
         {
             "listeners": "PLAINTEXT://:9092,LITE://127.0.0.1:9095,OLD://:9097,COURSE://:9098",
@@ -107,7 +107,7 @@ def test_listeners_speak_what_their_name_says_or_the_map() -> None:
     assert config.listener_get("LITE", "ottla.lite.errors") == "frame"
 
 
-def test_a_listener_named_lite_speaks_kafka_where_the_map_says_so() -> None:
+def test_the_protocol_map_can_make_a_listener_named_lite_use_kafkas_protocol() -> None:
     config = BrokerConfig.from_properties(
         {"listeners": "LITE://:9092", "listener.security.protocol.map": "LITE:PLAINTEXT"}
     )

@@ -136,7 +136,7 @@ def same(ours: Any, recorded: Any) -> bool:
 
 
 @pytest.mark.parametrize("scenario", list(scenarios()))
-def test_answers_are_the_recorded_ones(scenario: Mapping[str, Any]) -> None:
+def test_responses_match_the_recorded_ones(scenario: Mapping[str, Any]) -> None:
     replay = Replay()
     for step in scenario["steps"]:
         api = step.get("api")

@@ -21,7 +21,7 @@ def test_the_pages_in_the_tree_are_up_to_date(tmp_path: Path) -> None:
         )
 
 
-def test_every_setting_has_a_sentence_and_every_sentence_a_setting() -> None:
+def test_every_setting_has_documentation_and_the_reverse() -> None:
     named: dict[Scope, set[str]] = {scope: set() for scope in Scope}
     for _, _, scope, table in SECTIONS:
         for name in table:
@@ -34,7 +34,7 @@ def test_every_setting_has_a_sentence_and_every_sentence_a_setting() -> None:
     assert sentence(Scope.TOPIC, "num.partitions") is None
 
 
-def test_a_default_for_topics_takes_its_sentence_from_there() -> None:
+def test_a_topic_default_reuses_the_documentation_of_the_topic_setting() -> None:
     text = sentence(Scope.BROKER, "log.segment.bytes")
     assert text == "Default of the topic setting `segment.bytes`: size in bytes at which a segment is rolled."
 
@@ -44,7 +44,7 @@ def test_a_setting_that_does_nothing_says_so() -> None:
     assert has_effect(Scope.BROKER, "num.partitions")
 
 
-def test_where_our_default_differs_the_sentence_says_why() -> None:
+def test_a_default_that_differs_from_kafkas_documents_its_reason() -> None:
     for name, setting in BROKER_SETTINGS.items():
         if setting.ottla_default is not Default.KAFKA:
             assert ", since " in (sentence(Scope.BROKER, name) or ""), name

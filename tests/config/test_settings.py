@@ -70,7 +70,7 @@ def synonyms(setting: Setting, scope: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("scope", TABLES)
-def test_a_table_says_what_kafka_says(scope: str) -> None:
+def test_the_settings_tables_match_kafkas(scope: str) -> None:
     ours = {name: row(setting, scope) for name, setting in TABLES[scope].items()}
     kafkas = {setting["name"]: setting for setting in KAFKA[scope]}
     assert list(ours) == list(kafkas)

@@ -28,7 +28,7 @@ async def is_served(peer: Peer) -> bool:
 
 
 @pytest.mark.parametrize("policy", ["os", "fsync"])
-def test_produces_of_one_connection_are_in_progress_together_and_answered_in_order(policy: str) -> None:
+def test_produces_of_one_connection_overlap_and_their_responses_keep_order(policy: str) -> None:
     """Many in flight, to several partitions, of several sizes, the last one followed by something else."""
 
     @on_broker({"ottla.flush.policy": policy})
@@ -137,7 +137,7 @@ async def test_a_frame_may_come_in_any_pieces(broker: WireBroker) -> None:
 
 
 @on_broker()
-async def test_garbage_of_one_connection_disturbs_no_other(broker: WireBroker) -> None:
+async def test_garbage_on_one_connection_does_not_affect_others(broker: WireBroker) -> None:
     """Random bytes, random frames, cut frames and sudden ends beside two connections that work."""
     await broker.create("t")
     rng = random.Random(9)

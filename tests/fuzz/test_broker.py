@@ -148,7 +148,9 @@ def with_right_size(data: bytes) -> bytes:
     return (max(len(data) - 4, 0)).to_bytes(4, "big") + data[4:]
 
 
-def test_damaged_requests_disturb_nobody(running: RunningBroker, neighbour: Neighbour, faults: Faults) -> None:
+def test_corrupt_requests_do_not_affect_other_connections(
+    running: RunningBroker, neighbour: Neighbour, faults: Faults
+) -> None:
     host, port = running.address.rsplit(":", 1)
 
     def check(stream: bytes) -> None:

@@ -81,7 +81,7 @@ def test_any_segment_keeps_its_whole_beginning() -> None:
     fuzz(mutated([*logs(), whole_log()[f"{FIRST}.log"]]), check)
 
 
-def test_any_side_file_is_used_or_made_anew() -> None:
+def test_any_side_file_is_used_or_rebuilt() -> None:
     """Indexes, producer snapshot, leader epochs: the segment decides, whatever they say."""
     files = whole_log()
     names = sorted(name for name in files if not name.endswith(".log"))

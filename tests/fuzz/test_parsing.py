@@ -62,7 +62,7 @@ def test_any_bytes_are_a_request_or_refused() -> None:
     fuzz(mutated(request_frames()), check)
 
 
-def test_any_bytes_are_an_answer_or_refused() -> None:
+def test_any_bytes_are_a_response_or_refused() -> None:
     """Our client reads what any broker says."""
 
     def check(data: bytes) -> None:

@@ -93,7 +93,7 @@ MALFORMED = {
 
 
 @pytest.mark.parametrize("cases", MALFORMED.values(), ids=MALFORMED)
-def test_damaged_requests_are_taken_or_refused_as_kafka_does(cases: list[Json]) -> None:
+def test_corrupt_requests_are_accepted_or_refused_as_in_kafka(cases: list[Json]) -> None:
     for case in cases:
         where = f"{case['msg']} v{case['v']} {case['mutation']} at {case['at']}"
         cls = message_types()[case["msg"]]

@@ -97,7 +97,7 @@ VARIED = (
 @pytest.mark.parametrize("name", VARIED)
 @settings(max_examples=8, deadline=None, suppress_health_check=list(HealthCheck), database=None)
 @given(data=st.data())
-def test_messages_come_back_as_they_went(name: str, data: st.DataObject) -> None:
+def test_messages_round_trip(name: str, data: st.DataObject) -> None:
     cls = message_types()[name]
     version = data.draw(st.sampled_from(all_versions(cls)))
     message = data.draw(structs(cls, version, version in cls.SCHEMA.flexible))
@@ -110,7 +110,7 @@ def test_messages_come_back_as_they_went(name: str, data: st.DataObject) -> None
 @pytest.mark.parametrize("kind", ["requests", "responses", "internal"])
 @settings(max_examples=80, deadline=None, suppress_health_check=list(HealthCheck), database=None)
 @given(data=st.data())
-def test_damaged_bytes_are_decoded_or_refused(kind: str, data: st.DataObject) -> None:
+def test_corrupt_bytes_are_decoded_or_refused(kind: str, data: st.DataObject) -> None:
     """Nothing but `DecodeError` comes out; what was taken is written in one lasting form, or not at all."""
     cases = golden_cases_of(kind)
     case = data.draw(st.sampled_from(cases))

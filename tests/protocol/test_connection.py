@@ -280,7 +280,7 @@ def response_frame(
     return frame(encode_response_header(correlation_id, header) + encode(response, version))
 
 
-def test_answers_are_paired_with_requests_in_order() -> None:
+def test_responses_are_paired_with_requests_in_order() -> None:
     connection = ClientConnection("test")
     first, _ = connection.send(ApiKey.API_VERSIONS, 3, ApiVersionsRequest())
     second, _ = connection.send(ApiKey.METADATA, 9, MetadataRequest(topics=[]))
@@ -313,7 +313,7 @@ def test_unknown_api_versions_is_read_in_the_layout_of_version_0() -> None:
     assert got.message == ApiVersionsResponse(error_code=35, api_keys=[row])
 
 
-def test_an_answer_to_another_request_is_refused() -> None:
+def test_a_response_with_another_correlation_id_is_refused() -> None:
     connection = ClientConnection("test")
     connection.send(ApiKey.API_VERSIONS, 0, ApiVersionsRequest())
 

@@ -28,7 +28,7 @@ def control_batches() -> list[tuple[Case, RecordBatch, Case]]:
     ]
 
 
-def test_control_records_say_what_kafka_reads() -> None:
+def test_control_records_decode_as_in_kafka() -> None:
     for case, batch, expected_batch in control_batches():
         for record, expected in zip(batch.records(), expected_batch["records"], strict=True):
             control = expected["control"]
@@ -87,7 +87,7 @@ def test_kraft_batches_have_the_bytes_that_kafka_writes() -> None:
         (b"\x00\x00\x00\x01", b"\xff\xff\x00\x00\x00\x05"),
     ],
 )
-def test_a_damaged_marker_is_invalid(key: bytes | None, value: bytes | None) -> None:
+def test_a_corrupt_marker_is_invalid(key: bytes | None, value: bytes | None) -> None:
     with pytest.raises(InvalidRecord):
         decode_end_transaction_marker(Record(0, 0, key, value))
 

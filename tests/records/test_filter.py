@@ -47,7 +47,7 @@ def is_legacy(case: Case) -> bool:
     return bool(case["note"].startswith("magic"))
 
 
-def test_batches_become_what_kafka_makes_of_them() -> None:
+def test_filtered_batches_equal_kafkas() -> None:
     for case in CASES:
         if "error" in case or is_legacy(case):
             continue

@@ -69,7 +69,7 @@ def test_wrappers_that_kafka_refuses_are_refused() -> None:
                 list(batch.records())
 
 
-def test_a_buffer_is_walked_to_its_damaged_end_as_kafka_walks_it() -> None:
+def test_a_buffer_with_a_corrupt_end_is_walked_as_in_kafka() -> None:
     """A batch shorter than its header is Kafka's IndexOutOfBoundsException on the next look; here it is corrupt."""
     for case in cases("iterate"):
         buffer, expected = bytes.fromhex(case["hex"]), case["memory"]

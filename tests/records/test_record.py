@@ -103,7 +103,7 @@ def test_sequences_add(base: int, increment: int, expected: int) -> None:
     assert add_sequence(base, increment) == expected
 
 
-def test_sequences_go_on_at_zero() -> None:
+def test_sequences_wrap_to_zero() -> None:
     assert add_sequence((1 << 31) - 1, 3) == 2
 
 

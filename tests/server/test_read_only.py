@@ -405,7 +405,7 @@ def test_a_directory_without_metadata_fails_startup_and_stays_unchanged(what: st
     assert state_of(tmp_path) == before
 
 
-def test_readers_share_a_directory_that_nobody_writes(tmp_path: Path) -> None:
+def test_read_only_brokers_share_a_directory_but_not_with_a_writer(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running_broker({"log.dirs": str(tmp_path)}):
             with pytest.raises(StartError, match="in use by another broker"):

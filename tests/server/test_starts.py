@@ -310,7 +310,7 @@ def test_startup_on_a_modified_directory_matches_kafka_or_a_listed_difference(
         )
 
 
-def test_a_start_that_finds_its_port_in_use_changes_nothing(plain: Path, tmp_path: Path) -> None:
+def test_a_startup_that_finds_its_port_in_use_changes_nothing(plain: Path, tmp_path: Path) -> None:
     """Least of all the clean-shutdown file, without which the next start reads through all logs."""
     shutil.copytree(plain, tmp_path / "kafka-logs")
     before = files_of(tmp_path)

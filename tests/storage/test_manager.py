@@ -280,7 +280,7 @@ def test_log_start_survives_a_restart(tmp_path: Path) -> None:
     assert start_manager(tmp_path).offsets(TP).log_start_offset == 3
 
 
-def test_new_partitions_go_where_the_fewest_are(tmp_path: Path) -> None:
+def test_new_partitions_go_to_the_directory_with_the_fewest(tmp_path: Path) -> None:
     first, second = tmp_path / "a", tmp_path / "b"
     manager = start_manager(tmp_path, properties={"log.dirs": f"{first},{second}"})
     for number in range(6):
@@ -289,7 +289,7 @@ def test_new_partitions_go_where_the_fewest_are(tmp_path: Path) -> None:
     assert {manager.directory_of(TopicPartition("t", number)).path for number in range(6)} == {str(first), str(second)}
 
 
-def test_partition_in_two_directories_ends_the_start(tmp_path: Path) -> None:
+def test_a_partition_in_two_directories_fails_startup(tmp_path: Path) -> None:
     first, second = tmp_path / "a", tmp_path / "b"
     (first / "t-0").mkdir(parents=True)
     (second / "t-0").mkdir(parents=True)
@@ -428,7 +428,7 @@ def test_indexes_and_epochs_survive_a_power_cut_after_the_stop(seed: int, *, fsy
     assert "leader-epoch-checkpoint" in there
 
 
-def test_a_stop_that_cannot_write_an_index_is_not_clean(tmp_path: Path) -> None:
+def test_a_shutdown_that_cannot_write_an_index_is_not_clean(tmp_path: Path) -> None:
     files = FaultyDisk()
     manager = make_manager(tmp_path, filesystem=files)
     manager.open()
@@ -442,7 +442,7 @@ def test_a_stop_that_cannot_write_an_index_is_not_clean(tmp_path: Path) -> None:
     assert (tmp_path / "t-1" / "00000000000000000000.timeindex").stat().st_size == 12
 
 
-def test_a_stop_syncs_no_index_that_has_not_changed(tmp_path: Path) -> None:
+def test_a_shutdown_syncs_no_unchanged_index(tmp_path: Path) -> None:
     manager = with_partition(tmp_path)
     manager.begin_append(TP, make_batch(), leader_epoch=0)
     manager.close()

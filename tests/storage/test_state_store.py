@@ -201,7 +201,7 @@ def test_batches_of_any_size_are_loaded(tmp_path: Path, value_bytes: int) -> Non
     assert [batch.records[0] for batch in store.load(SHARD)] == written
 
 
-def test_a_log_that_could_not_be_made_yet_is_empty(tmp_path: Path) -> None:
+def test_a_log_that_was_not_created_yet_is_empty(tmp_path: Path) -> None:
     """Its topic is recorded, and the disk was full when the log was due; the first append makes it."""
     assert list(LocalStateStore(start_manager(tmp_path), ManualClock(START_WALL_MS)).load(SHARD)) == []
 

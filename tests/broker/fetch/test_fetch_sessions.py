@@ -56,7 +56,7 @@ def told(
     return named
 
 
-def test_a_full_request_opens_a_session_and_is_answered_in_full() -> None:
+def test_a_full_request_opens_a_session_and_lists_every_partition() -> None:
     context = sessions().resume(NO_SESSION, INITIAL_EPOCH, asked(0, 1))
 
     assert context.session_id == 100
@@ -143,7 +143,7 @@ def test_a_request_without_partitions_opens_no_session() -> None:
     assert sessions().resume(NO_SESSION, INITIAL_EPOCH, {}).session_id == NO_SESSION
 
 
-def test_a_full_cache_answers_without_a_session() -> None:
+def test_a_full_cache_serves_the_fetch_without_a_session() -> None:
     cache = sessions(slots=1)
     cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0))
 

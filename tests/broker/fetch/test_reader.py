@@ -281,7 +281,7 @@ def test_offset_out_of_range_ends_the_wait_and_other_partitions_keep_their_data(
     run(test)
 
 
-def test_a_waiting_fetch_is_answered_when_its_topic_is_deleted() -> None:
+def test_deleting_a_topic_ends_its_waiting_fetch() -> None:
     async def test(running: RunningBroker) -> None:
         responses, _ = later(running, plan(entry(0)))
 
@@ -292,7 +292,7 @@ def test_a_waiting_fetch_is_answered_when_its_topic_is_deleted() -> None:
     run(test)
 
 
-def test_a_cancelled_fetch_is_not_answered() -> None:
+def test_a_cancelled_fetch_gets_no_response() -> None:
     async def test(running: RunningBroker) -> None:
         responses, waiting = later(running, plan(entry(0)))
 

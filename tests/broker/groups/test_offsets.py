@@ -124,7 +124,7 @@ def test_oversized_metadata_gets_offset_metadata_too_large(harness: GroupHarness
     assert harness.committed() == {("t", 0): 1}
 
 
-def test_a_commit_is_answered_when_it_is_durable(harness: GroupHarness) -> None:
+def test_a_commit_response_waits_until_the_offsets_are_durable(harness: GroupHarness) -> None:
     harness.store.is_slow = True
     responses = harness.commit(("t", 0, 1))
     durable: list[KafkaError | None] = []

@@ -125,7 +125,7 @@ def test_a_marker_without_pending_offsets_changes_nothing() -> None:
     assert Log().append(commit_of(1)).end(77, is_commit=True).offset() == 1
 
 
-def test_records_of_a_type_that_nobody_knows_are_left_alone() -> None:
+def test_records_of_an_unknown_type_are_skipped() -> None:
     from_the_future = StateRecord(b"\x00\x63\x00\x01x", b"\x00\x00")
     assert Log().append(from_the_future).append(commit_of(1)).offset() == 1
 

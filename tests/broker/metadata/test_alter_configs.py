@@ -59,7 +59,7 @@ def test_alter_configs_removes_the_settings_that_it_omits() -> None:
         (ConfigAlteration(BROKER, "", [("min.insync.replicas", DELETE, None)]), "INVALID_CONFIG"),
     ],
 )
-def test_what_cannot_be_altered_is_refused(alteration: ConfigAlteration, error: str) -> None:
+def test_an_invalid_alteration_gets_its_error_and_writes_no_record(alteration: ConfigAlteration, error: str) -> None:
     assert decide(alteration) == ([], [error])
 
 
@@ -68,7 +68,7 @@ def test_a_duplicate_resource_gets_invalid_request_and_is_not_altered() -> None:
     assert decide(alteration, alteration) == ([], ["INVALID_REQUEST", "INVALID_REQUEST"])
 
 
-def test_one_resource_that_fails_harms_no_other() -> None:
+def test_a_failed_resource_does_not_affect_the_others() -> None:
     bad = ConfigAlteration(TOPIC, "nope", [])
     good = ConfigAlteration(TOPIC, "t", [("retention.ms", SET, "9")])
     assert decide(bad, good) == ([("retention.ms", "9")], ["UNKNOWN_TOPIC_OR_PARTITION", None])

@@ -85,7 +85,7 @@ def test_a_change_is_visible_at_once_and_acknowledged_when_durable() -> None:
     assert not committed.ticket.is_durable
 
 
-def test_validate_only_answers_and_changes_nothing() -> None:
+def test_validate_only_returns_the_result_and_changes_nothing() -> None:
     controller = start()
     committed = controller.create_topics([TopicSpec("t")], validate_only=True)
     assert isinstance(committed.result["t"], TopicCreation)
@@ -179,7 +179,7 @@ def test_producer_ids_come_from_recorded_blocks_and_never_come_again() -> None:
     assert run_to_completion(start(store).next_producer_id()).result == 2_000
 
 
-def test_internal_topics_are_made_with_the_settings_that_kafka_gives_them() -> None:
+def test_internal_topics_are_created_with_kafkas_settings() -> None:
     controller = start(offsets_topic_num_partitions="5")
     run_to_completion(controller.auto_create_topics_in_steps([OFFSETS_TOPIC, TRANSACTION_TOPIC, "mine"]))
     offsets, transactions, mine = (controller.view.topic(n) for n in (OFFSETS_TOPIC, TRANSACTION_TOPIC, "mine"))

@@ -101,7 +101,7 @@ def test_features_of_kafkas_directories_are_kept(taken_over: list[tuple[Metadata
         assert state.features == wanted
 
 
-def test_a_start_raises_leader_epochs_as_kafkas_start_does(taken_over: list[tuple[MetadataState, Any]]) -> None:
+def test_startup_raises_leader_epochs_as_kafka_does(taken_over: list[tuple[MetadataState, Any]]) -> None:
     """The responses were taken from a Kafka that was started once more on the directory."""
     for state, expected in taken_over:
         state.raise_leader_epochs()
@@ -139,7 +139,9 @@ def metadata_case(tmp_path_factory: pytest.TempPathFactory) -> tuple[MetadataSta
     return state, values
 
 
-def test_users_quotas_and_rules_come_back_byte_for_byte(metadata_case: tuple[MetadataState, list[bytes]]) -> None:
+def test_users_quotas_and_acls_are_kept_byte_for_byte_in_a_snapshot(
+    metadata_case: tuple[MetadataState, list[bytes]],
+) -> None:
     """ACLs, quotas, SCRAM users and the controller of `metadata` are in our snapshot as they were in Kafka's log."""
     kept_types = {11, 14, 18, 27}
     state, values = metadata_case
@@ -148,7 +150,9 @@ def test_users_quotas_and_rules_come_back_byte_for_byte(metadata_case: tuple[Met
     assert kept == {value for value in values if value[1] in kept_types}
 
 
-def test_quotas_of_kafkas_directory_are_those_it_answered(metadata_case: tuple[MetadataState, list[bytes]]) -> None:
+def test_quotas_loaded_from_kafkas_directory_match_its_responses(
+    metadata_case: tuple[MetadataState, list[bytes]],
+) -> None:
     state, _ = metadata_case
     quotas = state.client_quotas
     found = [{"entity": dict(one), "values": quotas.of(one)} for one in quotas.matching([], strict=False)]
@@ -157,7 +161,7 @@ def test_quotas_of_kafkas_directory_are_those_it_answered(metadata_case: tuple[M
         assert wanted in found
 
 
-def test_scram_users_of_kafkas_directory_are_those_it_answered(
+def test_scram_users_loaded_from_kafkas_directory_match_its_responses(
     metadata_case: tuple[MetadataState, list[bytes]],
 ) -> None:
     state, _ = metadata_case
@@ -172,7 +176,7 @@ def test_scram_users_of_kafkas_directory_are_those_it_answered(
     assert found == expectation("metadata")["scram_users"]
 
 
-def test_access_rules_of_kafkas_directory_are_those_it_answered(
+def test_acls_loaded_from_kafkas_directory_match_its_responses(
     metadata_case: tuple[MetadataState, list[bytes]],
 ) -> None:
     state, _ = metadata_case
@@ -181,7 +185,9 @@ def test_access_rules_of_kafkas_directory_are_those_it_answered(
     assert found == sorted(wanted)
 
 
-def test_settings_of_kafkas_directory_are_those_it_answered(metadata_case: tuple[MetadataState, list[bytes]]) -> None:
+def test_configs_loaded_from_kafkas_directory_match_its_responses(
+    metadata_case: tuple[MetadataState, list[bytes]],
+) -> None:
     state, _ = metadata_case
     for resource, wanted in expectation("metadata")["dynamic_configs"].items():
         kind, _, name = resource.partition(":")
@@ -340,7 +346,7 @@ def test_topics_that_differ_in_dots_and_underscores_collide() -> None:
     assert state.colliding_topics("a_b") == []
 
 
-def test_partitions_stand_in_order_whatever_the_order_of_records() -> None:
+def test_partitions_are_sorted_whatever_the_order_of_records() -> None:
     topic = state_of(TOPIC, partition(2), partition(0), partition(1)).topic("t")
     assert topic is not None
     assert [one.partition for one in topic.partitions] == [0, 1, 2]

@@ -128,7 +128,7 @@ def test_a_callback_that_raises_does_not_drop_the_other_waiting_ones(loop: Loop)
     assert called == [1]
 
 
-def test_the_collector_pauses_while_something_takes_many_turns(loop: Loop) -> None:
+def test_the_garbage_collector_pauses_during_long_work(loop: Loop) -> None:
     assert gc.isenabled()
     loop.begin("short", 5, SLICE_SECONDS / 10)
     assert gc.isenabled()

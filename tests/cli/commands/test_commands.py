@@ -36,7 +36,7 @@ def test_a_topic_from_creation_to_deletion(ottla: Ottla) -> None:
     assert "life" not in ottla("topics", "list").out
 
 
-def test_lines_go_in_and_come_out(ottla: Ottla) -> None:
+def test_produced_lines_are_consumed_unchanged(ottla: Ottla) -> None:
     ottla("topics", "create", "lines", "-p", "1")
     produced = ottla("produce", "lines", stdin=b"one\ntwo\r\n\nfour")
     assert (produced.code, produced.out) == (0, "")

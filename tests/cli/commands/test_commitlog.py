@@ -67,7 +67,7 @@ def test_a_torn_tail_is_reported_after_the_intact_records(run: Run, file: str) -
     assert (code, json.loads(out)["records"], json.loads(out)["valid_bytes"]) == (1, 1, 16)
 
 
-def test_a_file_goes_to_a_topic_and_comes_back(run: Run, file: str, tmp_path: Path, address: str) -> None:
+def test_import_and_export_round_trip_a_file(run: Run, file: str, tmp_path: Path, address: str) -> None:
     values = [b"value %d" % number for number in range(2500)]
     with CommitLog(file) as log:
         log.append_many(values)
@@ -108,7 +108,7 @@ def test_importing_into_a_jafka_topic_needs_idempotence_off(run: Run, file: str)
         assert (code, err) == (0, "2 records sent to j-0\n")
 
 
-def test_an_unknown_topic_is_not_made_by_an_export(run: Run, file: str, address: str) -> None:
+def test_export_does_not_create_an_unknown_topic(run: Run, file: str, address: str) -> None:
     code, _, err = run("export", "nowhere", file, "-b", address)
 
     assert code == 1

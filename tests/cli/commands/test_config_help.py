@@ -20,7 +20,7 @@ def test_a_pattern_finds_all_that_match_and_nothing_else() -> None:
     assert all(name.startswith("log.retention.") for name in names)
 
 
-def test_every_setting_has_a_sentence() -> None:
+def test_every_setting_has_documentation() -> None:
     def is_bare(row: SettingHelp) -> bool:
         return not row.documentation
 

@@ -71,7 +71,7 @@ def test_a_reset_starts_a_new_session_with_a_full_request() -> None:
     assert session.plan({A: at(5)})[:2] == (0, 0)
 
 
-def test_the_epoch_goes_on_at_one_after_its_largest() -> None:
+def test_the_session_epoch_wraps_to_1() -> None:
     session = established(FetchSessionHandler())
     session._epoch = 2**31 - 1
     session.accept(42)

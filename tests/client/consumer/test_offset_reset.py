@@ -46,6 +46,6 @@ def test_an_invalid_duration_is_refused(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["sometime", "by_duration", "Earliest", ""])
-def test_other_words_are_refused(text: str) -> None:
+def test_an_unknown_reset_policy_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="expected earliest, latest, none or by_duration"):
         Consumer("localhost:1", auto_offset_reset=text)

@@ -36,7 +36,7 @@ def test_a_commit_follows_the_coordinator_to_another_broker() -> None:
     assert scripted.committed == {0: (2, -1)}
 
 
-def test_a_coordinator_that_dies_is_looked_for_anew() -> None:
+def test_a_dead_coordinator_is_looked_up_again() -> None:
     scripted = ScriptedCluster(brokers=2)
     scripted.coordinator = 2
 

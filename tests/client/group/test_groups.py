@@ -307,7 +307,7 @@ def test_a_pattern_is_matched_by_the_broker() -> None:
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_a_static_member_comes_back_without_a_rebalance(protocol: str) -> None:
+def test_a_static_member_restarts_without_a_rebalance(protocol: str) -> None:
     async def work(address: str) -> None:
         first = await Reader(address, group(protocol, group_instance_id="one")).start()
         second = await Reader(address, group(protocol, group_instance_id="two")).start()

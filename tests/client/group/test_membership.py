@@ -164,7 +164,7 @@ def test_the_position_of_a_new_member_is_what_was_committed_with_its_epoch(
     cluster.run(work)
 
 
-def test_heartbeats_go_on_while_the_application_works(cluster: GroupCluster, protocol: str) -> None:
+def test_heartbeats_continue_while_the_application_works(cluster: GroupCluster, protocol: str) -> None:
     async def work() -> None:
         async with a_member(protocol) as consumer:
             await consumer.subscribe(TOPIC)

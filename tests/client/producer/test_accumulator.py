@@ -152,7 +152,7 @@ def test_a_failed_batch_raises_for_each_of_its_records() -> None:
     on_a_loop(work())
 
 
-def test_a_batch_is_stamped_anew_for_another_producer_epoch() -> None:
+def test_a_batch_is_stamped_again_for_another_producer_epoch() -> None:
     async def work() -> None:
         accumulator, queue = Accumulator(SETTINGS, lambda: None), a_queue()
         accumulator.append(queue, 5, b"k", b"v", ())

@@ -211,7 +211,7 @@ def test_sets_are_kept_as_they_were_sent(run: Any) -> None:
     run(test)
 
 
-def test_an_empty_set_makes_the_topic(run: Any) -> None:
+def test_an_empty_set_creates_the_topic(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         client = await Client.connect(running)
         await client.tell(produce("t", -1, b""))

@@ -143,7 +143,7 @@ def test_a_large_set_is_checked_and_appended_in_steps(run: Any, is_kafka_topic: 
 
 
 @pytest.mark.parametrize("is_kafka_topic", [False, True])
-def test_of_a_large_set_that_is_damaged_at_its_end_nothing_is_appended(run: Any, is_kafka_topic: bool) -> None:
+def test_a_large_set_with_a_corrupt_end_appends_nothing(run: Any, is_kafka_topic: bool) -> None:
     data = message(bytes(1000)) * (2 * PIECE_BYTES // 1000) + message(b"x", crc=1)
 
     async def test(running: RunningBroker) -> None:

@@ -14,7 +14,7 @@ from ottla.protocol.apis import API, ApiKey
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 
 
-def test_every_handler_in_the_table_is_there_and_speaks_its_api() -> None:
+def test_every_handler_in_the_table_exists_and_matches_its_api() -> None:
     """Handlers are named and imported late, so nothing but this would notice a name that is wrong."""
     served = Router().served()
 

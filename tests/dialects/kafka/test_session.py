@@ -55,7 +55,7 @@ def connection(tmp_path: Path) -> Conversation:
     return Conversation(harness)
 
 
-def test_requests_of_one_read_are_answered_in_order(connection: Conversation) -> None:
+def test_pipelined_requests_get_their_responses_in_order(connection: Conversation) -> None:
     connection.send(b"".join(connection.frame(ApiKey.PRODUCE, 9, produce(acks=1)) for _ in range(3)))
 
     assert base_offsets(connection.responses()) == [0, 1, 2]
@@ -145,7 +145,7 @@ def test_no_request_starts_while_the_channel_is_congested(connection: Conversati
     assert base_offsets(connection.responses()) == [0]
 
 
-def test_acks_0_is_not_answered(connection: Conversation) -> None:
+def test_acks_0_gets_no_response(connection: Conversation) -> None:
     connection.send(connection.frame(ApiKey.PRODUCE, 9, produce(acks=0), expects_response=False))
     connection.send(connection.frame(ApiKey.PRODUCE, 9, produce(acks=1)))
 
@@ -185,7 +185,7 @@ def test_an_invalid_request_closes_the_connection(connection: Conversation, fram
 
 
 @pytest.mark.parametrize("version", [6, 99, 32767, -1])
-def test_api_versions_is_answered_in_every_version(connection: Conversation, version: int) -> None:
+def test_api_versions_gets_a_response_in_every_version(connection: Conversation, version: int) -> None:
     tags = b"\x00" if version > 0 else b""
     body = struct.pack(">hhih", 18, version, 0, -1) + tags
     connection.send(struct.pack(">i", len(body)) + body)
@@ -194,7 +194,7 @@ def test_api_versions_is_answered_in_every_version(connection: Conversation, ver
     assert not connection.channel.is_closed
 
 
-def test_a_waiting_fetch_is_answered_at_once_when_the_server_stops(connection: Conversation) -> None:
+def test_shutdown_completes_a_waiting_fetch_at_once(connection: Conversation) -> None:
     connection.send(connection.frame(ApiKey.FETCH, 12, fetch()))
 
     connection.session.finish()
@@ -221,7 +221,7 @@ def test_an_idle_session_is_closed_at_once_when_the_server_stops(connection: Con
     assert connection.channel.is_closed
 
 
-def test_a_request_for_an_unserved_version_gets_no_answer(connection: Conversation) -> None:
+def test_an_unsupported_version_closes_the_connection(connection: Conversation) -> None:
     frame = bytearray(connection.frame(ApiKey.LIST_OFFSETS, 1, ListOffsetsRequest(replica_id=-1)))
     frame[6:8] = struct.pack(">h", 12)
     connection.send(bytes(frame))
@@ -642,7 +642,7 @@ def test_a_large_produce_with_acks_0_that_fails_closes_the_connection(begin: Beg
     assert busy.one.channel.is_closed and busy.harness.broker.partition(TOPIC, 1).offsets().log_end_offset == 1
 
 
-def test_more_elements_than_one_request_may_have_end_the_connection_after_earlier_answers(begin: Begin) -> None:
+def test_too_many_elements_close_the_connection_after_earlier_responses(begin: Begin) -> None:
     busy = begin()
     many = MAX_ELEMENTS // 2 + 1
     frame = struct.pack(">hhih", ApiKey.LIST_OFFSETS, 1, 9, -1) + struct.pack(">i", -1)

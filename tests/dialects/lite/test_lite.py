@@ -134,7 +134,7 @@ def test_an_invalid_request_gets_an_error_and_closes_the_connection(run: Any) ->
     run(test)
 
 
-def test_nobody_writes_to_the_brokers_own_topics(run: Any) -> None:
+def test_produce_to_an_internal_topic_is_rejected(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         run_to_completion(running.broker.metadata.create_internal_topic("__consumer_offsets"))
         assert error_code(await exchange(running, f"0001 {INTERNAL} 00000000 00000001 00000001 78")) == 42
@@ -181,7 +181,7 @@ def test_requests_byte_by_byte_while_others_are_served(run: Any) -> None:
     run(test)
 
 
-def test_with_keep_alive_requests_are_answered_in_order(run: Any) -> None:
+def test_with_keep_alive_responses_keep_their_order(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         unknown = "0005 0001 78 00000000"
         reader, writer = await connect(running)
@@ -198,7 +198,7 @@ def test_with_keep_alive_requests_are_answered_in_order(run: Any) -> None:
     run(test, KEEP_ALIVE)
 
 
-def test_many_requests_at_once_are_all_answered(run: Any) -> None:
+def test_every_pipelined_request_gets_a_response(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         reader, writer = await connect(running)
         writer.write(bytes.fromhex(f"0005 {EVENTS} 00000000") * 5000)
@@ -246,7 +246,7 @@ def test_a_fetch_that_times_out_returns_the_records_so_far(run: Any) -> None:
     run(test, clock=ManualClock(START_WALL_MS))
 
 
-def test_a_waiting_fetch_is_answered_when_the_server_stops(run: Any) -> None:
+def test_shutdown_completes_a_waiting_fetch(run: Any) -> None:
     asked: list[asyncio.Future[str]] = []
 
     async def test(running: RunningBroker) -> None:
@@ -292,6 +292,6 @@ def test_the_lite_client_supports_every_request(settings: Mapping[str, str]) -> 
             client.produce("events", 1, [])
 
 
-def test_the_client_says_when_there_is_no_answer() -> None:
+def test_the_client_raises_if_the_connection_closes_without_a_response() -> None:
     with broker_in_thread(CLOSE) as running, pytest.raises(NetworkException, match="before the response was complete"):
         LiteClient("127.0.0.1", running.server.listeners[1].port).fetch("nowhere", 0, 0)

@@ -91,13 +91,13 @@ def test_unknown_coordinator_records_are_kept_as_they_are() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"\x01", b"\x01\x02", b"\x00\x02\x00", b"\x01\x02\x00"])
-def test_damaged_metadata_records_are_refused(data: bytes) -> None:
+def test_corrupt_metadata_records_are_refused(data: bytes) -> None:
     with pytest.raises(DecodeError):
         framing.decode_metadata_record(data)
 
 
 @pytest.mark.parametrize(("key", "value"), [(b"", None), (b"\x00", None), (b"\x00\x01\x00", None)])
-def test_damaged_coordinator_records_are_refused(key: bytes, value: bytes | None) -> None:
+def test_corrupt_coordinator_records_are_refused(key: bytes, value: bytes | None) -> None:
     with pytest.raises(DecodeError):
         framing.decode_group_record(key, value)
 

@@ -99,7 +99,7 @@ def test_offset_and_epoch_lookups_work_on_a_jafka_log(tmp_path: Path) -> None:
     manager.close()
 
 
-def test_a_torn_end_is_cut_at_the_start(tmp_path: Path) -> None:
+def test_a_torn_tail_is_truncated_at_startup(tmp_path: Path) -> None:
     manager = restart(tmp_path)
     append(manager, b"one", b"two")
     manager.close()
@@ -185,7 +185,7 @@ def test_settings_hold_from_when_they_change(tmp_path: Path) -> None:
     kept.manager.close()
 
 
-def test_a_deleted_topic_leaves_nothing_open_and_one_of_its_name_begins_anew(tmp_path: Path) -> None:
+def test_a_deleted_topic_leaves_no_open_file_and_its_successor_starts_empty(tmp_path: Path) -> None:
     offload = ManualOffload()
     manager = restart(tmp_path, fsync=True, offload=offload)
     ticket = manager.for_format(JAFKA).begin_append(TP, writable_batch(b"one"), leader_epoch=0)

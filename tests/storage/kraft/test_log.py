@@ -135,7 +135,7 @@ def test_the_first_epoch_names_the_voters_and_later_ones_only_the_leader(tmp_pat
     assert [batch.base_offset for batch in batches] == [0, 3, 4, 5]
 
 
-def test_records_come_back_in_order_without_control_records(tmp_path: Path) -> None:
+def test_records_are_loaded_in_order_without_control_records(tmp_path: Path) -> None:
     run_once(tmp_path, b"a", b"b")
     run_once(tmp_path, b"c")
     _, log = start(tmp_path)
@@ -174,7 +174,7 @@ def test_a_deleted_quorum_state_does_not_bring_an_epoch_back(tmp_path: Path) -> 
     assert log.become_leader() == 2
 
 
-def test_a_garbled_quorum_state_ends_the_start(tmp_path: Path) -> None:
+def test_a_corrupt_quorum_state_fails_startup(tmp_path: Path) -> None:
     run_once(tmp_path, b"a")
     (tmp_path / METADATA / "quorum-state").write_text("garbage")
     with pytest.raises(CorruptQuorumState):

@@ -105,7 +105,7 @@ def test_time_index_refuses_an_offset_that_falls(tmp_path: Path) -> None:
         index.maybe_append(11, 4)
 
 
-def test_stored_entries_come_back(tmp_path: Path) -> None:
+def test_stored_entries_are_loaded_again(tmp_path: Path) -> None:
     index = offset_index(tmp_path, base_offset=7)
     index.append(9, 77)
     index.store()

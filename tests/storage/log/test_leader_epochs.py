@@ -32,7 +32,7 @@ def listed(epochs: LeaderEpochs) -> list[list[int]]:
 
 
 @pytest.mark.parametrize("case", of_kind("leaderEpochCheckpoint"), ids=lambda case: case["note"])
-def test_file_and_answers_agree_with_kafka(tmp_path: Path, case: dict[str, Any]) -> None:
+def test_the_file_and_lookups_agree_with_kafka(tmp_path: Path, case: dict[str, Any]) -> None:
     epochs = epochs_at(tmp_path, *[(epoch, offset) for epoch, offset in case["entries"]])
     epochs.store()
 

@@ -93,7 +93,7 @@ def test_snapshot_agrees_with_kafka(case: dict[str, Any]) -> None:
 @pytest.mark.parametrize(
     "case", [case for case in CASES if case["kind"] == "producerSnapshotRead"], ids=lambda case: case["note"]
 )
-def test_damaged_snapshot_is_refused(case: dict[str, Any]) -> None:
+def test_a_corrupt_snapshot_is_refused(case: dict[str, Any]) -> None:
     with pytest.raises(CorruptSnapshot):
         decode_snapshot(bytes.fromhex(case["hex"]))
 

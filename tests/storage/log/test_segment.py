@@ -129,7 +129,7 @@ def test_tail_in_memory_is_bounded_and_the_rest_is_found_in_the_file(tmp_path: P
         assert (found.position, found.last_offset) == (offset * size, offset)
 
 
-def test_missing_and_damaged_indexes_are_made_anew(tmp_path: Path) -> None:
+def test_missing_and_corrupt_indexes_are_rebuilt(tmp_path: Path) -> None:
     segment = segment_at(tmp_path)
     append_batches(segment, 200)
     segment.become_inactive()
@@ -147,7 +147,7 @@ def test_missing_and_damaged_indexes_are_made_anew(tmp_path: Path) -> None:
     assert FILES.read(segment.time_index.path) == times
 
 
-def test_indexes_of_a_file_that_was_emptied_are_made_anew(tmp_path: Path) -> None:
+def test_indexes_of_an_emptied_segment_are_rebuilt(tmp_path: Path) -> None:
     """Or the first append, and the stop, would be refused for going back."""
     segment = segment_at(tmp_path)
     append_batches(segment, 200)

@@ -71,7 +71,7 @@ def test_missing_checkpoint_is_empty(tmp_path: Path) -> None:
     assert read_offsets(LocalFileSystem(), str(tmp_path / "nothing")) == {}
 
 
-def test_written_checkpoint_comes_back(tmp_path: Path) -> None:
+def test_a_checkpoint_round_trips(tmp_path: Path) -> None:
     files, path = LocalFileSystem(), str(tmp_path / "recovery-point-offset-checkpoint")
     offsets = {TopicPartition("t", 0): 5, TopicPartition("u.v-w", 12): 2**40}
     write_offsets(files, path, offsets)

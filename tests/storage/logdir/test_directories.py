@@ -131,7 +131,7 @@ def is_found_by_us(case: str, manager: LogManager, partition: TopicPartition) ->
     return has_segment_below_start or (case, partition) == CUT_TIME_INDEX
 
 
-def test_list_offsets_answers_are_kafkas(opened: tuple[str, LogManager, list[Path]]) -> None:
+def test_list_offsets_results_match_kafkas(opened: tuple[str, LogManager, list[Path]]) -> None:
     """Epochs of the special timestamps are those after one more start of Kafka's, so they are left out."""
     case, manager, _ = opened
     for name, responses in expectation(case)["list_offsets"].items():
@@ -167,7 +167,7 @@ def test_producers_are_those_that_kafka_knows(opened: tuple[str, LogManager, lis
         assert found == {(row["producer_id"], row["producer_epoch"], row["last_sequence"]) for row in rows}, name
 
 
-def test_directory_is_the_same_after_a_clean_stop_and_start(opened: tuple[str, LogManager, list[Path]]) -> None:
+def test_a_directory_is_unchanged_by_a_clean_restart(opened: tuple[str, LogManager, list[Path]]) -> None:
     """The last test of the module: it closes the manager that the others share."""
     case, manager, paths = opened
     expected = expectation(case)

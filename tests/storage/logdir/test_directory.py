@@ -38,7 +38,7 @@ def test_meta_properties_of_kafka_are_read() -> None:
     assert parse_meta_properties(WRITTEN_BY_KAFKA, "meta.properties") == META
 
 
-def test_meta_properties_come_back() -> None:
+def test_meta_properties_round_trip() -> None:
     assert parse_meta_properties(format_meta_properties(META), "meta.properties") == META
 
 
@@ -52,7 +52,7 @@ def test_meta_properties_come_back() -> None:
         ("version=1\nnode.id=1\ncluster.id=x\ndirectory.id=zz\n", "zz"),
     ],
 )
-def test_damaged_meta_properties_are_refused_by_name(text: str, why: str) -> None:
+def test_corrupt_meta_properties_are_refused_by_name(text: str, why: str) -> None:
     with pytest.raises(DirectoryError, match=f"meta.properties.*{why}"):
         parse_meta_properties(text, "meta.properties")
 

@@ -25,7 +25,7 @@ OBSERVER = (
 
 
 @pytest.mark.parametrize("text", [VOTER, OBSERVER])
-def test_kafkas_files_come_back_byte_for_byte(text: str) -> None:
+def test_kafkas_files_round_trip_byte_for_byte(text: str) -> None:
     assert format_quorum_state(parse_quorum_state(text)) == text
 
 

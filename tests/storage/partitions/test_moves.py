@@ -243,7 +243,7 @@ def test_an_unknown_directory_or_too_long_a_name_is_refused(tmp_path: Path) -> N
         both.manager.directory_admin.move_to_directory(long, str(elsewhere))
 
 
-def test_a_partition_that_is_not_there_yet_is_made_where_it_was_wanted(tmp_path: Path) -> None:
+def test_a_new_partition_is_created_in_its_requested_directory(tmp_path: Path) -> None:
     both = TwoDirectories(tmp_path)
     later = TopicPartition("later", 3)
     both.manager.directory_admin.move_to_directory(later, str(both.here))  # which has more already

@@ -51,7 +51,7 @@ def test_whole_log_has_no_findings(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("suffix", [".index", ".timeindex", ".txnindex"])
 @pytest.mark.parametrize("damage", [b"", bytes(40), b"\x01" * 13])
-def test_damaged_index_is_found_and_made_again(tmp_path: Path, suffix: str, damage: bytes) -> None:
+def test_a_corrupt_index_is_found_and_rebuilt(tmp_path: Path, suffix: str, damage: bytes) -> None:
     directory = write_log(tmp_path)
     path = directory / (STEM + suffix)
     before = path.read_bytes()
@@ -155,7 +155,7 @@ def write_jafka_log(directory: Path) -> Path:
     return directory / "t-0"
 
 
-def test_a_partition_that_nobody_has_opened_has_no_findings(tmp_path: Path) -> None:
+def test_an_unopened_partition_has_no_findings(tmp_path: Path) -> None:
     manager = start_manager(tmp_path)
     manager.create(TP, TOPIC_ID, LogConfig())
     manager.close()

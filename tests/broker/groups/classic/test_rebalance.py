@@ -372,7 +372,7 @@ def test_a_pending_member_can_leave(harness: GroupHarness) -> None:
     assert error_of(member.join().joined) is UnknownMemberId
 
 
-def test_a_leave_is_answered_when_the_empty_group_is_durable(harness: GroupHarness) -> None:
+def test_a_leave_response_waits_until_the_empty_group_is_durable(harness: GroupHarness) -> None:
     (member,) = harness.stable_group(1)
     harness.store.is_slow = True
     with pytest.raises(IndexError):

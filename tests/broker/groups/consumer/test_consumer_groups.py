@@ -128,7 +128,7 @@ def test_the_previous_epoch_is_accepted_after_a_lost_response(harness: ConsumerH
     assert first.send(member_epoch=2, owned=first.owned).response.member_epoch == 3
 
 
-def test_a_member_that_joins_again_is_told_everything_again(harness: ConsumerHarness) -> None:
+def test_a_member_that_rejoins_gets_its_full_assignment_again(harness: ConsumerHarness) -> None:
     member = harness.consumer("a", "t").join()
 
     assert member.join().reads("t") == [0, 1, 2, 3]
@@ -322,7 +322,7 @@ def test_an_instance_id_in_use_gets_unreleased_instance_id(harness: ConsumerHarn
     assert member.beat().response.member_epoch == 2
 
 
-def test_a_static_member_comes_back_to_what_it_had(harness: ConsumerHarness) -> None:
+def test_a_restarted_static_member_gets_its_earlier_assignment(harness: ConsumerHarness) -> None:
     member = harness.consumer("a", "t", instance_id="i").join()
     other = harness.consumer("b", "t").join()
     harness.beat(member, other)

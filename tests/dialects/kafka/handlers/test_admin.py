@@ -338,7 +338,7 @@ def test_an_anonymous_client_cannot_create_a_delegation_token(
 # -- telemetry ----------------------------------------------------------------------------------------------------
 
 
-def test_telemetry_is_answered_and_not_announced(harness: HandlerHarness) -> None:
+def test_telemetry_is_served_without_requesting_metrics(harness: HandlerHarness) -> None:
     found = harness.request(get_telemetry_subscriptions, GetTelemetrySubscriptionsRequest(), 0)
     assert (found.error_code, found.requested_metrics) == (0, [])
     push = PushTelemetryRequest(

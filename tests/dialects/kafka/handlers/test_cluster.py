@@ -58,7 +58,7 @@ def test_invalid_and_reserved_names_are_not_auto_created(harness: HandlerHarness
     assert sorted(harness.broker.image.topic_names()) == ["a", "b"]
 
 
-def test_topics_are_not_made_where_the_broker_forbids_it(tmp_path: Path) -> None:
+def test_topics_are_not_auto_created_if_that_is_disabled(tmp_path: Path) -> None:
     harness = HandlerHarness(tmp_path, auto_create_topics_enable="false")
     harness.request(metadata, names("new", create=True), 9)
     assert harness.broker.find_topic("new") is None

@@ -86,7 +86,7 @@ def test_an_unknown_topic_has_no_settings(harness: HandlerHarness) -> None:
     assert (result.error_code, result.error_message, result.configs) == (UNKNOWN_TOPIC, "", [])
 
 
-def test_every_setting_of_the_broker_can_be_described_with_a_sentence(harness: HandlerHarness) -> None:
+def test_every_broker_setting_is_described_with_documentation(harness: HandlerHarness) -> None:
     resource = DescribeConfigsResource(resource_type=BROKER, resource_name="1", configuration_keys=None)
     request = DescribeConfigsRequest(resources=[resource], include_synonyms=True, include_documentation=True)
     (result,) = harness.request(describe_configs, request, 4).results

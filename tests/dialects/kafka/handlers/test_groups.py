@@ -230,7 +230,7 @@ def test_a_group_error_is_returned_in_the_field_of_each_version(harness: Handler
     ]
 
 
-def test_asking_for_no_group_is_answered_with_none(harness: HandlerHarness) -> None:
+def test_an_empty_list_of_groups_gets_an_empty_response(harness: HandlerHarness) -> None:
     coordinate(harness)
     assert harness.request(offset_fetch, OffsetFetchRequest(groups=[]), 8).groups == []
     assert harness.request(delete_groups, DeleteGroupsRequest(groups_names=[]), 2).results == []

@@ -23,7 +23,7 @@ def harness(tmp_path: Path) -> HandlerHarness:
     return harness
 
 
-def test_a_topic_without_partitions_is_not_answered(harness: HandlerHarness) -> None:
+def test_a_topic_without_partitions_is_omitted_from_the_response(harness: HandlerHarness) -> None:
     asked = [ListOffsetsPartition(partition_index=0, timestamp=LATEST)]
     topics = [ListOffsetsTopic(name="nope"), ListOffsetsTopic(name="t", partitions=asked)]
 

@@ -30,7 +30,7 @@ NO_OFFSET = -1
 
 
 @pytest.mark.parametrize(("keys", "code"), [((b"k",), KAFKA_STORAGE_ERROR), ((None,), INVALID_RECORD)])
-def test_a_batch_for_a_log_that_cannot_be_opened_is_answered(
+def test_a_batch_for_a_log_that_cannot_be_opened_gets_an_error_response(
     tmp_path: Path, keys: tuple[bytes | None], code: int
 ) -> None:
     """Also one that is refused for itself, whose response would tell where the log starts."""
@@ -115,7 +115,7 @@ def request_for(topic: str, kinds: str, *, acks: int, is_topic_repeated: bool = 
 @pytest.mark.parametrize("is_topic_repeated", [False, True])
 @pytest.mark.parametrize("acks", [1, ACKS_ALL])
 @on_broker()
-async def test_a_partition_that_is_named_several_times_gets_kafkas_answer(
+async def test_a_repeated_partition_gets_kafkas_response(
     broker: WireBroker, acks: int, is_topic_repeated: bool
 ) -> None:
     for number, (kinds, code, kept) in enumerate(SEVERAL_AND_WHAT_KAFKA_SAYS):

@@ -37,7 +37,7 @@ def harness(tmp_path: Path) -> HandlerHarness:
     return HandlerHarness(tmp_path)
 
 
-def test_a_creation_is_answered_when_it_is_durable(harness: HandlerHarness) -> None:
+def test_the_response_waits_until_the_creation_is_durable(harness: HandlerHarness) -> None:
     responses = []
     start(create_topics.handle(creation("t"), harness.context(7)), responses.append)
     assert harness.broker.find_topic("t") is not None, "it is there at once"
@@ -54,7 +54,7 @@ def test_a_failed_flush_gives_kafka_storage_error_for_every_topic(harness: Handl
     assert [row.error_code for row in response.topics] == [STORAGE_ERROR, STORAGE_ERROR]
 
 
-def test_settings_are_answered_as_they_were_written_with_their_source(harness: HandlerHarness) -> None:
+def test_the_response_has_each_setting_as_written_and_its_source(harness: HandlerHarness) -> None:
     request = creation("t")
     request.topics[0].configs = [CreatableTopicConfig(name="cleanup.policy", value=" compact , delete ")]
     (row,) = harness.request(create_topics, request, 7).topics
