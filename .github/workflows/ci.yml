@@ -42,7 +42,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.14"] # the Kafka clients have no Windows wheels for 3.15
+        python: ["3.11", "3.15"]
     steps:
       - uses: actions/checkout@v4
         with:
@@ -63,9 +63,9 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.13"
+          python-version: "3.14"
       - run: python -m pip install --require-hashes -r requirements-dev.lock
-      - run: python -m pip install --no-deps .
+      - run: OTTLA_COMPILE=1 python -m pip install --no-deps .
       - run: python -m pytest -q -n 2 tests/storage tests/server tests/testing tests/cli tests/registry
 
   wheels:
@@ -83,7 +83,7 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: "3.13"
-      - run: python -m pip install 'cibuildwheel>=3.1,<4'
+      - run: python -m pip install 'cibuildwheel>=4.4,<5' # 3.x skips Python 3.15 in silence
       - run: python -m cibuildwheel --output-dir wheelhouse
       - uses: actions/upload-artifact@v4
         with:

@@ -6,10 +6,9 @@ wraps the library that we use.
 
 import random
 import struct
+import sys
 
 import cramjam
-import lz4.block
-import lz4.frame
 import pytest
 import zstandard
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -19,6 +18,12 @@ from ottla.records.compression import Codec, deflate, inflate
 from ottla.records.lz4_frame import _decompress_with_cramjam
 from tests.support.process import started
 
+HAS_LZ4 = sys.version_info < (3, 15)
+needs_lz4 = pytest.mark.skipif(not HAS_LZ4, reason="the lz4 package has no wheels for this Python")
+if HAS_LZ4:
+    import lz4.block
+    import lz4.frame
+
 SIZE_PREFIX_LOOKALIKE = b"a" * 65526 + bytes.fromhex("000000770f00000000000085a80000000000010d800000000000")
 """As the value of a record, its last LZ4 block also decodes as a size prefix followed by another block."""
 BLOCK_BOUNDARIES = (0, 32 * 1024, 64 * 1024, 128 * 1024)
@@ -26,7 +31,7 @@ ORACLES = {
     Codec.GZIP: (cramjam.gzip.compress, cramjam.gzip.decompress),
     Codec.LZ4: (
         lambda data: lz4.frame.compress(data, block_linked=False, block_checksum=len(data) % 2 == 0),
-        lz4.frame.decompress,
+        lambda data: lz4.frame.decompress(data),  # noqa: PLW0108 (the package may be missing)
     ),
     Codec.ZSTD: (zstandard.compress, lambda data: zstandard.decompress(data, 1 << 20)),
 }
@@ -53,7 +58,9 @@ def sample(seed, boundaries=BLOCK_BOUNDARIES):
     return head + generate(rng, rng.randint(1, 120))
 
 
-@pytest.mark.parametrize("codec", ORACLES, ids=lambda codec: codec.name)
+@pytest.mark.parametrize(
+    "codec", [Codec.GZIP, pytest.param(Codec.LZ4, marks=needs_lz4), Codec.ZSTD], ids=lambda codec: codec.name
+)
 @pytest.mark.parametrize("seeds", [200, pytest.param(5000, marks=pytest.mark.soak)])
 def test_codecs_agree_with_other_libraries(codec, seeds):
     compress, decompress = ORACLES[codec]
@@ -63,6 +70,7 @@ def test_codecs_agree_with_other_libraries(codec, seeds):
         assert bytes(decompress(deflate(codec, data))) == data, seed
 
 
+@needs_lz4
 def test_short_lz4_blocks_are_never_read_as_size_prefixed():
     compress, _ = ORACLES[Codec.LZ4]
     for seed in range(20_000):
@@ -70,6 +78,7 @@ def test_short_lz4_blocks_are_never_read_as_size_prefixed():
         assert inflate(Codec.LZ4, memoryview(compress(data))) == data, seed
 
 
+@needs_lz4
 def test_lz4_blocks_are_read_alike_without_the_lz4_package():
     """Whole, truncated, corrupt and oversized blocks."""
 
