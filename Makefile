@@ -7,13 +7,16 @@ SHELL := bash
 unexport PYTHONDONTWRITEBYTECODE
 
 PYTHON ?= python3
+OTTLA_COMPILE ?= auto
+# .ci/run tests the oldest and the newest supported Python, and `make soak` these.
+PYTHONS_BETWEEN := 3.12 3.13 3.14
 VENV := .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check
 RUNTIME := $(VENV)/.runtime
 DEPENDENCIES := $(VENV)/.dependencies
 # The name records the build options, so that changing one rebuilds.
-BUILT := $(VENV)/.built-$(if $(filter 1,$(OTTLA_PURE)),pure,O$(or $(OTTLA_OPT_LEVEL),2))
+BUILT := $(VENV)/.built-$(if $(filter 1,$(OTTLA_PURE)),pure,$(OTTLA_COMPILE)-O$(OTTLA_OPT_LEVEL))
 INSTALLED := $(DEPENDENCIES) $(BUILT)
 WHEELS := build/wheels
 SOURCES := $(shell find src/ottla -type f -not -path '*/__pycache__/*')
@@ -79,7 +82,7 @@ $(DEPENDENCIES): requirements-dev.lock $(RUNTIME)
 $(BUILT): $(RUNTIME) $(SOURCES) pyproject.toml setup.py
 	@echo "ottla: building (log: build/log); OTTLA_PURE=1 skips compilation"
 	@mkdir -p build && rm -rf $(WHEELS) $(VENV)/.built-*
-	@$(PIP) wheel -v --no-deps -w $(WHEELS) . 2>&1 | tee build/log | grep --line-buffered '^ *ottla: ' || { cat build/log >&2; exit 1; }
+	@OTTLA_COMPILE=$(OTTLA_COMPILE) $(PIP) wheel -v --no-deps -w $(WHEELS) . 2>&1 | tee build/log | grep --line-buffered '^ *ottla: ' || { cat build/log >&2; exit 1; }
 	@$(PIP) install -q --no-deps --force-reinstall $(WHEELS)/ottla-*.whl
 	@echo "ottla: installed $$($(BIN)/ottla --version) in $(VENV)"
 	@touch $@
@@ -101,6 +104,18 @@ test-compiled: $(INSTALLED) ## the same, but fail if that build is not compiled
 
 test-pure: $(DEPENDENCIES) ## run the unit tests on the source, without building; TESTS selects some
 	@PYTHONPATH=$(CURDIR)/src $(PYTEST) $(TESTS)
+
+.PRECIOUS: .cache/python-%/bin/python
+.cache/python-%/bin/python:
+	@micromamba create -q -y -p $(CURDIR)/.cache/python-$* -c conda-forge python=$* 'python_abi=*=*_cp$(subst .,,$*)'
+
+# `make test-python-3.13` runs the unit tests on that Python, in .venv-3.13. `dependencies-python-3.13` only prepares it.
+ON_PYTHON = $(MAKE) --no-print-directory PYTHON=$(CURDIR)/$< VENV=.venv-$* WHEELS=build/wheels-$*
+dependencies-python-%: .cache/python-%/bin/python
+	@$(ON_PYTHON) .venv-$*/.dependencies
+
+test-python-%: .cache/python-%/bin/python
+	@$(ON_PYTHON) test
 
 test-install: $(INSTALLED) ## install as users do (sdist, wheel, image, unit) and use each result; needs Python 3.15
 	@$(PYTEST) --timeout 900 tests/install
@@ -251,7 +266,8 @@ gate: $(INSTALLED) ## check broker CPU per request and per GB against the C base
 crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120); no acknowledged record may be lost
 	SECONDS=$(CRASH_SECONDS) $(BIN)/python -m benchmarks.crash
 
-soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) test-pure ## run the pure build's tests and those marked soak, then long crash, power-loss and fuzz runs (MINUTES=10)
+soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) ## run the unit tests on the Pythons that CI omits, the tests marked soak, then long crash, power-loss and fuzz runs (MINUTES=10)
+	for version in $(PYTHONS_BETWEEN); do $(MAKE) test-python-$$version OTTLA_COMPILE=1 || exit 1; done
 	KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 3600 -m soak -o norecursedirs='.* golden clients' tests
 	for store in database s3; do \
 		KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_TEST_STORE=$$store $(PYTEST) --timeout 300 tests/cluster || exit 1; done
@@ -267,4 +283,4 @@ lock: ## update the lock files from pyproject.toml; UPGRADE=1 also raises existi
 	tools/lock $(if $(UPGRADE),--upgrade)
 
 clean: ## remove all build products; keeps ottla-data
-	rm -rf $(VENV) build dist src/*.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache .cache
+	rm -rf $(VENV) .venv-* build dist src/*.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache .cache

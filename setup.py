@@ -1,7 +1,8 @@
-"""Build the wheel: compiled with mypyc if a C compiler works, pure Python otherwise.
+"""Build the wheel: pure Python by default, or compiled with mypyc on request.
 
-`OTTLA_PURE=1` selects the pure build. `OTTLA_OPT_LEVEL` (0 to 3, default 2) is the C optimization level; 0 compiles
-fastest. `ottla --version` reports which build is installed. Package metadata is in `pyproject.toml`.
+`OTTLA_COMPILE=1` compiles, and fails if it cannot; `OTTLA_COMPILE=auto` falls back to the pure build instead.
+`OTTLA_PURE=1` overrides both. `OTTLA_OPT_LEVEL` (0 to 3, default 1) is the C optimization level; 0 compiles fastest.
+`ottla --version` reports which build is installed. Package metadata is in `pyproject.toml`.
 """
 
 from __future__ import annotations
@@ -22,7 +23,6 @@ from setuptools.command.build_ext import build_ext
 
 COMPILED: Final = (
     # Globs below src/ottla; each must match. Package initializers are never compiled.
-    # `.ci/run` lists the tests of these modules, which it repeats on the pure build.
     "clock.py",
     "engine.py",
     "records/*.py",
@@ -36,7 +36,6 @@ COMPILED: Final = (
     "protocol/connection.py",
     "protocol/flat/*.py",
     "protocol/internal/stored_offset.py",
-    "storage/background_tasks.py",
     "storage/cleanup/compaction.py",
     "storage/cleanup/compaction_filter.py",
     "storage/cleanup/offset_map.py",
@@ -63,7 +62,6 @@ COMPILED: Final = (
     "storage/log/txn_index.py",
     "storage/log/write_guard.py",
     "storage/manager.py",
-    "storage/partitions/registry.py",
     "broker/broker.py",
     "broker/expected_retries.py",
     "broker/fetch/*.py",
@@ -98,8 +96,15 @@ COMPILED: Final = (
     "dialects/kafka/handlers/produce_fast_path.py",
 )
 
-BUILDING_COMMANDS: Final = {"build", "build_ext", "bdist_wheel", "install"}
-"""An editable install is not compiled: extension modules would hide edits to the source."""
+SHARED_LIBRARIES: Final = {"clock": "records", "engine": "records"}
+"""Small modules join another package's library, because each library compiles its own copy of mypyc's C runtime."""
+
+COMPILER_REQUIREMENTS: Final = ("mypy>=2.4,<2.5", "librt>=0.17,<0.18")
+"""Installed into the build environment only for a compiled build. Keep them equal to the ranges in `pyproject.toml`."""
+
+IS_BUILDING: Final = not {"build", "build_ext", "bdist_wheel", "install"}.isdisjoint(sys.argv)
+"""False while an installer only reads metadata. An editable install is not compiled either, because extension
+modules would hide edits to the source."""
 PACKAGE: Final = Path("src/ottla")
 
 TYPE_CACHE: Final = Path("build/types")
@@ -143,13 +148,14 @@ def libraries(sources: Sequence[str]) -> list[tuple[list[str], str | None]]:
     packages: dict[str, list[str]] = {}
     for source in sources:
         package = Path(source).relative_to(PACKAGE).parts[0].removesuffix(".py")
-        packages.setdefault(f"ottla.{package}", []).append(source)
+        packages.setdefault(f"ottla.{SHARED_LIBRARIES.get(package, package)}", []).append(source)
     return [(files, name) for name, files in packages.items()]
 
 
 def announce(message: str) -> None:
     """Print a progress line; the Makefile selects these by their prefix."""
-    print(f"ottla: {message}\n", end="", file=sys.stderr, flush=True)  # one write, because threads call this
+    if IS_BUILDING:
+        print(f"ottla: {message}\n", end="", file=sys.stderr, flush=True)  # one write, because threads call this
 
 
 def has_c_compiler() -> bool:
@@ -171,28 +177,47 @@ def has_c_compiler() -> bool:
 
 def optimization_level() -> str:
     """Return the C optimization level. Exits if `OTTLA_OPT_LEVEL` is invalid."""
-    level = os.environ.get("OTTLA_OPT_LEVEL") or "2"
+    level = os.environ.get("OTTLA_OPT_LEVEL") or "1"
     if level not in ("0", "1", "2", "3"):
         sys.exit(f"ottla: OTTLA_OPT_LEVEL is {level!r}; expected 0, 1, 2 or 3")
     return level
 
 
-def extensions() -> list[Extension]:
-    """Generate C and return the extensions to compile; none for the pure build."""
-    if not BUILDING_COMMANDS.intersection(sys.argv):
-        return []
-    sources = compiled_sources()
+def compile_mode() -> str:
+    """Return 0, 1 or auto. Exits if `OTTLA_COMPILE` is invalid, so that a typing error is noticed."""
     if os.environ.get("OTTLA_PURE") == "1":
-        announce("OTTLA_PURE=1: using the pure Python build")
-        return []
-    if sys.platform == "win32":
-        announce("Windows uses the pure Python build")
-        return []
-    if not has_c_compiler():
-        announce("found no working C compiler with Python's headers: using the slower pure Python build")
-        return []
+        return "0"
+    mode = os.environ.get("OTTLA_COMPILE") or "0"
+    if mode not in ("0", "1", "auto"):
+        sys.exit(f"ottla: OTTLA_COMPILE is {mode!r}; expected 0, 1 or auto")
+    return mode
+
+
+def fall_back(reason: str) -> None:
+    """Announce the pure build, or exit if the user insists on the compiled one."""
+    if compile_mode() == "1":
+        sys.exit(f"ottla: cannot compile, because {reason}; unset OTTLA_COMPILE to install the pure Python build")
+    announce(f"using the slower pure Python build, because {reason}")
+
+
+def will_compile() -> bool:
+    """Return whether compilation is both requested and possible."""
+    if compile_mode() == "0":
+        announce("using the pure Python build")
+    elif sys.platform == "win32":
+        fall_back("Windows has no compiled build")
+    elif not has_c_compiler():
+        fall_back("no working C compiler with Python's headers was found (Debian: gcc and python3-dev)")
+    else:
+        return True
+    return False
+
+
+def extensions() -> list[Extension]:
+    """Generate C and return the extensions to compile."""
     from mypyc.build import include_dir, mypycify
 
+    sources = compiled_sources()
     announce(f"translating {len(sources)} modules to C")
     shutil.rmtree(TYPE_CACHE, ignore_errors=True)
     shutil.copytree(include_dir(), RUNTIME, dirs_exist_ok=True, copy_function=shutil.copyfile)
@@ -239,10 +264,16 @@ class BuildExtensionsOrNone(build_ext):
         try:
             super().run()
         except Exception as error:  # the pure build works after any compiler or linker failure
-            announce(f"compilation failed ({error}): using the slower pure Python build")
+            fall_back(f"the C compiler failed ({error})")
             for built in self.get_outputs():
                 Path(built).unlink(missing_ok=True)
             self.extensions = []
 
 
-setup(ext_modules=extensions(), cmdclass={"build": BuildWithoutLeftovers, "build_ext": BuildExtensionsOrNone})
+# An installer runs this file twice: to learn `setup_requires`, and again, with those installed, to build.
+is_compiled = will_compile()
+setup(
+    setup_requires=list(COMPILER_REQUIREMENTS) if is_compiled else [],
+    ext_modules=extensions() if is_compiled and IS_BUILDING else [],
+    cmdclass={"build": BuildWithoutLeftovers, "build_ext": BuildExtensionsOrNone},
+)

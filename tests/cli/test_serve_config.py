@@ -1,9 +1,11 @@
 """Precedence of configuration sources, and the conventions of the apache/kafka image."""
 
+import os
 import re
 
 import pytest
 
+from ottla._build import build_kind
 from ottla.cli.serve import serve_parser
 from ottla.cli.serve_config import read_config
 from ottla.config import container
@@ -309,3 +311,4 @@ def test_an_unused_volume_on_kafkas_data_path_is_reported(configure, monkeypatch
 def test_a_broker_without_a_console_says_how_to_get_one(tmp_path):
     with started(tmp_path) as broker:
         assert "for the web console and metrics, add --http" in broker.printed
+        assert ("reinstall with OTTLA_COMPILE=1" in broker.printed) == (build_kind() == "pure" and os.name == "posix")

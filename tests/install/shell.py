@@ -9,6 +9,8 @@ from pathlib import Path
 from tests.support import process
 
 SECONDS = 900
+INHERITED = ("PYTHONPATH", "VIRTUAL_ENV", "OTTLA_COMPILE", "OTTLA_PURE")
+"""Variables of the test run that a user would not have."""
 
 
 def shell(script: str, directory: Path, environment: Mapping[str, str]) -> str:
@@ -27,7 +29,7 @@ def shell(script: str, directory: Path, environment: Mapping[str, str]) -> str:
 
 def environment(*first: Path) -> dict[str, str]:
     """An environment with some directories before the others, and without this project's own Python path."""
-    known = {key: value for key, value in os.environ.items() if key not in ("PYTHONPATH", "VIRTUAL_ENV")}
+    known = {key: value for key, value in os.environ.items() if key not in INHERITED}
     return {**known, "PATH": os.pathsep.join([*map(str, first), os.environ["PATH"]])}
 
 

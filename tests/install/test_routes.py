@@ -75,18 +75,22 @@ def assert_works(run, directory, build):
             assert request(SimpleNamespace(url=http), path).status == 200
 
 
-@pytest.mark.soak
-def test_pip_installs_the_compiled_build_from_a_git_url(run, tmp_path):
+@pytest.mark.parametrize(
+    ("variables", "build"), [("", "pure"), pytest.param("OTTLA_COMPILE=1", "compiled", marks=pytest.mark.soak)]
+)
+def test_pip_compiles_a_git_url_and_fetches_mypy_only_on_request(run, tmp_path, variables, build):
     run("cd source && git init -q && git add . && git -c user.name=test -c user.email=test@localhost commit -qm test")
-    run(f"{PYTHON} -m venv venv && venv/bin/pip install git+file://{tmp_path}/source")
-    assert_works(run, tmp_path, "compiled build")
+    run(f"{UV} venv --python {PYTHON} venv")
+    log = run(f"{variables} {PYTHON} -m pip --python venv install -v --no-compile git+file://{tmp_path}/source 2>&1")
+    assert ("Collecting mypy<" in log) == (build == "compiled")
+    assert_works(run, tmp_path, f"{build} build")
 
 
 def test_uv_installs_the_sdist_on_the_newest_python(run, tmp_path):
     python = shutil.which("python3.15")
     assert python, "python3.15 must be on PATH"
     run(f"{UV} build --python {python} --sdist --out-dir dist source && {UV} venv --python {python} venv")
-    run(f"OTTLA_OPT_LEVEL=0 {UV} pip install --python venv dist/*.tar.gz")
+    run(f"OTTLA_COMPILE=1 OTTLA_OPT_LEVEL=0 {UV} pip install --python venv dist/*.tar.gz")
     assert_works(run, tmp_path, "compiled build, Python 3.15")
 
 
@@ -103,10 +107,13 @@ def test_the_wheel_works_with_the_lowest_allowed_dependencies(run, tmp_path):
     assert_works(run, tmp_path, "compiled build")
 
 
-def test_without_a_compiler_the_pure_build_is_installed(run, tmp_path):
+def test_without_a_compiler_only_the_automatic_mode_installs_the_pure_build(run, tmp_path):
     leftover = tmp_path / "source/build/O2/lib/ottla/removed.py"
     leftover.parent.mkdir(parents=True)
     leftover.touch()
-    run(f"{UV} venv --python {PYTHON} venv && OTTLA_OPT_LEVEL=2 CC=missing {UV} pip install --python venv ./source")
+    run(f"{UV} venv --python {PYTHON} venv")
+    install = f"OTTLA_OPT_LEVEL=2 CC=missing {UV} pip install --python venv ./source"
+    assert "cannot compile, because no working C compiler" in run(f"! OTTLA_COMPILE=1 {install} 2>&1")
+    run(f"OTTLA_COMPILE=auto {install}")
     assert not leftover.exists(), "a module of an earlier build would be packaged"
-    assert_works(run, tmp_path, "pure build")
+    assert "pure build" in run("venv/bin/ottla --version")

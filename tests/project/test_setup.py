@@ -1,9 +1,11 @@
-"""What the compiler that half of the builds go through must not be given."""
+"""The options of the build, and constructs that mypyc compiles wrongly."""
 
 from __future__ import annotations
 
 import ast
+import re
 import runpy
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -31,6 +33,34 @@ def test_an_invalid_optimization_level_fails_the_build(setup, monkeypatch):
     monkeypatch.setenv("OTTLA_OPT_LEVEL", "fast")
     with pytest.raises(SystemExit, match="expected 0, 1, 2 or 3"):
         setup["optimization_level"]()
+
+
+@pytest.mark.parametrize(
+    ("pure", "requested", "mode"), [("", "", "0"), ("", "1", "1"), ("0", "auto", "auto"), ("1", "1", "0")]
+)
+def test_compilation_is_opt_in_and_the_pure_variable_overrides_it(setup, monkeypatch, pure, requested, mode):
+    monkeypatch.setenv("OTTLA_PURE", pure)
+    monkeypatch.setenv("OTTLA_COMPILE", requested)
+    assert setup["compile_mode"]() == mode
+
+
+def test_an_invalid_compile_mode_fails_the_build(setup, monkeypatch):
+    monkeypatch.delenv("OTTLA_PURE")
+    monkeypatch.setenv("OTTLA_COMPILE", "yes")
+    with pytest.raises(SystemExit, match="expected 0, 1 or auto"):
+        setup["compile_mode"]()
+
+
+def test_the_compiler_has_the_versions_that_the_project_requires(setup):
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    assert set(setup["COMPILER_REQUIREMENTS"]) <= {*project["dependencies"], *project["optional-dependencies"]["dev"]}
+
+
+def test_every_python_that_the_package_names_is_tested():
+    classifiers = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["classifiers"]
+    _oldest, *between, newest = re.findall(r"Python :: (3\.\d+)", " ".join(classifiers))
+    assert f"PYTHONS_BETWEEN := {' '.join(between)}\n" in (ROOT / "Makefile").read_text()
+    assert f"newest={newest}\n" in (ROOT / ".ci/run").read_text()
 
 
 def calls_in_slices(tree: ast.AST) -> list[str]:

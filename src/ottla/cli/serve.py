@@ -18,6 +18,7 @@ from contextlib import AsyncExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 
+from ottla._build import build_kind
 from ottla.cli.common.escaping import escape
 from ottla.cli.common.log_format import JsonLogLines, LogLines
 from ottla.cli.common.process import drop_output
@@ -197,6 +198,8 @@ async def _report_ready_until(
         _log.info("serving read-only; any recovery was done in memory", extra={"log.dirs": options.read_only})
     if options.http is None and options.container is None and options.console != "off":
         _log.info("for the web console and metrics, add --http 127.0.0.1:9080")
+    if build_kind() == "pure" and sys.platform != "win32":
+        _log.info("pure Python build; for a third of the CPU use under heavy load, reinstall with OTTLA_COMPILE=1")
     health = (
         await open_health_socket(options.health_socket, server.readiness_problems) if options.health_socket else None
     )
