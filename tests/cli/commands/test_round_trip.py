@@ -97,7 +97,8 @@ def test_decoded_records_are_written_back_unchanged(ottla_broker, capsys, monkey
 
         printed = ottla("consume", "source", "--until", "end", "--decode", "--json")
         assert "shown raw" not in printed.err
-        assert ottla("produce", "copy", "--input", "json", "--quiet", stdin=printed.out.encode()) == (0, "", "")
+        copied = ottla("produce", "copy", "--input", "json", "--encode", "--quiet", stdin=printed.out.encode())
+        assert copied == (0, "", "")
 
         copies = ottla_broker.records("copy")
         for (seed, case), copy, line in zip(cases, copies, printed.out.split("\n")[:-1], strict=True):
