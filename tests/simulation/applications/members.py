@@ -479,7 +479,7 @@ class Loner(Member):
 
     async def subscribe(self):
         if not self.tenures:
-            await self.consumer.assign([TopicPartition(self.group.topics[0], 0)])
+            await self.consumer.assign([TopicPartition(self.group.topics[0], 0)], resume=True)
             await self.consumer.position(self.consumer.assignment[0])
             self.begin_tenures(self.consumer.assignment)
             tenure = self.tenures[self.consumer.assignment[0]]
