@@ -21,7 +21,7 @@ from typing import Final
 from benchmarks.applications import application_loads, java_clients
 from benchmarks.chart import cpu_ratios, draw
 from benchmarks.client import measure_clients
-from benchmarks.client_loops import measure_loops
+from benchmarks.client_loops import measure_beside_busy_threads, measure_loops
 from benchmarks.defaults import default_loads
 from benchmarks.growth import growth_loads
 from benchmarks.java import JavaProgram
@@ -72,7 +72,8 @@ class Bench(ExitStack):
 
     def client(self) -> list[Sheet]:
         with started(SYSTEMS["ottla-os"]) as target:
-            return [measure_clients(target, self._options.rounds), measure_loops(target, self._options.rounds)]
+            measures = (measure_clients, measure_loops, measure_beside_busy_threads)
+            return [measure(target, self._options.rounds) for measure in measures]
 
     def protocol(self) -> list[Sheet]:
         sheets = self._compare(PROTOCOL_LOADS, ("floor", *BROKERS, PEER_SYSTEM))

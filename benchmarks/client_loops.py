@@ -1,9 +1,12 @@
 """Records per CPU second of a client's process, in the loops that users write: one keyed JSON record at a time.
 
-    python -m benchmarks.client_loops ADDRESS LOOP TOPIC
+    python -m benchmarks.client_loops ADDRESS LOOP TOPIC [BUSY_THREADS]
 
 Each sample runs in a process of its own, so that it includes the client's background threads and nothing else. It lasts
 from the first record until the client has closed.
+
+The blocking consumers are also measured beside threads that compute, and so compete for the GIL. Those samples count
+records per second of wall-clock time, for a few seconds from the first record.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ import asyncio
 import json
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from itertools import cycle, islice
@@ -25,6 +29,8 @@ from ottla.client import sync
 
 COUNT: Final = 300_000
 TIMEOUT_SECONDS: Final = 120
+BUSY_THREADS: Final = 4
+BUSY_SECONDS: Final = 10
 RECORDS: Final = [
     (json.dumps({"id": number, "item": "coffee", "total": number * 0.37, "note": "x" * 50}).encode(), b"u%d" % number)
     for number in range(1000)
@@ -42,6 +48,38 @@ class Stopwatch:
         for record in islice(records, COUNT):
             self.started = self.started or time.process_time()
             yield record
+
+    def rate(self) -> float:
+        return COUNT / (time.process_time() - self.started)
+
+
+class BusyStopwatch(Stopwatch):
+    """Runs busy threads from the first record on, and counts wall-clock time."""
+
+    def __init__(self, thread_count: int) -> None:
+        self._is_over = threading.Event()
+        self._threads = [threading.Thread(target=self._compute, daemon=True) for _ in range(thread_count)]
+        self._rate = 0.0
+
+    def _compute(self) -> None:
+        while not self._is_over.is_set():
+            sum(range(1000))
+
+    def over(self, records: Iterable[T]) -> Iterator[T]:
+        for count, record in enumerate(islice(records, COUNT)):
+            if count == 0:
+                for thread in self._threads:
+                    thread.start()
+                self.started = time.perf_counter()
+            yield record
+            seconds = time.perf_counter() - self.started
+            self._rate = count / seconds
+            if seconds > BUSY_SECONDS:
+                break
+        self._is_over.set()
+
+    def rate(self) -> float:
+        return self._rate
 
 
 def confluent_produce(address: str, topic: str, watch: Stopwatch) -> None:
@@ -103,8 +141,8 @@ COMPARED: Final[dict[Loop, dict[str, Loop]]] = {
 }
 
 
-def _sample(target: Target, loop: Loop, topic: str) -> float:
-    command = [sys.executable, "-m", __name__, target.address, loop.__name__, topic]
+def _sample(target: Target, loop: Loop, topic: str, busy_threads: int = 0) -> float:
+    command = [sys.executable, "-m", __name__, target.address, loop.__name__, topic, str(busy_threads)]
     try:
         return float(subprocess.run(command, stdout=subprocess.PIPE, timeout=TIMEOUT_SECONDS, check=True).stdout)
     except subprocess.SubprocessError as error:
@@ -125,12 +163,25 @@ def measure_loops(target: Target, rounds: int) -> Sheet:
     return sheet
 
 
+def measure_beside_busy_threads(target: Target, rounds: int) -> Sheet:
+    sheet, row = Sheet(f"Records/s beside {BUSY_THREADS} busy threads"), "blocking `for record in consumer`"
+    topic = target.create_topic(f"bench-{uuid4().hex[:8]}", 1)
+    _sample(target, confluent_produce, topic)
+    for _ in range(rounds):
+        ours, theirs = (_sample(target, loop, topic, BUSY_THREADS) for loop in (blocking_consume, confluent_consume))
+        sheet.put("Ottla", row, round(ours, -1))
+        sheet.put("confluent-kafka", row, round(theirs, -1))
+        sheet.put("Ottla ÷ confluent-kafka", row, round(ours / theirs, 2))
+    return sheet
+
+
 def main() -> None:
-    address, name, topic = sys.argv[1:]
-    watch = Stopwatch()
+    address, name, topic, *rest = sys.argv[1:]
+    busy_threads = int(rest[0]) if rest else 0
+    watch = BusyStopwatch(busy_threads) if busy_threads else Stopwatch()
     if work := globals()[name](address, topic, watch):
         asyncio.run(work)
-    print(COUNT / (time.process_time() - watch.started))
+    print(watch.rate())
 
 
 if __name__ == "__main__":

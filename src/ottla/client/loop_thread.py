@@ -1,4 +1,10 @@
-"""The background event loop behind `ottla.client.sync`, shared by all its clients in a process."""
+"""The background event loop behind `ottla.client.sync`, shared by all its clients in a process.
+
+Ctrl-C, like any exception from a signal handler, can interrupt an application's thread at the start of every function
+and after every call of a C function. If the thread then held a lock that the loop needs, all clients would hang. So
+application threads share no lock with the loop, which rules out waiting on a `concurrent.futures.Future`. They only
+schedule callbacks, and the loop keeps the state of each call.
+"""
 
 from __future__ import annotations
 
@@ -9,14 +15,12 @@ import os
 import selectors
 import sys
 import threading
-from collections import deque
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
+from concurrent.futures import CancelledError, Future
 from contextlib import suppress
-from queue import Empty, SimpleQueue
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, Generic, TypeVar, cast
 
-from ottla.client.logs import relay_logs
+from ottla.client.logs import client_logger, relay_logs
 from ottla.clock import real_monotonic
 from ottla.system import new_selector
 
@@ -24,8 +28,11 @@ T = TypeVar("T")
 
 RECHECK_SECONDS: Final = 0.5
 """Limits the delay of a signal that does not interrupt the wait, such as one delivered to another thread."""
+SELECT_SECONDS: Final = 0.001
 _getpid: Final = os.getpid
 """Bound early: a test that mocks it would look like a fork, in which closing a client does nothing."""
+
+_log = client_logger(__name__)
 
 
 def _start_thread(function: Callable[[], object]) -> int:
@@ -39,10 +46,33 @@ def _start_thread(function: Callable[[], object]) -> int:
     return _thread.start_new_thread(run, ())
 
 
-class _GreenSelector:
-    """Hides the loop while it waits, for when its thread is a greenlet.
+class _ThreadSelector:
+    """Checks for I/O at most once in `SELECT_SECONDS` while the loop has callbacks to run.
 
-    asyncio records one running loop per real thread, so `asyncio.run` and Django's ORM would fail in other greenlets.
+    Each check releases the GIL, and beside busy threads it takes many switch intervals to get the GIL back. A single
+    call or response runs through several iterations of the loop, and would pay that price in each.
+    """
+
+    def __init__(self) -> None:
+        self._selector = new_selector()
+        self._skip_until = 0.0
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._selector, name)
+
+    def select(self, timeout: float | None) -> Any:
+        if timeout == 0 and real_monotonic() < self._skip_until:
+            return []
+        events = self._selector.select(timeout)
+        self._skip_until = real_monotonic() + SELECT_SECONDS
+        return events
+
+
+class _GreenSelector:
+    """Unregisters the loop as the running one while it waits for I/O. Used if the loop's thread is a greenlet.
+
+    asyncio records one running loop per real thread. Other greenlets would otherwise see this loop as their own, and
+    `asyncio.run` and Django's ORM would refuse to work in them.
     """
 
     def __init__(self) -> None:
@@ -93,17 +123,17 @@ class LoopThread:
 
     def __init__(self) -> None:
         is_green = not inspect.isbuiltin(_thread.start_new_thread)  # patched by gevent or eventlet
-        self._loop = _Loop(cast("selectors.BaseSelector", _GreenSelector()) if is_green else new_selector())
+        self._loop = _Loop(cast("selectors.BaseSelector", _GreenSelector() if is_green else _ThreadSelector()))
         self._is_green = is_green
         self._pid = _getpid()
         self.is_inherited = False
         """True in a forked child. Cheaper than `is_alive`, for checks that run for every record."""
-        self._tasks: set[asyncio.Task[object]] = set()
+        self._tasks: set[asyncio.Task[Any]] = set()
         self._thread_id = _start_thread(self._serve)
 
     def _serve(self) -> None:
         threading.current_thread().name = "ottla-client"
-        asyncio._set_running_loop(None)  # a greenlet sees that of its creator
+        asyncio._set_running_loop(None)  # a new greenlet inherits the running loop of its creator
         if not self._is_green:  # other greenlets would see this loop while it waits for a handler
             relay_logs(_start_thread)
         while True:
@@ -122,6 +152,8 @@ class LoopThread:
 
     def check_usable(self) -> None:
         """Raise `RuntimeError` if waiting for the loop would hang."""
+        if sys.is_finalizing():
+            raise RuntimeError("the interpreter is shutting down, so this client's thread has stopped")
         if not self.is_alive:
             raise RuntimeError("this client's thread does not run in this process; create a new client after a fork")
         if self.is_current:
@@ -130,99 +162,188 @@ class LoopThread:
                 "`def` method instead of `async def`, and in `call` use the asyncio client"
             )
 
-    def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
-        """Start a coroutine on the loop and return its future. Raises as `check_usable`."""
+    def _check_usable_for(self, work: Coroutine[Any, Any, object]) -> None:
         try:
             self.check_usable()
         except RuntimeError:
             work.close()
             raise
+
+    def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+        """Start a coroutine on the loop and return its future. Raises as `check_usable`.
+
+        To wait for the result use `run`, because Ctrl-C in a method of the future can block the loop for good.
+        """
+        self._check_usable_for(work)
         return asyncio.run_coroutine_threadsafe(work, self._loop)
 
     def start(self, work: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Start a coroutine without waiting for it. Safe in a finalizer, which may run on any thread."""
         if self.is_alive:
-            self._loop.call_soon_threadsafe(self._keep, work)
+            self._loop.call_soon_threadsafe(lambda: self._keep(work()))
 
-    def _keep(self, work: Callable[[], Coroutine[Any, Any, object]]) -> None:
-        task = self._loop.create_task(work())
+    def _keep(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
 
     def run(self, work: Coroutine[Any, Any, T], callbacks: CallbackQueue | None = None) -> T:
         """Run a coroutine and return its result, serving `callbacks` meanwhile. Ctrl-C cancels it."""
-        future = self.submit(work)
+        self._check_usable_for(work)
+        call = _Call(work, callbacks)
         try:
-            if callbacks is not None:
-                callbacks.serve_until(future)
-            return future.result()
+            self._loop.call_soon_threadsafe(call.start, self._keep)
+            call.wait()
         except BaseException:
-            future.cancel()
+            self._loop.call_soon_threadsafe(call.abandon)
             raise
+        return call.result()
+
+
+class _Call(Generic[T]):
+    """A coroutine that runs on the loop while an application thread waits for it."""
+
+    def __init__(self, work: Coroutine[Any, Any, T], callbacks: CallbackQueue | None) -> None:
+        self._work = work
+        self._callbacks = callbacks
+        self._task: asyncio.Task[T] | None = None
+        self._is_done = False
+        self._no_news = threading.Lock()
+        """Released by the loop to wake the thread. The loop never acquires it."""
+        self._no_news.acquire()
+
+    # ---- on the waiting thread
+
+    def wait(self) -> None:
+        while not self._is_done:
+            if self._callbacks is None or not self._callbacks.run_next():
+                self._no_news.acquire(timeout=RECHECK_SECONDS)
+
+    def result(self) -> T:
+        assert self._task is not None
+        if self._task.cancelled():
+            raise CancelledError  # unlike asyncio's, this is an `Exception`
+        return self._task.result()
+
+    # ---- on the loop
+
+    def start(self, create_task: Callable[[Coroutine[Any, Any, T]], asyncio.Task[T]]) -> None:
+        self._task = create_task(self._work)
+        self._task.add_done_callback(self._finish)
+        if self._callbacks is not None:
+            self._callbacks.add_waiter(self._wake)
+
+    def abandon(self) -> None:
+        """Cancel the work of a thread that has stopped waiting, possibly before it could schedule `start`."""
+        if self._task is None:
+            self._work.close()
+        else:
+            self._task.cancel()
+            self._task.add_done_callback(_log_unseen_error)
+
+    def _finish(self, _: object) -> None:
+        if self._callbacks is not None:
+            self._callbacks.remove_waiter(self._wake)
+        self._is_done = True
+        self._wake()
+
+    def _wake(self) -> None:
+        if self._no_news.locked():
+            self._no_news.release()
+
+
+def _log_unseen_error(task: asyncio.Task[Any]) -> None:
+    """An error such as that of `flush` is raised only once, so it must not vanish with an interrupted call."""
+    if not task.cancelled() and isinstance(error := task.exception(), Exception):
+        _log.warning("a call that was interrupted has failed: %s", error)
+
+
+class _Callback:
+    """A user's function, and its outcome once an application thread has run it."""
+
+    def __init__(self, function: Callable[[], object]) -> None:
+        self.function = function
+        self.claims: list[object] = []
+        """The first thread to append to this list runs the function."""
+        self.result: object = None
+        self.error: Exception | None = None
+        self.loop = asyncio.get_running_loop()
+        self.finished = asyncio.Event()
 
 
 class CallbackQueue:
     """Passes user callbacks from the loop to a waiting application thread, where they may block and use the client."""
 
     def __init__(self) -> None:
-        self._waiters: set[SimpleQueue[object]] = set()
-        self._pending: deque[tuple[Callable[[], object], Future[object]]] = deque()
+        self._waiters: set[Callable[[], None]] = set()
+        self._pending: list[_Callback] = []
         self._serving: set[int] = set()
+
+    # ---- on the loop
+
+    def add_waiter(self, wake: Callable[[], None]) -> None:
+        """Have `wake` called whenever a callback is pending."""
+        self._waiters.add(wake)
+        if self._pending:
+            wake()
+
+    def remove_waiter(self, wake: Callable[[], None]) -> None:
+        self._waiters.discard(wake)
+
+    async def call(self, function: Callable[[], object]) -> object:
+        """Have an application thread run `function`. Returns its result, or None if it was interrupted."""
+        callback = _Callback(function)
+        self._pending.append(callback)
+        for wake in self._waiters:
+            wake()
+        try:
+            await callback.finished.wait()
+        finally:
+            self._pending.remove(callback)
+        if callback.error is not None:
+            raise callback.error
+        return callback.result
+
+    # ---- on application threads
 
     @property
     def is_in_callback(self) -> bool:
         """Whether the calling thread is inside one of the callbacks."""
         return threading.get_ident() in self._serving
 
-    async def call(self, callback: Callable[[], object]) -> object:
-        """Have an application thread run `callback`, and return its result."""
-        future: Future[object] = Future()
-        self._pending.append((callback, future))
-        for wakeups in self._waiters.copy():
-            wakeups.put(None)
-        return await asyncio.wrap_future(future)
-
-    def serve_until(self, done: Future[Any]) -> None:
-        """Run queued callbacks on the calling thread until `done` completes."""
-        wakeups: SimpleQueue[object] = SimpleQueue()  # one per call, since a signal handler may use the client too
-        done.add_done_callback(wakeups.put)
-        try:
-            self._waiters.add(wakeups)
-            while True:
-                while self._pending and not done.done():
-                    self._run_next()
+    def run_next(self) -> bool:
+        """Run a pending callback, unless another thread is faster. Returns False if none was pending."""
+        for callback in self._pending.copy():
+            if not callback.claims:
+                claim = object()
                 try:
-                    if wakeups.get(timeout=RECHECK_SECONDS) is done:
-                        return
-                except Empty:
-                    continue
-        finally:
-            self._waiters.discard(wakeups)
+                    self._run(callback, claim)
+                    self._finish(callback, claim)
+                except BaseException:  # it may have interrupted `_finish`, and the loop must not wait for ever
+                    self._finish(callback, claim)
+                    raise
+                return True
+        return False
 
-    def _run_next(self) -> None:
-        try:
-            callback, future = self._pending.popleft()
-        except IndexError:  # another thread took it
-            return
-        if not future.set_running_or_notify_cancel():
-            return
-        self._serving.add(threading.get_ident())
-        try:
-            future.set_result(callback())
-        except StopIteration as error:  # asyncio futures cannot carry it
-            future.set_exception(RuntimeError(f"the callback raised {error!r}"))
-        except Exception as error:
-            future.set_exception(error)
-        except BaseException:
-            future.set_result(None)
-            raise
-        finally:
+    def _run(self, callback: _Callback, claim: object) -> None:
+        callback.claims.append(claim)
+        if callback.claims[0] is claim:
+            self._serving.add(threading.get_ident())
+            try:
+                callback.result = callback.function()
+            except Exception as error:
+                callback.error = error
+
+    def _finish(self, callback: _Callback, claim: object) -> None:
+        if callback.claims[:1] == [claim]:
             self._serving.discard(threading.get_ident())
+            callback.loop.call_soon_threadsafe(callback.finished.set)
 
 
 _loops: list[LoopThread] = []
 """Inherited loops stay referenced: finalizing one would modify the epoll instance shared with the parent process."""
-_lock = threading.Lock()
+_lock = threading.RLock()
 
 
 def _after_fork() -> None:
@@ -237,7 +358,11 @@ if hasattr(os, "register_at_fork"):
 
 def shared_loop() -> LoopThread:
     """Return this process's loop, starting it on first use."""
-    with _lock:
-        if not _loops or not _loops[-1].is_alive:
-            _loops.append(LoopThread())
-        return _loops[-1]
+    if not _loops or not _loops[-1].is_alive:
+        try:
+            _lock.acquire()  # unlike `with`, this releases the lock after Ctrl-C in every Python version
+            if not _loops or not _loops[-1].is_alive:
+                _loops.append(LoopThread())
+        finally:
+            _lock.release()
+    return _loops[-1]

@@ -6,6 +6,7 @@ import random
 import sys
 import uuid
 import warnings
+from types import SimpleNamespace
 
 import pytest
 
@@ -15,13 +16,14 @@ from ottla.client.consumer import loan
 from ottla.client.loop_thread import LoopThread
 from ottla.testing.cluster import broker_in_thread
 from tests.client.scripted import BOOTSTRAP, T0, ScriptedCluster
+from tests.support.polling import wait_until
 
 COUNT = 3000
 
 
 @pytest.fixture(scope="module")
 def address():
-    with broker_in_thread() as running:
+    with broker_in_thread({"group.initial.rebalance.delay.ms": "0"}) as running:
         yield running.address
 
 
@@ -44,10 +46,46 @@ def consumer(request, address, partition, monkeypatch):
 
 
 def test_few_polls_cross_threads(consumer, monkeypatch):
-    crossings, submit = [], LoopThread.submit
-    monkeypatch.setattr(LoopThread, "submit", lambda *arguments: crossings.append(1) or submit(*arguments))
+    crossings, run = [], LoopThread.run
+    monkeypatch.setattr(LoopThread, "run", lambda *arguments: crossings.append(1) or run(*arguments))
     assert [int(record.value) for record in consumer.records(until_end=True)] == list(range(COUNT))
     assert len(crossings) < 30
+
+
+def test_loans_outlast_slow_thread_switches(address, partition, monkeypatch):
+    """Beside busy threads, a reader wakes up later than an ordinary loan expires."""
+    crossings, run, clock = [], LoopThread.run, SimpleNamespace(now=0.0)
+
+    async def pass_time():
+        await asyncio.sleep(0.001)  # enough for an ordinary loan to expire
+
+    def run_slowly(loop, *arguments):
+        crossings.append(result := run(loop, *arguments))
+        clock.now += 100
+        run(loop, pass_time())
+        return result
+
+    monkeypatch.setattr(loan, "LOAN_SECONDS", 0)
+    monkeypatch.setattr(sync.consumer, "MAX_LOAN_SECONDS", 1000)
+    monkeypatch.setattr(sync.consumer, "real_monotonic", lambda: clock.now)
+    with sync.Consumer(address, auto_offset_reset="earliest") as consumer:
+        consumer.assign([partition])
+        monkeypatch.setattr(LoopThread, "run", run_slowly)
+        assert [consumer.next_record().offset for _ in range(COUNT)] == list(range(COUNT))
+    assert len(crossings) < 30
+
+
+def test_a_rebalance_ends_a_long_loan(address, partition, monkeypatch):
+    monkeypatch.setattr(loan, "LOAN_SECONDS", 1000)
+    group = GroupSettings(group_id=uuid.uuid4().hex, group_protocol="classic", heartbeat_interval_ms=20)
+    with sync.Consumer(address, group=group, auto_offset_reset="earliest") as consumer:
+        consumer.subscribe(partition.topic)
+        assert consumer.next_record(60_000).offset == 0
+        assert consumer._loan.rows
+        with sync.Consumer(address, group=group) as other:
+            other.subscribe(partition.topic)
+            wait_until(lambda: not consumer._loan.rows)
+            consumer.close()
 
 
 def test_a_loan_expires():

@@ -218,7 +218,7 @@ def test_the_flush_at_exit_includes_a_record_that_the_loop_is_moving(broker, mon
         monkeypatch.setattr(producer._loop, "run", lambda work: (may_continue.set(), run(work))[1])
         delivery = producer.enqueue("t", b"x")
         is_taken.wait()
-        sync.producer._flush_at_exit()
+        sync.at_exit.exit_flush.flush()
         assert delivery.is_done
 
 

@@ -365,7 +365,7 @@ class Consumer:
                 self._subscription,
                 set_assignment=self._set_assignment,
                 kick=self._fetcher.kick_soon,
-                wake=self._buffer.wake,
+                wake=self._poller.wake,
                 reset=self._reset,
             )
         return self._poller.group

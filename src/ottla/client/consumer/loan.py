@@ -22,7 +22,7 @@ from ottla.client.deserializing import Deserializers
 from ottla.records.record import Record
 
 LOAN_SECONDS: Final = 0.02
-"""After this long the next poll goes to the event loop again, where it lets rebalances and auto-commits run."""
+"""After this long the next poll goes to the event loop again, where it lets auto-commits run and errors surface."""
 
 
 class Loan:
@@ -47,6 +47,12 @@ class Loan:
     @property
     def is_overdue(self) -> bool:
         return asyncio.get_running_loop().time() > self._timer.when()
+
+    def extend_to(self, seconds: float) -> None:
+        """Let a new loan last for `seconds`, if that is longer than usual."""
+        if seconds > LOAN_SECONDS:
+            self._timer.cancel()
+            self._timer = asyncio.get_running_loop().call_later(seconds, self._withdraw)
 
     def recall(self) -> int:
         """Withdraw the remaining records, and return how many were taken."""

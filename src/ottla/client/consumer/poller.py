@@ -74,6 +74,11 @@ class Poller:
             self.preparations.cancel()
         self._buffer.wake()
 
+    def wake(self) -> None:
+        """Make the application's polls come to the group: those that wait, and those that a loan would serve."""
+        self._collector.recall()
+        self._buffer.wake()
+
     # ---- waiting
 
     async def poll(

@@ -1,7 +1,8 @@
 """Hands records from application threads to the event loop, without a thread switch for each.
 
-Threads only append to a deque and add to a size. The loop resets that size whenever it empties the deque, so an update
-that two threads lose cannot accumulate, and no lock is needed.
+Threads append to a deque and add the record's size to a counter, without a lock. Two threads may overwrite each other's
+addition, which makes the counter slightly too low. That error cannot accumulate, because the loop resets the counter
+whenever it empties the deque.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from ottla.client.producer.router import OutgoingRecord, RecordRouter
 from ottla.errors import KafkaError
 
 MAX_INBOX_BYTES: Final = 1 << 20
-"""How far threads may run ahead of the loop."""
+"""How many bytes threads may enqueue before one of them has to wait for the loop to take the records."""
 OBJECT_BYTES: Final = 128
 """The memory that a record takes besides its content, until it is in a batch."""
 
@@ -27,7 +28,7 @@ def size_of(record: OutgoingRecord) -> int:
 
 
 class Inbox:
-    """The records that the loop has not seen yet. `schedule` makes it call `drain`."""
+    """The records that the loop has not seen yet. `schedule` makes the loop call `drain`, from any thread."""
 
     def __init__(self, router: RecordRouter, accumulator: Accumulator, schedule: Callable[[], object]) -> None:
         self.records: deque[OutgoingRecord] = deque()
@@ -60,12 +61,17 @@ class Inbox:
             try:
                 self._is_scheduled = True
                 self._schedule()
-            except BaseException:  # such as KeyboardInterrupt
+            except BaseException:  # such as KeyboardInterrupt; other threads may have relied on the flag meanwhile
                 self._is_scheduled = False
+                self._schedule()
                 raise
 
     def drain(self, transaction: int, blocked: dict[str, Any], divert: Callable[[OutgoingRecord], None]) -> None:
-        """Put the records of this transaction into batches, except for `blocked` topics. `divert` gets all others."""
+        """Put the records into batches, and pass each one that cannot go into a batch now to `divert`.
+
+        That includes the records of another transaction than `transaction`. It also includes those of `blocked`
+        topics, which must not overtake earlier records that are waiting.
+        """
         self._is_scheduled = False
         self._size_bytes = 0
         take = self.records.popleft

@@ -193,9 +193,12 @@ class Producer:
         self._is_simple = is_plain and self._transactions is None
         self._failures = Failures()
         self._pid = os.getpid()
-        """The process that must report a missing `close`, or 0 once nothing is left to report."""
+        """The process that must report a missing `close`, so that a forked child does not repeat the report.
+
+        It is 0 once the producer is closed or the report has been made.
+        """
         _producers.add(self)
-        at_worker_exit(_report_at_exit)
+        at_worker_exit(report_unclosed_producers)
 
     # ---- lifecycle
 
@@ -274,11 +277,15 @@ class Producer:
             error.add_note(f"the producer closed with {self.failed_count - failed_before} undelivered records")
 
     def _stops_at_once(self, error: BaseException) -> bool:
-        """Return whether the caller wants to stop now, or has already waited for the cluster."""
+        """Return whether `error` ends a `with` block without a flush.
+
+        After a cancellation or Ctrl-C the caller wants to stop now. A retriable error shows that the caller has already
+        waited for the cluster in vain.
+        """
         return isinstance(error, asyncio.CancelledError | KeyboardInterrupt | RetriableError)
 
     async def _within_cleanup_time(self, flushing: Awaitable[None]) -> None:
-        """Await a flush whose error has no caller to go to."""
+        """Await a flush for a limited time, and log its error, because no caller could handle it."""
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(CLEANUP_TIMEOUT_SECONDS):
@@ -346,7 +353,7 @@ class Producer:
     async def _send_in_steps(
         self, topic: str, value: Any, key: Any, partition: int | None, headers: HeadersLike, timestamp_ms: int | None
     ) -> Delivery:
-        """`RecordRouter.send` with what may have to happen between its steps."""
+        """The slow path of `send`. It also yields to the sender, prepares serializers and checks the transaction."""
         self._cluster.check_loop()
         transactions = self._transactions
         transaction = 0 if transactions is None else transactions.start_send()
@@ -585,14 +592,19 @@ class Producer:
 
 
 @atexit.register
-def _report_at_exit() -> None:
+def report_unclosed_producers() -> None:
+    """Log the records that open producers lose because the process ends."""
     for producer in list(_producers):
         producer._report_unclosed()
 
 
 @asynccontextmanager
 async def _lookup_timeout(topic: str, patience_ms: float) -> AsyncIterator[None]:
-    """Limit the wait for a broker that does not respond. The extra time lets a lookup end with its own error."""
+    """Limit the wait for a broker that does not respond.
+
+    The limit is a second longer than `patience_ms`. A lookup that does get responses then ends first, with a more
+    precise error such as `UnknownTopicOrPartition`.
+    """
     seconds = max(patience_ms / 1000 + 1, MIN_LOOKUP_SECONDS)
     try:
         async with asyncio.timeout(seconds):

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import os
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -38,6 +39,7 @@ class QueueingProducer(Producer):
         self.router = self._router
         self.transactions = self._transactions
         self.is_closing = False
+        self._accepted_at_exit = 0
         self._backlogs: dict[str, Backlog] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._requests: deque[tuple[OutgoingRecord, Callable[[Delivery], object]]] = deque()
@@ -86,13 +88,24 @@ class QueueingProducer(Producer):
 
     @property
     def may_need_flush(self) -> bool:
-        """For any thread. Only the loop can count the records, since it moves them between queues."""
+        """Whether to call `flush_at_exit`. Any thread may ask.
+
+        This does not count the pending records, because another thread could miss one that the loop is just moving.
+        """
         return self._transactions is None and not self._cluster.is_closed
 
     async def flush_at_exit(self) -> None:
-        """Deliver what an application has enqueued but not flushed. What remains is logged later."""
-        if self._pending_count():
-            await self._within_cleanup_time(self.flush())
+        """Deliver what an application has enqueued but not flushed. `report_unclosed_producers` logs what remains.
+
+        A repeated call waits only if there are new records, so an unreachable cluster does not delay the exit twice.
+        """
+        pending_count = self._pending_count()
+        accepted_count = self.delivered_count + self.failed_count + pending_count
+        if accepted_count > self._accepted_at_exit:
+            self._accepted_at_exit = accepted_count
+            self._pid = os.getpid()  # an earlier report did not cover the new records
+            if pending_count:
+                await self._within_cleanup_time(self.flush())
 
     # ---- calls that follow enqueued records
 
@@ -135,7 +148,7 @@ class QueueingProducer(Producer):
         await super()._discard(error)
 
     def _stops_at_once(self, error: BaseException) -> bool:
-        """Never for enqueued records, whose caller has moved on. A second Ctrl-C ends the wait."""
+        """Always try to flush, because the callers of `enqueue` rely on it. A second Ctrl-C ends the wait."""
         return False
 
     def _pending_count(self) -> int:
@@ -159,6 +172,7 @@ class QueueingProducer(Producer):
             self.inbox.wake()
 
     def _divert(self, record: OutgoingRecord) -> None:
+        """Add a record that cannot go into a batch yet to its topic's backlog."""
         if self._transactions is not None:
             if not self._transactions.is_open(record.transaction):  # another thread ended it meanwhile
                 error = TransactionAborted("the transaction was ending when the record was enqueued")
@@ -175,7 +189,9 @@ class QueueingProducer(Producer):
         self.inbox.backlog_bytes += size_of(record)
 
     async def _work_off(self, backlog: Backlog) -> None:
-        looked_up = -math.inf  # the deadline of the last record that was waiting when a lookup began
+        """Move a topic's waiting records into batches in order, waiting for metadata or memory as needed."""
+        # One lookup serves all records that are waiting when it begins. Deadlines rise, so the last one marks them.
+        looked_up = -math.inf
         while backlog:
             record, deadline = backlog[0]
             try:
@@ -195,8 +211,8 @@ class QueueingProducer(Producer):
                 else:
                     raise DeliveryExpired(f"{record.topic}: no buffer space within delivery.timeout.ms")
             except Exception as error:
-                is_alone = self._router.queues_of(record.topic) is not None
-                self._fail(backlog, 1 if is_alone else len(backlog), _as_kafka_error(error))
+                is_topic_known = self._router.queues_of(record.topic) is not None  # if not, no record can be sent
+                self._fail(backlog, 1 if is_topic_known else len(backlog), _as_kafka_error(error))
 
     def _leave(self, backlog: Backlog) -> OutgoingRecord:
         record = backlog.popleft()[0]

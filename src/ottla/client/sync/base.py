@@ -6,7 +6,7 @@ import asyncio
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from functools import partial, wraps
 from types import TracebackType
 from typing import Any, Concatenate, Final, Generic, NoReturn, ParamSpec, Self, TypeVar, overload
@@ -21,7 +21,7 @@ TargetT = TypeVar("TargetT")
 OpenedT = TypeVar("OpenedT", bound=AbstractAsyncContextManager[Any])
 
 RELEASE_SECONDS: Final = 5.0
-"""Limits the closing of a dropped client, for which no thread is left to run a listener."""
+"""How long closing a dropped client may take. It may wait for a listener, which no thread is left to run."""
 
 _log = client_logger(__name__)
 _dropped: set[str] = set()
@@ -40,14 +40,18 @@ async def _invoke(function: Callable[..., T], *arguments: object) -> T:
 
 
 def within(loop: LoopThread, block: AbstractAsyncContextManager[None]) -> Iterator[None]:
-    """Enter an asynchronous context on the loop, yield once, and exit it."""
-    loop.run(block.__aenter__())
+    """Enter an asynchronous context on the loop, yield once, and exit it.
+
+    After Ctrl-C this thread cannot tell whether the context was entered or exited, so a stack on the loop records that.
+    """
+    stack = AsyncExitStack()
     try:
+        loop.run(stack.enter_async_context(block))
         yield
+        loop.run(stack.aclose())
     except BaseException as error:
-        loop.run(block.__aexit__(type(error), error, error.__traceback__))
+        loop.run(stack.__aexit__(type(error), error, error.__traceback__))
         raise
-    loop.run(block.__aexit__(None, None, None))
 
 
 class Facade(Generic[TargetT]):
@@ -79,7 +83,7 @@ def blocking(method: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _evaluated(argument: object) -> object:
-    """Run a lazy iterable on the calling thread, where it may block."""
+    """Turn an argument such as a generator into a list. Its code may block, so it must not run on the loop."""
     return list(argument) if isinstance(argument, Iterable) and not isinstance(argument, Collection) else argument
 
 
@@ -109,7 +113,7 @@ class Client(Facade[TargetT], ABC):
 
     @staticmethod
     async def _release(target: Any) -> None:
-        """Close as after an exception, which commits no unfinished work."""
+        """Close a dropped client as if an exception had left its `with` block, so no unfinished work is committed."""
         with suppress(TimeoutError):
             async with asyncio.timeout(RELEASE_SECONDS):
                 await target.__aexit__(RuntimeError, RuntimeError("the client was dropped"), None)

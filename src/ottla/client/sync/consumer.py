@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import inspect
+import math
 import sys
 import threading
 from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from ottla.client.arguments import Topics, batch_limit, poll_timeout_ms
 from ottla.client.cluster import ClusterSettings
@@ -29,6 +30,10 @@ from ottla.client.validation import checked_arguments, conform, hot_path
 from ottla.clock import Clock, real_monotonic
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
+
+SWITCHES_PER_LOAN: Final = 8
+"""A loan lasts at least this many times as long as a poll takes to reach the loop and to return."""
+MAX_LOAN_SECONDS: Final = 5.0
 
 T = TypeVar("T")
 PolledT = TypeVar("PolledT", ConsumerRecord, ConsumerBatch)
@@ -85,6 +90,10 @@ class Consumer(Client[async_consumer.Consumer]):
         self._deserializers = plain_deserializers(key_deserializer, value_deserializer)
         self._is_raw = key_deserializer is None and value_deserializer is None
         self._loan: Loan | None = None
+        self._switch_seconds = 0.0
+        """How long recent polls took to reach the loop and to return. The longest time counts, and fades."""
+        max_poll_seconds = group.max_poll_interval_ms / 1000 if isinstance(group, GroupSettings) else math.inf
+        self._max_loan_seconds = min(MAX_LOAN_SECONDS, max_poll_seconds / 10)  # the group sees only polls on the loop
         self._reader_id: int | None = None
         """The thread that polled last."""
         self._callbacks = CallbackQueue()
@@ -200,39 +209,48 @@ class Consumer(Client[async_consumer.Consumer]):
             raise
 
     def _take_deserialized(self, loan: Loan, *, deserialize: bool) -> ConsumerRecord | None:
-        if not self._poll_lock.acquire(blocking=False):  # deserializers run one at a time, as a failure may rewind
-            return None
         record = None
         try:
+            if not self._poll_lock.acquire(blocking=False):  # deserializers run one at a time, as a failure may rewind
+                return None
             try:
                 record = loan.record_of(loan.rows[0])
                 loan.rows.popleft()
             except IndexError:
-                return None
-            if not deserialize:
-                return record
-            return deserialized(record, *(self._deserializers or loan.deserializers[record.offset]))
-        except BaseException as error:
-            self._on_loop(self._recover, error, record)
-            raise
-        finally:
+                record = None
+            if record is not None and deserialize:
+                record = deserialized(record, *(self._deserializers or loan.deserializers[record.offset]))
             self._poll_lock.release()
+        except BaseException as error:
+            self._end_failed_poll(error, lambda: record)
+            raise
+        return record
 
     def _borrow(
         self, timeout_ms: int | None, backlog: Backlog | None, *, deserialize: bool = True
     ) -> ConsumerRecord | None:
-        """Poll on the loop, which also renews the loan."""
+        """Poll on the loop, which also renews the loan.
+
+        Beside busy threads, going to the loop and back takes many of Python's switch intervals. The loan then lasts
+        longer in proportion, or it would expire before this thread could take a record from it.
+        """
         prepared: Deserializers | None = None
         loan: Loan | None = None
+        called_at, polled_seconds = real_monotonic(), 0.0
 
         async def poll(timeout_ms: int | None) -> ConsumerRecord | None:
-            nonlocal prepared, loan
+            nonlocal prepared, loan, polled_seconds
+            polled_at = real_monotonic()
             borrowed = await self._poller.borrow(backlog, timeout_ms, prepares=deserialize)
             record, prepared, loan = borrowed or (None, None, None)
+            if loan is not None:
+                loan.extend_to(min(SWITCHES_PER_LOAN * self._switch_seconds, self._max_loan_seconds))
+            polled_seconds = real_monotonic() - polled_at
             return record
 
         def receive(record: ConsumerRecord) -> ConsumerRecord:
             self._loan = loan
+            self._switch_seconds = max(real_monotonic() - called_at - polled_seconds, self._switch_seconds * 0.75)
             functions = self._deserializers or prepared
             return deserialized(record, *functions) if deserialize and functions is not None else record
 
@@ -259,7 +277,7 @@ class Consumer(Client[async_consumer.Consumer]):
 
     @contextmanager
     def _iteration(self, *, until_end: bool) -> Iterator[Backlog | None]:
-        """End quietly when the consumer is closed."""
+        """Provide the backlog for a loop with `until_end`, and end the loop without an error after `close`."""
         backlog = self._on_loop(self._poller.open_backlog, self._target) if until_end else None
         try:
             yield backlog
@@ -316,7 +334,10 @@ class Consumer(Client[async_consumer.Consumer]):
         timeout_ms: int | None,
         convert: Callable[[PolledT], PolledT],
     ) -> PolledT | None:
-        """Poll one thread at a time, and rewind if an interruption keeps the result from the caller."""
+        """Run `poll` on the loop and `convert` its result on this thread, for one thread at a time.
+
+        If an exception such as Ctrl-C keeps the result from the caller, the position moves back to it.
+        """
         self._loop.check_usable()
         self._reject_listener()
         timeout_ms = poll_timeout_ms(timeout_ms)
@@ -331,18 +352,32 @@ class Consumer(Client[async_consumer.Consumer]):
             if is_abandoned:
                 self._rewind(result)
 
-        if not self._poll_lock.acquire(timeout=-1 if timeout_ms is None else timeout_ms / 1000):
-            return None
         try:
+            if not self._poll_lock.acquire(timeout=-1 if timeout_ms is None else timeout_ms / 1000):
+                return None
             self._reader_id = threading.get_ident()
             self._run_with_listener(take())
-            return None if result is None else convert(result)
+            converted = None if result is None else convert(result)
+            self._poll_lock.release()
         except BaseException as error:
             is_abandoned = True
-            self._on_loop(lambda error: self._recover(error, result), error)
+            self._end_failed_poll(error, lambda: result)
             raise
+        return converted
+
+    def _end_failed_poll(
+        self, error: BaseException, taken: Callable[[], ConsumerRecord | ConsumerBatch | None]
+    ) -> None:
+        """Put back what a poll has taken, and release the poll lock if this thread has it.
+
+        Ctrl-C can arrive just after the lock was acquired or released, so a poll does both inside its `try` block.
+        `taken` runs on the loop, where an abandoned poll may still have been at work.
+        """
+        try:
+            self._on_loop(lambda: self._recover(error, taken()))
         finally:
-            self._poll_lock.release()
+            with suppress(RuntimeError):
+                self._poll_lock.release()
 
     def _recover(self, error: BaseException, result: ConsumerRecord | ConsumerBatch | None) -> None:
         if hasattr(error, "consumer_record"):  # raised by a deserializer

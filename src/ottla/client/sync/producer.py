@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import atexit
 import operator
-import os
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from types import TracebackType
 from typing import Any, Final, TypeVar
-from weakref import WeakSet
 
 from ottla.client.arguments import HeadersLike, as_headers, poll_timeout_ms
 from ottla.client.cluster import ClusterSettings
@@ -20,11 +17,12 @@ from ottla.client.loop_thread import LoopThread, shared_loop
 from ottla.client.partitioner import Partitioner
 from ottla.client.producer import producer as async_producer
 from ottla.client.producer.delivery import Delivery, RecordMetadata, Written, discard_acknowledged
-from ottla.client.producer.producer import ProducerSettings
+from ottla.client.producer.producer import CLEANUP_TIMEOUT_SECONDS, ProducerSettings
 from ottla.client.producer.queueing import QueueingProducer
 from ottla.client.producer.router import OutgoingRecord
 from ottla.client.producer.serializing import Serialized
 from ottla.client.serializers import PreparedSerializer, Serializer, as_bytes, checked
+from ottla.client.sync.at_exit import exit_flush
 from ottla.client.sync.base import Client, blocking, opened, within
 from ottla.client.validation import check_callback, checked_arguments, conform, hot_path, wrong_type
 from ottla.client.worker_exit import at_worker_exit
@@ -35,26 +33,9 @@ from ottla.model import TopicPartition
 FEED_BYTES: Final = 1 << 20
 """How far `send_many` reads ahead of the producer's buffer."""
 FEED_RECORD_BYTES: Final = 64
+"""What each value counts for besides its size, so that empty values are limited too."""
 
 T = TypeVar("T")
-
-_producers: WeakSet[QueueingProducer] = WeakSet()
-
-
-@atexit.register
-def _flush_at_exit() -> None:
-    """Producers stay open, because exit handlers that run later may use them."""
-    unflushed = [producer for producer in list(_producers) if producer.may_need_flush]
-
-    async def flush() -> None:
-        await asyncio.gather(*(producer.flush_at_exit() for producer in unflushed))
-
-    if unflushed:
-        shared_loop().run(flush())
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_producers.clear)
 
 
 class BlockingDelivery:
@@ -119,6 +100,7 @@ class _Feed:
         self._partition_count = 0
         self._is_scheduled = False
         self._error: Exception | None = None
+        """The first error on the loop. The calling thread raises it, and no later value is sent."""
 
     def extend(self, values: Iterable[Any], serializer: Serializer, partitioner: Partitioner | None) -> int:
         """Queue values from the application's thread and return their number, or raise the error of an earlier one."""
@@ -135,7 +117,7 @@ class _Feed:
                 self._loop.run(self._drain())
             elif not self._is_scheduled:
                 self._is_scheduled = True
-                self._loop.submit(self._drain())
+                self._loop.start(self._drain)
         return count
 
     def _partition(self, partitioner: Partitioner, value: bytes | None) -> int:
@@ -216,8 +198,8 @@ class Producer(Client[QueueingProducer]):
             )
         )
         self._is_plain = key_serializer is None and value_serializer is None and partitioner is None
-        self._on_loop(_producers.add, self._target)
-        at_worker_exit(_flush_at_exit)
+        self._on_loop(exit_flush.producers.add, self._target)
+        at_worker_exit(exit_flush.flush_last)
 
     start = blocking(async_producer.Producer.start)
     flush = blocking(async_producer.Producer.flush)
@@ -283,7 +265,7 @@ class Producer(Client[QueueingProducer]):
         """Accept a record and return without waiting for the cluster. Takes the arguments of `send`.
 
         This blocks only while the buffer is full, or for a topic's first record if a partitioner or serializer needs
-        a lookup.
+        a lookup. Once the process has run all its exit handlers, it waits for the acknowledgement like `send`.
 
         Returns:
             The delivery. Unless its `result` raises the record's error, `flush`, `close` or the commit does.
@@ -310,7 +292,11 @@ class Producer(Client[QueueingProducer]):
             if not self._loop.is_current:  # a callback cannot wait, so its record may exceed the limit
                 self._loop.run(target.wait_for_space(record))
             target.inbox.put(record)
-        return BlockingDelivery(self, record)
+        delivery = BlockingDelivery(self, record)
+        if exit_flush.is_over and target.transactions is None and not self._loop.is_current:
+            self.send_buffered()
+            delivery.result(CLEANUP_TIMEOUT_SECONDS * 1000)
+        return delivery
 
     def _run_user_code(
         self, topic: str, value: Any, key: Any, partition: int | None
@@ -401,7 +387,10 @@ def _serialize(serializer: Serializer, value: object) -> bytes | None:
 
 
 def _unless_serialized(serializer: Serializer | PreparedSerializer | None) -> Serializer | PreparedSerializer | None:
-    """Values sent through `Producer.call` still need the serializer."""
+    """Wrap a serializer so that it skips what the calling thread has serialized already.
+
+    The asyncio producer still needs the serializer, for the values that are sent through `Producer.call`.
+    """
     if serializer is None or isinstance(serializer, PreparedSerializer):
         return serializer
     return lambda value: bytes(value) if isinstance(value, Serialized) else serializer(value)

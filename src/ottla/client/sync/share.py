@@ -76,19 +76,20 @@ class ShareConsumer(Client[async_share.ShareConsumer]):
         try:
             self._loop.run(take())
             records = deserialize_all(raw, deserializers)
+            if len(records) < len(raw):
+                self.put_back(*raw[len(records) :])
         except BaseException as error:
             is_abandoned = True
             kept = 1 if hasattr(error, "consumer_record") else 0
             self._on_loop(lambda: self._target.put_back(*raw[kept:]))
             raise
-        if len(records) < len(raw):
-            self.put_back(*raw[len(records) :])
         return records
 
     @hot_path
     def next_record(self, timeout_ms: int | None = None) -> ShareRecord | None:
         """Blocking form of `ottla.client.ShareConsumer.next_record`."""
-        return next(iter(self.next_batch(timeout_ms, max_records=1)), None)
+        records = self.next_batch(timeout_ms, max_records=1)
+        return records[0] if records else None  # no function call, after which Ctrl-C could drop the record
 
     def __iter__(self) -> Iterator[ShareRecord]:
         """Iterate over records until the consumer is closed."""
