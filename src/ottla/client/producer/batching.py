@@ -29,7 +29,8 @@ _CRC: Final = Struct(">I")
 class ProducerBatch:
     """A batch from its first record until it completes or is split into `parts`.
 
-    `done` yields the base offset, or -1 after a split. `rank` orders a partition's batches by their first send.
+    `done` yields the base offset, or -1 after a split. `rank` orders a partition's batches by their first send. It is a
+    tuple, so that the halves of a split batch can extend it and keep the place of the whole.
     """
 
     __slots__ = (
@@ -62,7 +63,7 @@ class ProducerBatch:
         self.count = 0
         self.attempts = 0
         self.is_in_doubt = False
-        """Whether a failed attempt may have written it under its current sequence number."""
+        """Whether a failed attempt may have written the batch under its current sequence number."""
         self.base_sequence = NO_SEQUENCE
         self.log_append_time_ms = NO_TIMESTAMP_MS
         self.awaited: set[int] = set()
@@ -83,12 +84,12 @@ class ProducerBatch:
 
     @property
     def unreported_error(self) -> KafkaError | None:
-        """Like `error`, but None if every record was awaited."""
+        """The error that `flush` must raise: like `error`, but None if the application has awaited every record."""
         return self.error if len(self.awaited) < self.count else None
 
     @property
     def unnoticed_count(self) -> int:
-        """The number of records that are neither awaited nor watched."""
+        """The number of records whose failure must be logged, because the application would not learn of it."""
         return self.count - len(self.awaited | self.watched)
 
     def release_records(self) -> None:
@@ -183,12 +184,12 @@ class PartitionQueue:
         """The id that the topic had when the router last found this partition in it."""
         self.retry_at = 0.0
         self.last_error: KafkaError | None = None
-        """Why the latest attempt failed, until one succeeds."""
+        """The error of the latest attempt, or None if that attempt succeeded."""
         self.sent_count = 0
 
     @property
     def length(self) -> int:
-        """Batches that have not been sent."""
+        """The number of batches that wait to be sent, including the open one."""
         return len(self.waiting) + (self.open is not None)
 
     @property

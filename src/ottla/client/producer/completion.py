@@ -119,7 +119,10 @@ class BatchCompletion:
             self._drop(batch, DeliveryExpired(f"{partition}: not delivered within delivery.timeout.ms{detail}"))
 
     def fail_blocked(self, error: KafkaError, node_id: int | None, patience_seconds: float) -> None:
-        """Fail the batches for a broker, or for all, that are not in flight and older than `patience_seconds`."""
+        """Fail the batches that have waited for the broker `node_id` for `patience_seconds`; None means any broker.
+
+        Batches in flight are left alone, because their responses may still arrive.
+        """
         deadline = self._accumulator.deadline_for(asyncio.get_running_loop().time() - patience_seconds)
         for batch in self._accumulator.unsettled:
             queue = batch.queue

@@ -1,4 +1,8 @@
-"""Makes sure that someone learns of every failed record: its awaiter, the next `flush`, or else the log."""
+"""Makes sure that no record fails unnoticed.
+
+If the application awaits a record's `Delivery`, the error is raised there. Otherwise the next `flush` raises it. Since
+that may be much later or never, the error is also logged after a short delay.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,10 @@ from ottla.client.producer.batching import ProducerBatch
 from ottla.errors import KafkaError
 
 MAX_FAILED_BATCHES: Final = 1024
-"""How many failed batches are kept in case their deliveries are awaited before the next flush."""
+"""How many failed batches are kept, to see at the next flush whether the application has awaited their records.
+
+Beyond this number the oldest batch is checked at once, and `flush` raises its error even if it is awaited later.
+"""
 LOG_DELAY_SECONDS: Final = 1.0
 """How long the application has to notice a failure before it is logged. It also limits the rate of those lines."""
 
@@ -38,7 +45,10 @@ class Failures:
                 self._unreported = self._failed.popleft().unreported_error
 
     def take_error(self) -> KafkaError | None:
-        """Return the first error of a record that nobody has awaited, for the caller to raise, and forget all."""
+        """Return the first error of a record that nobody has awaited, and forget all failures so far.
+
+        The caller must raise that error, because it will no longer be logged.
+        """
         error = self._unreported or first_unreported(self._failed)
         self._unreported = None
         self._failed.clear()

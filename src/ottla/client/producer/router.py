@@ -56,7 +56,7 @@ class OutgoingRecord:
         self.transaction = 0
         """The number of the transaction in which it was sent."""
         self.delivery: Delivery | None = None
-        """Set for a record of `Inbox` once it is in a batch."""
+        """For a record that came through the `Inbox`: its delivery, once the record is in a batch or has failed."""
 
 
 class TopicQueues:
@@ -67,7 +67,8 @@ class TopicQueues:
     def __init__(self, info: TopicInfo, sticky: StickyChoice) -> None:
         self.info = info
         self.queues: list[PartitionQueue] = []
-        """Never shortened: if the topic is recreated with fewer partitions, the others may still hold batches."""
+        """Only the first `count` queues accept records. The list is never shortened, because the queue of a partition
+        that a recreated topic lacks may still hold batches."""
         self.count = 0
         self.sticky = sticky
         self.idle_since: float | None = None
@@ -152,7 +153,10 @@ class RecordRouter:
         )
 
     def _checked_timestamp(self, topic: str, timestamp_ms: int) -> int:
-        """Seconds only draw a warning, because a copy of a record must keep its timestamp."""
+        """Check a timestamp's range, and warn once if it seems to be in seconds.
+
+        Such a timestamp is not refused, because a program that copies records must be able to keep their timestamps.
+        """
         if not 0 <= timestamp_ms <= LAST_TIMESTAMP_MS:
             raise ValueError(f"timestamp_ms is {timestamp_ms}; expected 0 to {LAST_TIMESTAMP_MS}")
         if not self._has_warned_of_seconds and looks_like_seconds(timestamp_ms):
@@ -220,7 +224,10 @@ class RecordRouter:
         return delivery
 
     def idle_topics(self, now: float) -> list[str]:
-        """Return the topics that have had no batch for `IDLE_SECONDS`, as far as earlier calls could tell."""
+        """Return the topics that have had no batch for `IDLE_SECONDS`.
+
+        The time counts from the first call that found a topic idle, so that sending a record need not read the clock.
+        """
         busy = {batch.queue.partition.topic for batch in self._accumulator.unsettled}
         idle = []
         for topic, queues in self._topics.items():

@@ -59,8 +59,9 @@ _log = client_logger(__name__)
 class Readiness:
     """Obtains the prerequisites for sending. Calls `wake` after each attempt.
 
-    `on_refusal` gets an error that retrying is unlikely to cure, with the broker that it concerns, if any. `give_up`
-    gets one that ends the producer.
+    The prerequisites are a partition's leader, a connection to that leader, and a producer id. If retrying is unlikely
+    to cure an error, `on_refusal` is called with the error and the broker that it concerns, if any. `give_up` is called
+    with an unexpected error, which ends the producer.
     """
 
     def __init__(
@@ -73,7 +74,7 @@ class Readiness:
         on_refusal: Callable[[KafkaError, int | None], None] = lambda error, node_id: None,
     ) -> None:
         self.last_error: KafkaError | None = None
-        """Why the latest attempt failed, until a connection succeeds."""
+        """The error of the latest failed attempt. A successful connection clears it."""
         self._on_refusal = on_refusal
         self._cluster = cluster
         self._sequencing = sequencing
@@ -145,7 +146,11 @@ class Readiness:
             self._wake()
 
     async def _react_to(self, error: KafkaError, node_id: int | None = None) -> None:
-        """Back off and refresh metadata. Later records try again, since credentials and permissions may be mended."""
+        """Back off and refresh metadata.
+
+        A refusal fails only the records that are waiting. Later records try again, because an operator may have
+        corrected the credentials or permissions by then.
+        """
         if isinstance(error, REFUSED_LOGIN) and not isinstance(self.last_error, REFUSED_LOGIN):
             _log.warning("the producer cannot log in: %s", error)
         self.last_error = error

@@ -50,7 +50,10 @@ class TopicSerializers:
         return bytes(data) if type(data) is Serialized else self._prepared[topic, is_key](data)
 
     async def _prepare_in_order(self, topic: str, missing: list[bool]) -> None:
-        """A tombstone needs no preparation, but must follow the values that concurrent tasks sent before it."""
+        """Prepare the `missing` serializers, then wait for the topic's earlier records that are still preparing.
+
+        Even a record that needs no preparation, such as a tombstone, waits here, so that it cannot overtake them.
+        """
         earlier = self._last_waiting.get(topic)
         own = self._last_waiting[topic] = asyncio.get_running_loop().create_future()
 

@@ -145,7 +145,7 @@ class TransactionManager:
         return number
 
     def is_open(self, number: int) -> bool:
-        """Return whether transaction `number` has begun, and its end has not."""
+        """Return whether transaction `number` is the current one, and no commit or abort has begun."""
         return number == self.number and self.state is TransactionPhase.OPEN
 
     def end_send(self, number: int) -> None:
@@ -156,7 +156,8 @@ class TransactionManager:
     def fail_send(self, number: int, error: BaseException) -> None:
         """Prevent the commit of transaction `number`, because one of its records never reached a batch.
 
-        As in Java, the application may handle its own error and go on, but not once it has asked for the commit.
+        An error of the application's own code, such as a serializer, is an exception: as in Java, the application may
+        handle it and still commit. If the commit was requested before that error, the commit fails too.
         """
         if number != self.number or self.state not in _WRITABLE:
             return
@@ -195,7 +196,7 @@ class TransactionManager:
             self.fail(TransactionAbortable("the cluster was replaced; abort the transaction and begin another"))
 
     def _check_cluster(self) -> None:
-        """A new cluster may have given this transaction's producer id to another producer."""
+        """Send nothing for a transaction of a replaced cluster: another producer may have its producer id now."""
         if self._is_orphaned:
             self._raise_error()
 
@@ -348,7 +349,10 @@ class TransactionManager:
 
     @asynccontextmanager
     async def _ending(self, action: str, repeated: TransactionPhase) -> AsyncIterator[None]:
-        """Hold the lock to end the current transaction, leaving that to the next `begin` if cancelled."""
+        """Hold the lock while the block ends the current transaction. If it is cancelled, the next `begin` does so.
+
+        `repeated` is the phase in which an earlier attempt of the same action may have left the transaction.
+        """
         number = self.number
         try:
             if repeated is TransactionPhase.COMMITTING:
