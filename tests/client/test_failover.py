@@ -7,10 +7,12 @@ import pytest
 from ottla.client import Consumer, GroupSettings, Producer
 from ottla.client.cluster import Cluster
 from ottla.client.list_offsets import available_offsets
+from ottla.errors import UnknownLeaderEpoch
 from ottla.model import LATEST_TIMESTAMP
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.fetch import FetchRequest
-from tests.client.scripted import BOOTSTRAP, T0, T1, TOPIC, ScriptedCluster, settings
+from ottla.protocol.messages.metadata import MetadataRequest
+from tests.client.scripted import BOOTSTRAP, T0, T1, TOPIC, ScriptedCluster, refuse, settings
 from tests.client.scripted_consumer import a_consumer, filled, values
 from tests.client.scripted_group import GroupCluster
 
@@ -148,3 +150,34 @@ def test_stale_metadata_does_not_remove_partitions():
         await cluster.close()
 
     scripted.run(work)
+
+
+def test_repeated_refreshes_reach_another_broker_than_the_one_with_stale_metadata():
+    cluster = filled(brokers=3)
+
+    async def work():
+        async with a_consumer() as consumer:
+            await consumer.assign([T0])
+            await values(consumer, 2)
+            stale = cluster.brokers[1].usual(MetadataRequest(topics=None))
+            cluster.brokers[1]._metadata = lambda request: stale
+            cluster.logs[0].move(leader=2)
+            cluster.fill(0, b"c")
+            assert (await consumer.next_record(30_000)).value == b"c"
+
+    cluster.run(work)
+
+
+def test_an_unknown_leader_epoch_refreshes_the_metadata():
+    """The cached epoch may be that of a deleted topic, which its successor will never reach."""
+    cluster = filled()
+    cluster.reply(ApiKey.FETCH, refuse(UnknownLeaderEpoch))
+
+    async def work():
+        async with a_consumer() as consumer:
+            await consumer.assign([T0])
+            before = len(cluster.sent(MetadataRequest))
+            await values(consumer, 2)
+            assert len(cluster.sent(MetadataRequest)) == before + 1
+
+    cluster.run(work)

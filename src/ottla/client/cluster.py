@@ -11,6 +11,7 @@ cluster, that broker counts as unreachable.
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -52,6 +53,10 @@ SHORT_BACKOFF_MS: Final = 2
 """The first retry delay for conditions that normally pass within milliseconds, such as a topic being created."""
 MIN_REFRESH_MS: Final = 100
 """If a refresh is still running when the next periodic one is due, that one is postponed by at least this long."""
+USUAL_REPEATS: Final = 3
+"""Starting and joining a group take this many refreshes in quick succession."""
+METADATA_SOURCES: Final = 3
+"""Further repeated refreshes are spread over this many brokers, since one may have stale metadata."""
 USE_BOOTSTRAP_ADVICE: Final = (
     "for a forwarded or remapped port, pass --use-bootstrap-address or set ClusterSettings.use_bootstrap_address"
 )
@@ -141,6 +146,9 @@ class Cluster:
         self._refreshing: asyncio.Task[None] | None = None
         self._age_timer: asyncio.TimerHandle | None = None
         self._refreshing_since: float | None = None
+        self._refreshed_at = -math.inf
+        self._repeats = 0
+        """How many refreshes in a row have followed the previous one within a retry's backoff."""
         self.loop_guard = LoopGuard()
         self._is_closed = False
         self.generation = 0
@@ -243,13 +251,15 @@ class Cluster:
         connection = self.open_connection_to(node_id, channel)
         if connection is not None:
             return connection
-        key = (node_id, channel)
+        return await self._join(self._open_soon((node_id, channel)))
+
+    def _open_soon(self, key: tuple[int, str]) -> asyncio.Task[Connection]:
         task = self._opening.get(key)
         if task is None:
             task = asyncio.get_running_loop().create_task(self._open(key))
             self._opening[key] = task
             task.add_done_callback(lambda done: self._opened(key, done))
-        return await self._join(task)
+        return task
 
     async def _open(self, key: tuple[int, str]) -> Connection:
         broker = self.brokers.get(key[0])
@@ -572,9 +582,19 @@ class Cluster:
         for name in self.idle_topics(loop.time()):
             self._wanted.discard(name)
             self.topics.pop(name, None)
+        is_repeated = loop.time() - self._refreshed_at <= 2 * self.settings.retry_backoff_max_ms / 1000
+        self._repeats = self._repeats + 1 if is_repeated else 0
+        if self._repeats > USUAL_REPEATS:
+            self._connect_to_another_broker()
         names = sorted(self._wanted)
         self.update(await self.ask_metadata(names, allow_auto_create=self._creates_topics))
-        self._refreshing_since = None
+        self._refreshing_since, self._refreshed_at = None, loop.time()
+
+    def _connect_to_another_broker(self) -> None:
+        """Open a further source of metadata in the background, because the last refreshes have not helped."""
+        others = [node_id for node_id in sorted(self.brokers) if self.open_connection_to(node_id) is None]
+        if len(self.brokers) > 1 and others and len(self.brokers) - len(others) < METADATA_SOURCES:
+            self._open_soon((random.choice(others), ""))
 
     def _schedule_refresh(self) -> None:
         loop = asyncio.get_running_loop()

@@ -12,6 +12,7 @@ from ottla.errors import (
     InvalidMetadataError,
     KafkaError,
     SaslAuthenticationFailed,
+    UnknownLeaderEpoch,
     UnknownTopicId,
     UnsupportedSaslMechanism,
 )
@@ -44,7 +45,10 @@ class Reaction(Enum):
 
 
 def reaction_to(error: KafkaError) -> Reaction:
-    """Classify a broker or connection error."""
-    if isinstance(error, InvalidMetadataError | UnknownTopicId):
+    """Classify a broker or connection error.
+
+    An unknown leader epoch usually means that the broker lags, but the cached epoch may also be a deleted topic's.
+    """
+    if isinstance(error, InvalidMetadataError | UnknownTopicId | UnknownLeaderEpoch):
         return Reaction.REFRESH
     return Reaction.RETRY if error.retriable else Reaction.GIVE_UP

@@ -9,6 +9,7 @@ from ottla.client.consumer.epochs import EpochEnd, EpochHistory
 from ottla.client.errors import LogTruncated
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.offset_for_leader_epoch import OffsetForLeaderEpochRequest
+from ottla.records.batch import stamp
 from tests.client.scripted import BOOTSTRAP, T0, settings, silence
 from tests.client.scripted_consumer import a_consumer, values
 from tests.client.scripted_group import GroupCluster
@@ -150,6 +151,33 @@ def test_the_next_owner_notices_a_truncation_before_the_committed_offset(cluster
             assert await values(successor, 1) == [b"B"]
 
     cluster.run(work)
+
+
+@pytest.mark.parametrize("reset", ["earliest", "latest"])
+def test_a_log_without_epochs_is_not_taken_for_truncated(cluster, reset, caplog):
+    """As in the record formats before Kafka 0.11. The consumer has read all records, or none."""
+    log = cluster.logs[0]
+    batch = bytearray(log.batches[0])
+    stamp(batch, 0, -1)
+    log.batches[0] = bytes(batch)
+
+    def know_no_epoch(broker, request):
+        response = broker.usual(request)
+        response.topics[0].partitions[0].leader_epoch = response.topics[0].partitions[0].end_offset = -1
+        return response
+
+    async def work():
+        async with a_consumer(reset) as consumer:
+            await consumer.assign([T0])
+            await values(consumer, 4 if reset == "earliest" else 0)
+            await asyncio.sleep(5)
+            cluster.reply(ApiKey.OFFSET_FOR_LEADER_EPOCH, know_no_epoch)
+            log.move(leader=2)
+            cluster.fill(0, b"e")
+            assert await values(consumer, 1) == [b"e"]
+
+    cluster.run(work)
+    assert not caplog.text
 
 
 def test_a_position_from_a_later_epoch_waits_for_newer_metadata(cluster):

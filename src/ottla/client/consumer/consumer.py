@@ -714,7 +714,7 @@ def poller_of(consumer: Consumer) -> Poller:
 
 
 def hold_position(consumer: Consumer) -> None:
-    """Keep the last record out of commits until the next poll. For callers that run deserializers themselves."""
+    """Keep the last record out of commits until the next poll. Call this if a deserializer that you run fails."""
     consumer._collector.hold_position()
 
 

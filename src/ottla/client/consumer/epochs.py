@@ -50,8 +50,13 @@ class EpochHistory:
         return self._starts[0].leader_epoch if self._starts else NO_LEADER_EPOCH
 
     def add(self, offset: int, leader_epoch: int) -> None:
-        """Note that the records from `offset` on have this epoch. A lower epoch replaces the bounds above it."""
-        if leader_epoch >= 0:
+        """Note that the records from `offset` on have this epoch. A lower epoch replaces the bounds above it.
+
+        Records in old formats have the epoch -1. They cannot be validated, so they end the history.
+        """
+        if leader_epoch < 0:
+            self.clear()
+        else:
             while self.latest >= leader_epoch:
                 offset = self._starts.pop().offset
             self._starts.append(EpochStart(offset, leader_epoch))

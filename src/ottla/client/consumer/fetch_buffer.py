@@ -89,7 +89,7 @@ def describe_problem(partition: TopicPartition, problem: ReadProblem) -> KafkaEr
 
 
 class Failure(NamedTuple):
-    """An error to report, unless the application seeks or the partition recovers first."""
+    """An error for a poll to raise. It is dropped if the application seeks or the partition recovers first."""
 
     state: PartitionState
     discard_count: int

@@ -27,7 +27,10 @@ MIN_LOAN_RECORDS: Final = 8
 MAX_LOAN_RECORDS: Final = 4096
 FAST_SECONDS: Final = 0.0001
 UNCHECKED_RECORDS: Final = 15
-"""Reading the clock costs a tenth of a fast loop, so polls skip it this often while readings are close together."""
+"""If two clock readings were less than `FAST_SECONDS` apart, this many polls skip the next one.
+
+Reading the clock for every record would cost a tenth of a fast loop.
+"""
 
 
 class OpenBatch:
@@ -85,7 +88,10 @@ class FetchCollector:
         """The records of that result, if it is a batch."""
 
     def take_batch(self, end: int = NO_LIMIT, max_records: int = NO_LIMIT) -> ConsumerBatch | None:
-        """Return the next batch, or its part below the offset `end`, which is not empty. Raises a partition's error."""
+        """Return the next batch, or its part below the offset `end`. Raises a partition's error.
+
+        The caller has checked that the next record is below `end`.
+        """
         opened = self._open()
         if opened is None:
             return None
@@ -99,7 +105,7 @@ class FetchCollector:
     def take_record(self, deserialize: object = True) -> ConsumerRecord | None:
         """Return the next record. If a deserializer raises, the position stays at that record until the next call.
 
-        `deserialize` is the application's truth value, which compiled code would reject as a `bool`.
+        `deserialize` is not declared as `bool`, because compiled code would then reject other truth values.
         """
         opened = self._open()
         if opened is None:
@@ -158,7 +164,7 @@ class FetchCollector:
             raise
 
     def hold_position(self) -> None:
-        """Keep `last_returned` out of commits until reading continues after it."""
+        """Move the position back to `last_returned`, so that no commit covers it. The next poll continues after it."""
         self.recall()
         if self.last_returned is not None:
             state, seek_count, offset = self.last_returned
@@ -166,7 +172,7 @@ class FetchCollector:
                 state.position = min(offset, state.position)
 
     def unread_last(self) -> None:
-        """Move the position back to `last_returned`, unless the application has moved it since."""
+        """Make `last_returned` the next record to read again, unless the application has sought since."""
         self.recall()
         if self.last_returned is not None:
             state, seek_count, offset = self.last_returned
@@ -222,7 +228,7 @@ class FetchCollector:
     # ---- loans
 
     def widen(self) -> None:
-        """Join the following batches to the open one, so that small batches do not mean small loans."""
+        """Join the following batches to the open one. A loan covers only the open batch, which may be tiny."""
         opened, fetched = self._open(), self._fetched
         if opened is None or fetched is None or fetched.state is not opened.state or fetched.is_outdated:
             return
@@ -238,7 +244,7 @@ class FetchCollector:
             self._opened = OpenBatch(opened.state, joined)
 
     def lend(self, end: int, preparations: Preparations | None) -> Loan | None:
-        """Lend the open batch's next records below `end`, about as many as the application takes in time.
+        """Lend the open batch's next records below `end`, as many as the application is likely to take.
 
         The loan stops before a record whose deserializers are not ready.
         """

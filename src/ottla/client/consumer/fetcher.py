@@ -38,7 +38,7 @@ from ottla.errors import (
     ReplicaNotAvailable,
     error_for_code,
 )
-from ottla.model import ZERO_TOPIC_ID, IsolationLevel, TopicId, TopicPartition
+from ottla.model import NO_LEADER_EPOCH, ZERO_TOPIC_ID, IsolationLevel, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.fetch import FetchRequest, FetchResponse, PartitionData
 from ottla.records.batch import RecordBatch
@@ -337,7 +337,8 @@ class Fetcher:
                         without_epoch.pop(attempt.state.partition, None)
                     self._handle_partition(attempt, row, response)
         for attempt in without_epoch.values():
-            if attempt.is_current:  # no record came, but the broker has accepted the offset in this epoch
+            if attempt.is_current and attempt.position.offset == attempt.state.bare_offset:
+                # No record has come since the seek, but the broker has accepted the offset in this epoch.
                 attempt.state.epochs.add(attempt.position.offset, attempt.position.leader_epoch)
 
     def _handle_partition(self, attempt: Attempt, row: PartitionData, response: FetchResponse) -> None:
@@ -400,7 +401,8 @@ def _advance_fetch_offset(state: PartitionState, batches: Batches) -> None:
     latest = state.epochs.latest
     for batch in batches:
         if (next_offset := batch.next_offset) > state.fetch_offset:
-            if isinstance(batch, RecordBatch) and batch.partition_leader_epoch != latest:
-                latest = batch.partition_leader_epoch
-                state.epochs.add(state.fetch_offset, latest)
+            epoch = batch.partition_leader_epoch if isinstance(batch, RecordBatch) else NO_LEADER_EPOCH
+            if epoch != latest:
+                latest = epoch
+                state.epochs.add(state.fetch_offset, epoch)
             state.fetch_offset = next_offset

@@ -1,10 +1,11 @@
 """Lends buffered records to application threads, so that the blocking consumer does not cross threads for each.
 
-Positions do not advance while records are on loan. Whatever reads or changes one first recalls the loan and advances
-past the records that were taken, so no commit can cover a record that the application has not received.
+A position does not advance while records are on loan. Code that reads or changes a position first recalls the loan, and
+advances past the records that were taken. So no commit can cover a record that the application has not received.
 
-There is no lock, which a signal handler that closes the consumer could deadlock on. Threads take from the left of a
-deque and a recall takes from the right, so each record goes to one side and those taken have no gaps.
+A loan has no lock, because a signal handler that closes the consumer could deadlock on it. Instead, threads take
+records from the left of a deque, and a recall removes the rest from the right. Each record therefore goes to exactly
+one side, and the records that were taken have no gaps.
 """
 
 from __future__ import annotations

@@ -163,6 +163,8 @@ class OffsetFetcher:
         elif self._may_be_replaced(state, leader_epoch):
             what = f"the known leader has epoch {leader_epoch}, but the position is from epoch {state.epochs.latest}"
             self._errors.take(state, LeaderNotAvailable(what))
+        elif end.leader_epoch < 0 and state.position == state.bare_offset:  # a log in an old format has no epochs
+            state.leader_epoch = leader_epoch
         elif end.leader_epoch < 0:
             self._handle_unknown_divergence(state)
         else:

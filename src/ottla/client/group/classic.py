@@ -70,7 +70,7 @@ MIN_PATTERN_SECONDS: Final = 0.1
 
 
 class TopicShape(NamedTuple):
-    """What an assignment depends on."""
+    """The facts about a topic that an assignment depends on. A change in either needs a rebalance."""
 
     topic_id: TopicId
     partitions: int
@@ -179,8 +179,8 @@ class ClassicMembership(GroupMembership):
     async def _find_orphans(self, identity: MemberIdentity) -> None:
         """Rebalance if a partition is neither assigned nor about to be revoked.
 
-        A static member restarts without a rebalance. It may have owed one, after revoking a partition or, as the
-        leader, after a topic had grown.
+        A static member restarts without a rebalance. Its previous run may have been about to start one, because it had
+        revoked a partition or, as the leader, had seen a topic grow. That partition would stay without an owner.
         """
         request = DescribeGroupsRequest(groups=[self._link.key])
         connection = await self._link.connection(GROUP_CHANNEL)
@@ -253,7 +253,10 @@ class ClassicMembership(GroupMembership):
                 return assigned
 
     def _is_inherited(self, assigned: Sequence[TopicPartition]) -> bool:
-        """Return whether a static member may have got the assignment of its earlier subscription, which is kept."""
+        """Return whether this assignment may belong to an earlier subscription, so that the member must join again.
+
+        The coordinator gives a restarted static member its stored assignment, even if its topics have changed.
+        """
         is_first, self._is_first_join = self._is_first_join, False
         is_foreign = not {partition.topic for partition in assigned}.issubset(self._subscribed)
         return is_first and self._settings.group_instance_id is not None and (is_foreign or self.has_changed_topics)
@@ -278,7 +281,7 @@ class ClassicMembership(GroupMembership):
 
     @property
     def _rebalance_timeout_ms(self) -> int:
-        """The coordinator's timer starts up to a heartbeat before the member hears of the rebalance."""
+        """One heartbeat more than the poll interval, since the member hears of a rebalance up to that much later."""
         return min(self._settings.max_poll_interval_ms + self._settings.heartbeat_interval_ms, INT32_MAX)
 
     @property
@@ -320,7 +323,11 @@ class ClassicMembership(GroupMembership):
 
     @contextmanager
     def _ending_outage_if_held(self) -> Iterator[None]:
-        """Keep the errors before and after a long rebalance from counting as one outage, unless the join times out."""
+        """End the current outage if the coordinator holds a JoinGroup, which shows that it is working.
+
+        Otherwise the errors before and after a long rebalance would count as one long outage. A JoinGroup that times
+        out shows nothing.
+        """
         loop = asyncio.get_running_loop()
         sent_at = loop.time()
         timer = loop.call_later(HELD_JOIN_SECONDS, self._forget_outage)

@@ -145,7 +145,7 @@ class CoordinatorLink:
             await asyncio.sleep(self.cluster.retry_delay_seconds(attempt))
 
     def _warn(self, error: KafkaError) -> None:
-        """Warn less and less often while an outage lasts."""
+        """Log an outage. The pause before the next warning doubles for as long as the outage lasts."""
         now = asyncio.get_running_loop().time()
         if now >= self._warn_at:
             is_new = now >= self._warn_at + 2 * self._quiet_seconds
@@ -154,7 +154,10 @@ class CoordinatorLink:
             _log.warning("group %s cannot be reached, retrying: %s", self.key, error)
 
     async def pause_or_report(self, error: KafkaError, attempt: int, report: Callable[[KafkaError], None]) -> None:
-        """Back off for a group member, which never gives up: even a refused login or a missing permission may pass."""
+        """Back off for a group member, and pass a permanent error to `report` instead of raising it.
+
+        A member never gives up, because even a refused login or a missing permission may be corrected.
+        """
         try:
             await self.pause_after(error, attempt)
         except KafkaError:

@@ -230,11 +230,14 @@ class GroupMembership(ABC):
             self._reset(removal)
 
     def reject(self, error: KafkaError) -> None:
-        """Take a removal that a commit has revealed, since a heartbeat may be stuck on a dead connection."""
+        """End the membership, because a commit's response says that the member was removed.
+
+        The next heartbeat would say the same, but it may be stuck on a dead connection.
+        """
         self._rejections.put_nowait(error)
 
     def raise_outage(self) -> None:
-        """Raise the error that has held the member up for `api_timeout_ms`, once for each attempt."""
+        """Raise the last error if the member's requests have failed for `api_timeout_ms`. Each error is raised once."""
         outage, self._outage = self._outage, None
         if outage is not None:
             raise outage
