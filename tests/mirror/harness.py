@@ -171,3 +171,11 @@ def commit(broker, group, offset, key=ORDERS):
 def committed(broker, group, key=ORDERS):
     with sync.Admin(broker.address) as admin:
         return admin.groups.committed(group).get(key)
+
+
+def replace_segment(broker, data):
+    broker.stop(crash=True)
+    for path in (broker.directory / "orders-0").glob("0*"):
+        path.unlink()
+    (broker.directory / "orders-0" / f"{0:020}.log").write_bytes(data)
+    broker.restart()

@@ -228,3 +228,41 @@ def test_a_dry_run_names_timestamps_that_only_an_older_source_accepts(orders, mo
     lines = orders.copy("--dry-run").out
     assert "timestamps\tforecasts\tthe source has timestamps more than 3600000 ms ahead" in lines
     assert "timestamps\torders\tthe source accepts timestamps" in lines
+
+
+def test_status_fails_for_group_offsets_that_were_never_copied(orders):
+    orders.copy()
+    commit(orders.source, "billing", 1)
+    result = run_status(orders)
+    assert (result.code, "orders-0: the target has no offset for the group billing" in result.err) == (1, True)
+    assert run_status(orders, "--exclude-group", "bill*").code == run_status(orders, "--skip", "groups").code == 0
+    orders.copy()
+    assert run_status(orders)[::2] == (0, "")
+    commit(orders.source, "billing", 2)
+    result = run_status(orders)
+    assert (result.code, "offsets of billing are older" in result.err) == (0, True)
+
+
+def test_groups_that_a_running_copier_leaves_out_only_draw_a_warning(orders):
+    commit(orders.source, "billing", 1)
+    with orders.following(excluded_groups=["billing"]):
+        orders.wait_until_identical()
+        result = run_status(orders)
+    assert (result.code, "no offset for the group billing" in result.err) == (0, True)
+
+
+def test_each_pattern_must_match_a_topic(orders):
+    patterns = ("--topic", "ord*", "--topic", "paymnts*")
+    for result in (orders.run(*patterns), *verdicts(orders, *patterns), orders.run("--dry-run", *patterns[2:])):
+        assert (result.code, "--topic paymnts* matches no topic" in result.err) == (1, True)
+    assert orders.is_identical()
+    with orders.following(topics=patterns[1::2]) as running:
+        running.wait_for("--topic paymnts* matches no topic")
+
+
+def test_a_promotion_names_the_share_groups_that_it_leaves_behind(orders):
+    with sync.ShareConsumer(orders.source.address, group="workers") as consumer:
+        consumer.subscribe("orders")
+        wait_until(lambda: consumer.next_record(10) or orders.source.requests("ShareFetch"))
+    orders.copy()
+    assert "share groups are not copied; set their start offsets: workers" in orders.promote().err

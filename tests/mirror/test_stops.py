@@ -14,7 +14,7 @@ from ottla.mirror.model import MirrorError, wall_ms
 from ottla.records.builder import empty_batch
 from ottla.testing import EmbeddedBroker
 from tests.cli.harness import DEAD
-from tests.mirror.harness import COMPACTED, Pair, append, commit, committed, trim, values
+from tests.mirror.harness import COMPACTED, Pair, append, commit, committed, replace_segment, trim, values
 from tests.support.batches import batch
 from tests.support.polling import wait_until
 
@@ -282,14 +282,6 @@ def test_a_backup_gives_up_when_nothing_can_be_copied(orders, monkeypatch):
     result = orders.run()
     assert result.code == 1
     assert "orders-0 are incomplete" in result.err
-
-
-def replace_segment(broker, data):
-    broker.stop(crash=True)
-    for path in (broker.directory / "orders-0").glob("0*"):
-        path.unlink()
-    (broker.directory / "orders-0" / f"{0:020}.log").write_bytes(data)
-    broker.restart()
 
 
 def test_an_old_message_format_stops_the_copy(pair):

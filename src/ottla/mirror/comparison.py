@@ -2,7 +2,7 @@
 
 A copy is complete if every selected topic of the source has a mirror with all its partitions, and each of those ends
 at the source's end with the source's batch. An ordinary topic of the target counts if it passes the same test at the
-source's end, as a promoted one does.
+source's end, as a promoted one does. `holes.py` then searches a copy for records that it has lost below its end.
 """
 
 from __future__ import annotations

@@ -24,10 +24,11 @@ from ottla.errors import (
     TopicAuthorizationFailed,
 )
 from ottla.mirror.access import AccessCopier
-from ottla.mirror.comparison import UP_TO_DATE, judge_conflicts
+from ottla.mirror.comparison import UP_TO_DATE, describe, judge_conflicts
 from ottla.mirror.creation import create_mirror
 from ottla.mirror.first_pass import end_open_transactions
 from ottla.mirror.groups import GroupCopier
+from ottla.mirror.holes import find_losses
 from ottla.mirror.lane import Lane, PartitionCopy
 from ottla.mirror.model import Messages, MirrorError, Selection, SourceUnreachable, some, wall_ms
 from ottla.mirror.producer_ids import TargetInUse, highest_id, separate_producer_ids
@@ -142,6 +143,9 @@ class Copier:
             if self._stops_at_end:
                 raise MirrorError(_NO_TOPICS)
             self._messages.warn(f"{_NO_TOPICS}; waiting for one")
+        elif not self._stops_at_end:
+            for problem in survey.unmatched.values():
+                self._messages.warn(f"{problem}; waiting for one")
         await self._follow(survey, is_first=True)
         try:
             if not self._stops_at_end:
@@ -161,8 +165,15 @@ class Copier:
                 await self._report_metadata(failures)
                 problems += failures
             await self._report_exit()
+            if self._stops_at_end:
+                problems += [*survey.unmatched.values(), *await self._find_losses()]
         topics = {key.topic for key in self._copies}
         return Summary(len(topics), len(self._copies), self._copied_bytes, self._is_promoted, problems)
+
+    async def _find_losses(self) -> list[str]:
+        """Check the partitions that earlier runs have written to, whose records may have been lost since."""
+        resumed = {key for key, copy in self._copies.items() if copy.stop is None and not copy.began_empty}
+        return describe(await find_losses(self._source, self._target, self._survey, self._selection, resumed))
 
     async def _supervise(self) -> None:
         retry_at = 0.0

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from ottla.client.admin.groups import DEAD, SHARE, GroupListing
 from ottla.client.chunks import chunks
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import OffsetAndMetadata, commit_offsets, fetch_committed
+from ottla.client.results import or_raise
 from ottla.errors import GroupAuthorizationFailed, GroupIdNotFound, KafkaError, UnknownMemberId
 from ottla.mirror.model import GROUPS, Messages, Selection, some
 from ottla.mirror.side import NO_RETRIES, Side
@@ -19,6 +20,13 @@ GROUPS_AT_ONCE: Final = 50
 HIDDEN_GROUPS: Final = f"the source shows this user no groups; grant it Describe on the cluster, or use --skip {GROUPS}"
 
 _Offsets = dict[TopicPartition, OffsetAndMetadata]
+
+
+class GroupGaps(NamedTuple):
+    """`missing` has the groups without an offset on the target, by partition. `behind` have an older one there."""
+
+    missing: dict[TopicPartition, list[str]]
+    behind: set[str]
 
 
 def is_share_group(group: GroupListing) -> bool:
@@ -51,17 +59,16 @@ class GroupCopier:
         """
         if GROUPS in self._selection.skipped or not partitions:
             return []
-        listed = await self._source.admin.groups.list_groups()
-        if await self._source.lacks_cluster_describe():
-            if not listed:
-                return [HIDDEN_GROUPS]
-            self._messages.warn("the source may hide groups from this user, who lacks Describe on the cluster")
+        if (listed := await self._list()) is None:
+            return [HIDDEN_GROUPS]
         names = {one.group_id for one in listed}
         if is_final:  # Kafka omits the groups of a coordinator that is just moving
             known = await self._target.admin.groups.list_groups()
             listed += [one._replace(state="") for one in known if one.group_id not in names]
-        groups = [one for one in listed if not is_share_group(one) and self._selection.has_group(one.group_id)]
-        self._links = {one.group_id: self._links.get(one.group_id) or self._link(one.group_id) for one in groups}
+            shared = [one.group_id for one in listed if is_share_group(one) and one.group_id in names]
+            if shared := list(filter(self._selection.has_group, shared)):
+                self._messages.warn(f"share groups are not copied; set their start offsets: {some(sorted(shared))}")
+        groups = self._select(listed)
         self.active, self.copied = [], []
         failures: dict[str, KafkaError] = {}
         for chunk in chunks(groups, GROUPS_AT_ONCE):
@@ -79,6 +86,41 @@ class GroupCopier:
             errors = await asyncio.gather(*(self._write(name, offsets, ends) for name, offsets in wanted.items()))
             failures |= {name: error for name, error in zip(wanted, errors, strict=True) if error is not None}
         return [f"the offsets of group {name} were not copied: {error}" for name, error in failures.items()]
+
+    async def compare(self, partitions: Mapping[TopicPartition, TopicId]) -> GroupGaps:
+        """Find the offsets in these partitions that a pass would add or advance. Raises `KafkaError`."""
+        gaps = GroupGaps({}, set())
+        if GROUPS in self._selection.skipped or not partitions:
+            return gaps
+        if (listed := await self._list()) is None:
+            raise GroupAuthorizationFailed(HIDDEN_GROUPS)
+
+        async def check(group_id: str) -> None:
+            if offsets := or_raise(await self._read(group_id, partitions, is_final=False)):
+                copied = await fetch_committed(self._links[group_id][1], None, require_stable=False)
+                for key, original in offsets.items():
+                    if key not in copied:
+                        gaps.missing.setdefault(key, []).append(group_id)
+                    elif copied[key].offset < original.offset:
+                        gaps.behind.add(group_id)
+
+        for chunk in chunks(self._select(listed), GROUPS_AT_ONCE):
+            await asyncio.gather(*(check(one.group_id) for one in chunk))
+        return gaps
+
+    async def _list(self) -> list[GroupListing] | None:
+        """Return the source's groups, or None if it seems to hide them all."""
+        listed = await self._source.admin.groups.list_groups()
+        if await self._source.lacks_cluster_describe():
+            if not listed:
+                return None
+            self._messages.warn("the source may hide groups from this user, who lacks Describe on the cluster")
+        return listed
+
+    def _select(self, listed: list[GroupListing]) -> list[GroupListing]:
+        groups = [one for one in listed if not is_share_group(one) and self._selection.has_group(one.group_id)]
+        self._links = {one.group_id: self._links.get(one.group_id) or self._link(one.group_id) for one in groups}
+        return groups
 
     def _link(self, group_id: str) -> tuple[CoordinatorLink, CoordinatorLink]:
         return CoordinatorLink(self._source.cluster, group_id), CoordinatorLink(self._target.cluster, group_id)

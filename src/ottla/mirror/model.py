@@ -36,12 +36,14 @@ class Selection:
         excluded_topics: Topics to leave out.
         excluded_groups: Groups whose offsets are left out.
         skipped: Any of `GROUPS`, `ACLS` and `QUOTAS`, to leave out altogether.
+        checks_ends_only: Whether to judge a copy by its ends, without reading it in search of lost records.
     """
 
     topics: Sequence[str] = ()
     excluded_topics: Sequence[str] = ()
     excluded_groups: Sequence[str] = ()
     skipped: Collection[str] = ()
+    checks_ends_only: bool = False
 
     def has_topic(self, name: str) -> bool:
         return (not self.topics or _matches(name, self.topics)) and not _matches(name, self.excluded_topics)
@@ -52,6 +54,10 @@ class Selection:
     def missing_topics(self, existing: Collection[str]) -> list[str]:
         """Return the topics that are named without a wildcard and do not exist."""
         return [name for name in self.topics if name not in existing and not set(name) & set("*?[")]
+
+    def unmatched(self, existing: Collection[str]) -> list[str]:
+        """Return the names and patterns of `topics` that match none of the existing topics."""
+        return [pattern for pattern in self.topics if not any(_matches(name, [pattern]) for name in existing)]
 
 
 def _matches(name: str, patterns: Iterable[str]) -> bool:

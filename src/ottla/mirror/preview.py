@@ -11,6 +11,7 @@ from ottla.mirror.access import PERMISSIONS, read_acls, read_quotas
 from ottla.mirror.comparison import UP_TO_DATE, compare
 from ottla.mirror.groups import HIDDEN_GROUPS, is_share_group
 from ottla.mirror.hazards import future_timestamps, refused_groups, refused_topics, unreadable_records
+from ottla.mirror.holes import find_losses
 from ottla.mirror.model import ACLS, GROUPS, QUOTAS, Selection, by_reason, some
 from ottla.mirror.producer_ids import check_producers, highest_id
 from ottla.mirror.resume import CopyPosition
@@ -59,7 +60,8 @@ async def preview(source: Side, target: Side, selection: Selection, *, accepts_c
         await check_producers(target, await highest_id(source))
     if accepts_compaction:
         survey.originals = {name: one.accepting_compaction() for name, one in survey.originals.items()}
-    failures, omissions = await _check_topics(source, target, survey)
+    failures, omissions = await _check_topics(source, target, survey, selection)
+    failures += [Omission("topic", pattern, reason) for pattern, reason in survey.unmatched.items()]
     listed = await source.admin.groups.list_groups()
     if not listed and GROUPS not in selection.skipped and await source.lacks_cluster_describe():
         failures.append(Omission("group", "all", HIDDEN_GROUPS))
@@ -79,7 +81,9 @@ async def preview(source: Side, target: Side, selection: Selection, *, accepts_c
     )
 
 
-async def _check_topics(source: Side, target: Side, survey: Survey) -> tuple[list[Omission], list[Omission]]:
+async def _check_topics(
+    source: Side, target: Side, survey: Survey, selection: Selection
+) -> tuple[list[Omission], list[Omission]]:
     """Return what would make a run fail, and what else the operator should know about the topics."""
     attended = await attended_topics(target, survey.copying.values())
     found = await compare(source, target, survey, attempts=CHECK_ATTEMPTS, attended=attended)
@@ -87,6 +91,7 @@ async def _check_topics(source: Side, target: Side, survey: Survey) -> tuple[lis
     omissions = [Omission("topic", name, UP_TO_DATE) for name in found.promoted]
     stops = found.problems()
     copied = {key: one.end for key, one in found.verdicts.items() if isinstance(one, CopyPosition)}
+    stops |= await find_losses(source, target, survey, selection, copied.keys())
     timestamps: dict[str, str] = {}
     for chunk in chunks(list(survey.originals), TOPICS_PER_REQUEST):
         described = (await source.topic_settings(chunk)).items()

@@ -20,6 +20,7 @@ from ottla.errors import InvalidTxnState, InvalidUpdateVersion, KafkaError, Requ
 from ottla.mirror.access import AccessCopier
 from ottla.mirror.comparison import MirrorComparison, compare, describe
 from ottla.mirror.groups import GroupCopier
+from ottla.mirror.holes import find_losses
 from ottla.mirror.model import Messages, MirrorError, Selection, some
 from ottla.mirror.resume import CopyPosition, Stop
 from ottla.mirror.settings import copy_settings, failures_of
@@ -32,6 +33,7 @@ from ottla.protocol.mirror import MirrorPartitionState
 QUIET_SECONDS: Final = 2.0
 """How long the source must receive no record."""
 CHECK_ATTEMPTS: Final = 20
+_NOT_QUIET: Final = "producers still write to the source; stop them"
 
 
 class ForcedAbort(NamedTuple):
@@ -124,8 +126,9 @@ class Promotion:
         self._checked = survey
         self._note_same_history(found)
         problems = describe(found.blocked) + describe(found.pending) + describe(found.problems())
-        self._require_none(problems + await _unfinished(source, found, before))
+        self._require_none([*survey.unmatched.values(), *problems, *await _unfinished(source, found, before)])
         self._problems += describe(found.too_late)
+        await self._check_whole_copy(source, survey, before)
         if topics := [name for name in survey.copying if name in survey.originals]:
             access = AccessCopier(source, self._target, self._selection)
             groups = GroupCopier(source, self._target, self._selection, self._messages)
@@ -134,6 +137,15 @@ class Promotion:
             if access.extra_acls:
                 principals = some(sorted({acl.principal for acl in access.extra_acls}))
                 self._messages.warn(f"the target has ACLs that the source lacks or has revoked, for {principals}")
+
+    async def _check_whole_copy(self, source: Side, survey: Survey, ends: Mapping[TopicPartition, int]) -> None:
+        """Search for lost records. That may take long, so the source must still have the same `ends` afterwards."""
+        losses = await find_losses(source, self._target, survey, self._selection, self._same_history.keys())
+        self._require_none(describe({key: text for key, text in losses.items() if key.topic in survey.copying}))
+        self._problems += describe({key: text for key, text in losses.items() if key.topic not in survey.copying})
+        if not self._is_forced:
+            now = await source_ends(source, survey.copying)
+            self._require_none(describe({key: _NOT_QUIET for key, end in now.items() if end != ends.get(key)}))
 
     def _note_same_history(self, found: MirrorComparison) -> None:
         for name, mirror in found.survey.mirrors.items():
@@ -255,7 +267,7 @@ async def _unfinished(source: Side, found: MirrorComparison, before: Mapping[Top
 
 def _why_incomplete(point: CopyPosition, end_before: int | None, stable: int) -> str:
     if max(point.source_end, stable) != end_before:
-        return "producers still write to the source; stop them"
+        return _NOT_QUIET
     if point.end < point.source_end:
         return "the copy lacks records; let `ottla mirror run` catch up"
     if stable < point.source_end:

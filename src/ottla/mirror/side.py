@@ -19,10 +19,12 @@ from ottla.client.fetch import records_of, send_fetch, without_session
 from ottla.client.leaders import call_leaders
 from ottla.client.list_offsets import list_offsets
 from ottla.client.metadata import TopicInfo
+from ottla.client.results import or_raise
 from ottla.errors import KafkaError, RequestTimedOut, UnsupportedVersion, error_for_code
-from ottla.model import TopicId, TopicPartition
+from ottla.model import IsolationLevel, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
+from ottla.protocol.messages.fetch import PartitionData
 from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from ottla.protocol.mirror import (
     PRODUCE_VERSION,
@@ -43,6 +45,8 @@ TOPICS_PER_REQUEST: Final = 100
 PARTITIONS_PER_REQUEST: Final = 2_000
 PROBE_BYTES: Final = 128 * 1024
 PROBE_WAIT_MS: Final = 1_000
+FETCH_BYTES: Final = 1024 * 1024
+_OMITTED: Final = "the response omits the partition, as it does over a quota"
 
 States = dict[TopicPartition, "MirrorPartitionState | KafkaError"]
 
@@ -92,10 +96,15 @@ class Side:
         return found
 
     async def offsets(
-        self, partitions: Sequence[TopicPartition], timestamp_ms: int, deadline: float | None = None
+        self,
+        partitions: Sequence[TopicPartition],
+        timestamp_ms: int,
+        deadline: float | None = None,
+        *,
+        isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
     ) -> dict[TopicPartition, int | KafkaError]:
-        """Return each partition's log start offset or high watermark."""
-        found = await list_offsets(self.cluster, dict.fromkeys(partitions, timestamp_ms), deadline=deadline)
+        """Return each partition's log start offset, high watermark or last stable offset."""
+        found = await list_offsets(self.cluster, dict.fromkeys(partitions, timestamp_ms), isolation, deadline=deadline)
         return {key: one if isinstance(one, KafkaError) else one.offset for key, one in found.items()}
 
     async def lacks_cluster_describe(self) -> bool:
@@ -171,6 +180,31 @@ class Side:
         epoch = -1 if self.cluster.leader_of(key) is None else self.cluster.leader_epoch_of(key)
         return FetchPosition(topic_id, offset, epoch, max_bytes)
 
+    async def fetch(
+        self, key: TopicPartition, topic_id: TopicId, offset: int, isolation: IsolationLevel
+    ) -> PartitionData:
+        """Fetch from one partition, with retries. Without records, none follow `offset`. Raises `KafkaError`."""
+
+        async def request(connection: Connection, _: list[TopicPartition]) -> dict[TopicPartition, PartitionData]:
+            plan = without_session({key: self.position(key, topic_id, offset, FETCH_BYTES)})
+            fetched = await send_fetch(
+                self.cluster,
+                connection,
+                plan,
+                max_bytes=FETCH_BYTES,
+                max_wait_ms=PROBE_WAIT_MS,
+                isolation_level=isolation,
+            )
+            if (row := fetched.partitions.get(key)) is None:
+                raise RequestTimedOut(_OMITTED)
+            raise_error(row.error_code)
+            end = row.last_stable_offset if isolation is IsolationLevel.READ_COMMITTED else row.high_watermark
+            if not records_of(row) and offset < end and await self._may_have_batches(key, topic_id, offset):
+                raise RequestTimedOut(f"{key} returned no records")
+            return {key: row}
+
+        return or_raise((await call_leaders(self.cluster, [key], request))[key])
+
     async def batches_at(
         self, offsets: Mapping[TopicPartition, tuple[TopicId, int]]
     ) -> dict[TopicPartition, bytes | KafkaError]:
@@ -199,7 +233,7 @@ class Side:
         for key in keys:
             row = fetched.partitions.get(key)
             if row is None:
-                found[key] = RequestTimedOut("the response omits the partition, as it does over a quota")
+                found[key] = RequestTimedOut(_OMITTED)
             else:
                 records = records_of(row)
                 found[key] = error_for_code(row.error_code) or bytes(records[: max(next_batch_size(records, 0), 0)])

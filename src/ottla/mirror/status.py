@@ -9,12 +9,14 @@ from typing import Final, NamedTuple
 
 from ottla.config.mirror_mark import COPYING, PROMOTING
 from ottla.errors import KafkaError
-from ottla.mirror.comparison import RETRY_SECONDS, MirrorComparison, compare
-from ottla.mirror.model import MirrorError, Selection, some
+from ottla.mirror.comparison import RETRY_SECONDS, MirrorComparison, compare, describe
+from ottla.mirror.groups import GroupCopier
+from ottla.mirror.holes import find_losses
+from ottla.mirror.model import Messages, MirrorError, Selection, some
 from ottla.mirror.resume import CopyPosition, Stop
 from ottla.mirror.side import NO_RETRIES, Side
 from ottla.mirror.survey import Mirror, check_target, reach_source, read_mirrors, take_survey
-from ottla.model import LATEST_TIMESTAMP, TopicPartition, format_uuid
+from ottla.model import LATEST_TIMESTAMP, TopicId, TopicPartition, format_uuid
 
 STOPPED: Final = "stopped"
 IDLE: Final = "idle"
@@ -27,9 +29,14 @@ IDLE_SECONDS: Final = 30.0
 CATCH_UP_SECONDS: Final = 5.0
 """How long a copier has to deliver what the source had at the comparison. A busy source is always a little ahead."""
 CHECK_ATTEMPTS: Final = 3
+GROUP_RETRY_SECONDS: Final = 1.0
 _BEHIND: Final = "the copy lacks records; its copier has not caught up, or was killed just now"
 _HALF_PROMOTED: Final = "the copy lacks records, and takes no more because its promotion has begun"
 _NO_COPIER: Final = "the copy lacks records, and no copier is working on it; is `ottla mirror run` running?"
+_NO_OFFSETS: Final = (
+    "the target has no offset for the group {}; copy it with `ottla mirror run`, or leave it out with the copier's "
+    "--exclude-group or --skip groups"
+)
 
 
 class PartitionStatus(NamedTuple):
@@ -113,8 +120,13 @@ async def read_status(
     return rows
 
 
-async def check_status(source: Side, target: Side, selection: Selection) -> list[PartitionStatus]:
-    """Describe every selected partition that the source or a mirror has. Raises `MirrorError` or `KafkaError`."""
+async def check_status(
+    source: Side, target: Side, selection: Selection, messages: Messages
+) -> tuple[list[PartitionStatus], list[str]]:
+    """Describe every selected partition that the source or a mirror has, and each `--topic` that matches nothing.
+
+    Raises `MirrorError` or `KafkaError`.
+    """
     survey = await take_survey(source, target, selection)
     attended = await attended_topics(target, survey.copying.values())
     found = await compare(source, target, survey, attempts=CHECK_ATTEMPTS, attended=attended)
@@ -124,8 +136,46 @@ async def check_status(source: Side, target: Side, selection: Selection) -> list
     while True:
         rows = _judge_rows(await read_status(target, survey.mirrors.values(), ends), found, attended)
         if {row.problem for row in rows if row.problem} != {_BEHIND} or time.monotonic() >= deadline:
-            return rows
+            break
         await asyncio.sleep(RETRY_SECONDS)
+    # The remaining checks are expensive, so they are left for the partitions that seem complete.
+    complete = {TopicPartition(row.topic, row.partition) for row in rows if not row.problem}
+    problems = await find_losses(source, target, survey, selection, complete)
+    copying = {key: topic_id for one in survey.copying.values() for key, topic_id in one.partitions.items()}
+    partitions = {key: copying[key] for key in copying.keys() & complete}
+    groups = GroupCopier(source, target, selection, messages)
+    problems = await _check_groups(groups, partitions, attended, deadline, messages) | problems
+    rows = [row._replace(problem=problems.get(TopicPartition(row.topic, row.partition), row.problem)) for row in rows]
+    return rows, list(survey.unmatched.values())
+
+
+async def _check_groups(
+    groups: GroupCopier,
+    partitions: Mapping[TopicPartition, TopicId],
+    attended: Collection[str],
+    deadline: float,
+    messages: Messages,
+) -> dict[TopicPartition, str]:
+    """Describe the partitions without a copier that lack a group's offset.
+
+    A running copier reports its own failures, so what it has not copied by the deadline only draws a warning: it may
+    have been told to leave that out.
+    """
+    while True:
+        try:
+            gaps = await groups.compare(partitions)
+        except KafkaError as error:
+            problems = dict.fromkeys(partitions, f"the group offsets cannot be checked: {error}")
+            break
+        problems = {key: _NO_OFFSETS.format(some(sorted(names))) for key, names in gaps.missing.items()}
+        if gaps.behind and not attended:
+            messages.warn(f"the copied offsets of {some(sorted(gaps.behind))} are older than those on the source")
+        if not any(key.topic in attended for key in problems) or time.monotonic() >= deadline:
+            break
+        await asyncio.sleep(GROUP_RETRY_SECONDS)
+    for line in describe({key: text for key, text in problems.items() if key.topic in attended}):
+        messages.warn(line)
+    return {key: text for key, text in problems.items() if key.topic not in attended}
 
 
 def _judge_rows(

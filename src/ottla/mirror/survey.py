@@ -69,6 +69,7 @@ class Survey:
         conflicts: The source's topics that exist on the target as ordinary topics.
         problems: Why a mirror cannot be continued, or another topic cannot be copied.
         source_topics: All of those that the source has.
+        unmatched: A message for each `--topic` that matches neither a topic of the source nor a mirror.
     """
 
     mirrors: dict[str, Mirror]
@@ -76,6 +77,7 @@ class Survey:
     conflicts: dict[str, Conflict] = field(default_factory=dict)
     problems: dict[str, str] = field(default_factory=dict)
     source_topics: dict[str, TopicInfo] = field(default_factory=dict)
+    unmatched: dict[str, str] = field(default_factory=dict)
 
     @property
     def new(self) -> list[Original]:
@@ -151,6 +153,8 @@ async def take_survey(source: Side, target: Side, selection: Selection) -> Surve
     survey = Survey({name: mirror for name, mirror in mirrors.items() if selection.has_topic(name)})
     selected = [name for name in topics if selection.has_topic(name)]
     survey.source_topics = {name: topics[name] for name in selected}
+    for pattern in selection.unmatched({*topics, *mirrors}):
+        survey.unmatched[pattern] = f"--topic {pattern} matches no topic of the source that this user can see"
     described = await source.topic_settings(selected, [_POLICY, _DELETE_RETENTION, FORMAT, MIRROR])
     for name, settings in described.items():
         if isinstance(settings, KafkaError):

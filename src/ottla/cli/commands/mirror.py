@@ -11,7 +11,7 @@ from typing import Final
 
 import click
 
-from ottla.cli.commands.mirror_options import SourceOptions, selection_options, source_options, topic_options
+from ottla.cli.commands.mirror_options import SourceOptions, selection_options, source_options
 from ottla.cli.common.options import Amount, bootstrap_option, cluster_settings, examples, json_option
 from ottla.cli.common.output import (
     DONE,
@@ -174,15 +174,16 @@ def _print_preview(found: Preview, *, as_json: bool) -> None:
 
 @mirror.command(epilog=examples("ottla mirror status", "ottla mirror status --topic orders --partitions"))
 @source_options
-@topic_options
+@selection_options
 @click.option("--partitions", "by_partition", is_flag=True, help="Show each partition.")
 @json_option
 @bootstrap_option
 def status(*, source: SourceOptions, selection: Selection, by_partition: bool, as_json: bool, bootstrap: str) -> None:
     """Show how far each mirror is behind its source. Exits with 1 unless the copy is complete.
 
-    It compares both clusters, so give it the topic options of `ottla mirror run`. A running copier has five seconds to
-    deliver what the source had. By default the source is looked for where the last copier found it. If it does not
+    It compares both clusters, so give it the options of `ottla mirror run`, and it reads the whole copy. A running
+    copier has five seconds to deliver what the source had.
+    By default the source is looked for where the last copier found it. If it does not
     respond, the exit code is 3, and the lag that of the last report.
     """
 
@@ -209,7 +210,7 @@ def status(*, source: SourceOptions, selection: Selection, by_partition: bool, a
 async def _check_status(
     options: SourceOptions, target: Side, selection: Selection, mirrors: Mapping[str, Mirror]
 ) -> tuple[list[PartitionStatus], int]:
-    """Return the rows, and the exit code that applies if the clusters could not be compared."""
+    """Return the rows, and the exit code of the problems that no row shows."""
     try:
         async with _source_of(options, mirrors) as source:
             if source is None and not mirrors:
@@ -218,7 +219,10 @@ async def _check_status(
                 raise MirrorError("the source's address is unknown; name it with --source")
             async with asyncio.timeout(LOST_SOURCE_SECONDS):
                 await reach_source(source)
-            return await check_status(source, target, selection), DONE
+            rows, unmatched = await check_status(source, target, selection, Messages(say, warn))
+        for problem in unmatched:
+            say_error(problem)
+        return rows, FAILED if unmatched else DONE
     except (KafkaError, MirrorError, TimeoutError) as error:
         cause = str(error) or "the source does not respond"
         say_error(f"the copy cannot be verified, and the lag is that of the copier's last report: {cause}")

@@ -80,19 +80,20 @@ def source_options(command: F) -> F:
     )
 
 
-def topic_options(command: F) -> F:
-    """Add --topic and --exclude-topic, passed as `selection`."""
+def selection_options(command: F) -> F:
+    """Add --topic, --exclude-topic, --exclude-group, --skip and --ends-only, passed as `selection`."""
 
     @wraps(command)
     def invoke(
         *,
         topic: tuple[str, ...],
         exclude_topic: tuple[str, ...],
-        exclude_group: tuple[str, ...] = (),
-        skip: tuple[str, ...] = (),
+        exclude_group: tuple[str, ...],
+        skip: tuple[str, ...],
+        ends_only: bool,
         **arguments: Any,
     ) -> Any:
-        return command(selection=Selection(topic, exclude_topic, exclude_group, skip), **arguments)
+        return command(selection=Selection(topic, exclude_topic, exclude_group, skip, ends_only), **arguments)
 
     return with_options(
         cast(F, invoke),
@@ -100,16 +101,9 @@ def topic_options(command: F) -> F:
             "-t", "--topic", multiple=True, metavar="PATTERN", help="Only these topics; * and ? are wildcards."
         ),
         click.option("--exclude-topic", multiple=True, metavar="PATTERN", help="Leave out these topics."),
-    )
-
-
-def selection_options(command: F) -> F:
-    """Add those of `topic_options`, --exclude-group and --skip."""
-    return with_options(
-        command,
-        topic_options,
         click.option("--exclude-group", multiple=True, metavar="PATTERN", help="Leave out these groups' offsets."),
         click.option(
             "--skip", multiple=True, type=click.Choice([GROUPS, ACLS, QUOTAS]), help="Leave out all of these."
         ),
+        click.option("--ends-only", is_flag=True, help="Do not read the whole copy in search of lost records."),
     )

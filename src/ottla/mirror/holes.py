@@ -1,0 +1,146 @@
+"""Finds records that a mirror has lost below its end, as after `ottla storage repair` or the loss of a segment.
+
+The whole copy is read. A *hole* is a run of offsets at which it has no record, and the source is read only there. A
+hole is harmless if the source has no record in it either, as after retention or compaction. Otherwise it is a loss.
+
+The two clusters compact at different times, so a compacted copy may lack a record that the source still has. That is
+a loss only if it changes the last committed value of a key.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Set
+from typing import Final
+
+from ottla.client.chunks import chunks
+from ottla.client.results import or_raise
+from ottla.errors import KafkaError
+from ottla.mirror.log_reader import LogReader
+from ottla.mirror.model import Selection
+from ottla.mirror.resume import Pair, pairs_of
+from ottla.mirror.side import Side
+from ottla.mirror.survey import COPY_AGAIN, Survey
+from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition
+
+PARTITIONS_AT_ONCE: Final = 8
+"""Each holds a response of both clusters in memory."""
+
+
+async def find_losses(
+    source: Side, target: Side, survey: Survey, selection: Selection, partitions: Set[TopicPartition]
+) -> dict[TopicPartition, str]:
+    """Describe those of the partitions that have lost a record which the source still has, or cannot be read."""
+    if selection.checks_ends_only:
+        return {}
+    pairs = [
+        pair
+        for name, mirror in survey.mirrors.items()
+        if name in survey.originals
+        for pair in pairs_of(survey.originals[name], mirror)
+        if pair.key in partitions
+    ]
+    keys = [pair.key for pair in pairs]
+    stable = await target.offsets(keys, LATEST_TIMESTAMP, isolation=IsolationLevel.READ_COMMITTED)
+    ends = await target.offsets(keys, LATEST_TIMESTAMP)
+    starts, source_ends = await source.offsets(keys, EARLIEST_TIMESTAMP), await source.offsets(keys, LATEST_TIMESTAMP)
+    problems = {}
+
+    async def check(pair: Pair) -> None:
+        key, search = pair.key, _Search(source, target, pair)
+        try:
+            offsets = range(or_raise(starts[key]), min(or_raise(ends[key]), or_raise(source_ends[key])))
+            lost = await search.first_loss(offsets, or_raise(stable[key]))
+        except KafkaError as error:
+            problems[key] = f"the copy cannot be checked for lost records: {error}"
+        else:
+            if lost is not None:
+                problems[key] = (
+                    f"the copy has lost the record at offset {lost}, and perhaps others, which the source still has; "
+                    f"{COPY_AGAIN} (`ottla topics delete {key.topic}`, then `ottla mirror run`)"
+                )
+
+    for chunk in chunks(pairs, PARTITIONS_AT_ONCE):
+        await asyncio.gather(*map(check, chunk))
+    return problems
+
+
+class _Search:
+    """Searches one partition. Its methods return the offset of a lost record or None, and raise `KafkaError`."""
+
+    def __init__(self, source: Side, target: Side, pair: Pair) -> None:
+        self._source = source
+        self._target = target
+        self._pair = pair
+
+    def _original(self, isolation: IsolationLevel) -> LogReader:
+        return LogReader(self._source, self._pair.key, self._pair.source_id, isolation)
+
+    def _copy(self, isolation: IsolationLevel) -> LogReader:
+        return LogReader(self._target, self._pair.key, self._pair.target_id, isolation)
+
+    async def first_loss(self, offsets: range, last_stable_offset: int) -> int | None:
+        """Compaction stops at the copy's last stable offset, so from there on every record must be present."""
+        if self._pair.is_compacted:
+            compacted = range(offsets.start, min(last_stable_offset, offsets.stop))
+            lost = await self._lost_value(compacted)
+            if lost is not None:  # the source's cleaner may have removed its replacement during the search
+                lost = await self._lost_value(compacted)
+            if lost is not None:
+                return lost
+            offsets = offsets[len(compacted) :]
+        original = self._original(IsolationLevel.READ_UNCOMMITTED)
+        async for hole in _holes(self._copy(IsolationLevel.READ_UNCOMMITTED), offsets):
+            async for record in original.records(hole):
+                return record.offset
+        return None
+
+    async def _lost_value(self, offsets: range) -> int | None:
+        """Find a record that the copy lacks although no later one replaces it."""
+        original, position = self._original(IsolationLevel.READ_COMMITTED), offsets.start
+        lacking: dict[bytes, tuple[int, bool]] = {}  # by key, the record's offset and whether it is a tombstone
+
+        async def drop_replaced(until: int) -> None:
+            if lacking:
+                async for record in original.records(range(position, until)):
+                    if record.key in lacking:
+                        del lacking[record.key]
+                        if not lacking:
+                            return
+
+        async for hole in _holes(self._copy(IsolationLevel.READ_COMMITTED), offsets):
+            await drop_replaced(hole.start)
+            async for record in original.records(hole):
+                if record.key is not None:  # compaction removes the others
+                    lacking[record.key] = record.offset, record.value is None
+            position = hole.stop
+        if lacking:  # a running copier may have delivered the replacements meanwhile
+            key = self._pair.key
+            await drop_replaced(or_raise((await self._source.offsets([key], LATEST_TIMESTAMP))[key]))
+        if values := [offset for offset, is_tombstone in lacking.values() if not is_tombstone]:
+            return min(values)
+        return await self._lost_tombstone({key: offset for key, (offset, _) in lacking.items()}, offsets.start)
+
+    async def _lost_tombstone(self, tombstones: dict[bytes, int], start: int) -> int | None:
+        """A tombstone has expired rightly unless the copy still has a value that it deletes."""
+        earlier = range(start, max(tombstones.values(), default=start))
+        async for record in self._copy(IsolationLevel.READ_COMMITTED).records(earlier):
+            if record.key is not None and record.value is not None and record.offset < tombstones.get(record.key, -1):
+                return tombstones[record.key]
+        return None
+
+
+async def _holes(copy: LogReader, offsets: range) -> AsyncIterator[range]:
+    """Yield the runs of `offsets` that have no record. Only batches that compaction has thinned out are decoded."""
+    position = offsets.start
+    while (batch := await copy.next_batch(offsets)) is not None:
+        if batch.count > batch.last_offset_delta:
+            runs = [(batch.base_offset, batch.next_offset)]
+        else:
+            runs = [(record.offset, record.offset + 1) for record in batch.decode()]
+        for start, stop in runs:
+            if position < start and position < offsets.stop:
+                yield range(position, min(start, offsets.stop))
+            position = max(position, stop)
+    if position < offsets.stop:
+        yield range(position, offsets.stop)
