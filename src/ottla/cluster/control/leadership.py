@@ -114,7 +114,12 @@ class ClusterLeadership:
     # -- waiting --
 
     def catch_up(self) -> Steps[bool]:
-        """Replay all metadata that was committed before this call. Returns False if the database is unavailable."""
+        """Replay all metadata that was committed before this call. Returns False if the database is unavailable.
+
+        It also does so before `start`: peers send requests as soon as this broker has registered.
+        """
+        if not self._is_started:
+            return False
         refreshed: Promise[bool] = Promise()
         self._refresh(refreshed.resolve)
         return (yield from refreshed.wait_until(self._broker.timers, self.deadline(), False))
