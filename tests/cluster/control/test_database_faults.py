@@ -2,6 +2,7 @@
 
 import asyncio
 
+import asyncpg
 import pytest
 
 from ottla.cluster.data.maintenance import Maintenance
@@ -75,6 +76,16 @@ async def test_health_passes_for_a_read_only_role(nodes, database_url):
     await nodes.start(1)
     nodes.services["ottla.cluster.database"] = f"{database_url}?options=-cdefault_transaction_read_only%3Don"
     assert (await nodes.tool(read_health)).problems == []
+
+
+@clustered
+async def test_health_names_the_session_whose_snapshot_keeps_old_renewals(nodes, database_url, monkeypatch):
+    monkeypatch.setattr("ottla.cluster.tools.health.OLD_LEASE_VERSIONS", 10)
+    await nodes.start(1)
+    backup = await asyncpg.connect(database_url)
+    nodes.cleanup.callback(backup.terminate)
+    await backup.execute("begin isolation level repeatable read; select 1")
+    await until_reported(nodes, f"session {backup.get_server_pid()} keeps old rows")
 
 
 @clustered

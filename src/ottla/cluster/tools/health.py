@@ -24,6 +24,12 @@ _TOTALS: Final = """select
     (select coalesce(sum(log_bytes), 0)::bigint from segment) as segment_bytes,
     (select count(*) from wal) as wal_rows,
     (select count(*) from garbage) as garbage_objects"""
+OLD_LEASE_VERSIONS: Final = 1500
+"""For each broker, whose default lease is renewed that often in 50 minutes. Each of its commits visits them all."""
+_OLD_SNAPSHOT: Final = """select (
+        select pid from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()
+        and age(backend_xmin) >= $1 order by age(backend_xmin) desc limit 1)
+    where pg_stat_get_dead_tuples('lease'::regclass) >= $1"""
 
 
 class BrokerHealth(NamedTuple):
@@ -57,12 +63,14 @@ async def read_health(services: Services) -> ClusterHealth:
         live = {lease for (lease,) in await connection.fetch("select id from lease where not fenced")} - silent
         reports = await read_reports(connection)
         totals = await connection.fetchrow(_TOTALS)
+        old_snapshots = await connection.fetch(_OLD_SNAPSHOT, OLD_LEASE_VERSIONS * max(len(live), 1))
     led = Counter(one.leader for topic in metadata.topics() for one in topic.partitions)
     brokers = sorted(_describe(broker, live, led[broker.node_id]) for broker in metadata.brokers())
     # Brokers that cannot renew their leases would look as if they had stopped.
     read_only = await find_read_only(services.database, session)
     problems = [read_only] if read_only else _find_problems(services.state, brokers, led.total())
     problems += [f"broker {node_id}: {problem}" for node_id, report in reports.items() for problem in report.problems]
+    problems += [_describe_old_snapshot(process_id) for (process_id,) in old_snapshots]
     if (claim := await read_claim(services)) is not None and not await is_known(session, claim):
         problems.insert(0, str(not_owner(services)))
     if missing_standby := await find_missing_standby(services.database, session):
@@ -79,6 +87,13 @@ def _describe(broker: BrokerImage, live: set[UUID], partitions: int) -> BrokerHe
         state = "stopping" if broker.in_controlled_shutdown else "live"
     address = next((f"{listener.host}:{listener.port}" for listener in broker.listeners), None)
     return BrokerHealth(broker.node_id, address, state, partitions)
+
+
+def _describe_old_snapshot(process_id: int | None) -> str:
+    holder = f"the transaction of database session {process_id}"
+    if process_id is None:
+        holder = "a long transaction, a standby or a replication slot"
+    return f"{holder} keeps old rows from being vacuumed, which slows every commit; end it, unless it is a backup"
 
 
 def _find_problems(state: str, brokers: list[BrokerHealth], partitions: int) -> list[str]:
