@@ -50,6 +50,18 @@ async def test_packing_replaces_inline_rows_once_and_uploads_no_object_again(clu
     assert await successor.values() == await successor.values(OTHER) == values
 
 
+@pytest.mark.usefixtures("database_store")
+@on_loop
+async def test_the_database_store_packs_only_inline_rows_with_a_small_run(cluster):
+    node, large_run = await cluster.start(TP, OTHER), bytes(packer.LARGE_INLINE_RUN_BYTES)
+    await node.write(large_run)
+    await asyncio.gather(durable(node.append(large_run)), durable(node.append(b"quiet", OTHER)))
+    await node.jobs.pack()
+    assert await cluster.sql("select array_agg(seq) from wal where object_key is null") == [1]
+    successor = await cluster.fail_over(node, TP, OTHER)
+    assert (await successor.values(), await successor.values(OTHER)) == ([large_run] * 2, [b"quiet"])
+
+
 @on_loop
 async def test_many_runs_are_packed_before_the_minute_is_over(cluster, monkeypatch):
     monkeypatch.setattr(packer, "PACK_RUNS", 4)

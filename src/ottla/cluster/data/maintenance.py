@@ -14,7 +14,7 @@ from ottla.cluster.data.pager import Pager
 from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.resources import Resources
 from ottla.cluster.data.retention import apply_retention
-from ottla.cluster.data.sealer import Sealer
+from ottla.cluster.data.sealer import MAX_TAIL_BYTES, Sealer
 from ottla.cluster.data.tasks import LoggedBackoff, Tasks
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.errors import ServiceError
@@ -99,6 +99,8 @@ class Maintenance:
         async with self._session.use() as connection:
             query = "select count(*), pg_table_size('wal') from lease where not fenced"
             ((brokers, table_bytes),) = await connection.fetch(query)
+        if self._resources.services.store.is_in_database:  # large runs stay in the table until they are sealed
+            table_bytes = max(table_bytes - brokers * MAX_TAIL_BYTES, 0)
         self._committer.budget.adjust(self._resources.inline_bytes_per_second, brokers, table_bytes)
 
     async def pack(self) -> None:

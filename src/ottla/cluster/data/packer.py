@@ -2,6 +2,7 @@
 
 This takes inline bytes out of the database and shortens restores. Rows that have an object already are left alone,
 because sealing will upload their records a second time, unless they are so fragmented that a restore would be slow.
+If the database is the store, packing takes nothing out of it, so inline rows of large runs are left alone too.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ PACK_INLINE_BYTES: Final = 1 << 30
 """So are this many inline bytes. Waiting for them lets busy partitions be sealed without being packed first."""
 SMALL_OBJECT_BYTES: Final = 256 << 10
 SMALL_RUN_BYTES: Final = 4 << 10
+LARGE_INLINE_RUN_BYTES: Final = 8 << 10
 
 
 class _Pack:
@@ -134,12 +136,18 @@ class Packer:
                 pack.last_seq = end_seq
             for seq, runs in page.items():
                 pack.last_seq = min(seq, end_seq)
-                is_wanted = seq in inline_seqs or (_is_fragmented(runs) and seq not in self._pack_seqs)
+                is_wanted = self._is_worth_packing(seq, runs, is_inline=seq in inline_seqs)
                 if runs and seq <= end_seq and is_wanted and all(run.key in directories for run in runs):
                     pack.add(seq, runs)
                     if pack.is_full:
                         return pack
         return pack
+
+    def _is_worth_packing(self, seq: int, runs: Sequence[Run], *, is_inline: bool) -> bool:
+        if not is_inline:
+            return _is_fragmented(runs) and seq not in self._pack_seqs
+        # A small run may belong to a quiet partition, which would keep the whole row for an hour.
+        return not self._store.is_in_database or any(run.size_bytes < LARGE_INLINE_RUN_BYTES for run in runs)
 
     async def _replace(self, seqs: Sequence[int], directory: bytes, payload: bytes) -> None:
         lease = self._writer.lease
