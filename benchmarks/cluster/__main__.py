@@ -113,8 +113,6 @@ class Measurement:
         peak_mb = max(peak_mb, brokers.peak_mb(2))
         yield "failover", loads.takeover_seconds(brokers, "p1000", 2, signal.SIGKILL)
         yield "memory", max(peak_mb, brokers.peak_mb(1, 3))
-        if self._services:
-            yield "connections", self._services.connections() / 2
 
 
 def measure(services: Services | None, seconds: float, megabytes: int) -> tables.Figures:

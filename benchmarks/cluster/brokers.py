@@ -27,9 +27,10 @@ NODES: Final = (1, 2, 3)
 class Brokers(ExitStack):
     """Broker 1 is never stopped and serves the metadata. Leaving the block kills all brokers."""
 
-    def __init__(self, folder: Path, cluster_settings: Mapping[str, str] | None) -> None:
+    def __init__(self, folder: Path, cluster_settings: Mapping[str, str] | None, count: int = len(NODES)) -> None:
         """Without `cluster_settings` the brokers are Kafka's."""
         super().__init__()
+        self._count = count
         self.processes: dict[int, Running] = {}
         self._folder = folder
         self._settings = cluster_settings
@@ -48,7 +49,7 @@ class Brokers(ExitStack):
                 command = [*SYSTEMS["ottla"].command(folder, self._ports[node]), *flags]
             self.processes[node] = server = self.enter_context(running(command, folder / "log"))
             self.callback(server.process.kill)
-        self._wait("startup", lambda: len(self._metadata().brokers) == len(NODES))
+        self._wait("startup", lambda: len(self._metadata().brokers) == self._count)
 
     def connect(self, node: int) -> Connection:
         return Connection(f"127.0.0.1:{self._ports[node]}")
@@ -62,8 +63,8 @@ class Brokers(ExitStack):
 
     def create_topic(self, name: str, partitions: int) -> dict[int, list[int]]:
         """Create a topic, write a record to each partition, and return the partitions by leader."""
-        configs = [CreatableTopicConfig(name="min.insync.replicas", value="2")]
-        topic = CreatableTopic(name=name, num_partitions=partitions, replication_factor=3, configs=configs)
+        configs = [CreatableTopicConfig(name="min.insync.replicas", value=str(min(self._count, 2)))]
+        topic = CreatableTopic(name=name, num_partitions=partitions, replication_factor=self._count, configs=configs)
         with self.connect(1) as connection:
             (created,) = connection.call(CreateTopicsRequest(topics=[topic], timeout_ms=TIMEOUT_S * 1000), 4).topics
         if created.error_code:

@@ -37,9 +37,6 @@ class Services:
         yield used
         used.update((name, value - before[name]) for name, value in (self._clocks() | self._counters()).items())
 
-    def connections(self) -> int:
-        return int(self._postgres.sql("select count(*) from pg_stat_activity where application_name = 'ottla'"))
-
     def bare_commits(self, seconds: float) -> list[float]:
         """Return the latencies of consecutive inserts of 100 bytes."""
 

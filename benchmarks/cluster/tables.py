@@ -65,7 +65,6 @@ def targets(ours: Figures) -> str:
 def hundred_brokers(ours: Figures) -> str:
     inline_mb = INLINE_BYTES_PER_SECOND / 1e6 * ours["wal_per_inline_byte"]
     demands = (
-        ("Database connections", ours["connections"], 1000),
         ("Database cores, idle", ours["idle_cores"], DATABASE_CORES),
         (
             "Database cores at the highest rate of small commits",
