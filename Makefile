@@ -44,6 +44,7 @@ FRANZ_TESTS := .cache/interop/franz-tests
 LIBRDKAFKA := .cache/interop/librdkafka
 FLINK := .cache/interop/flink
 SEAWEEDFS := .cache/seaweedfs/bin/weed
+POSTGRESQL_18 := .cache/postgresql-18
 WINDOWS := .cache/windows/.complete
 # These modules contain calls that Windows lacks and never reaches.
 POSIX_CALLS := ottla/(clock|system|dialects/stream|storage/fs/files|storage/fs/links|storage/tools/ownership).py
@@ -211,6 +212,9 @@ $(LIBRDKAFKA)/tests/test-runner: $(LIBRDKAFKA)/configure
 $(FLINK)/NumberRecords.class: tests/interop/clients/flink/NumberRecords.java $(FLINK)/.complete
 	@javac -cp "$(FLINK)/lib/*" -d $(@D) $<
 
+$(POSTGRESQL_18)/bin/postgres:
+	@micromamba create -q -y -p $(CURDIR)/$(POSTGRESQL_18) -c conda-forge postgresql=18
+
 $(SEAWEEDFS):
 	@micromamba create -q -y -p $(CURDIR)/.cache/seaweedfs -c conda-forge seaweedfs=4.18
 
@@ -266,11 +270,12 @@ gate: $(INSTALLED) ## check broker CPU per request and per GB against the C base
 crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120); no acknowledged record may be lost
 	SECONDS=$(CRASH_SECONDS) $(BIN)/python -m benchmarks.crash
 
-soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) ## run the unit tests on the Pythons that CI omits, the tests marked soak, then long crash, power-loss and fuzz runs (MINUTES=10)
+soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres ## run the unit tests on the Pythons that CI omits, the tests marked soak, then long crash, power-loss and fuzz runs (MINUTES=10)
 	for version in $(PYTHONS_BETWEEN); do $(MAKE) test-python-$$version OTTLA_COMPILE=1 || exit 1; done
 	KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 3600 -m soak -o norecursedirs='.* golden clients' tests
 	for store in database s3; do \
 		KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_TEST_STORE=$$store $(PYTEST) --timeout 300 tests/cluster || exit 1; done
+	KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_TEST_STORE=database OTTLA_TEST_POSTGRES=$(CURDIR)/$(POSTGRESQL_18) $(PYTEST) --timeout 300 tests/cluster
 	KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=cluster $(PYTEST) --timeout 600 $(addprefix tests/interop/, \
 		test_records_through_clients.py test_kafka_streams.py test_kafka_connect.py groups/test_groups.py \
 		groups/test_consumer_protocol.py transactions/test_exactly_once.py)
