@@ -16,9 +16,9 @@ from typing import Final
 from ottla.client.chunks import chunks
 from ottla.client.results import or_raise
 from ottla.errors import KafkaError
-from ottla.mirror.log_reader import LogReader
 from ottla.mirror.model import Selection
 from ottla.mirror.resume import Pair, pairs_of
+from ottla.mirror.scanner import PartitionScanner
 from ottla.mirror.side import Side
 from ottla.mirror.survey import COPY_AGAIN, Survey
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition
@@ -47,7 +47,7 @@ async def find_losses(
     problems = {}
 
     async def check(pair: Pair) -> None:
-        key, search = pair.key, _Search(source, target, pair)
+        key, search = pair.key, _LossSearch(source, target, pair)
         try:
             offsets = range(or_raise(starts[key]), min(or_raise(ends[key]), or_raise(source_ends[key])))
             lost = await search.first_loss(offsets, or_raise(stable[key]))
@@ -65,7 +65,7 @@ async def find_losses(
     return problems
 
 
-class _Search:
+class _LossSearch:
     """Searches one partition. Its methods return the offset of a lost record or None, and raise `KafkaError`."""
 
     def __init__(self, source: Side, target: Side, pair: Pair) -> None:
@@ -73,11 +73,11 @@ class _Search:
         self._target = target
         self._pair = pair
 
-    def _original(self, isolation: IsolationLevel) -> LogReader:
-        return LogReader(self._source, self._pair.key, self._pair.source_id, isolation)
+    def _original(self, isolation: IsolationLevel) -> PartitionScanner:
+        return PartitionScanner(self._source, self._pair.key, self._pair.source_id, isolation)
 
-    def _copy(self, isolation: IsolationLevel) -> LogReader:
-        return LogReader(self._target, self._pair.key, self._pair.target_id, isolation)
+    def _copy(self, isolation: IsolationLevel) -> PartitionScanner:
+        return PartitionScanner(self._target, self._pair.key, self._pair.target_id, isolation)
 
     async def first_loss(self, offsets: range, last_stable_offset: int) -> int | None:
         """Compaction stops at the copy's last stable offset, so from there on every record must be present."""
@@ -130,7 +130,7 @@ class _Search:
         return None
 
 
-async def _holes(copy: LogReader, offsets: range) -> AsyncIterator[range]:
+async def _holes(copy: PartitionScanner, offsets: range) -> AsyncIterator[range]:
     """Yield the runs of `offsets` that have no record. Only batches that compaction has thinned out are decoded."""
     position = offsets.start
     while (batch := await copy.next_batch(offsets)) is not None:
