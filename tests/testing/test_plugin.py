@@ -1,6 +1,7 @@
 """The plugin, the examples and the manual, each in a pytest run of its own."""
 
 from tests.support.pages import ROOT, left_to
+from tests.support.ports import find_free_port
 
 SUITE = """
 import sys, pytest
@@ -87,3 +88,11 @@ def test_the_manual(run_pytest):
     ini = "\n".join(block.text.removeprefix("[pytest]") for block in blocks if block.language == "ini")
     output = run_pytest(source, ini=f"[pytest]{ini}")
     assert f"\n{source.count('def test_')} passed" in output, output
+
+
+def test_a_fixed_port(run_pytest):
+    (block,) = left_to(ROOT / "docs/testing/settings.md", "tests/testing/test_plugin.py::test_a_fixed_port")
+    port = str(find_free_port())
+    source = f"from ottla.client.sync import Admin\ndef test_it():\n    with Admin('localhost:{port}') as admin:\n"
+    output = run_pytest(source + "        admin.create_topic('t')", ini=block.text.replace("9092", port))
+    assert "\n1 passed" in output, output
