@@ -70,9 +70,9 @@ def change():
 def test_a_filter_matches_the_shown_and_the_stored_spelling(change):
     shown = ("balance = 19.9", "payload.balance > 19", "born = 2022-01-08", "born > 2022-01-01", "rate < 1")
     for where in (*shown, "balance = B8Y=", "born = 19000", "payload.born > 18000", "rate.scale = 1"):
-        assert RecordFilter(where=where).matches(change), where
+        assert RecordFilter("", "", where).matches(change), where
     for where in ("balance != B8Y=", "balance != 19.9", "born != 19000", "born < 18000", "debt > 0"):
-        assert not RecordFilter(where=where).matches(change), where
+        assert not RecordFilter("", "", where).matches(change), where
     assert all(RecordFilter(text).matches(change) for text in ("19.90", "B8Y=", "19000"))
 
 

@@ -12,6 +12,7 @@ import click
 
 from ottla.cli.common.process import raise_on_interrupt
 from ottla.cli.common.signals import INTERRUPTED
+from ottla.cli.habits import common_option_length, our_spelling, similar_command
 
 PROGRAM: Final = "ottla"
 COMPLETE_VARIABLE: Final = "_OTTLA_COMPLETE"
@@ -119,10 +120,11 @@ def run_command(words: Sequence[str]) -> int:
 
         return shell_complete(cli, {}, PROGRAM, COMPLETE_VARIABLE, completing)
     try:
-        if (group := _group_without_verb(words)) is not None:  # click 8.1 would report success
+        reached, words = _find_command(words)
+        if reached.command.no_args_is_help and words == reached.command_path.split()[1:]:  # click 8.1 would succeed
             from ottla.cli.common.output import say
 
-            for line in group.get_help().splitlines():
+            for line in reached.get_help().splitlines():
                 say(line)
             return click.UsageError.exit_code
         with cli.make_context(PROGRAM, list(words)) as context:
@@ -138,14 +140,26 @@ def run_command(words: Sequence[str]) -> int:
     return 0
 
 
-def _group_without_verb(words: Sequence[str]) -> click.Context | None:
+def _find_command(words: Sequence[str]) -> tuple[click.Context, list[str]]:
+    """Return the command that the words name, and the words with options such as -b moved behind that name.
+
+    Raises `click.UsageError` for an unknown command that resembles a known one.
+    """
     context = click.Context(cli, info_name=PROGRAM, **cli.context_settings)
-    for word in words:
-        command = context.command.get_command(context, word) if isinstance(context.command, click.Group) else None
-        if command is None:
-            return None
-        context = click.Context(command, context, word)
-    return context if context.command.no_args_is_help else None
+    names, moved, rest = list[str](), list[str](), list(words)
+    while rest and isinstance(group := context.command, click.Group) and not group.invoke_without_command:
+        if length := common_option_length(rest[0]):
+            moved += rest[:length]
+            del rest[:length]
+        elif (command := group.get_command(context, rest[0])) is not None:
+            names.append(rest.pop(0))
+            context = click.Context(command, context, names[-1])
+        elif not rest[0].startswith("-") and (meant := similar_command(rest[0], group.list_commands(context))):
+            raise click.UsageError(f"no such command {rest[0]!r}; did you mean {meant!r}?", context)
+        else:
+            break
+    lacks_verb = isinstance(context.command, click.Group) and not context.command.invoke_without_command
+    return context, [*names, *([] if lacks_verb else moved), *rest]  # without a verb, only help or an error follows
 
 
 def _report_error(error: click.ClickException | OSError | ValueError, words: Sequence[str]) -> int:
@@ -166,7 +180,12 @@ def _one_line(error: click.ClickException, words: Sequence[str]) -> str:
 
     context = error.ctx if isinstance(error, click.UsageError) else None
     options = [] if context is None else [parameter.name or "" for parameter in context.command.params]
-    text = " ".join(hide_stray_secrets(error.format_message(), words, options).split()).rstrip(".")
+    message = error.format_message()
+    if context is not None and isinstance(error, click.NoSuchOption):
+        known = [name for parameter in context.command.params for name in parameter.opts]
+        if ours := our_spelling(error.option_name, known):
+            message = f"no such option {error.option_name}; use {ours}"
+    text = " ".join(hide_stray_secrets(message, words, options).split()).rstrip(".")
     if context is None:
         return text
     return f"{text[:1].lower()}{text[1:]}; see: {context.command_path} --help"

@@ -74,7 +74,8 @@ def test_import_and_export_round_trip_a_file(run: Run, file: str, tmp_path: Path
     back = str(tmp_path / "back.log")
 
     code, _, err = run("import", file, "logs", "-p", "1", "-b", address)
-    assert (code, err) == (0, "2,500 records sent to logs-1\n")
+    assert (code, err.splitlines()[1:]) == (0, ["2,500 records sent to logs-1"])
+    assert "topic 'logs' did not exist and was created" in err
     code, _, err = run("export", "logs", back, "-p", "1", "-b", address)
     assert (code, err) == (0, f"2,500 records written to {back}\n")
     assert Path(back).read_bytes() == Path(file).read_bytes()
@@ -92,7 +93,7 @@ def test_a_torn_file_is_sent_as_far_as_it_is_good(run: Run, file: str, address: 
     code, _, err = run("import", file, "torn", "-b", address)
 
     assert code == 1
-    assert err.splitlines()[0] == "1 record sent to torn-0"
+    assert err.splitlines()[1] == "1 record sent to torn-0"
     assert "unexpected end" in err
 
 

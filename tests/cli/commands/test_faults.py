@@ -350,7 +350,7 @@ def test_null_and_format_accept_bytes_that_are_not_utf8(ottla: Ottla, words: tup
 )
 def test_an_invalid_json_record_is_reported_with_its_line_number(ottla: Ottla, line: bytes) -> None:
     with broker_in_thread() as running:
-        told = ottla("produce", "t", "--input", "json", "-b", running.address, stdin=b'{"value": 1}\n' + line)
+        told = ottla("produce", "t", "-q", "--input", "json", "-b", running.address, stdin=b'{"value": 1}\n' + line)
     assert told.code == 1
     assert told.err.count("\n") == 2
     assert "standard input, line 2: invalid JSON record" in told.err

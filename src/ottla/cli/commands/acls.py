@@ -22,6 +22,7 @@ from ottla.acls import (
     deciding_acl,
     parse_super_users,
 )
+from ottla.cli.common.dry_runs import cluster_denial
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option
 from ottla.cli.common.output import (
     DONE,
@@ -225,9 +226,10 @@ def delete(filters: Sequence[AclFilter], deletes_all: bool, dry_run: bool, as_js
         found = await _find(filters, bootstrap)
         if not found:
             raise Refused("no ACL matches; see `ottla acls list`")
-        if dry_run:
-            return _report(dict.fromkeys(found), "would delete", as_json=as_json)
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
+            if dry_run:
+                denial = await cluster_denial(admin, Operation.ALTER)
+                return _report(dict.fromkeys(found, denial), "would delete", as_json=as_json)
             results = await admin.acls.delete(AclFilter(*acl) for acl in found)
         errors = [result if isinstance(result, KafkaError) else None for result in results.values()]
         return _report(dict(zip(found, errors, strict=True)), "deleted", as_json=as_json)

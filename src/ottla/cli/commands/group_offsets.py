@@ -5,11 +5,20 @@ As in Kafka's tool, an out-of-range offset is clamped to the log, with a warning
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import click
 
-from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option, parse_time
+from ottla.acls import Operation
+from ottla.cli.common.dry_runs import group_denial, topic_denials
+from ottla.cli.common.options import (
+    bootstrap_option,
+    cluster_settings,
+    examples,
+    json_option,
+    parse_time,
+    standard_position,
+)
 from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, report_changes, run, say
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, GroupDescription
@@ -22,7 +31,7 @@ from ottla.client.admin.offset_reset import (
     plan_reset,
 )
 from ottla.clock import SystemClock
-from ottla.errors import KafkaError
+from ottla.errors import GroupSubscribedToTopic, KafkaError, NonEmptyGroup
 from ottla.model import TopicPartition
 
 topic_option = click.option(
@@ -32,6 +41,16 @@ partition_option = click.option(
     "-p", "--partition", "partitions", type=click.IntRange(min=0), multiple=True, help="Only this partition."
 )
 dry_run_option = click.option("-n", "--dry-run", is_flag=True, help="Show the changes without applying them.")
+
+
+async def _predict(
+    admin: Admin, name: str, partitions: Collection[TopicPartition], on_group: Operation
+) -> dict[TopicPartition, KafkaError | None]:
+    """Return or raise the errors that missing permissions would cause in a change to these offsets."""
+    if denial := await group_denial(admin, name, on_group):
+        raise denial
+    denials = await topic_denials(admin, {one.topic for one in partitions}, Operation.READ)
+    return {one: denials.get(one.topic) for one in partitions}
 
 
 # ---- reset
@@ -50,6 +69,7 @@ dry_run_option = click.option("-n", "--dry-run", is_flag=True, help="Show the ch
     "where",
     required=True,
     metavar="WHERE",
+    callback=standard_position,
     help="start, end, an offset, +N or -N from the committed offset, or @TIME (@-1h, @2026-05-04T12:00).",
 )
 @topic_option
@@ -77,7 +97,9 @@ def reset(
             try:
                 changes = await plan_reset(admin, name, to, topics, partitions)
                 offsets = {change.row.partition: change.offset for change in changes}
-                results = {} if dry_run else await apply_reset(admin, name, offsets)
+                results = await (
+                    _predict(admin, name, offsets, Operation.READ) if dry_run else apply_reset(admin, name, offsets)
+                )
             except ResetRefused as error:
                 raise Refused(f"{error} with --topic" if isinstance(error, TopicRequired) else str(error)) from None
         _print_changes(changes, results, as_json=as_json)
@@ -163,11 +185,18 @@ def forget(
             ]
             if not chosen:
                 raise Refused(f"group {name!r} has no committed offsets{' for these partitions' if committed else ''}")
-            results: Mapping[TopicPartition, KafkaError | None] = dict.fromkeys(chosen)
-            if not dry_run and is_share:
+            results: Mapping[TopicPartition, KafkaError | None]
+            if dry_run:
+                results = await _predict(admin, name, chosen, Operation.DELETE)
+                in_use = _topics_in_use(group) if isinstance(group, GroupDescription) else set()
+                results = {
+                    one: error or (GroupSubscribedToTopic() if one.topic in in_use else None)
+                    for one, error in results.items()
+                }
+            elif is_share:
                 by_topic = await admin.share_groups.delete_offsets(name, (one.topic for one in chosen))
                 results = {one: by_topic[one.topic] for one in chosen}
-            elif not dry_run:
+            else:
                 results = await admin.groups.delete_offsets(name, chosen)
         by_name = {str(partition): error for partition, error in results.items()}
         code = report_changes(by_name, "would be forgotten" if dry_run else "forgotten", as_json=as_json)
@@ -176,3 +205,10 @@ def forget(
         return code
 
     run(work())
+
+
+def _topics_in_use(group: GroupDescription) -> set[str]:
+    """Return the topics that members read. Raises `NonEmptyGroup` if any member prevents deleting offsets."""
+    if group.members and (group.group_type == SHARE or group.protocol_type not in ("consumer", "streams")):
+        raise NonEmptyGroup(f"group {group.group_id!r} has members; stop them first")
+    return {partition.topic for member in group.members for partition in member.assignment or ()}

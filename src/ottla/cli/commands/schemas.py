@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
 from itertools import chain
@@ -367,6 +368,18 @@ def _check_reversible(is_permanent: bool) -> None:
         raise UnsafeChange("after a permanent deletion, records that use these schemas cannot be decoded")
 
 
+async def _check_deletable(registry: RegistryClient, subject: str, numbers: Sequence[int]) -> None:
+    """Raise `Refused` if the registry is known to refuse deleting these versions."""
+    with suppress(RegistryError):  # not every registry or user can look these up
+        if (mode := await registry.mode(subject)).startswith("READONLY"):
+            raise Refused(f"subject {subject!r} is in {mode} mode, which allows no changes")
+    for number in numbers:
+        with suppress(RegistryError):
+            for user in await registry.referenced_by(subject, number):
+                if any(one.subject != subject or one.version not in numbers for one in await registry.usages(user)):
+                    raise Refused(f"version {number} of {subject!r} is referenced by the schema with id {user}")
+
+
 @schemas.command(
     epilog=examples(
         "ottla schemas delete orders-value 1 --dry-run", "ottla schemas delete orders-value --permanent --force"
@@ -390,7 +403,9 @@ def delete(
             numbers = await registry.versions(subject, deleted=permanent)
         else:
             numbers = [(await registry.version(subject, version, deleted=permanent and version != LATEST)).version]
-        if not dry_run:
+        if dry_run:
+            await _check_deletable(registry, subject, numbers)
+        else:
             remove: Callable[..., Awaitable[object]] = partial(registry.delete_subject, subject)
             if version is not None:
                 remove = partial(registry.delete_version, subject, numbers[0])
@@ -403,7 +418,7 @@ def delete(
             what = f"version {numbers[0]}" if version else f"with {count_text(len(numbers), 'version')}"
             print_line(f"{subject} {what} {'would be ' * dry_run}deleted{' permanently' * permanent}")
             if dry_run:
-                say("nothing was changed; omit --dry-run to apply")
+                say(f"nothing was changed; omit --dry-run{' and add --force' * (permanent and not force)} to apply")
         return DONE
 
     _run(work)

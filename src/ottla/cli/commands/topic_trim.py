@@ -7,12 +7,25 @@ from typing import Final
 
 import click
 
-from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option, parse_time
+from ottla.acls import Operation
+from ottla.cli.common.dry_runs import topic_denials
+from ottla.cli.common.options import (
+    bootstrap_option,
+    cluster_settings,
+    examples,
+    json_option,
+    parse_time,
+    standard_position,
+)
 from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, run, say, warn
 from ottla.client.admin.admin import Admin
+from ottla.client.metadata import TopicInfo
 from ottla.client.results import all_or_raise
 from ottla.clock import SystemClock
-from ottla.errors import KafkaError
+from ottla.config.topic_settings import MIRROR
+from ottla.console.queries.mirrors import source_in
+from ottla.console.queries.settings import topic_settings
+from ottla.errors import InvalidTopicException, KafkaError, PolicyViolation
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 from ottla.times import format_time
 
@@ -33,6 +46,7 @@ MAX_AHEAD_MS: Final = 86_400_000
     "before",
     required=True,
     metavar="WHERE",
+    callback=standard_position,
     help="The first record to keep: an offset, @TIME (@-7d, @2026-05-04), or end to delete all.",
 )
 @click.option(
@@ -59,16 +73,15 @@ def trim(name: str, before: str, partitions: tuple[int, ...], dry_run: bool, as_
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
-            count = len((await admin.describe_topic(name)).partitions)
+            topic = await admin.describe_topic(name)
+            count = len(topic.partitions)
             if partitions and max(partitions) >= count:
                 raise Refused(f"topic {name!r} has partitions 0 to {count - 1}, not {max(partitions)}")
             selected = [TopicPartition(name, number) for number in sorted(set(partitions or range(count)))]
             beginnings = await _offsets(admin, selected, EARLIEST_TIMESTAMP)
             targets = await _targets(admin, selected, before, timestamp_ms)
             targets = {partition: max(offset, beginnings[partition]) for partition, offset in targets.items()}
-            results: Mapping[TopicPartition, int | KafkaError] = (
-                targets if dry_run else await admin.delete_records(targets)
-            )
+            results = await _trim(admin, topic, targets, dry_run=dry_run)
         rows = [
             (
                 name,
@@ -88,6 +101,33 @@ def trim(name: str, before: str, partitions: tuple[int, ...], dry_run: bool, as_
         return failed_rows((str(partition), result) for partition, result in results.items())
 
     run(work())
+
+
+async def _trim(
+    admin: Admin, topic: TopicInfo, targets: Mapping[TopicPartition, int], *, dry_run: bool
+) -> Mapping[TopicPartition, int | KafkaError]:
+    """Return the new beginnings or the errors. A DeleteRecords response has no messages, so they are added here."""
+    results = targets if dry_run else await admin.delete_records(targets)
+    has_failed = any(isinstance(result, KafkaError) for result in results.values())
+    if (dry_run or has_failed) and (refusal := await _refusal(admin, topic)):
+        return {key: refusal if dry_run or isinstance(one, type(refusal)) else one for key, one in results.items()}
+    return results
+
+
+async def _refusal(admin: Admin, topic: TopicInfo) -> KafkaError | None:
+    """Return the error with which the broker is known to refuse deleting records of this topic."""
+    name = topic.name
+    if denial := (await topic_denials(admin, [name], Operation.DELETE)).get(name):
+        return denial
+    if topic.is_internal:
+        return InvalidTopicException(f"{name} is an internal topic, whose records only the broker may delete")
+    settings = (await topic_settings(admin, [name], ["cleanup.policy", MIRROR])).get(name, {})
+    if source := source_in(settings):
+        return PolicyViolation(f"{name} is a read-only mirror of {source}; see `ottla mirror promote`")
+    policy = settings["cleanup.policy"].value if "cleanup.policy" in settings else None
+    if policy and "delete" not in policy:
+        return PolicyViolation(f"{name} has cleanup.policy={policy}; records can be deleted only if it includes delete")
+    return None
 
 
 async def _targets(

@@ -11,7 +11,7 @@ Sizes are bytes, -1 for null. `ottla produce --input json` reads the JSON format
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from string import hexdigits
 from typing import Final
 
@@ -23,9 +23,6 @@ from ottla.records.record import Headers, Record
 
 Writer = Callable[[TopicPartition, Sequence[Record]], list[bytes]]
 """Formats records of one partition, returning the output of each record."""
-
-Decoder = Callable[[TopicPartition, Sequence[Record]], Awaitable[Sequence[Record]]]
-"""Replaces keys and values with `Explained` ones before a writer gets them."""
 
 _ESCAPES: Final = {"n": b"\n", "t": b"\t", "r": b"\r", "0": b"\0", "\\": b"\\"}
 _Part = Callable[[TopicPartition, Record], bytes]

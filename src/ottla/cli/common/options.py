@@ -7,11 +7,12 @@ import os
 import re
 from collections.abc import Callable, Iterable
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 import click
 
 from ottla import times
+from ottla.cli.habits import POSITIONS
 from ottla.config.redaction import without_value
 
 if TYPE_CHECKING:
@@ -191,6 +192,55 @@ def schema_type_option(command: F) -> F:
         type=click.Choice(["avro", "json", "protobuf"], case_sensitive=False),
         help="The format of a schema file, if its name and content do not show it.",
     )(command)
+
+
+class ProtoOptions(NamedTuple):
+    """A local `.proto` file, the directories of its imports, and its messages for values and keys."""
+
+    file: str
+    import_paths: tuple[str, ...]
+    message: str | None
+    key_message: str | None
+
+
+def proto_options(command: F) -> F:
+    """Add --proto and its options, passed as `proto`. Without --proto that is None, and `message` is passed too."""
+
+    @wraps(command)
+    def invoke(
+        *, proto: str | None, import_paths: tuple[str, ...], message: str | None, key_message: str | None, **rest: Any
+    ) -> Any:
+        if "" in (message, key_message):
+            raise click.UsageError("--message and --key-message must not be empty")
+        if proto is not None:
+            return command(proto=ProtoOptions(proto, import_paths, message, key_message), message=None, **rest)
+        if import_paths or key_message:
+            raise click.UsageError("--proto-path and --key-message require --proto")
+        return command(proto=None, message=message, **rest)
+
+    options = (
+        click.option(
+            "--proto",
+            type=click.Path(exists=True, dir_okay=False),
+            help="Values are messages of this .proto file, without a registry's prefix.",
+        ),
+        click.option(
+            "-I",
+            "--proto-path",
+            "import_paths",
+            multiple=True,
+            type=click.Path(exists=True, file_okay=False),
+            help="Where its imports are; by default beside it, or in the current directory.",
+        ),
+        click.option("--message", metavar="NAME", help="The Protobuf message of the values, if there are several."),
+        click.option("--key-message", metavar="NAME", help="Keys are this message of --proto; values need --message."),
+    )
+    return with_options(cast(F, invoke), *options)
+
+
+def standard_position(ctx: click.Context, parameter: click.Parameter, value: str | None) -> str | None:
+    """An option's callback that accepts other tools' names for `start` and `end`."""
+    return value and POSITIONS.get(value, value)
 
 
 def delimiter_option(command: F) -> F:

@@ -7,9 +7,10 @@ import re
 import sys
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, nullcontext
+from dataclasses import replace
 from http import HTTPStatus
 from pathlib import PurePath
-from typing import Final
+from typing import Any, Final
 
 import click
 
@@ -40,12 +41,12 @@ def registry_url() -> str | None:
     return None if url is None and properties.bootstrap != DEFAULT_BOOTSTRAP else url or DEFAULT_REGISTRY
 
 
-def registry_client() -> RegistryClient:
+def registry_client(**defaults: Any) -> RegistryClient:
     """Return a client for the running command's registry. Raises `click.ClickException` or `ConfigError`."""
     if (url := registry_url()) is None:
         raise click.UsageError("name the cluster's registry with --registry URL, OTTLA_REGISTRY or schema.registry.url")
     try:
-        return RegistryClient(url, settings=client_properties().registry_settings(_SETTINGS))
+        return RegistryClient(url, settings=client_properties().registry_settings(replace(_SETTINGS, **defaults)))
     except MissingExtra as error:
         raise click.ClickException(str(error)) from None
 

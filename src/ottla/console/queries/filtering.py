@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 from ottla.console.queries.conditions import FieldFilter
+from ottla.console.queries.decoding import decoder_for
 from ottla.console.queries.fields import Fields
 from ottla.console.queries.matching import TextFilter
+from ottla.records.record import Record
 
 
 class RecordFilter:
-    """Text to find, and conditions on fields. A record must match both, and a filter with neither is false.
+    """Text to find, and conditions on fields. A record must match all of them, and an empty filter is false.
 
     Attributes:
         doubt: A warning if the conditions may be read in another way than they were meant.
     """
 
-    def __init__(self, text: str = "", part: str = "", where: str = "") -> None:
+    def __init__(self, text: str = "", part: str = "", *where: str) -> None:
         """`part` is where `text` is looked for: "key", "value", "headers" or "" for all. Raises `Rejected`."""
         self._text = TextFilter(text) if text else None
         self._part = part
-        self._fields = FieldFilter(where) if where.strip() else None
-        self.doubt = self._fields.doubt if self._fields else ""
+        self._fields = [FieldFilter(conditions) for conditions in where if conditions.strip()]
+        self.doubt = next((one.doubt for one in self._fields if one.doubt), "")
 
     def __bool__(self) -> bool:
         return bool(self._text or self._fields)
@@ -27,7 +29,11 @@ class RecordFilter:
     def matches(self, record: Fields) -> bool:
         if self._text is not None and not self._has_text(self._text, record):
             return False
-        return self._fields is None or self._fields.matches(record)
+        return all(one.matches(record) for one in self._fields)
+
+    async def matches_record(self, topic: str, record: Record) -> bool:
+        """Like `matches`, after decoding what needs no registry."""
+        return self.matches(Fields(*await decoder_for(topic, None).decode(record), record.headers))
 
     def _has_text(self, text: TextFilter, record: Fields) -> bool:
         for name, part in (("value", record.value), ("key", record.key)):

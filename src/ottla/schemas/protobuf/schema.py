@@ -107,6 +107,10 @@ class ProtobufSchema(ParsedSchema):
         """Return the descriptor of a message, by default the first. Raises `InvalidValue`."""
         return self._files.pool.FindMessageTypeByName(self._select(message))
 
+    def indexes_of(self, message: str | None = None) -> bytes:
+        """Return the message indexes with which `encode` begins. Raises `InvalidValue`."""
+        return self._prefixes[self._select(message)]
+
     def message_names(self, *, nested: bool = True) -> list[str]:
         """Return the full names of the messages, in their order."""
         return [name for indexes, name in self._names.items() if nested or len(indexes) == 1]

@@ -9,14 +9,25 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from ottla.cli.common.options import bootstrap_option, delimiter_option, examples, parse_time, registry_option
+from ottla.cli.common.options import (
+    ProtoOptions,
+    bootstrap_option,
+    delimiter_option,
+    examples,
+    parse_time,
+    proto_options,
+    registry_option,
+    standard_position,
+)
 from ottla.cli.common.output import run, warn
 from ottla.clock import SystemClock
 from ottla.model import IsolationLevel
 
 if TYPE_CHECKING:
+    from ottla.cli.commands.consume.decoding import SchemaDecoder
     from ottla.cli.commands.consume.standalone import ReadRange
-    from ottla.cli.common.formats import Decoder, Writer
+    from ottla.cli.common.formats import Writer
+    from ottla.console.queries.filtering import RecordFilter
 
 COMMIT_INTERVAL_MS: Final = 1000
 DEFAULT_POSITIONS: Final = {"start": "earliest", "end": "latest"}
@@ -29,6 +40,7 @@ DEFAULT_POSITIONS: Final = {"start": "earliest", "end": "latest"}
         "ottla consume orders --from -10 --until end --keys",
         "ottla consume orders payments --from @-1h --until end --json",
         "ottla consume payments --decode --until end",
+        "ottla consume orders --where 'total > 100 and state != paid' --until end",
         "ottla consume orders --group billing --until end",
         "ottla consume jobs --share-group workers",
         r"ottla consume orders --partition 0 --from 0 --until end --format '%t-%p %o %D %k: %s\n'",
@@ -51,12 +63,25 @@ DEFAULT_POSITIONS: Final = {"start": "earliest", "end": "latest"}
     default="start",
     show_default=True,
     metavar="WHERE",
+    callback=standard_position,
     help="start, end, an offset, -N for the last N of each partition, or @TIME (@-1h, @2026-05-04T12:00).",
 )
 @click.option(
-    "-u", "--until", metavar="WHERE", help="Stop at the current end, or at @TIME. By default, follow new records."
+    "-u",
+    "--until",
+    metavar="WHERE",
+    callback=standard_position,
+    help="Stop at the current end, or at @TIME. By default, follow new records.",
 )
-@click.option("-n", "--count", type=click.IntRange(min=1), metavar="N", help="Stop after N records.")
+@click.option("-n", "--count", type=click.IntRange(min=1), metavar="N", help="Stop after printing N records.")
+@click.option("--filter", "text", metavar="TEXT", help="Print only records that contain TEXT, ignoring case.")
+@click.option("--filter-in", "part", type=click.Choice(["key", "value", "headers"]), help="Look for TEXT only there.")
+@click.option(
+    "--where",
+    multiple=True,
+    metavar="CONDITIONS",
+    help="Print only records whose fields match, as in 'op = d and id > 7'.",
+)
 @click.option("--format", "template", metavar="FORMAT", help=r"For example '%t-%p %o %k: %s\n'; see Formats above.")
 @click.option("--json", "is_json", is_flag=True, help="Print one JSON object per line.")
 @click.option("-k", "--keys", "with_keys", is_flag=True, help="Print the key and a tab before the value.")
@@ -66,6 +91,7 @@ DEFAULT_POSITIONS: Final = {"start": "earliest", "end": "latest"}
 @click.option("--context", metavar="NAME", help="The registry's context that holds those schemas.")
 @click.option("--prefixed-bytes", is_flag=True, help='Decode the Avro schema "bytes" as earlier releases wrote it.')
 @registry_option
+@proto_options
 @click.option(
     "--null", default="NULL", show_default=True, metavar="TEXT", help="Text to print for a null key or value."
 )
@@ -88,6 +114,9 @@ def consume(
     start: str,
     until: str | None,
     count: int | None,
+    text: str | None,
+    part: str | None,
+    where: tuple[str, ...],
     template: str | None,
     is_json: bool,
     with_keys: bool,
@@ -96,6 +125,8 @@ def consume(
     decode: bool,
     context: str | None,
     prefixed_bytes: bool,
+    proto: ProtoOptions | None,
+    message: str | None,
     null: str,
     delimiter: bytes,
     committed: bool,
@@ -113,11 +144,15 @@ def consume(
 
     --registry implies --decode. A record that cannot be decoded is printed raw, and a warning gives the reason.
 
+    --filter and --where are the console's search, and apply after decoding. --count counts only the matches. A group
+    also commits the records that do not match, so it does not get them again.
+
     \b
     Formats: %t topic  %p partition  %o offset  %T timestamp in ms  %D timestamp
              %k key  %K its size  %s value  %S its size  %h headers  %% percent
              \\n newline  \\t tab  \\0 zero byte  \\xHH any byte  \\\\ backslash
     """
+    from ottla.cli.commands.consume.selecting import Selector
     from ottla.cli.common.client_config import client_properties, is_given
     from ottla.client.consumer.fetcher import FetchSettings
     from ottla.client.group.membership import GroupSettings
@@ -133,12 +168,19 @@ def consume(
         template, null_bytes, delimiter, is_json=is_json, is_hex=is_hex, keys=with_keys, headers=with_headers
     )
     decode = decode or prefixed_bytes or context is not None or is_given("registry")
-    decoder = _decoder(context, is_hex=is_hex, prefixed_bytes=prefixed_bytes) if decode else None
+    if message is not None:
+        raise click.UsageError("--message requires --proto; records with a schema id name their own message")
+    if is_hex and (decode or proto):
+        raise click.UsageError(f"--hex cannot be used with {'--decode or --registry' if decode else '--proto'}")
+    decoder = _decoder(proto, context, uses_registry=decode, prefixed_bytes=prefixed_bytes)
+    matching = _filter(text, part, where)
+    is_read_as_text = matching is not None or (sys.stdout.isatty() and not (is_hex or quiet))
+    selector = Selector(decoder, matching, suggests_decoding=decoder is None and is_read_as_text)
     if share_group is not None:
         from ottla.cli.commands.consume.share import ShareReader
 
         _check_share_options(share_group)
-        run(ShareReader(bootstrap, share_group, write, count, is_quiet=quiet, decode=decoder).run(topics))
+        run(ShareReader(bootstrap, share_group, write, count, selector, is_quiet=quiet).run(topics))
     properties = client_properties(group="group.id", protocol="group.protocol")
     fetch = properties.fetch_settings(FetchSettings(auto_offset_reset="none"))
     if committed:
@@ -154,23 +196,51 @@ def consume(
                 GroupSettings(group_id=group_id, auto_commit_interval_ms=COMMIT_INTERVAL_MS)
             )
             assert member is not None
+            if matching is not None and member.enable_auto_commit:
+                warn(f"group {group_id!r} also commits the records that do not match, and will not get them again")
             fetch = replace(fetch, auto_offset_reset=reset)
-            run(GroupReader(bootstrap, fetch, member, wanted, write, is_quiet=quiet, decode=decoder).run(topics))
+            run(GroupReader(bootstrap, fetch, member, wanted, write, selector, is_quiet=quiet).run(topics))
         if group is not None:
             raise click.UsageError("--group cannot be used with --partition or an offset in --from")
         warn("ignoring group.id, which does not apply with --partition, --until or an offset in --from")
     from ottla.cli.commands.consume.standalone import StandaloneReader
 
-    run(StandaloneReader(bootstrap, fetch, wanted, write, is_quiet=quiet, decode=decoder).run(topics, partitions))
+    run(StandaloneReader(bootstrap, fetch, wanted, write, selector, is_quiet=quiet).run(topics, partitions))
 
 
-def _decoder(context: str | None, *, is_hex: bool, prefixed_bytes: bool) -> Decoder:
-    from ottla.cli.commands.consume.decoding import BatchDecoder
+def _decoder(
+    proto: ProtoOptions | None, context: str | None, *, uses_registry: bool, prefixed_bytes: bool
+) -> SchemaDecoder | None:
+    if proto is None and not uses_registry:
+        return None
+    from ottla.cli.commands.consume.decoding import SchemaDecoder
+    from ottla.cli.common.local_proto import load_messages
     from ottla.cli.common.schema_registry import registry_client
+    from ottla.client.registry.decoder import RecordDecoder
 
-    if is_hex:
-        raise click.UsageError("--hex cannot be used with --decode or --registry")
-    return BatchDecoder(registry_client(), context, prefixed_bytes=prefixed_bytes)
+    registry = (
+        RecordDecoder(registry_client(), context=context, prefixed_bytes=prefixed_bytes) if uses_registry else None
+    )
+    return SchemaDecoder(registry, {} if proto is None else load_messages(proto))
+
+
+def _filter(text: str | None, part: str | None, where: tuple[str, ...]) -> RecordFilter | None:
+    if part is not None and text is None:
+        raise click.UsageError("--filter-in requires --filter")
+    if text is None and not where:
+        return None
+    if text == "" or not all(map(str.strip, where)):  # as from an unset variable, which must not select everything
+        raise click.UsageError("--filter and --where must not be empty")
+    from ottla.console.problems import Rejected
+    from ottla.console.queries.filtering import RecordFilter
+
+    try:
+        matching = RecordFilter(text or "", part or "", *where)
+    except Rejected as error:
+        raise click.BadParameter(str(error).removeprefix("Field: "), param_hint="--where") from None
+    if matching.doubt:
+        warn(matching.doubt)
+    return matching
 
 
 def _check_share_options(group_id: str) -> None:
@@ -180,6 +250,8 @@ def _check_share_options(group_id: str) -> None:
         raise click.BadParameter("the group id must not be empty", param_hint="--share-group")
     if any(map(is_given, ("group", "protocol", "partitions", "until"))):
         raise click.UsageError("--share-group cannot be used with --group, --protocol, --partition or --until")
+    if is_given("text") or is_given("where"):
+        raise click.UsageError("--filter and --where do not apply to a share group, whose other records would be lost")
     if is_given("start") or is_given("committed"):
         raise click.UsageError(
             "--from and --committed do not apply to a share group; set its share.auto.offset.reset or "

@@ -1,36 +1,50 @@
-"""`ottla consume --decode`: replace keys and values that name a schema with JSON."""
+"""`ottla consume --decode` and `--proto`: replace keys and values that have a schema with JSON."""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Sequence
+import json
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from ottla.cli.common.output import warn
-from ottla.client.registry.client import RegistryClient
+from ottla.client.json_lines import Explained, json_field
 from ottla.client.registry.decoder import RecordDecoder, explain
+from ottla.console.queries.decoding import may_name_schema
 from ottla.model import TopicPartition
-from ottla.records.record import Record
+from ottla.records.record import Headers, Record
+from ottla.schemas.model import InvalidValue, SchemaType
+
+if TYPE_CHECKING:
+    from ottla.cli.common.local_proto import LocalMessage
 
 MAX_WARNINGS: Final = 100
-RECORDS_PER_YIELD: Final = 200
 
 
-class BatchDecoder:
-    """Decodes records. One that cannot be decoded keeps its bytes, and a warning gives the reason."""
+class SchemaDecoder:
+    """Decodes records. One that cannot be decoded keeps its bytes, and a warning gives the reason.
 
-    def __init__(self, registry: RegistryClient, context: str | None, *, prefixed_bytes: bool) -> None:
-        self._decoder = RecordDecoder(registry, context=context, prefixed_bytes=prefixed_bytes)
+    `local` has the messages for a "key" or "value" that names no schema in the registry.
+    """
+
+    def __init__(self, registry: RecordDecoder | None, local: Mapping[str, LocalMessage]) -> None:
+        self._registry = registry
+        self._local = local
         self._warnings = 0
 
-    async def __call__(self, partition: TopicPartition, records: Sequence[Record]) -> Sequence[Record]:
-        decoded = []
-        for index, record in enumerate(records, 1):
-            decoded.append(await explain(self._decoder, record, partial(self._warn, partition, record.offset)))
-            if index % RECORDS_PER_YIELD == 0:
-                await asyncio.sleep(0)  # for heartbeats and signals
-        return decoded
+    async def decode(self, partition: TopicPartition, record: Record) -> Record:
+        """Return the record with a key and value that may be `Explained`."""
+        report = partial(self._warn, partition, record.offset)
+        stored, decoded = {"key": record.key, "value": record.value}, {}
+        for name, message in self._local.items():
+            is_left = self._registry is not None and may_name_schema(stored[name], record.headers, is_key=name == "key")
+            if not is_left and (data := stored.pop(name)) is not None:
+                decoded[name] = _explain_local(message, name, data, record.headers, report)
+        if self._registry is not None:
+            rest = Record(record.offset, record.timestamp, stored.get("key"), stored.get("value"), record.headers)
+            record = await explain(self._registry, rest, report)
+        key, value = decoded.get("key", record.key), decoded.get("value", record.value)
+        return Record(record.offset, record.timestamp, key, value, record.headers)
 
     def _warn(self, partition: TopicPartition, offset: int, problem: str) -> None:
         self._warnings += 1
@@ -38,3 +52,21 @@ class BatchDecoder:
             warn(f"{partition} at {offset}: {problem}")
         if self._warnings == MAX_WARNINGS:
             warn("further records get no warning; --json gives the reason for each one that is shown raw")
+
+
+def _explain_local(
+    message: LocalMessage, name: str, data: bytes, headers: Headers, report: Callable[[str], None]
+) -> Explained:
+    try:
+        if may_name_schema(data, headers, is_key=name == "key"):
+            raise InvalidValue("it names a schema in a registry; add --decode")
+        value = message.decode(data)
+    except InvalidValue as error:
+        report(f"the {name} is shown raw: {error}")
+        return Explained(data, len(data), {**json_field(name, data), f"{name}_error": str(error)})
+    schema = {"id": None, "type": SchemaType.PROTOBUF.value, "message": message.name, "file": message.file}
+    lacks_fields = {"incomplete": True} if message.has_unknown_fields(data) else {}
+    if lacks_fields:
+        report(f"the {name} has fields that {message.name} lacks, which are left out; is it another message?")
+    text = json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode("utf-8", "backslashreplace")
+    return Explained(text, len(data), {name: text, f"{name}_schema": {**schema, **lacks_fields}})

@@ -12,8 +12,9 @@ from typing import Final
 
 from ottla.cli.commands.consume.outages import Outages, following_settings
 from ottla.cli.commands.consume.printing import PendingBatch, Printer
+from ottla.cli.commands.consume.selecting import Selector
 from ottla.cli.commands.consume.standalone import ReadRange
-from ottla.cli.common.formats import Decoder, Writer
+from ottla.cli.common.formats import Writer
 from ottla.cli.common.output import DONE, count_text, describe_error, no_topic, say, warn
 from ottla.client.consumer.consumer import Consumer, poller_of
 from ottla.client.consumer.fetcher import FetchSettings
@@ -67,9 +68,9 @@ class GroupReader(RebalanceListener):
         group: GroupSettings,
         wanted: ReadRange,
         write: Writer,
+        selector: Selector,
         *,
         is_quiet: bool,
-        decode: Decoder | None = None,
     ) -> None:
         self._outages = Outages(is_bounded=wanted.is_bounded)
         clock = None if wanted.start_ms is None else _StoppedClock(wanted.start_ms)
@@ -83,7 +84,7 @@ class GroupReader(RebalanceListener):
         )
         self._group = group
         self._write = write
-        self._decode = decode
+        self._selector = selector
         self._limit = wanted.count
         poller = poller_of(self._consumer)
         self._backlog = poller.open_backlog(self._consumer, wanted.until_ms) if wanted.is_bounded else None
@@ -109,7 +110,7 @@ class GroupReader(RebalanceListener):
                 await self._commit_last()
         if not self._is_quiet:
             committed = " and committed" if self._group.enable_auto_commit else ""
-            say(f"{count_text(self._printer.count, 'record')} read{committed}")
+            say(f"{count_text(self._printer.count, 'record')} read{committed}{self._selector.summary}")
         return DONE
 
     async def _check_topic(self, topic: str) -> None:
@@ -171,13 +172,12 @@ class GroupReader(RebalanceListener):
     async def _print(self) -> None:
         if self._pending is None and self._received:
             batch = self._received[0]  # it stays there, and out of commits, if formatting fails
-            records = batch.records[: None if self._limit is None else self._limit - self._printer.count]
-            rest = batch.records[len(records) :]
+            limit = self._printer.left_of(self._limit)
+            records, examined = await self._selector.select(batch.partition, batch.records, limit)
+            if not self._received or self._received[0] is not batch:
+                return  # the partition was lost meanwhile
+            rest = batch.records[examined:]
             next_offset = records[-1].offset + 1 if rest else batch.next_offset
-            if self._decode is not None:
-                records = await self._decode(batch.partition, records)
-                if not self._received or self._received[0] is not batch:
-                    return  # the partition was lost meanwhile
             self._pending = PendingBatch(batch.partition, records, next_offset, self._write)
             self._received.popleft()
             if rest:

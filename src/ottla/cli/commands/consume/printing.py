@@ -86,6 +86,8 @@ class Printer:
 
     async def write_some(self, batch: PendingBatch) -> None:
         """Write until the batch is done, or until a record boundary after `WRITE_SECONDS`. Raises `OSError`."""
+        if not batch.data:  # while a filter matches nothing, no write would notice
+            self.check_reader()
         before = batch.written_records if batch.written_bytes else 0  # a format may produce no bytes
         deadline = time.monotonic() + WRITE_SECONDS
         try:
@@ -114,6 +116,10 @@ class Printer:
         elif await wait_ready(self._descriptor, for_writing=True):
             with suppress(BlockingIOError):
                 batch.written_bytes += os.write(self._descriptor, batch.next_piece(writable_bytes(self._descriptor)))
+
+    def left_of(self, limit: int | None) -> int | None:
+        """Return how many more records may be written."""
+        return None if limit is None else limit - self.count
 
     def check_reader(self) -> None:
         """Raise `BrokenPipeError` if the reader has exited, so that `consume | head` ends on an idle topic too."""

@@ -9,7 +9,8 @@ from itertools import groupby
 from typing import Final
 
 from ottla.cli.commands.consume.printing import PendingBatch, Printer
-from ottla.cli.common.formats import Decoder, Writer
+from ottla.cli.commands.consume.selecting import Selector
+from ottla.cli.common.formats import Writer
 from ottla.cli.common.options import cluster_settings
 from ottla.cli.common.output import DONE, count_text, no_topic, say
 from ottla.client.admin.admin import Admin
@@ -32,14 +33,14 @@ class ShareReader:
         group_id: str,
         write: Writer,
         count: int | None,
+        selector: Selector,
         *,
         is_quiet: bool,
-        decode: Decoder | None = None,
     ) -> None:
         self._bootstrap = bootstrap
         self._consumer = ShareConsumer(bootstrap, group=group_id, cluster=cluster_settings())
         self._write = write
-        self._decode = decode
+        self._selector = selector
         self._limit = count
         self._is_quiet = is_quiet
         self._printer = Printer()
@@ -86,7 +87,7 @@ class ShareReader:
     async def _print(self, records: Sequence[ShareRecord]) -> None:
         for partition, run in groupby(records, lambda record: TopicPartition(record.topic, record.partition)):
             plain = [Record(it.offset, it.timestamp_ms, it.key, it.value, it.headers) for it in run]
-            shown = plain if self._decode is None else await self._decode(partition, plain)
+            shown, _ = await self._selector.select(partition, plain, None)
             batch = PendingBatch(partition, shown, plain[-1].offset + 1, self._write)
             await self._printer.write_some(batch)  # also counts records whose format is empty
             while not batch.is_done:

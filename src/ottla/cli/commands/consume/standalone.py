@@ -11,7 +11,8 @@ from typing import Final
 
 from ottla.cli.commands.consume.outages import Outages, following_settings
 from ottla.cli.commands.consume.printing import PendingBatch, Printer
-from ottla.cli.common.formats import Decoder, Writer
+from ottla.cli.commands.consume.selecting import Selector
+from ottla.cli.common.formats import Writer
 from ottla.cli.common.output import DONE, count_text, no_topic, say
 from ottla.cli.common.progress import Progress, no_progress, progress_bar
 from ottla.client.consumer.consumer import Consumer, partitions_of_topics
@@ -55,9 +56,9 @@ class StandaloneReader:
         fetch: FetchSettings,
         wanted: ReadRange,
         write: Writer,
+        selector: Selector,
         *,
         is_quiet: bool,
-        decode: Decoder | None = None,
     ) -> None:
         self._outages = Outages(is_bounded=wanted.is_bounded)
         self._consumer = Consumer(
@@ -65,7 +66,7 @@ class StandaloneReader:
         )
         self._range = wanted
         self._write = write
-        self._decode = decode
+        self._selector = selector
         self._is_quiet = is_quiet
         self._printer = Printer()
         self._positions: dict[TopicPartition, int] = {}
@@ -85,7 +86,8 @@ class StandaloneReader:
             if not self._is_quiet:
                 seconds = time.monotonic() - started
                 rate = self._printer.count / max(seconds, 1e-9)
-                say(f"{count_text(self._printer.count, 'record')} in {seconds:.2f} s ({rate:,.0f}/s)")
+                count = count_text(self._printer.count, "record")
+                say(f"{count} in {seconds:.2f} s ({rate:,.0f}/s){self._selector.summary}")
             return DONE
         except asyncio.CancelledError:
             self._printer.report_stop(self._positions)
@@ -153,10 +155,10 @@ class StandaloneReader:
                 self._printer.check_reader()
                 self._drop_reached_stops()
             elif records := self._cut(batch):
-                if self._decode is not None:
-                    records = await self._decode(batch.partition, records)
-                await self._print(PendingBatch(batch.partition, records, records[-1].offset + 1, self._write))
-                self._progress.advance(len(records))
+                limit = self._printer.left_of(self._range.count)
+                shown, examined = await self._selector.select(batch.partition, records, limit)
+                await self._print(PendingBatch(batch.partition, shown, records[examined - 1].offset + 1, self._write))
+                self._progress.advance(examined)
 
     async def _add_new_partitions(self, topics: Sequence[str]) -> None:
         """Read added partitions from their beginning, since all their records are new."""
@@ -186,15 +188,13 @@ class StandaloneReader:
         return self._range.is_bounded and not self._stops
 
     def _cut(self, batch: ConsumerBatch) -> Sequence[Record]:
-        """Drop the records beyond the partition's stop offset or the count."""
+        """Drop the records beyond the partition's stop offset."""
         records = batch.records
         stop = self._stops.get(batch.partition)
         if stop is not None and batch.next_offset >= stop:
             records = [record for record in records if record.offset < stop]
             del self._stops[batch.partition]
             self._consumer.pause(batch.partition)
-        if self._range.count is not None:
-            records = records[: self._range.count - self._printer.count]
         return records
 
     def _drop_reached_stops(self) -> None:

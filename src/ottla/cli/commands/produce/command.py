@@ -85,7 +85,7 @@ from ottla.errors import KafkaError, MessageTooLarge
 @delimiter_option
 @encoding_option
 @producer_options
-@click.option("-q", "--quiet", is_flag=True, help="Do not print the count and rate.")
+@click.option("-q", "--quiet", is_flag=True, help="Do not print the count and rate, or that TOPIC was created.")
 @json_option
 @bootstrap_option
 def produce(
@@ -116,7 +116,8 @@ def produce(
 
     A row of CSV becomes a JSON object of strings. With a schema, values are read as JSON, and cells are converted to
     the types of their fields. --registry alone implies --encode. What `consume --decode --json` printed is written
-    with the schema that it names.
+    with the schema that it names. A warning reports a topic that is created on the way, and a value without a schema
+    in a topic that has one.
     """
     if key_separator == "":
         raise click.BadParameter("the separator must not be empty", param_hint="--key-separator")
@@ -132,7 +133,8 @@ def produce(
         raise click.UsageError("--encoding binary cannot be used with --input csv")
     if key_fields and (key is not None or key_separator is not None):
         raise click.UsageError("--key-field cannot be used with --key or --key-separator")
-    if schemas.key and not (key_fields or key is not None or key_separator or form == "json"):
+    has_key_schema = schemas.key or (schemas.proto and schemas.proto.key_message)
+    if has_key_schema and not (key_fields or key is not None or key_separator or form == "json"):
         raise click.UsageError("encoding keys requires --key-field, --key, --key-separator or --input json")
     if keep_partition and form != "json":
         raise click.UsageError("--keep-partition requires --input json")
@@ -160,9 +162,13 @@ def produce(
 
     async def work() -> int:
         source = reader
-        if schemas.key or schemas.value or form == "json":  # first, so that a missing schema creates no topic
+        from ottla.cli.commands.produce.doubts import Doubts
+
+        # First, so that a missing schema creates no topic.
+        if schemas.key or schemas.value or schemas.proto or form == "json":
             source = replace(reader, conversion=await _conversion(topic, key_fields, schemas, is_json=form == "json"))
-        sender = TopicSender(bootstrap, topic, settings)
+        doubts = Doubts((source.conversion or Conversion()).encoded)
+        sender = TopicSender(bootstrap, topic, settings, doubts, is_quiet=quiet)
         report = ProduceReport(sender.producer, topic, as_json=as_json, is_quiet=quiet, is_atomic=is_atomic)
         try:
             async with sender:
@@ -181,11 +187,13 @@ def produce(
 
 async def _conversion(topic: str, key_fields: Sequence[str], schemas: SchemaOptions, *, is_json: bool) -> Conversion:
     """JSON input may name its own schemas, so it needs no subject, and the registry only if it does name one."""
-    from ottla.cli.commands.produce.encoding import NoSchema, load_encoder
+    from ottla.cli.commands.produce.encoding import NoSchema, load_encoder, local_encoders
     from ottla.cli.commands.produce.replay import Replayer
     from ottla.cli.common.schema_registry import registry_client, registry_url
+    from ottla.client.registry.serializers import Encoding
 
-    connect, encoders, missing = cache(registry_client), {}, {}
+    local = {} if schemas.proto is None else local_encoders(schemas.proto, schemas.decimal_mark)
+    connect, encoders, missing = cache(registry_client), dict(local), {}
     for name, choice in (("key", schemas.key), ("value", schemas.value)):
         if choice is not None:
             try:
@@ -194,9 +202,9 @@ async def _conversion(topic: str, key_fields: Sequence[str], schemas: SchemaOpti
                 if not is_json or choice.subject is not None:
                     raise
                 missing[name] = str(error)
-    prepared = {name: encoder.encoding for name, encoder in encoders.items()}
+    prepared = {name: one.encoding for name, one in encoders.items() if isinstance(one.encoding, Encoding)}
     replayer = Replayer(connect, topic, schemas, prepared) if is_json and registry_url() else None
-    return Conversion(key_fields, encoders.get("key"), encoders.get("value"), replayer, missing)
+    return Conversion(key_fields, encoders.get("key"), encoders.get("value"), replayer, missing, local.keys())
 
 
 def _unescaped(text: str) -> bytes:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any, Final
 
@@ -10,23 +10,31 @@ from ottla.cli.commands.produce.cells import DoubtfulTime, Numbers, convert
 from ottla.cli.commands.produce.csv_input import QuotedEmpty
 from ottla.cli.commands.produce.json_input import load_line
 from ottla.cli.commands.produce.options import SchemaChoice
+from ottla.cli.common.local_proto import load_messages
+from ottla.cli.common.options import ProtoOptions
 from ottla.cli.common.output import Refused, warn
 from ottla.cli.common.schema_registry import read_schema, split_version, using
 from ottla.client.registry.client import RegistryClient, load_shape
 from ottla.client.registry.errors import RegistryError
-from ottla.client.registry.serializers import Encoding, RegistrySerializer
+from ottla.client.registry.serializers import RegistrySerializer
 from ottla.schemas.json_text import shown
 from ottla.schemas.model import SchemaType
-from ottla.schemas.shapes import Kind, Shape
+from ottla.schemas.shapes import Kind, Shape, shape_of
 
 _UNDECLARED: Final = Shape(Kind.TEXT, is_optional=True)
 
 
 class SchemaEncoder:
-    """Encodes a topic's keys or values. Each method raises `ValueError` for input that does not match."""
+    """Encodes a topic's keys or values. Each method raises `ValueError` for input that does not match.
 
-    def __init__(self, encoding: Encoding, shape: Shape, decimal_mark: str | None) -> None:
+    `doubt` is a warning to give when the schema is first used.
+    """
+
+    def __init__(
+        self, encoding: Callable[[Any], bytes], shape: Shape, decimal_mark: str | None, doubt: str = ""
+    ) -> None:
         self.encoding = encoding
+        self._doubt = doubt
         self._shape = shape
         self._numbers = Numbers(decimal_mark)
         self._by_spelling = {_spelling(name): name for name in shape.fields}
@@ -40,7 +48,7 @@ class SchemaEncoder:
 
     def from_json(self, text: str) -> bytes:
         """Encode a JSON document."""
-        return self.encoding(load_line(text))
+        return self._encode(load_line(text))
 
     def from_text(self, text: str) -> bytes:
         """Encode a JSON document. For a schema that takes a string, a date or a number, quotes are optional."""
@@ -52,14 +60,14 @@ class SchemaEncoder:
 
     def from_cell(self, text: str, separator: str) -> bytes:
         """Encode one cell as the whole key or value."""
-        return self.encoding(self._convert(text, self._shape, self._numbers._replace(separator=separator)))
+        return self._encode(self._convert(text, self._shape, self._numbers._replace(separator=separator)))
 
     def from_row(self, cells: Mapping[str, str | None], separator: str) -> bytes:
         """Encode a record whose fields are the cells. None is null."""
         if self.is_scalar and len(cells) == 1:
             (cell,) = cells.values()
             if not _has_value(cell, self._shape) and Kind.NULL in self._shape.kinds:
-                return self.encoding(None)
+                return self._encode(None)
             return self.from_cell(cell or "", separator)
         numbers = self._numbers._replace(separator=separator)
         record: dict[str, Any] = {}
@@ -80,7 +88,7 @@ class SchemaEncoder:
                     record[name] = ""
             except ValueError as error:
                 raise ValueError(f"column {shown(column)}: {error}") from None
-        return self.encoding(record)
+        return self._encode(record)
 
     def _convert(self, text: str, shape: Shape, numbers: Numbers, column: str | None = None) -> Any:
         if isinstance(text, QuotedEmpty) and (shape.is_optional or Kind.NULL in shape.kinds):
@@ -90,6 +98,12 @@ class SchemaEncoder:
         except DoubtfulTime as doubt:
             self._warn_once(column, str(doubt))
             return doubt.number
+
+    def _encode(self, value: Any) -> bytes:
+        if self._doubt:
+            warn(self._doubt)
+            self._doubt = ""
+        return self.encoding(value)
 
     def _warn_once(self, column: str | None, problem: str) -> None:
         if column not in self._warned:
@@ -156,4 +170,17 @@ async def _load_encoder(
         ) from None
     if choice.message is not None and encoding.schema.type is not SchemaType.PROTOBUF:
         raise Refused(f"--message requires a Protobuf schema, but that of {subject} is {encoding.schema.type}")
-    return SchemaEncoder(encoding, await load_shape(registry, encoding.schema, subject, choice.message), decimal_mark)
+    names, doubt = (await registry.parse(encoding.schema, subject=subject)).message_names(nested=False), ""
+    if choice.message is None and len(names) > 1:
+        doubt = f"{subject} declares {len(names)} messages, and {'keys' if is_key else 'values'} are written as the "
+        doubt += f"first, {names[0]}" + ("" if is_key else "; name the intended one with --message")
+    shape = await load_shape(registry, encoding.schema, subject, choice.message)
+    return SchemaEncoder(encoding, shape, decimal_mark, doubt)
+
+
+def local_encoders(proto: ProtoOptions, decimal_mark: str | None) -> dict[str, SchemaEncoder]:
+    """Return the encoders that --proto selects for "key" and "value". Raises `click.ClickException`."""
+    return {
+        name: SchemaEncoder(one.encode, shape_of(one.source, one.parsed, f".{one.name}"), decimal_mark)
+        for name, one in load_messages(proto).items()
+    }

@@ -12,7 +12,7 @@ from ottla.cli.commands.produce.sending import InputRecord
 from ottla.cli.common.options import MAX_PARTITIONS, MAX_TIMESTAMP_MS
 from ottla.cli.common.output import Refused, warn
 from ottla.config.values import INT32_MAX
-from ottla.model import NO_TIMESTAMP_MS
+from ottla.model import NO_TIMESTAMP_MS, TopicPartition
 from ottla.records.record import Headers
 from ottla.schemas.json_text import InvalidJson, Number, Repeating, compact, load_value
 from ottla.schemas.model import SchemaType
@@ -47,7 +47,7 @@ class JsonParser:
     """Parses lines. `key` and `partition` are defaults, and `headers` precede each record's own.
 
     With `replays`, the schemas that a line names are kept. `encoded` names which of "key" and
-    "value" get a schema in any case.
+    "value" get a schema in any case, and `local` those for which that is the message of --proto.
     """
 
     def __init__(
@@ -58,9 +58,11 @@ class JsonParser:
         *,
         keep_partition: bool,
         encoded: Set[str] = frozenset(),
+        local: Set[str] = frozenset(),
         replays: bool = False,
     ) -> None:
         self._encoded = encoded
+        self._local = local
         self._replays = replays
         self._key = key
         self._headers = headers
@@ -105,6 +107,7 @@ class JsonParser:
             (*self._headers, *(self._header(header, where) for header in headers)),
             self._partition if partition is None else partition,
             None if timestamp_ms == NO_TIMESTAMP_MS else timestamp_ms,
+            _origin(fields),
             schemas,
         )
         for name, data in (("key", record.key), ("value", record.value)):
@@ -123,7 +126,15 @@ class JsonParser:
                     f"{where}: the {name} had fields that its schema lacks, which would be lost; copy the record "
                     f'without --decode, or remove "incomplete" from {label}'
                 )
-            if self._replays:
+            is_from_file = isinstance(schema, dict) and "file" in schema and schema.get("id") is None
+            if is_from_file and name not in self._encoded:
+                raise Refused(
+                    f"{where}: the {name} was decoded with a .proto file; encode it with --proto, or remove {label} "
+                    "to store plain JSON"
+                )
+            if is_from_file or name in self._local:
+                fields[name] = compact(fields[name])
+            elif self._replays:
                 schemas[name] = _writer_schema(schema, f'"{label}"')
                 fields[name] = compact(fields[name])  # a decoded string is a value, not the text of a document
             elif label not in self._warned:
@@ -183,6 +194,14 @@ def _writer_schema(parsed: object, what: str) -> WriterSchema:
     if not (isinstance(message, str | None) and isinstance(context, str | None)):
         raise ValueError(f'the "message" and "context" of {what} must be strings')
     return WriterSchema(schema_id, SchemaType(str(kind)), message, context)
+
+
+def _origin(fields: dict[str, object]) -> TopicPartition | None:
+    """These fields only serve a warning, so any value is accepted."""
+    topic, partition = fields.get("topic"), fields.get("partition")
+    if isinstance(topic, str) and isinstance(partition, Number) and 0 <= partition <= MAX_PARTITIONS:
+        return TopicPartition(topic, int(partition))
+    return None
 
 
 def _names_schema(data: bytes | None, headers: Headers, name: str) -> bool:

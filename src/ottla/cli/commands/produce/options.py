@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, cast
 import click
 
 from ottla.cli.commands.produce.csv_input import CsvOptions
-from ottla.cli.common.options import F, registry_option, schema_type_option, with_options
+from ottla.cli.common.options import F, ProtoOptions, proto_options, registry_option, schema_type_option, with_options
 
 
 class SchemaChoice(NamedTuple):
@@ -21,11 +21,12 @@ class SchemaChoice(NamedTuple):
 
 
 class SchemaOptions(NamedTuple):
-    """The schemas to encode with; None leaves keys or values as they are."""
+    """The schemas to encode with; None leaves keys or values as they are, unless `proto` has a message for them."""
 
     key: SchemaChoice | None
     value: SchemaChoice | None
     decimal_mark: str | None
+    proto: ProtoOptions | None = None
 
 
 def csv_options(command: F) -> F:
@@ -63,6 +64,7 @@ def schema_options(command: F) -> F:
         encode: bool,
         schema: str | None,
         subject: str | None,
+        proto: ProtoOptions | None,
         message: str | None,
         encode_key: bool,
         key_schema: str | None,
@@ -73,28 +75,30 @@ def schema_options(command: F) -> F:
     ) -> Any:
         from ottla.cli.common.client_config import is_given
 
-        if "" in (subject, key_subject, message):
-            raise click.UsageError("--subject, --key-subject and --message must not be empty")
+        if "" in (subject, key_subject):
+            raise click.UsageError("--subject and --key-subject must not be empty")
         key = SchemaChoice(key_schema, key_subject, kind) if encode_key or key_schema or key_subject else None
-        encode = encode or bool(schema or subject or message) or (key is None and is_given("registry"))
+        encode = encode or bool(schema or subject or message) or (not (key or proto) and is_given("registry"))
+        if proto and ((key and proto.key_message) or (encode and (proto.message or not proto.key_message))):
+            raise click.UsageError("--proto and a schema in the registry cannot both encode the values, or the keys")
         if kind and not (schema or key_schema):
             raise click.UsageError("--type requires --schema or --key-schema")
-        if decimal_mark and not (encode or key):
+        if decimal_mark and not (encode or key or proto):
             raise click.UsageError("--decimal-mark requires a schema; without one, cells stay text")
         value = SchemaChoice(schema, subject, kind, message) if encode else None
-        return command(schemas=SchemaOptions(key, value, decimal_mark), **arguments)
+        return command(schemas=SchemaOptions(key, value, decimal_mark, proto), **arguments)
 
     file = click.Path(exists=True, dir_okay=False)
     options = (
         click.option("-e", "--encode", is_flag=True, help="Encode values with the latest schema of TOPIC-value."),
         click.option("--schema", type=file, help="Encode values with this schema, and register it if it is new."),
         click.option("--subject", metavar="NAME[:VERSION]", help="Encode values with this subject's schema."),
-        click.option("--message", metavar="NAME", help="The Protobuf message of the values; by default the first."),
         click.option("--encode-key", is_flag=True, help="Encode keys with the latest schema of TOPIC-key."),
         click.option("--key-schema", type=file, help="Like --schema, for keys."),
         click.option("--key-subject", metavar="NAME[:VERSION]", help="Like --subject, for keys."),
         schema_type_option,
         click.option("--decimal-mark", type=click.Choice([".", ","]), help="Decides what a cell such as 1,234 means."),
         registry_option,
+        proto_options,
     )
     return with_options(cast(F, invoke), *options)

@@ -75,6 +75,7 @@ class InputReader:
             self.partition,
             keep_partition=self.keep_partition,
             encoded=conversion.encoded,
+            local=conversion.local,
             replays=conversion.replayer is not None,
         )
         expects_nul = b"\0" in (self.key_separator or b"")

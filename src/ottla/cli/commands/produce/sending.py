@@ -6,13 +6,14 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, Self
+from typing import Final, Protocol, Self
 
 from ottla.cli.common.options import MAX_TIMESTAMP_MS, cluster_settings
 from ottla.cli.common.output import Refused, warn
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.errors import CommitOutcomeUnknown
+from ottla.client.metadata import TopicInfo
 from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.clock import SystemClock
 from ottla.errors import (
@@ -25,6 +26,7 @@ from ottla.errors import (
     ProducerFenced,
     UnknownTopicOrPartition,
 )
+from ottla.model import TopicPartition
 from ottla.records.batch import HEADER_BYTES
 from ottla.records.record import Headers
 
@@ -45,7 +47,7 @@ _TOPIC_DEFAULTS: Final = {
 
 @dataclass(slots=True)
 class InputRecord:
-    """A record to send. `where` locates it in the input, for error messages."""
+    """A record to send. `where` locates it in the input, for error messages. `origin` is where it was read."""
 
     where: str
     key: bytes | None
@@ -53,6 +55,15 @@ class InputRecord:
     headers: Headers = ()
     partition: int | None = None
     timestamp_ms: int | None = None
+    origin: TopicPartition | None = None
+
+
+class RecordCheck(Protocol):
+    """Looks at each record before it is sent."""
+
+    async def prepare(self, admin: Admin, name: str, topic: TopicInfo | None) -> None: ...
+
+    def check(self, record: InputRecord) -> None: ...
 
 
 class _TopicRules:
@@ -85,20 +96,31 @@ class TopicSender:
         max_record_bytes: No larger record can be delivered, so readers need not buffer more.
     """
 
-    def __init__(self, bootstrap: str, topic: str, settings: ProducerSettings) -> None:
+    def __init__(
+        self,
+        bootstrap: str,
+        topic: str,
+        settings: ProducerSettings,
+        checks: RecordCheck | None = None,
+        *,
+        is_quiet: bool = False,
+    ) -> None:
         self.producer = Producer(bootstrap, settings=settings, cluster=cluster_settings(allow_auto_create_topics=True))
         self.max_record_bytes = settings.max_request_size
         self._bootstrap = bootstrap
         self._topic = topic
         self._settings = settings
+        self._checks = checks
+        self._is_quiet = is_quiet
         self._rules = _TopicRules({})
         self._sending: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> Self:
         try:
             await self.producer.start()
-            await self._check_topic()
-            await self._load_rules()
+            async with Admin(self._bootstrap, cluster=cluster_settings()) as admin:
+                await self._check_topic(admin)
+                await self._load_rules(admin)
         except BaseException:
             await self.producer.abandon()
             raise
@@ -107,7 +129,8 @@ class TopicSender:
     async def __aexit__(self, *exception: object) -> None:
         await self.producer.abandon()
 
-    async def _check_topic(self) -> None:
+    async def _check_topic(self, admin: Admin) -> None:
+        found = (await admin.describe_topics([self._topic])).get(self._topic)  # unlike the producer, it creates none
         with suppress(UnknownTopicOrPartition):
             await self.producer.partitions_of(self._topic, patience_ms=AUTO_CREATE_TIMEOUT_MS)
         try:  # a slow response to the request that created the topic may have used up the timeout
@@ -117,13 +140,16 @@ class TopicSender:
                 f"topic {self._topic!r} does not exist and was not created automatically; "
                 f"try: ottla topics create {self._topic}"
             ) from None
+        if isinstance(found, UnknownTopicOrPartition) and not self._is_quiet:
+            warn(f"topic {self._topic!r} did not exist and was created automatically")
+        if self._checks is not None:
+            await self._checks.prepare(admin, self._topic, found if isinstance(found, TopicInfo) else None)
 
-    async def _load_rules(self) -> None:
+    async def _load_rules(self, admin: Admin) -> None:
         resource = ConfigResource.topic(self._topic)
         entries = None
         with suppress(KafkaError):  # producing does not require DescribeConfigs
-            async with Admin(self._bootstrap, cluster=cluster_settings()) as admin:
-                entries = (await admin.describe_configs([resource], list(_TOPIC_DEFAULTS))).get(resource)
+            entries = (await admin.describe_configs([resource], list(_TOPIC_DEFAULTS))).get(resource)
         if entries is None or isinstance(entries, KafkaError):
             return
         self._rules = _TopicRules({name: entry.value for name, entry in entries.items() if entry.value})
@@ -188,6 +214,8 @@ class TopicSender:
 
     async def _send(self, records: Iterable[InputRecord]) -> None:
         for record in records:
+            if self._checks is not None:
+                self._checks.check(record)
             # A rejected record fails its whole batch while later batches succeed, so send a doubtful one on its own.
             is_doubtful = self._rules.may_reject(record)
             if is_doubtful:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
@@ -26,7 +26,8 @@ _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
 class Conversion:
     """The fields that make up the key, and the schemas. Each method raises `Refused` for input that does not fit.
 
-    `missing` has the reason why "key" or "value" can be encoded only if the input names its schema.
+    `missing` has the reason why "key" or "value" can be encoded only if the input names its schema. `local` names
+    those whose encoder is that of --proto.
     """
 
     key_fields: Sequence[str] = ()
@@ -34,6 +35,7 @@ class Conversion:
     value_encoder: SchemaEncoder | None = None
     replayer: Replayer | None = None
     missing: Mapping[str, str] = field(default_factory=dict)
+    local: Set[str] = frozenset()
 
     @property
     def reads_values(self) -> bool:

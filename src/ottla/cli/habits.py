@@ -1,0 +1,52 @@
+"""What users of other Kafka tools type, and how it is spelled here."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from difflib import get_close_matches
+from typing import Final
+
+SPELLINGS: Final = {
+    # Commands
+    "consume": ("consumer", "console-consumer", "tail", "read"),
+    "produce": ("producer", "console-producer", "send", "write"),
+    "groups": ("consumer-groups", "consumer-group"),
+    "list": ("ls",),
+    "delete": ("rm", "remove"),
+    # Options
+    "--bootstrap HOST:PORT": ("--bootstrap-server", "--bootstrap-servers", "--broker-list", "--brokers", "--broker"),
+    "--from start": ("--from-beginning",),
+    "--from WHERE": ("--offset", "-o"),
+    "--until end": ("-e", "--exit"),
+    "--count N": ("--max-messages", "-c"),
+    "--filter TEXT": ("--grep",),
+    "--proto FILE": ("--proto-file",),
+    "--config FILE": ("--consumer.config", "--producer.config"),
+}
+"""Each of our spellings, and those that it replaces. They are named in an error, since only one is to be learnt."""
+
+POSITIONS: Final = {"earliest": "start", "beginning": "start", "oldest": "start", "latest": "end", "newest": "end"}
+"""Other names for the ends of a partition, which are accepted."""
+
+_WITH_VALUE: Final = ("-b", "--bootstrap", "-X", "-F", "--config", "--command-config", "--profile", "--registry")
+_WITHOUT_VALUE: Final = ("-v", "--verbose", "--use-bootstrap-address", "--json")
+
+
+def our_spelling(word: str, known: Collection[str]) -> str | None:
+    """Return what to type for an unknown command or option, if that is among those that are `known` in its place."""
+    if word in ("--topic", "-t") and not {"topic", "topics", "name", "names"}.isdisjoint(known):  # its arguments
+        return "the name alone, as an argument"
+    return next((ours for ours, others in SPELLINGS.items() if word in others and ours.split()[0] in known), None)
+
+
+def similar_command(word: str, known: Collection[str]) -> str | None:
+    """Return the command that an unknown word probably means."""
+    return our_spelling(word, known) or next(iter(get_close_matches(word, known, n=1, cutoff=0.7)), None)
+
+
+def common_option_length(word: str) -> int:
+    """Return how many words an option takes that may also precede the command, or 0 for any other word."""
+    name = word.partition("=")[0] if word.startswith("--") else word[:2]
+    if name in (*_WITH_VALUE, *SPELLINGS["--bootstrap HOST:PORT"]):
+        return 2 if name == word else 1
+    return int(word in _WITHOUT_VALUE)

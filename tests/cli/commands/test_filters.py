@@ -1,0 +1,60 @@
+"""`ottla consume --filter` and `--where`."""
+
+import json
+
+import pytest
+
+from ottla.client import TopicPartition, sync
+
+
+@pytest.fixture
+def topic(ottla, request):
+    name = request.node.originalname
+    ottla("topics", "create", name)
+    changes = [{"schema": None, "payload": {"id": number, "op": op}} for number, op in enumerate("cdcdcc")]
+    lines = "".join(f"k{number}|{json.dumps(change)}\n" for number, change in enumerate(changes))
+    assert ottla("produce", name, "-k", "|", stdin=lines.encode()).code == 0
+    return name
+
+
+def offsets(ottla, topic, *options):
+    result = ottla("consume", topic, "--until", "end", "--format", "%o", *options)
+    assert result.code == 0, result.err
+    return result.out
+
+
+def test_only_matches_are_printed_and_counted(ottla, topic):
+    assert offsets(ottla, topic, "--where", "op = c and id > 0") == "245"
+    assert offsets(ottla, topic, "--where", "op = d or id = 0", "--where", "id < 3") == "01"
+    assert offsets(ottla, topic, "--where", "op = d", "--count", "2") == "13"
+    assert offsets(ottla, topic, "--filter", "K4") == "4"
+    assert offsets(ottla, topic, "--filter", "k4", "--filter-in", "value") == ""
+    result = ottla("consume", topic, "--until", "end", "--where", "id = 1")
+    assert json.loads(result.out) == {"schema": None, "payload": {"id": 1, "op": "d"}}
+    assert "5 did not match" in result.err
+
+
+def test_a_group_commits_up_to_the_last_record_that_it_examined(ottla, address, topic):
+    options = ("--group", "filtered", "--protocol", "consumer", "--where", "op = d")
+    with sync.Admin(address) as admin:
+        for more, printed, committed in ((("--count", "1"), "1", 2), ((), "3", 6)):
+            assert offsets(ottla, topic, *options, *more) == printed
+            assert admin.groups.committed("filtered")[TopicPartition(topic, 0)].offset == committed
+    assert "also commits the records that do not match" in ottla("consume", topic, "-u", "end", "-q", *options).err
+
+
+@pytest.mark.parametrize(
+    "options",
+    [("--where", "op = d and id ="), ("--where", ""), ("--filter-in", "key"), ("--filter", "x", "--share-group", "s")],
+)
+def test_an_unusable_filter_is_a_usage_error(ottla, options):
+    assert ottla("consume", "absent", *options).code == 2
+
+
+def test_decoding_is_suggested_where_encoded_values_are_shown_or_searched(ottla, topic, monkeypatch):
+    ottla("produce", topic, "--input", "whole", "--encoding", "binary", stdin=b"\0\0\0\0\1\2")
+    assert "--decode" not in ottla("consume", topic, "-u", "end").err
+    assert "--decode" in ottla("consume", topic, "-u", "end", "--where", "id = 1").err
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    assert ottla("consume", topic, "-u", "end").err.count("--decode") == 1
+    assert "--decode" not in ottla("consume", topic, "-u", "end", "--hex").err

@@ -1,0 +1,109 @@
+"""`ottla produce` reports what was probably not meant, and a dry run what would be refused."""
+
+import json
+
+import httpx
+import pytest
+
+from ottla.acls import CLUSTER_NAME, Acl, Operation, Resource
+from ottla.cli.commands.produce import doubts
+from ottla.client import sync
+from ottla.records.hashing import partition_for_key
+from tests.cli.harness import Ottla
+
+AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+PROTO = 'syntax = "proto3"; message A { int32 n = 1; } message B { int32 n = 1; }'
+
+
+@pytest.fixture
+def ottla(ottla_broker, capsys, monkeypatch, tmp_path):
+    monkeypatch.setenv("OTTLA_BOOTSTRAP", ottla_broker.address)
+    monkeypatch.setattr(doubts, "REGISTRY_SECONDS", 60)
+    monkeypatch.setattr("ottla.console.queries.sampling.MAX_SECONDS", 60)
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "two.proto").write_text(PROTO)
+    (tmp_path / "user.proto").write_text('syntax = "proto3"; import "two.proto"; message C { A a = 1; }')
+    run = Ottla(capsys, monkeypatch)
+    return lambda line, stdin="": run(*line.split(), stdin=stdin.encode())
+
+
+def test_creating_a_topic_is_reported_unless_quiet(ottla):
+    assert "topic 'ordrs' did not exist and was created" in ottla("produce ordrs", "a\n").err
+    assert "created" not in ottla("produce ordrs", "a\n").err
+    assert ottla("produce other -q", "a\n") == (0, "", "")
+
+
+def test_plain_values_in_a_topic_with_a_schema_are_sent_with_one_warning(ottla, ottla_broker, monkeypatch):
+    ottla_broker.produce("stored", b"\0\0\0\0\1\0")
+    assert (
+        ottla("produce stored -q --input json", ottla("consume stored -u end --json").out + '{"value":null}').err == ""
+    )
+    assert ottla("produce stored -q", "{}\n{}\n").err.count("seem to have a schema; see --encode") == 1
+    assert len(ottla_broker.records("stored")) == 5
+    monkeypatch.setenv("OTTLA_REGISTRY", ottla_broker.registry_url)
+    ottla_broker.create_topic("empty")
+    ottla("schemas register empty-value two.proto")
+    assert "has a schema for empty-value" in ottla("produce empty -q", "{}\n").err
+    assert "written as the first, A" in ottla("produce empty -q --encode", "{}\n").err
+    assert ottla("produce empty -q --message A", "{}\n").err == ""
+
+
+def test_a_copy_that_moves_a_key_within_its_topic_is_reported(ottla, ottla_broker):
+    ours = partition_for_key(b"ann", 6)
+    for topic in ("t", "copy"):
+        ottla_broker.create_topic(topic, partitions=6)
+    moved, staying = (
+        json.dumps({"topic": "t", "partition": at, "key": "ann", "value": None}) for at in (5 - ours, ours)
+    )
+    assert "add --keep-partition" in ottla("produce t -q --input json", moved).err
+    assert [record.partition for record in ottla_broker.records("t")] == [ours]
+    for words, line in (("t --keep-partition", moved), ("copy", moved), ("t", staying)):
+        assert ottla(f"produce {words} -q --input json", line) == (0, "", "")
+
+
+def assert_predicted(ottla, command, problem):
+    for options in ("--dry-run", ""):
+        result = ottla(f"{command} {options}")
+        assert (result.code, problem in result.err) == (1, True), (command, options, result.err)
+
+
+def test_a_dry_run_predicts_refusals_by_topics_and_groups(ottla, ottla_broker):
+    for topic, policy in (("prices", "compact"), ("both", "compact,delete")):
+        ottla_broker.create_topic(topic, partitions=1, configs={"cleanup.policy": policy})
+        ottla_broker.produce(topic, "1", key="tea")
+    assert_predicted(ottla, "topics trim prices --before end", "cleanup.policy=compact")
+    assert ottla("topics trim both --before end --dry-run").code == 0
+    ottla("groups reset g --to start --topic prices --topic both")
+    assert_predicted(ottla, "topics trim __consumer_offsets --before end", "internal topic")
+    with sync.Consumer(ottla_broker.address, group="g") as consumer:
+        consumer.subscribe("prices")
+        assert consumer.next_batch(60_000)
+        assert_predicted(ottla, "groups forget g --topic prices", "GROUP_SUBSCRIBED_TO_TOPIC")
+        assert ottla("groups forget g --topic both --dry-run").code == 0
+
+
+def test_a_dry_run_predicts_refusals_by_the_registry(ottla, ottla_broker, monkeypatch):
+    monkeypatch.setenv("OTTLA_REGISTRY", ottla_broker.registry_url)
+    ottla("schemas register two two.proto")
+    ottla("schemas register user user.proto --reference two.proto=two")
+    assert_predicted(ottla, "schemas delete two", "is referenced by")
+    assert "add --force" in ottla("schemas delete user --permanent --dry-run").err
+    httpx.put(f"{ottla_broker.registry_url}/mode/user", json={"mode": "READONLY"}, timeout=60, trust_env=False)
+    assert_predicted(ottla, "schemas delete user", "READONLY mode")
+
+
+@pytest.mark.ottla({"authorizer.class.name": AUTHORIZER, "allow.everyone.if.no.acl.found": True})
+def test_a_dry_run_predicts_missing_permissions(ottla, ottla_broker):
+    for topic in ("open", "closed"):
+        ottla_broker.create_topic(topic, partitions=1)
+    for group in ("free", "bound"):
+        ottla(f"groups reset {group} --to start --topic open --topic closed")
+    resources = {Resource.TOPIC: "closed", Resource.GROUP: "bound", Resource.CLUSTER: CLUSTER_NAME}
+    with sync.Admin(ottla_broker.address) as admin:
+        admin.create_acls([Acl("User:ANONYMOUS", Operation.DESCRIBE, kind, name) for kind, name in resources.items()])
+    assert_predicted(ottla, "topics trim closed --before end", "Delete permission")
+    for verb in ("reset --to end", "forget"):
+        assert_predicted(ottla, f"groups {verb} free --topic closed", "TOPIC_AUTHORIZATION_FAILED")
+        assert_predicted(ottla, f"groups {verb} bound --topic open", "GROUP_AUTHORIZATION_FAILED")
+        assert ottla(f"groups {verb} free --topic open --dry-run").code == 0
+    assert_predicted(ottla, "acls delete ANONYMOUS", "CLUSTER_AUTHORIZATION_FAILED")

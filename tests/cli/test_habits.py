@@ -1,0 +1,45 @@
+"""What works in other Kafka tools is accepted, or answered with our spelling."""
+
+import pytest
+
+from tests.cli.harness import DEAD
+
+
+def test_client_options_may_precede_the_command(ottla, address, monkeypatch):
+    ottla("topics", "create", "habits")
+    monkeypatch.setenv("OTTLA_BOOTSTRAP", DEAD)
+    for line in (f"-b {address} topics list", f"topics --bootstrap={address} list", f"-v -b{address} topics list"):
+        assert "habits" in ottla(*line.split()).out
+    assert address in ottla("-b", address, "cluster").out
+    assert ottla("-b", address, "topics").code == 2
+    assert ottla("-b", address, "--help").code == 0
+
+
+def test_other_names_for_the_ends_are_accepted(ottla):
+    ottla("topics", "create", "ends")
+    ottla("produce", "ends", stdin=b"--from-beginning\n")
+    assert ottla("consume", "ends", "--from", "earliest", "--until", "latest").out == "--from-beginning\n"
+    assert ottla("groups", "reset", "g", "--to", "latest", "--topic", "ends", "--dry-run").out.endswith("\t1\n")
+
+
+@pytest.mark.parametrize(
+    ("line", "hint"),
+    [
+        ("topic list", "did you mean 'topics'?"),
+        ("consumer-groups", "did you mean 'groups'?"),
+        ("topics ls", "did you mean 'list'?"),
+        ("topics desribe t", "did you mean 'describe'?"),
+        ("topics list --bootstrap-server host:1", "use --bootstrap HOST:PORT"),
+        ("--bootstrap-server host:1 topics list", "use --bootstrap HOST:PORT"),
+        ("consume t --from-beginning", "use --from start"),
+        ("consume --topic t", "as an argument"),
+        ("consume t --max-messages=1", "use --count N"),
+    ],
+)
+def test_another_tools_spelling_is_answered_with_ours(ottla, line, hint):
+    result = ottla(*line.split())
+    assert (result.code, hint in result.err, result.err.count("\n")) == (2, True, 1), result.err
+
+
+def test_only_options_that_the_command_has_are_suggested(ottla):
+    assert "--from start" not in ottla("topics", "list", "--from-beginning").err
