@@ -62,7 +62,7 @@ REGISTRY ?= 127.0.0.1:8081
 UPGRADE ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve cluster build test test-compiled test-pure test-install test-cluster windows test-windows clients interop suites fuzz simulate simulate-client lint docs bench groups gate crash soak lock clean
+.PHONY: help serve cluster build test test-compiled test-pure test-install test-released test-cluster windows test-windows clients interop suites fuzz simulate simulate-client lint docs bench groups gate crash soak lock clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -120,6 +120,9 @@ test-python-%: .cache/python-%/bin/python
 
 test-install: $(INSTALLED) ## install as users do (sdist, wheel, image, unit) and use each result; needs Python 3.15
 	@$(PYTEST) --timeout 900 tests/install
+
+test-released: $(INSTALLED) ## run the latest release's examples, manual and public tests on this code; needs git and a full clone
+	@$(BIN)/python -m tests.released -n $(WORKERS) --dist worksteal
 
 $(WINDOWS): tools/windows-python $(DEPENDENCIES)
 	@tools/windows-python --install </dev/null && touch $@
@@ -273,6 +276,7 @@ crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120)
 soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres ## run the unit tests on the Pythons that CI omits, the tests marked soak, then long crash, power-loss and fuzz runs (MINUTES=10)
 	for version in $(PYTHONS_BETWEEN); do $(MAKE) test-python-$$version OTTLA_COMPILE=1 || exit 1; done
 	KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 3600 -m soak -o norecursedirs='.* golden clients' tests
+	$(BIN)/python -m tests.released --all -n $(WORKERS) --dist worksteal
 	for store in database s3; do \
 		KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_TEST_STORE=$$store $(PYTEST) --timeout 300 tests/cluster || exit 1; done
 	KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_TEST_STORE=database OTTLA_TEST_POSTGRES=$(CURDIR)/$(POSTGRESQL_18) $(PYTEST) --timeout 300 tests/cluster

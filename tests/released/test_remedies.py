@@ -1,5 +1,7 @@
 """The remedies in the changelog's upgrade steps restore what they promise."""
 
+import sys
+
 import pytest
 
 from ottla.client import GroupSettings, TopicPartition, sync
@@ -58,3 +60,23 @@ def test_assign_without_resume_warns_that_it_commits_for_a_new_group(orders, cap
 def test_assign_does_not_warn_where_the_releases_agree(orders, caplog, seek, first):
     assert read_one(orders, seek, enable_auto_commit=False) == (first, 2)
     assert not caplog.messages
+
+
+def test_seek_to_end_starts_an_assigned_consumer_where_latest_did(orders):
+    group = GroupSettings(group_id="billing", enable_auto_commit=False)
+    with sync.Consumer(orders.address, group=group, auto_offset_reset="latest") as consumer:
+        consumer.assign([PARTITION])
+        consumer.seek_to_end()
+        assert consumer.position(PARTITION) == 5
+
+
+@pytest.mark.parametrize(("commits", "offset"), [(False, 2), (True, 3)])
+def test_a_commit_keeps_the_last_record_when_the_program_exits(orders, commits, offset):
+    with pytest.raises(SystemExit), sync.Consumer(orders.address, group="billing") as consumer:
+        consumer.subscribe(PARTITION.topic)
+        assert consumer.next_record(WAIT_MS).offset == 2
+        if commits:
+            consumer.commit()
+        sys.exit()
+    with sync.Admin(orders.address) as admin:
+        assert admin.groups.committed("billing")[PARTITION].offset == offset

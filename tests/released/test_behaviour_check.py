@@ -1,0 +1,119 @@
+"""The check of earlier releases' programs, `python -m tests.released`, on small source trees."""
+
+import shutil
+import subprocess
+from textwrap import dedent
+
+import pytest
+
+from tests.released import history
+from tests.released.__main__ import run, select
+from tests.released.history import LATEST, MissingHistory, extract
+from tests.released.selection import Suite
+
+PUBLIC = {"ottla.model.TopicPartition"}
+MIXED = """
+    from ottla.model import TopicPartition, gone
+    from tests.helpers import internal_helper, public_helper
+
+    def test_public():
+        assert public_helper() == TopicPartition("t", 0)
+    def test_command(ottla_broker): ...
+    def test_internal_name(): gone()
+    def test_internal_helper(): internal_helper()
+    def test_internal_fixture(engine): TopicPartition
+    def test_private_attribute(): TopicPartition._fields
+    def test_patch(monkeypatch): monkeypatch.setattr("ottla.model.gone", TopicPartition)
+    def test_script(): print(TopicPartition, "from ottla.storage import Log")
+    def test_repository(): ...
+"""
+HELPERS = """
+    from ottla.model import TopicPartition
+    from ottla.gone import Engine
+
+    def public_helper(): return TopicPartition("t", 0)
+    def internal_helper(): return Engine()
+"""
+CONFTEST = """
+    import pytest
+    from tests.helpers import internal_helper
+
+    @pytest.fixture
+    def engine(): return internal_helper()
+"""
+ORIGINAL = """
+    from ottla.model import TopicPartition
+
+    def first(room): return TopicPartition(room, 0)
+    def test_old_name(): assert first("guide.md").partition == 0
+"""
+PAGE = "Text.\n```sh\nottla ping\n```\n"
+
+
+def tree(root, files):
+    for name, text in {
+        "src/ottla/__init__.py": "raise SystemExit",
+        "pytest.ini": "[pytest]\npythonpath = .",
+        **files,
+    }.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(dedent(text))
+    return Suite(root)
+
+
+def selected(release, *later):
+    select(release, PUBLIC, later)
+    return [test.node.name for test in Suite(release.root).tests]
+
+
+def test_only_tests_of_public_names_remain_and_their_files_still_import(tmp_path):
+    release = tree(tmp_path, {"tests/test_it.py": MIXED, "tests/helpers.py": HELPERS, "tests/conftest.py": CONFTEST})
+    assert selected(release) == ["test_public", "test_command"]
+    assert run(tmp_path, ["-k", "test_public"], {})
+
+
+@pytest.mark.parametrize(
+    ("replacements", "is_run"),
+    [
+        ({"room": "topic", "first": "partition_of", "test_old_name": "test_new_name", "Text": "Prose"}, False),
+        ({"== 0": "== 1"}, True),
+        ({"room, 0": "room, 1"}, True),
+        ({"ottla ping": "ottla ready"}, True),
+    ],
+    ids=["renamed", "assertion", "helper", "page"],
+)
+def test_a_test_is_left_out_only_if_a_later_tree_has_it_unchanged(tmp_path, replacements, is_run):
+    source, page = ORIGINAL, PAGE
+    for old, new in replacements.items():
+        source, page = source.replace(old, new), page.replace(old, new)
+    release = tree(tmp_path / "old", {"tests/test_it.py": ORIGINAL, "docs/guide.md": PAGE})
+    later = tree(tmp_path / "new", {"tests/test_moved.py": source, "docs/guide.md": page})
+    assert selected(release, later) == ["test_old_name"] * is_run
+
+
+def test_only_pages_whose_code_has_changed_are_followed(tmp_path):
+    files = {"tests/test_docs.py": "def test_what_a_page_shows_works(ottla_broker, page): ...", "same.md": PAGE}
+    release = tree(tmp_path / "old", files | {"changed.md": PAGE, "removed.md": PAGE})
+    later = tree(tmp_path / "new", files | {"changed.md": PAGE.replace("ping", "ready")})
+    assert select(release, PUBLIC, [later]) == [
+        "tests/test_docs.py",
+        "--deselect=tests/test_docs.py::test_what_a_page_shows_works[same.md]",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("listed", "passes"), [(["test_fails"], True), ([], False), (["test_fails", "test_passes"], False)], ids=str
+)
+def test_exactly_the_listed_tests_must_fail(tmp_path, listed, passes):
+    tree(tmp_path, {"tests/test_it.py": "def test_passes(): ...\ndef test_fails(): assert False"})
+    assert run(tmp_path, ["tests"], {f"tests/test_it.py::{name}": "a wrong result" for name in listed}) is passes
+
+
+def test_a_tree_without_history_gets_a_remedy(tmp_path, monkeypatch):
+    monkeypatch.setattr(history, "ROOT", tmp_path)
+    with pytest.raises(MissingHistory, match="An sdist has no history: clone the repository"):
+        extract(LATEST, tmp_path)
+    if shutil.which("git"):
+        subprocess.run(["git", "init", "-q", tmp_path], check=True)
+        with pytest.raises(MissingHistory, match="git fetch --unshallow"):
+            extract(LATEST, tmp_path)
