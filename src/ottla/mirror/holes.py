@@ -16,9 +16,9 @@ from typing import Final
 from ottla.client.chunks import chunks
 from ottla.client.results import or_raise
 from ottla.errors import KafkaError
+from ottla.mirror.forward_reader import ForwardReader
 from ottla.mirror.model import Selection
 from ottla.mirror.resume import Pair, pairs_of
-from ottla.mirror.scanner import PartitionScanner
 from ottla.mirror.side import Side
 from ottla.mirror.survey import COPY_AGAIN, Survey
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition
@@ -73,11 +73,11 @@ class _LossSearch:
         self._target = target
         self._pair = pair
 
-    def _original(self, isolation: IsolationLevel) -> PartitionScanner:
-        return PartitionScanner(self._source, self._pair.key, self._pair.source_id, isolation)
+    def _original(self, isolation: IsolationLevel) -> ForwardReader:
+        return ForwardReader(self._source, self._pair.key, self._pair.source_id, isolation)
 
-    def _copy(self, isolation: IsolationLevel) -> PartitionScanner:
-        return PartitionScanner(self._target, self._pair.key, self._pair.target_id, isolation)
+    def _copy(self, isolation: IsolationLevel) -> ForwardReader:
+        return ForwardReader(self._target, self._pair.key, self._pair.target_id, isolation)
 
     async def first_loss(self, offsets: range, last_stable_offset: int) -> int | None:
         """Compaction stops at the copy's last stable offset, so from there on every record must be present."""
@@ -130,7 +130,7 @@ class _LossSearch:
         return None
 
 
-async def _holes(copy: PartitionScanner, offsets: range) -> AsyncIterator[range]:
+async def _holes(copy: ForwardReader, offsets: range) -> AsyncIterator[range]:
     """Yield the runs of `offsets` that have no record. Only batches that compaction has thinned out are decoded."""
     position = offsets.start
     while (batch := await copy.next_batch(offsets)) is not None:

@@ -1,4 +1,4 @@
-"""`PartitionScanner`: reads a partition of either cluster forwards, and skips the offsets that are not asked for."""
+"""`ForwardReader`: reads a partition of either cluster forwards, and skips the offsets that are not asked for."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ottla.records.reading import NO_LIMIT, Aborted
 from ottla.records.record import Record
 
 
-class PartitionScanner:
+class ForwardReader:
     """Returns each batch or record at most once, so calls must ask for ascending offsets. They raise `KafkaError`.
 
     Corrupt and empty batches are left out, and under READ_COMMITTED aborted ones. So are abort markers, because a
