@@ -136,6 +136,8 @@ class SigningKeys:
                     raise OSError("redirected from HTTPS to an unencrypted URL")
                 document = response.read(MAX_DOCUMENT_BYTES)
         except (OSError, HTTPException, ValueError) as error:
+            if isinstance(error, HTTPError):
+                error.close()  # it holds the response's socket
             kind = _Unavailable if _is_temporary(error) else ConfigError
             raise kind(f"{JWKS_URL}: cannot fetch the key set: {error}") from None
         try:
