@@ -93,6 +93,11 @@ class MovedTimeLoop(asyncio.SelectorEventLoop):
         """From now on nobody waits for a timer. Whoever needs a thread must take `Threads`."""
         self._moving.is_moving = True
 
+    async def shutdown_default_executor(self, *arguments, **options):
+        """Since Python 3.12, this has a timeout, which moved time would reach while the threads are ending."""
+        self._moving.is_moving = False
+        await super().shutdown_default_executor(*arguments, **options)
+
 
 class LoopClock:
     """The clock of a `MovedTimeLoop`, for the broker on it."""

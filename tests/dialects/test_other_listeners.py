@@ -55,9 +55,9 @@ async def test_each_jafka_request_needs_its_permission(broker):
         ("READ", jafka.fetch("t", 0, 0)),
         ("DELETE", jafka.frame(RequestType.DELETE, jafka.text16("t") + jafka.text16("jafka"))),
     ]:
-        assert await jafka.request(broker.running, request) is jafka.CLOSED, operation
+        assert await jafka.exchange(broker.running, request) is jafka.CLOSED, operation
         grant(broker.running.broker, operation, "t")
-        assert await jafka.request(broker.running, request) is not jafka.CLOSED, operation
+        assert await jafka.exchange(broker.running, request) is not jafka.CLOSED, operation
 
 
 @on_broker(SETTINGS | AUTHORIZER)

@@ -174,7 +174,7 @@ async def test_produce_is_refused_on_the_fast_and_the_general_path(target):
 @on_target({"listeners": "PLAINTEXT://127.0.0.1:0,JAFKA://127.0.0.1:0,LITE://127.0.0.1:0"})
 async def test_lite_and_jafka_cannot_write(target):
     running = target.running
-    await jafka.request(running, jafka.produce("orders", 0, jafka.message(b"x")) + jafka.offsets("orders", 0, -1))
+    await jafka.exchange(running, jafka.produce("orders", 0, jafka.message(b"x")) + jafka.offsets("orders", 0, -1))
     lite = LiteClient("127.0.0.1", running.server.listeners[2].port)
     with pytest.raises(errors.KafkaError, match="read-only mirror"):
         await asyncio.to_thread(lite.produce, "orders", 0, [b"x"])

@@ -46,6 +46,7 @@ patch("shutil._USE_CP_COPY_FILE_RANGE", False, create=True).start()
 for module, names in LINUX_ONLY.items():
     for name in names:
         vars(module).pop(name, None)
+os.process_cpu_count = os.cpu_count  # as Python 3.13 defines it where sched_getaffinity is missing
 fcntl.F_FULLFSYNC = F_FULLFSYNC
 fcntl.fcntl = _fcntl_with_full_sync
 fcntl.flock = _bsd_flock
