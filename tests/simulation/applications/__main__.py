@@ -4,10 +4,11 @@ import logging
 import sys
 
 from tests.simulation import faults
-from tests.simulation.applications import network
+from tests.simulation.applications import cluster, network
 from tests.simulation.applications.scenario import Scenario
 from tests.simulation.runner import main
 
 if __name__ == "__main__":
     logging.getLogger("ottla").addHandler(logging.NullHandler())  # killed producers warn when they are collected
-    sys.exit(main(__package__, "Simulate applications of Ottla's client.", Scenario, [*faults.KINDS, *network.KINDS]))
+    kinds = [*faults.KINDS, *network.KINDS, *cluster.KINDS]
+    sys.exit(main(__package__, "Simulate applications of Ottla's client.", Scenario, kinds))

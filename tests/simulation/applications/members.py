@@ -3,6 +3,7 @@
 import asyncio
 import math
 from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 
 from ottla.client import Consumer, FetchSettings, GroupSettings, RebalanceListener, TopicPartition
@@ -13,6 +14,7 @@ from ottla.model import ZERO_TOPIC_ID, IsolationLevel
 from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
 from ottla.protocol.messages.leave_group import LeaveGroupRequest
 from ottla.protocol.messages.offset_commit import OffsetCommitRequest
+from tests.simulation.applications.front import DOOMED
 from tests.simulation.applications.process import Application, Bug
 from tests.simulation.applications.stage import MAX_POLL_SECONDS, SESSION_SECONDS
 from tests.simulation.model import COMMITTED, require
@@ -25,6 +27,8 @@ PROTOCOLS = {
 }
 MARGIN_SECONDS = 1
 """An application that comes this close to the poll interval counts as late."""
+TENURES_AT_COMMIT = ContextVar("tenures", default=None)
+"""During a call of `commit`, the member's tenures when the call began."""
 
 
 class Group:
@@ -47,7 +51,7 @@ class Group:
         stage.world.trace("group:", vars(self))
 
 
-@dataclass
+@dataclass(eq=False)
 class Tenure:
     """One member's ownership of one partition."""
 
@@ -90,6 +94,8 @@ class Gap:
     """The position before the gap, which a seek may have put below it."""
     resets_to_end: bool = False
     """Whether a trimmed position also excuses the records that are left."""
+    is_divergent: bool = False
+    """Whether the member has warned that the logs differ at an offset that it cannot know."""
 
     def check(self, partition):
         for offset in self.offsets:
@@ -97,7 +103,7 @@ class Gap:
             if write is not None and write.transaction.state == COMMITTED:
                 first = min(self.offsets.start, self.sought) if self.resets_to_end else offset
                 is_trimmed = first < partition.trimmed_to
-                is_excused = is_trimmed and (self.is_reported or self.is_start)
+                is_excused = self.is_divergent or (is_trimmed and (self.is_reported or self.is_start))
                 require(is_excused, "skipped record", self.member, f"at {self.at:.3f}", partition, self.offsets)
 
 
@@ -109,7 +115,7 @@ class Member(Application, RebalanceListener):
     def __init__(self, group, stage, name):
         super().__init__(stage, name)
         self.group = group
-        self.commits = self.random.choice(("automatically", "automatically", "positions", "offsets"))
+        self.commits = self.random.choice(("automatically", "automatically", "positions", "offsets", "in tasks"))
         self.consumer = None
         self.tenures = {}
         self.has_left = False
@@ -121,6 +127,9 @@ class Member(Application, RebalanceListener):
         self._busy_seconds = self._listener_seconds = self._listener_until = 0
         self._warnings_at_poll = 0
         self._closing = None
+        self._commit_tasks = []
+        self._backlog = self._backlog_ends = None
+        """The iterator of a read until the end, and the offsets that it must reach."""
         self._uses_pattern = self.world.chance(0.8)
         group.members.append(self)
 
@@ -143,14 +152,19 @@ class Member(Application, RebalanceListener):
             fetch_max_bytes=16_000,
             isolation_level=IsolationLevel.READ_COMMITTED,
             auto_offset_reset=group.auto_offset_reset,
+            client_rack=choose(("", "", "rack-1", "rack-2")) if self.stage.network.cluster else "",
         )
         self.consumer = Consumer(self.address, settings=fetching, group=settings, cluster=self.cluster, clock=self.loop)
         return self.consumer
 
     async def main(self):
         async with self.new_consumer():
-            await self.subscribe()
-            await self.serve()
+            try:
+                await self.subscribe()
+                await self.serve()
+            finally:
+                for task in self._commit_tasks:
+                    task.cancel()
 
     def stop(self):
         """Some applications close their consumer from a signal handler, in the middle of their work."""
@@ -197,12 +211,14 @@ class Member(Application, RebalanceListener):
                 return
             self.maybe_fail(0.02)
             tenure = self.tenures[partition]
-            if self.misbehaves(0.02):  # try again
+            is_doomed = record.key == DOOMED
+            if self.misbehaves(0.1 if is_doomed else 0.02) and not self._has_warned(tenure, "new leader"):  # try again
+                self.trace("retries", partition, record.offset)
                 self.consumer.seek(partition, record.offset)
-                tenure.reached, tenure.in_hand = record.offset, []
-                tenure.cleared = tenure.cleared if tenure.is_rewound else record.offset
+                tenure.reached, tenure.in_hand = tenure.in_hand[0], []
+                tenure.cleared = tenure.cleared if tenure.is_rewound else tenure.reached
                 return
-            tenure.finished = tenure.in_hand.pop(0) + 1
+            tenure.finished = tenure.in_hand.pop(0) + (not is_doomed)
         if self._closing is not None:
             return
         if records and self.misbehaves(0.02):
@@ -214,6 +230,10 @@ class Member(Application, RebalanceListener):
         if self.misbehaves(0.01) and not self.is_stopping:
             self.trace("subscribes again")
             await self.subscribe()
+
+    def _has_warned(self, tenure, *words):
+        """Whether a warning with all these words was logged since the tenure's last record."""
+        return any(all(word in warning for word in words) for warning in self.warnings[tenure.warnings :])
 
     async def work(self):
         """Usually brief, but also longer than the session, or than the poll interval."""
@@ -245,14 +265,27 @@ class Member(Application, RebalanceListener):
 
     async def commit(self):
         offsets = None
-        if self.commits == "offsets":
+        if self.commits in ("offsets", "in tasks"):
             known = {one: self.consumer.known_position(one) for one in self.consumer.assignment}
             offsets = {one: position for one, position in known.items() if position is not None}
-        began = self.loop.now
+        if self.commits != "in tasks":
+            await self._commit(offsets, dict(self.tenures))
+            return
+        self._commit_tasks = [task for task in self._commit_tasks if not task.done()]
+        if len(self._commit_tasks) < 3:
+            self._commit_tasks.append(self.loop.spawn(self._commit(offsets, dict(self.tenures))))
+            await asyncio.sleep(0)
+
+    async def _commit(self, offsets, tenures):
+        if self.commits == "in tasks" and (self._closing or tenures != self.tenures):
+            return  # the partitions were taken before the task began
+        began, token = self.loop.now, TENURES_AT_COMMIT.set(tenures)
         try:
             await self.consumer.commit(offsets)
         except KafkaError as error:
             self.tolerate(error, began)
+        finally:
+            TENURES_AT_COMMIT.reset(token)
 
     # ---- polls
 
@@ -274,6 +307,8 @@ class Member(Application, RebalanceListener):
         return partition, records
 
     async def _next(self):
+        if self._backlog is not None or self.misbehaves(0.1):
+            return await self._next_of_backlog()
         timeout_ms = self.random.choice((0, 4000, 10_000, 10_000))
         if self.world.chance(0.3):
             batch = await self.consumer.next_batch(timeout_ms, max_records=self.random.choice((None, 2)))
@@ -284,6 +319,27 @@ class Member(Application, RebalanceListener):
         else:
             record = await self.consumer.next_record(timeout_ms)
         return (None, []) if record is None else (TopicPartition(record.topic, record.partition), [record])
+
+    async def _next_of_backlog(self):
+        """A read until the end has no timeout. It must end by itself, and only after the records that were waiting."""
+        backlog, self._backlog = self._backlog, None  # an exception ends the iterator
+        if backlog is None:
+            self.trace("reads until the end")
+            backlog = self.consumer.batches(max_records=self.random.choice((None, 1)), until_end=True)
+            self._backlog_ends = self.stage.known_ends()
+        if (batch := await anext(backlog, None)) is not None:
+            self._backlog = backlog
+            return batch.partition, batch.records
+        self.trace("is at the end")
+        for partition, tenure in self.tenures.items() if self._closing is None else ():
+            log = self._latest_log(partition)
+            has_start = tenure.log is not None or tenure.start is not None
+            if log in self._backlog_ends and has_start and tenure.paused_until is None:
+                self._advance(partition, log, self._backlog_ends[log])
+        return None, []
+
+    def _latest_log(self, partition):
+        return self.stage.topic_id(partition.topic), partition.partition
 
     def _note_busy(self, seconds):
         """The group waits for the work between two polls, and for the listeners in both."""
@@ -309,14 +365,19 @@ class Member(Application, RebalanceListener):
                 is_excused = other.may_be_removed or self.may_be_removed or other.has_left or not is_same_log
                 require(is_excused, "two owners", self, other, partition)
         for record in records:
-            tenure = self._advance(partition, self._log_of(partition, record), record.offset)
-            require(record.offset >= tenure.reached, "repeated record", self, partition, record.offset)
-            tenure.reached, tenure.warnings = record.offset + 1, len(self.warnings)
+            # A doomed record counts as the place in the real log at which reading must continue.
+            is_doomed = record.key == DOOMED
+            offset = int(record.value) if is_doomed else record.offset
+            tenure = self._advance(partition, self._log_of(partition, record), offset)
+            require(offset >= tenure.reached, "repeated record", self, partition, record.offset)
+            tenure.reached, tenure.warnings = offset + (not is_doomed), len(self.warnings)
             tenure.cleared = max(tenure.cleared, tenure.reached)
-            tenure.in_hand.append(record.offset)
+            tenure.in_hand.append(offset)
             self.known_logs.add(tenure.log)
 
     def _log_of(self, partition, record):
+        if record.key == DOOMED:
+            return self._latest_log(partition)
         source = self.stage.source_of(*partition, record)
         return source.topic.topic_id, source.index
 
@@ -335,11 +396,22 @@ class Member(Application, RebalanceListener):
                 tenure.reached = 0
             tenure.log, tenure.cleared, tenure.finished, tenure.rewound_from = log, tenure.reached, None, 0
         if offset > tenure.cleared:
-            is_reported = any(str(partition) in warning for warning in self.warnings[tenure.warnings :])
+            is_reported = self._has_warned(tenure, str(partition))
+            is_divergent = self._has_warned(tenure, str(partition), "those that replace them are skipped")
             is_start |= tenure.is_restarted
             offsets, resets_to_end = range(tenure.cleared, offset), self.group.auto_offset_reset == "latest"
             self.stage.gaps.append(
-                Gap(self, self.loop.now, log, offsets, is_reported, is_start, tenure.reached, resets_to_end)
+                Gap(
+                    self,
+                    self.loop.now,
+                    log,
+                    offsets,
+                    is_reported,
+                    is_start,
+                    tenure.reached,
+                    resets_to_end,
+                    is_divergent,
+                )
             )
             tenure.cleared, tenure.is_restarted = offset, False
         return tenure
@@ -358,6 +430,9 @@ class Member(Application, RebalanceListener):
         for partition in partitions:
             require(partition not in self.tenures, "assigned twice", self, partition)
             start, epoch = self.consumer.known_position(partition), self.consumer._group.identity.epoch
+            if start is not None:
+                leader_epoch = self.consumer._subscription.state(partition).epochs.before(start)
+                start = self.stage.surviving(self._latest_log(partition), start, leader_epoch)
             self.tenures[partition] = Tenure(start, set(self.group.committed), epoch, warnings=len(self.warnings))
 
     async def on_revoked(self, partitions):
@@ -428,7 +503,8 @@ class Member(Application, RebalanceListener):
             for row in topic.partitions:
                 partition = TopicPartition(topic.name or names.get(topic_id), row.partition_index)
                 log = topic_id, row.partition_index
-                commits.append(self._check_commit(partition, log, row.committed_offset, epoch))
+                offset = self.stage.surviving(log, row.committed_offset, row.committed_leader_epoch)
+                commits.append(self._check_commit(partition, log, offset, epoch))
         return lambda response: self._observe_commits(commits, response)
 
     def _topic_id(self, topic):
@@ -442,6 +518,9 @@ class Member(Application, RebalanceListener):
         is_rewound = False
         is_owned = partition in self.tenures and epoch >= self.tenures[partition].epoch
         is_gone = log[0] in self.stage.deleted_ids and is_owned and self.tenures[partition].log != log
+        if is_owned and (earlier := TENURES_AT_COMMIT.get()) is not None:
+            is_same = earlier.get(partition, self.tenures[partition]) is self.tenures[partition]
+            require(is_same, "commit of an earlier tenure", self, partition, offset)
         if is_owned and not is_gone:  # otherwise the coordinator must reject it, or the topic is unheard of
             tenure = self._advance(partition, log, offset)
             unfinished = [one for one in tenure.in_hand if self._reset_past(partition, tenure) <= one < offset]
@@ -455,7 +534,7 @@ class Member(Application, RebalanceListener):
 
     def _reset_past(self, partition, tenure):
         """If a reset was logged during the work, return the log start: nobody can read the records below it again."""
-        if not any(f"{partition}: offset" in one and "out of range" in one for one in self.warnings[tenure.warnings :]):
+        if not self._has_warned(tenure, f"{partition}: offset", "out of range"):
             return 0
         topic_id, index = tenure.log
         return next(one for one in self.stage.topics if one.topic_id == topic_id).partitions[index].trimmed_to

@@ -8,12 +8,14 @@ from ottla.client.security.sasl import SaslPlain
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import decode
 from ottla.protocol.headers import decode_request_header
+from tests.simulation.applications.front import Front
 from tests.simulation.loop import PROCESS
 from tests.simulation.network import Transport
 from tests.support.wire import read_response
 
 KINDS = ("outage", "slow_network", "refused_logins")
-PLAIN_ADDRESS, SASL_ADDRESS = "127.0.0.1:9092", "127.0.0.1:9093"
+PLAIN_PORT, SASL_PORT = 9092, 9093
+PLAIN_ADDRESS, SASL_ADDRESS = f"127.0.0.1:{PLAIN_PORT}", f"127.0.0.1:{SASL_PORT}"
 LISTENERS = {
     "listeners": f"PLAINTEXT://{PLAIN_ADDRESS},SASL_PLAINTEXT://{SASL_ADDRESS}",
     "sasl.enabled.mechanisms": "PLAIN",
@@ -36,6 +38,8 @@ class Network:
 
     def __init__(self, world):
         self.world = world
+        self.cluster = None
+        """The nodes that clients connect to, in a run with several."""
         self.max_delay_seconds = 0.002
         self.refuses_logins = False
         self.unreachable = []
@@ -45,14 +49,18 @@ class Network:
     async def create_connection(self, protocol_factory, host, port, **_):
         application = PROCESS.get()
         await asyncio.sleep(self.delay())
-        while application in self.unreachable:
+        while application in self.unreachable or (self.cluster and host in self.cluster.black_holes):
             await asyncio.sleep(1)
-        if not self.world.machine.is_accepting:
+        node = self.cluster and self.cluster.node_at(host)
+        if not self.world.machine.is_accepting or (self.cluster and not (node and node.is_up)):
             raise ConnectionRefusedError
         protocol = protocol_factory()
-        socket = Socket(self, application, protocol, listener=int(f"{host}:{port}" == SASL_ADDRESS))
+        socket = Socket(self, application, protocol, node, port)
         protocol.connection_made(socket)
         return socket, protocol
+
+    def bootstrap(self, port):
+        return self.cluster.bootstrap(port) if self.cluster else f"127.0.0.1:{port}"
 
     async def log_in(self, connection):
         await SaslPlain("app", "revoked" if self.refuses_logins else "secret")(connection)
@@ -115,7 +123,11 @@ class BrokerEnd(Transport):
         if frame is None:
             self.abort()
         elif not self.is_closing():
-            self.send(frame).add_done_callback(self._socket.on_response, context=contextvars.Context())
+            self.send(frame).add_done_callback(self._responded, context=contextvars.Context())
+
+    def _responded(self, response):
+        if response.result() is not None:
+            self._socket.on_response(response.result())
 
     def abort(self):
         if not self.is_closing():
@@ -128,7 +140,7 @@ class BrokerEnd(Transport):
 class Socket(asyncio.Transport):
     """The client's end of a connection."""
 
-    def __init__(self, network, application, protocol, listener):
+    def __init__(self, network, application, protocol, node, port):
         super().__init__()
         self._world = network.world
         self._network = network
@@ -136,7 +148,9 @@ class Socket(asyncio.Transport):
         self._protocol = protocol
         self._is_closed = False
         self._requests = deque()
-        self.broker_end = BrokerEnd(self._world, self, listener)
+        self.broker_end = BrokerEnd(self._world, self, listener=int(port == SASL_PORT))
+        if node is not None:
+            self.broker_end = Front(network.cluster, node, port, self.broker_end, self.on_response)
         self.outgoing = Pipe(network, application, self.broker_end.receive)
         self.incoming = Pipe(network, application, lambda data: application.call_soon(self._receive, data))
         application.sockets.append(self)
@@ -155,11 +169,8 @@ class Socket(asyncio.Transport):
         self._requests.append((header, verdict))
         self.outgoing.put(frame)
 
-    def on_response(self, answered):
+    def on_response(self, data):
         """Called when the broker responds, even if the client will never hear of it."""
-        data = answered.result()
-        if data is None:
-            return
         self._world.digest.update(data)
         header, verdict = self._requests.popleft()
         if verdict is not None or self._world.is_traced:

@@ -30,9 +30,23 @@ PLANTED_IN_CLIENT = {
         GROUP, "        await self._auto_commit(partitions)\n        if partitions:", "        if partitions:"
     ),
     "new_topic_starts_at_its_end": Planted(GROUP, "if is_new and default", "if False and default"),
-    "assign_ignores_committed_offsets": Planted(GROUP, "await self.committed(added) if added else {}", "{}"),
+    "assign_ignores_committed_offsets": Planted(GROUP, "await self.committed(added) if added and", "{} if"),
     "reset_is_silent": Planted(
         "client/consumer/fetch_errors.py", '_log.warning("%s: %s; cont', '_log.debug("%s: %s; cont'
+    ),
+    "commit_is_retried_after_a_reassignment": Planted(
+        GROUP,
+        "if partition in states and states[partition] is not self._subscription.states.get(partition):",
+        "if partition in states and partition not in self._subscription.states:",
+        12,
+    ),
+    # Several brokers
+    "seek_forgets_the_epochs": Planted(
+        "client/consumer/subscription.py", "or not 0 <= offset <= self.fetch_offset:", "or True:"
+    ),
+    "plain_commit_has_no_epoch": Planted(GROUP, "len(info.replicas) < 2", "True"),
+    "until_end_keeps_a_truncated_end": Planted(
+        "client/consumer/backlog.py", "min(end, self._ends.get(partition, end))", "self._ends.get(partition, end)"
     ),
     # The producer and the share consumer
     "refused_login_ends_a_producer": Planted(

@@ -6,7 +6,7 @@ import types
 
 from ottla.client import ClusterSettings, ConnectionSettings
 from ottla.errors import KafkaError
-from tests.simulation.applications.network import PLAIN_ADDRESS, SASL_ADDRESS
+from tests.simulation.applications.network import PLAIN_PORT, SASL_PORT
 from tests.simulation.loop import PROCESS
 from tests.simulation.model import Violation, require
 
@@ -38,7 +38,7 @@ class Application:
         self.warnings = []
         self.cancellations = 0
         uses_sasl = world.chance(0.5)
-        self.address = SASL_ADDRESS if uses_sasl else PLAIN_ADDRESS
+        self.address = stage.network.bootstrap(SASL_PORT if uses_sasl else PLAIN_PORT)
         self.cluster = ClusterSettings(
             connection=ConnectionSettings(
                 client_id=name,

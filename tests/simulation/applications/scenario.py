@@ -4,13 +4,13 @@ import asyncio
 import math
 from functools import partial
 
-from tests.simulation.applications import network
+from tests.simulation.applications import cluster, network
 from tests.simulation.applications.members import Group, Loner, Member
 from tests.simulation.applications.pipelines import Copier, Pipeline
 from tests.simulation.applications.process import Service
 from tests.simulation.applications.producers import TransactionalWriter, Writer
-from tests.simulation.applications.stage import Stage
-from tests.simulation.applications.topics import FICKLE, LATE, STEADY, Operator
+from tests.simulation.applications.stage import FICKLE, LATE, STEADY, Stage
+from tests.simulation.applications.topics import Operator
 from tests.simulation.applications.workers import Queue, Worker
 from tests.simulation.faults import Faults
 from tests.simulation.model import require
@@ -27,8 +27,18 @@ class Scenario:
         self.operator = Operator(self.stage)
         self.faults = Faults(world, excluded)
         self.network_faults = [name for name in network.KINDS if world.chance(0.5) and name not in excluded]
+        self.kind = self.random.choice(("group",) * 5 + ("pipeline",) * 3 + ("queue",) * 2 + ("loner",))
+        self.cluster = self.stage.network.cluster = self._choose_cluster(excluded)
         self.writers, self.readers, self.groups, self.queues = [], [], [], []
         self.last_offsets = {}
+
+    def _choose_cluster(self, excluded):
+        """Share sessions need a real broker each, and no pipeline is exact after an unclean election."""
+        if not self.world.chance({"queue": 0, "pipeline": 0.3}.get(self.kind, 0.75)):
+            return None
+        kinds = [name for name in cluster.KINDS if self.world.chance(0.6)] + ["unclean_election"]
+        excluded = [*excluded, "unclean_election"] if self.kind == "pipeline" else excluded
+        return cluster.Cluster(self.stage, [name for name in kinds if name not in excluded])
 
     async def run(self):
         world, stage = self.world, self.stage
@@ -38,9 +48,9 @@ class Scenario:
             await self._deploy()
             self.operator.start()
             interruptions = world.loop.spawn(self._interrupt())
-            await asyncio.sleep(self.random.choice((10, 60, 120)))
-            if world.chance(0.7):
-                await self._storm(self.random.uniform(20, 80))
+            await asyncio.sleep(self.random.choice((10, 30) if self.cluster else (10, 60, 120)))
+            if self.cluster or world.chance(0.7):
+                await self._storm(self.random.uniform(20, 60 if self.cluster else 80))
                 await asyncio.sleep(self.random.choice((0, 20)))
             interruptions.cancel()
             stage.is_wild = False
@@ -57,8 +67,7 @@ class Scenario:
         self.writers.append(Service(stage, "writer", Writer))
         if self.world.chance(0.4):
             self.writers.append(Service(stage, "transactor", TransactionalWriter))
-        kind = random.choice(("group",) * 5 + ("pipeline",) * 3 + ("queue",) * 2 + ("loner",))
-        count = random.randint(2, 3)
+        kind, count = self.kind, random.randint(2, 3)
         if kind == "group":
             self.groups.append(Group(stage, kind, random.choice(SUBSCRIPTIONS)))
             create = partial(Member, self.groups[-1])
@@ -83,9 +92,14 @@ class Scenario:
     async def _storm(self, seconds):
         world, stage = self.world, self.stage
         stage.disturbed_until = math.inf
-        disturbing = world.loop.spawn(self._disturb_network())
-        await self.faults.inject(seconds)
-        disturbing.cancel()
+        disturbing = [world.loop.spawn(self._disturb_network())]
+        disturbing += [world.loop.spawn(self.cluster.disturb())] if self.cluster else []
+        # The real broker's faults affect all nodes at once, and would hide those of single nodes.
+        await (asyncio.sleep(seconds) if self.cluster and world.chance(0.7) else self.faults.inject(seconds))
+        for task in disturbing:
+            task.cancel()
+        if self.cluster:
+            await self.cluster.heal()
         stage.network.heal()
         self.faults.heal()
         await self._start_broker()

@@ -11,6 +11,8 @@ from tests.simulation.applications.network import LISTENERS, Network
 from tests.simulation.loop import PROCESS
 from tests.simulation.model import Violation
 
+STEADY, LATE, FICKLE = "steady", "late", "fickle"
+"""A topic that always exists, one that appears, and one that is deleted and created again."""
 SESSION_SECONDS = 8
 MAX_POLL_SECONDS = 30
 LOCK_SECONDS = 15
@@ -60,6 +62,23 @@ class Stage:
         topics = self.writable if only_writable else self.topics
         return {(topic.topic_id, one.index) for topic in topics for one in topic.partitions}
 
+    def lasting_logs(self):
+        """Return the model's partitions that are never deleted, by topic id and index."""
+        topics = [topic for topic in self.topics if topic.name != FICKLE]
+        return {(topic.topic_id, one.index): one for topic in topics for one in topic.partitions}
+
+    def surviving(self, log, offset, leader_epoch):
+        """Return where a position is in the real log. It differs after records that an unclean election removes."""
+        cluster = self.network.cluster
+        return cluster.logs[log].surviving(offset, leader_epoch) if cluster and log in cluster.logs else offset
+
+    def known_ends(self):
+        """Return, for each lasting log, an offset that a read until the end must reach if it begins now."""
+        cluster = self.network.cluster
+        return {
+            log: cluster.lowest_end(log) if cluster else one.stable_offset for log, one in self.lasting_logs().items()
+        }
+
     def source_of(self, topic_name, index, record):
         """Check a record that a consumer has returned, and find the model's partition that holds it."""
         for topic in self.topics:
@@ -76,6 +95,7 @@ class Stage:
             for name in SHARE_MODULES:
                 stack.enter_context(patch(f"ottla.client.share.{name}.real_monotonic", loop.time))
             stack.enter_context(patch("ottla.client.consumer.poller.YIELD_SECONDS", math.inf))  # it uses real time
+            stack.enter_context(patch("ottla.client.consumer.backlog.CHECK_MS", 2000))  # idle checks cost CPU time
             stack.enter_context(patch.object(loop, "create_connection", self.network.create_connection))
             stack.enter_context(patch.object(logging.getLogger("ottla.client"), "handlers", [_ClientLog()]))
             stack.callback(random.setstate, random.getstate())

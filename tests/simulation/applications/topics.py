@@ -4,10 +4,9 @@ import asyncio
 
 from ottla.errors import InvalidTimestamp
 from tests.simulation.applications.producers import Writer, check_confirmed_writes
+from tests.simulation.applications.stage import FICKLE, LATE, STEADY
 from tests.simulation.audit import Auditor
 
-STEADY, LATE, FICKLE = "steady", "late", "fickle"
-"""A topic that always exists, one that appears, and one that is deleted and created again."""
 GROUP_RESOURCE = 32
 SHARE_SETTINGS = {"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
 
