@@ -168,7 +168,7 @@ class KafkaNode(BrokerProcess):
             node_id=node_id, roles=roles, listeners=listeners, data=self.data, controller_port=controller_port
         )
         self._properties = folder / "server.properties"
-        self._properties.write_text(common + "\n".join(settings))
+        self._properties.write_text(common + "\n".join(settings).replace("{node_id}", str(node_id)))
 
     def start(self) -> None:
         if not self.data.exists():
@@ -184,7 +184,7 @@ class KafkaNode(BrokerProcess):
 
 
 class KafkaCluster:
-    """Three Apache Kafka brokers, which run until the end of a `with` block."""
+    """Three Apache Kafka brokers, which run until the end of a `with` block. A setting may contain `{node_id}`."""
 
     def __init__(self, folder: Path, *settings: str) -> None:
         port = find_free_port(4)
