@@ -45,7 +45,7 @@ async def end_stalled_sessions(connection: Connection) -> None:
 
 @asynccontextmanager
 async def ending_stalled_sessions(database: Database) -> AsyncIterator[None]:
-    """Keep a block from waiting for stalled sessions, where no lease keeper runs yet."""
+    """Keep a block from waiting for stalled sessions, where no lease keeper runs."""
 
     async def watch() -> None:
         with closing(database.session(is_background=True)) as session:

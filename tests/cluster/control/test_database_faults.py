@@ -6,6 +6,7 @@ import asyncpg
 import pytest
 
 from ottla.cluster.data.maintenance import Maintenance
+from ottla.cluster.database import Database
 from ottla.cluster.tools.health import read_health
 from ottla.model import TopicPartition
 from tests.cluster.control.harness import LARGE, SHORT_LEASE, clustered, until_reported
@@ -99,6 +100,19 @@ async def test_health_names_an_unreachable_peer_port(nodes):
 
     await nodes.stop(blocked)
     await until(lambda: not reporter.broker.health.problems())
+
+
+@clustered
+async def test_a_paused_broker_cannot_prevent_a_halt(nodes, database_url, monkeypatch):
+    monkeypatch.setattr("ottla.cluster.stalled_sessions.STALL_SECONDS", 0.2)
+    node, paused = await nodes.start(1), await Database(database_url).connect()
+    nodes.cleanup.callback(paused.terminate)
+    node.control._tasks.cancel_running()
+    await paused.execute("begin; select from cluster for update")
+    await paused.prepare("select 1")
+    node.control.on_regression("commits are lost")
+    await until(lambda: node.control._tasks.is_idle)
+    assert await nodes.sql("select state from ottla.cluster") == "halted"
 
 
 @clustered

@@ -39,6 +39,7 @@ from ottla.cluster.data.tasks import Tasks
 from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, ServiceError
 from ottla.cluster.ownership import LeaseListener
 from ottla.cluster.services import Services
+from ottla.cluster.stalled_sessions import ending_stalled_sessions
 from ottla.cluster.store_owner import rule_out_stale_promotion
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Offload, SharedLog
@@ -326,7 +327,8 @@ class ControlPlane:
 
     async def _halt(self) -> None:
         session = self._services.database.session()
-        while True:
-            with suppress(DatabaseError):
-                return await halt(session)
-            await asyncio.sleep(POLL_SECONDS)
+        async with ending_stalled_sessions(self._services.database):  # the lease keeper has stopped
+            while True:
+                with suppress(DatabaseError):
+                    return await halt(session)
+                await asyncio.sleep(POLL_SECONDS)
