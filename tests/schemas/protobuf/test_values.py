@@ -165,8 +165,8 @@ def test_a_malformed_record_is_refused(shop, payload, reason):
         ({"lines": {}}, "expected a list"),
         ({"lines": [{}, {"sku": 5}]}, r"Order.lines\[1\].sku: expected a string, got 5"),
         ({"by_id": {"x": {}}}, "Order.by_id: for a key, expected an integer"),
-        ({"item_count": "1_0"}, "expected an integer"),
-        ({"total": "1_0"}, "fits a double"),
+        ({"item_count": "1__0"}, "expected an integer"),
+        ({"total": "1__0"}, "fits a double"),
         ({"card": "a", "cash": {}}, "only one of card and cash"),
         ({"item_count": 1, "itemCount": 2}, "only one of item_count and itemCount"),
         (reduce(lambda inner, _: {"parent": inner}, range(100), {}), "nested more than 100 deep"),
@@ -190,6 +190,16 @@ def test_a_wrong_value_is_refused_with_its_field(shop, value, reason, from_json)
 def test_a_wrong_well_known_value_is_refused(shop, value, reason):
     with pytest.raises(InvalidValue, match=reason):
         shop.encode(value, from_json=True, message="Known")
+
+
+@pytest.mark.parametrize("field", ["item_count", "total"])
+def test_a_number_in_pythons_spelling_is_stored_with_one_warning(caplog, field):
+    shop = schema(TEXT)
+    assert {shop.encode({field: text}, from_json=True) for text in ("1_000", "10_00", "1000")} == {
+        shop.encode({field: 1000})
+    }
+    (warning,) = caplog.messages
+    assert f"{field}: '1_000' counts as '1000'" in warning
 
 
 def test_json_is_not_changed_silently(shop):

@@ -15,7 +15,7 @@ from uuid import UUID
 
 from avro.io import BinaryDecoder
 
-from ottla.schemas.json_text import exact, is_numeral, shown
+from ottla.schemas.json_text import exact, is_numeral, shown, usual_numeral
 from ottla.schemas.mismatch import Mismatch
 
 
@@ -49,7 +49,7 @@ _ISO: Final[dict[type, re.Pattern[str]]] = {
 }
 _MAX_PRECISION: Final = 1000  # PostgreSQL's; converting longer numbers takes quadratic time
 _MAX_DECIMAL_BYTES: Final = 512
-_BASIC_TIME: Final = re.compile(r"\d{4}|\d{6}")
+_BASIC_TIME: Final = re.compile(r"\d{4}|\d{6}(?:\.\d+)?")
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0e-\x1f]")
 _DIGIT: Final = re.compile(r"[0-9]")
 TRUNCATED: Final = "truncated times"
@@ -145,15 +145,15 @@ class _Moments:
 
     def _parsed(self, text: str) -> date | time:
         try:
-            if self._kind is time and _BASIC_TIME.fullmatch(text):
-                meant = time.fromisoformat(text)
-                problem = f"{shown(text)} counts as the time {meant}; write it with colons, or a number without quotes"
-                raise Doubtful("times without colons", problem, self.stored(meant))
-            if (found := _ISO[self._kind].fullmatch(text)) is None:
+            found = _ISO[self._kind].fullmatch(text)
+            if found is None and is_numeral(text) and not (self._kind is time and _BASIC_TIME.fullmatch(text)):
                 raise ValueError
             moment = self._kind.fromisoformat(text)
         except ValueError:
             raise Mismatch(f"expected a {self._name} in ISO 8601 format, got {shown(text)}") from None
+        if found is None:
+            problem = f"{shown(text)} counts as {moment.isoformat()}; write it in that form"
+            raise Doubtful("unusual spellings of times", problem, self.stored(moment))
         if self._is_local and isinstance(moment, datetime) and moment.utcoffset():
             problem = f"{shown(text)} has a time zone, which a {self._name} cannot keep; leave it out"
             raise Doubtful("dropped time zones", problem, self.stored(moment))
@@ -195,7 +195,10 @@ class _Decimals:
         if isinstance(value, bool) or not isinstance(value, Decimal | int | float | str):
             return value
         if isinstance(value, str) and not is_numeral(value):
-            return self._stored_bytes(value)
+            if (usual := usual_numeral(value)) is None:
+                return self._stored_bytes(value)
+            problem = f"{shown(value)} counts as {shown(usual)}; write it in that form"
+            raise Doubtful("unusual numbers", problem, self.stored(usual))
         try:
             number = Decimal(value) if isinstance(value, str) else exact(value)
             if not number.is_finite():

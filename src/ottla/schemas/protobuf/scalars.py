@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import logging
 import math
 import reprlib
 from collections.abc import Callable
@@ -14,8 +15,10 @@ from typing import Any, Final
 from google.protobuf.descriptor import EnumDescriptor, FieldDescriptor
 
 from ottla.schemas.floats import FLOAT, json_float, shortest_float
-from ottla.schemas.json_text import exact, is_numeral, shown
+from ottla.schemas.json_text import exact, is_numeral, shown, usual_numeral
 from ottla.schemas.mismatch import Mismatch
+
+_log = logging.getLogger("ottla.client.schemas")  # only clients encode, and commands print their warnings
 
 _INTEGER_RANGES: Final = {
     FieldDescriptor.CPPTYPE_INT32: (-(1 << 31), (1 << 31) - 1),
@@ -56,12 +59,22 @@ def read_scalar(field: FieldDescriptor, value: Any, as_json: bool) -> Any:
 def scalar_converter(field: FieldDescriptor, from_json: bool) -> Callable[[Any, int], Any]:
     """Return a function from a value, and its depth, to what a message should hold. It raises `Mismatch`."""
     check = _checker(field, from_json)
+    takes_numerals = from_json and field.cpp_type != FieldDescriptor.CPPTYPE_STRING
+    has_warned = False
 
     def convert(value: Any, depth: int) -> Any:
+        nonlocal has_warned
         try:
             return check(value)
         except ValueError as expected:
-            raise unexpected(expected, value) from None
+            usual = usual_numeral(value) if takes_numerals and isinstance(value, str) else None
+            if usual is None or is_numeral(value):
+                raise unexpected(expected, value) from None
+        number = convert(usual, depth)
+        if not has_warned:
+            has_warned = True
+            _log.warning("%s: %s counts as %s; write it in that form", field.full_name, shown(value), shown(usual))
+        return number
 
     return convert
 
