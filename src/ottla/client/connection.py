@@ -291,7 +291,11 @@ class Connection(asyncio.BufferedProtocol):
             self._mute(throttle_time_ms / 1000)
 
     def _security_hint(self) -> str:
-        """Brokers disconnect silently at a limit or if security.protocol is wrong. When they do suggests the cause."""
+        """Return the likely cause of a disconnect, as a suffix for the error message, or an empty string.
+
+        A broker disconnects without a message at a connection limit, or if security.protocol is wrong. A disconnect
+        before any response suggests TLS or a limit, and one right after ApiVersions suggests SASL.
+        """
         if self._last_response_key is None:
             expected = "TLS" if self._settings.ssl is None else "a client certificate"
             return f" (does it require {expected}, or have too many connections?)"
@@ -384,7 +388,7 @@ class Connection(asyncio.BufferedProtocol):
             self._transport.abort()
 
     def _lost_because(self) -> ConnectionLost:
-        """A new exception for each waiter, since raising one adds to its traceback."""
+        """Return a new exception for each waiter, because raising a shared one would keep extending its traceback."""
         return ConnectionLost(self.address, self._reason or "the connection was closed")
 
     # ---- opening

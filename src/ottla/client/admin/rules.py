@@ -60,7 +60,11 @@ async def check_acls(admin: Admin, acls: Sequence[Acl]) -> None:
 
 
 async def _unmatched_principal(admin: Admin, principal: str) -> str | None:
-    """An odd name matches if the user exists, and a type such as `Group` if a plugin of the cluster defines it."""
+    """Return why no client would have this principal, or None if one may.
+
+    An unusual name is accepted if that SCRAM user exists. A type such as `Group` is accepted if the cluster has a
+    plugin that could define it.
+    """
     problem = principal_problem(principal)
     kind, _, name = principal.partition(":")
     with suppress(KafkaError):

@@ -170,7 +170,10 @@ class Transactions:
         return sorted(one for one in suspects if one.topic not in mirrors)
 
     async def _mirrors_among(self, topics: set[str]) -> set[str]:
-        """The coordinators of a mirror's transactions are in its source. Unreadable settings count as no mirror."""
+        """Return the topics that are mirrors. One whose settings cannot be read counts as an ordinary topic.
+
+        A mirror's open transactions are not hanging, because their coordinators are in the source cluster.
+        """
         if not topics:
             return set()
         from ottla.config.topic_settings import MIRROR  # clients otherwise need no table of settings

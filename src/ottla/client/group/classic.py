@@ -281,7 +281,7 @@ class ClassicMembership(GroupMembership):
 
     @property
     def _rebalance_timeout_ms(self) -> int:
-        """One heartbeat more than the poll interval, since the member hears of a rebalance up to that much later."""
+        """Return the poll interval plus one heartbeat interval, which it can take to learn of a rebalance."""
         return min(self._settings.max_poll_interval_ms + self._settings.heartbeat_interval_ms, INT32_MAX)
 
     @property

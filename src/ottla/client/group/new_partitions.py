@@ -28,7 +28,10 @@ class NewPartitions:
     async def take_stock(
         self, topics: Sequence[str], pattern: str | None, report: Callable[[KafkaError], None]
     ) -> None:
-        """Note what exists now. Logs missing topics and reports forbidden ones. Raises `KafkaError`."""
+        """Record the partitions that exist now, so that only later ones count as new. Raises `KafkaError`.
+
+        A missing topic is logged, and the error of a forbidden one is passed to `report`.
+        """
         cluster = self._cluster
         await cluster.refresh()
         if pattern is not None:
@@ -47,5 +50,8 @@ class NewPartitions:
         return partition.topic not in self._hidden and (partition, topic_id) not in self._old
 
     def discard(self, partition: TopicPartition, topic_id: TopicId) -> None:
-        """Note that reading has begun. An application that never commits must not get the records again."""
+        """Stop treating a partition as new, because this member has begun to read it.
+
+        Otherwise an application that never commits would get its records again after each rebalance.
+        """
         self._old.add((partition, topic_id))

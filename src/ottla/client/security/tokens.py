@@ -42,7 +42,7 @@ class HeldToken:
             self._held = "", 0.0
 
     def despite(self, error: Exception) -> str | None:
-        """Return the token in place of a newer one that could not be obtained, unless it has expired."""
+        """Return the held token although its refresh failed with `error`, or None if the token has expired."""
         token, expires_at = self._held
         seconds = expires_at - time.time()
         if seconds <= 0:

@@ -25,7 +25,10 @@ _log = client_logger(__name__)
 
 @dataclass(slots=True, eq=False)
 class RecordLock:
-    """An acquired record. Its time counts from when the request was sent, so it expires here first."""
+    """The lock on an acquired record.
+
+    Its time counts from when the fetch was sent, so it expires in the client before it does on the broker.
+    """
 
     record: ShareRecord
     node_id: int
@@ -132,9 +135,10 @@ class Locks:
         self._oldest_processed = min(self._oldest_processed, lock.poll)
 
     def unclaimed(self) -> list[RecordLock]:
-        """Return the buffered records to release because no poll is expected soon.
+        """Return the buffered records that should be released, because no poll is expected soon.
 
-        A release uses up a delivery attempt. Only first deliveries qualify, so it cannot exhaust a record's limit.
+        A release uses up one of the record's delivery attempts. Only records in their first delivery are released, so
+        that idle consumers cannot use up the limit of a record that nobody has tried to process.
         """
         if self.demand or not self._buffer:
             return []
@@ -147,7 +151,9 @@ class Locks:
     def due_for_renewal(self) -> list[RecordLock]:
         """Drop expired locks, and return those to renew because a third of their time has passed.
 
-        Records returned with or after one that is being processed are waiting for it. Earlier ones were passed over.
+        Locks are renewed only while the application uses `processing`. That covers buffered records, and those from the
+        same poll as a record that is being processed or from a later one, since they are waiting their turn. The
+        application has skipped the records of earlier polls, so their locks are left to expire.
         """
         self._drop_expired()
         now = real_monotonic()

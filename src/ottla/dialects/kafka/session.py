@@ -10,7 +10,7 @@ then calls `_advance`, which continues with the buffered frames.
 | Reason to wait | Set when | Cleared when | Socket is read |
 | --- | --- | --- | --- |
 | `_blocks_later_requests` | A request other than Produce waits | `_pending` is empty | Yes |
-| The same, with `_response_in_steps` | Steps wait or outlast the slice | They end, and as above | Only if idle |
+| The same, with `_response_in_steps` | Steps wait or outlast the slice | See below | Only if idle |
 | `_parked_frame` | A frame must follow pending responses | `_pending` is empty | Yes |
 | `_is_authenticating` | The authenticator gets a frame | It has responded | Yes |
 | `_awaits_time_slice` | The time slice has ended | The next slice begins | No |
@@ -18,13 +18,18 @@ then calls `_advance`, which continues with the buffered frames.
 | `_delay_timer` | An injected fault delays a response | The delay has passed | Yes |
 | `Channel.is_congested` | The client is slow to read | The output is sent | Yes |
 | `_held_bytes` over the exempt size | The broker's response memory is full | A pending response is sent | Yes |
-| `MAX_IN_FLIGHT` | So many requests are pending | A pending response is sent | Yes |
+| `MAX_IN_FLIGHT` | That many requests are pending | A pending response is sent | Yes |
 | `_is_finishing` | Shutdown, or an error after pending requests | Never | Yes |
 | `_is_closed` | Either side closes the connection | Never | No |
 
-"Yes" means until more than `HELD_BYTES` are buffered; reading on is how the session notices a disconnect. Steps are
-idle while they only wait, for example for a flush. The socket is then read until more bytes arrive, unless the request
-is larger than `LARGE_REQUEST_BYTES`.
+"Yes" means until more than `HELD_BYTES` are buffered; reading on is how the session notices a disconnect.
+
+Any request that is handled in steps blocks later ones, even a Produce. The block ends once `_pending` is empty, or as
+soon as the steps of a Produce have appended its batches and only the flush remains. Steps are idle while they only
+wait, for example for a flush. The socket is then read until more bytes arrive, unless the request is larger than
+`LARGE_REQUEST_BYTES`.
+
+On the listener for a cluster's other brokers, every API may have several requests in progress, like Produce.
 
 A malformed or unsupported request closes the connection, as in Kafka. Only ApiVersions gets a response in any version.
 """
@@ -311,7 +316,10 @@ class KafkaSession:
         self._advance()
 
     def _handle_next(self) -> int:
-        """Start the next request, or a run of Produce requests. Returns the cost; 0 if no whole frame is buffered."""
+        """Start the next request, or a run of Produce requests.
+
+        Returns the work done, in the unit of `GENERAL_COST`, or 0 if no whole frame is buffered.
+        """
         frame, self._parked_frame = self._parked_frame, None
         authenticator = self._context.authenticator
         if authenticator is not None and not authenticator.is_authenticated():

@@ -71,7 +71,10 @@ def encode_journal(journal_id: bytes, quorum_epoch: int, segments: Iterable[Jour
 
 
 def is_replaced(filesystem: FileSystem, directory: str, base_offset: int, extent: Extent, found: bytes) -> bool:
-    """True if valid batches have taken the extent's place, as in a copy that was made while the broker ran."""
+    """True if other valid batches have taken the extent's place, so that writing it back would destroy them.
+
+    That happens in a copy that was made while the broker ran. `found` is what the segment has in that place.
+    """
     if any(base_offset < other < extent.end_offset for other in segment_bases(filesystem, directory)):
         return True
     if not int.from_bytes(found, "little") & ~int.from_bytes(extent.data, "little"):

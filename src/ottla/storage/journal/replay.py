@@ -277,7 +277,11 @@ class _Replay:
         )
 
     def _store_missing(self, kept: str) -> bool:
-        """Keep only the missing segments' entries, because the other segments may be compacted before the next try."""
+        """Replace the journal with a file at `kept` that has only the entries of missing segments.
+
+        The other entries have been applied, and must not be applied again after their segments were compacted. Returns
+        False if the file cannot be written.
+        """
         try:
             self._filesystem.replace(kept, encode_journal(self._header.journal_id, WAITING, self._missing))
         except OSError as error:  # a full disk must not prevent startup
@@ -293,7 +297,11 @@ def _is_served(target: _Target) -> bool:
 
 
 def _find_gaps(frames: Sequence[Frame], file_bytes: int) -> Iterator[str]:
-    """Report corruption. A frame is written after the previous one is durable, so only the last can be torn."""
+    """Yield a description of each corrupt range that lies before an intact frame.
+
+    A frame is written only after the previous one is durable, so a power cut can tear only the last one. Invalid bytes
+    before an intact frame therefore held acknowledged records.
+    """
     ends: dict[int, int] = {}
     for frame in frames:
         expected = ends.get(frame.generation) or half_of(frame.generation, file_bytes)[0]

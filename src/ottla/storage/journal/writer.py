@@ -94,7 +94,7 @@ class JournaledLog(JournalLink):
 
     @property
     def is_eligible(self) -> bool:
-        """True if one small entry would make the whole log durable."""
+        """True if the log can use the journal: everything that is not durable yet fits into one small entry."""
         log = self.log
         active = log.active
         if active is not self.segment or log.is_moving or active.file.close_error is not None:
@@ -216,7 +216,7 @@ class Journal:
                 self._context.offload.call_soon(self._write_frame)
 
     def _enqueue(self, link: JournaledLog) -> bool:
-        """Queue a log for the next frame, or else flush it and return False."""
+        """Queue a log for the next frame and return True. If it cannot use the journal, schedule a flush instead."""
         if not link.is_eligible or self._is_suspended:
             self._context.schedule_flush(link.log)
         elif self._file is None:
