@@ -1,1 +1,1 @@
-"""What must hold, room by room; `interop/` has other people's clients."""
+"""The tests, in the same packages as the source. `interop/` runs third-party clients."""

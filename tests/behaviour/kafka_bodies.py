@@ -74,7 +74,7 @@ def encode_body(message: Message, version: int) -> bytes:
 
 
 def body_to_json(cls: type[Message], version: int, buffer: memoryview) -> dict[str, Json]:
-    """Decode one answer; bytes that are left over are shown as `trailingBytes`, as the recorder did."""
+    """Decode one response; bytes that are left over are shown as `trailingBytes`, as the recorder did."""
     message, end = decode_with_end(cls, version, buffer)
     body = _struct_to_json(message, version)
     if end < len(buffer):

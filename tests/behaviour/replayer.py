@@ -1,7 +1,7 @@
 """Replays recorded conversations against a broker over TCP and says where its responses differ.
 
 Owns the connections of one run of one conversation. What a step means for variables and comparison is `scenario`'s;
-how a body becomes bytes is the protocol room's codec, which the golden bytes judge.
+bodies are encoded by the codec in `protocol/`, which is tested against the golden bytes.
 """
 
 from __future__ import annotations

@@ -108,7 +108,7 @@ class Variables:
         return base64.b64encode(joined).decode()
 
     def capture(self, step: dict[str, Json], response: Json) -> None:
-        """Remember what later steps of this conversation want from `answer`."""
+        """Remember what later steps of this conversation need from the response."""
         for variable, pointer in step.get("captures", {}).items():
             value = find_at(response, pointer)
             if value is not _MISSING:

@@ -1,4 +1,4 @@
-"""A disk without room: what was acknowledged stays, readers read on, and writers go on when there is room again."""
+"""A full disk: acknowledged records stay, consumers continue, and producers resume once there is space."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ async def broker_on(
 
 @pytest.mark.parametrize("acks", ACKS)
 @pytest.mark.parametrize("policy", POLICIES)
-def test_what_was_acknowledged_is_all_there_is(tmp_path: Path, policy: str, acks: int) -> None:
+def test_a_full_disk_stores_exactly_the_acknowledged_records(tmp_path: Path, policy: str, acks: int) -> None:
     """redpanda-data/redpanda#4803 "Reject writes as needed to avoid full disks", #24492 "return an error to clients
     stating disk full condition", KAFKA-10778 "Fence appends after write failure": an end of the process, half of a
     batch served, or silence. A client tries again after KAFKA_STORAGE_ERROR; after any other error it may not."""
@@ -80,7 +80,7 @@ def test_what_was_acknowledged_is_all_there_is(tmp_path: Path, policy: str, acks
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_a_full_disk_can_be_made_room_on(tmp_path: Path, policy: str) -> None:
+def test_appends_resume_once_a_full_disk_has_space(tmp_path: Path, policy: str) -> None:
     """redpanda-data/redpanda#4803, getsentry/self-hosted#3133: nothing could be deleted any more. Records are let go
     without writing anything, and the log goes on once there is room."""
     disk = FaultyDisk()
@@ -102,7 +102,7 @@ def test_a_full_disk_can_be_made_room_on(tmp_path: Path, policy: str) -> None:
     asyncio.run(scenario())
 
 
-def test_topics_come_and_go_again_when_there_is_room(tmp_path: Path) -> None:
+def test_topics_can_be_created_and_deleted_once_a_full_disk_has_space(tmp_path: Path) -> None:
     """redpanda-data/redpanda#24492: what could not be written did not happen, and may be asked for again."""
     disk = FaultyDisk()
 
@@ -121,7 +121,9 @@ def test_topics_come_and_go_again_when_there_is_room(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_a_broker_on_a_full_disk_stops_in_order(tmp_path: Path, policy: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_broker_on_a_full_disk_shuts_down_without_losing_records(
+    tmp_path: Path, policy: str, caplog: pytest.LogCaptureFixture
+) -> None:
     """ozangunalp/kafka-native#151, KAFKA-10778: it ended in a stack trace, and did not start again. The next start
     checks the logs, as nothing says that they are whole, and finds everything."""
     disk = FaultyDisk()
@@ -141,7 +143,7 @@ def test_a_broker_on_a_full_disk_stops_in_order(tmp_path: Path, policy: str, cap
     assert "the next startup recovers the logs" in caplog.text
 
 
-def test_a_small_file_without_room_does_not_end_a_log(tmp_path: Path) -> None:
+def test_a_checkpoint_that_fails_on_a_full_disk_leaves_the_log_online(tmp_path: Path) -> None:
     """KAFKA-10778, strimzi/strimzi-kafka-operator#7484: a checkpoint that finds no room is no record that is lost. It
     is written with a later flush, or learnt again from the log after a crash."""
     disk = FaultyDisk()

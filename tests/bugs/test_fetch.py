@@ -118,7 +118,7 @@ async def test_a_long_poll_ends_with_the_first_record(broker: WireBroker) -> Non
 
 
 @on_broker()
-async def test_a_long_poll_ends_in_time_with_what_there_is(broker: WireBroker) -> None:
+async def test_a_long_poll_returns_the_available_records_at_its_timeout(broker: WireBroker) -> None:
     """nisshi-io/nisshi#672, KAFKA-13767: ten bytes where a gigabyte was wanted come after the wait, and come."""
     await broker.create("t")
     await broker.append("t", b"little")

@@ -305,7 +305,7 @@ async def test_offset_fetch_reports_not_coordinator_in_the_field_of_each_version
     {**GROUP_SETTINGS, "offsets.retention.minutes": "1", "offsets.retention.check.interval.ms": "1000"},
     clock=ManualClock,
 )
-async def test_offsets_are_kept_for_their_time(broker: WireBroker) -> None:
+async def test_offsets_are_kept_for_their_retention(broker: WireBroker) -> None:
     """nisshi-io/nisshi#447/#448 "Fix negative retention time in OffsetCommitRequest", KAFKA-4682/KAFKA-7403,
     KAFKA-13636 "offsets are deleted for unstable groups"."""
     await broker.create("t")
@@ -465,7 +465,7 @@ def test_a_recreated_topic_has_no_committed_offsets(tmp_path: Path, is_restarted
         asyncio.run(run(delete_and_create, look))
 
 
-def test_large_groups_are_there_soon_after_a_restart(tmp_path: Path) -> None:
+def test_large_groups_are_loaded_soon_after_a_restart(tmp_path: Path) -> None:
     """KAFKA-7286 "Avoid getting stuck loading large metadata records", KAFKA-9065 "Fix endless loop when loading
     group/transaction metadata": 300 members with 100 KB each, 5,000 offsets."""
     protocols = [("range", subscription("t") + bytes(100_000))]

@@ -46,7 +46,7 @@ async def test_the_first_record_at_or_after_a_time_is_found(
 
 
 @on_broker()
-async def test_nothing_found_is_no_offset_and_no_error(broker: WireBroker) -> None:
+async def test_a_lookup_without_a_match_returns_no_offset_and_no_error(broker: WireBroker) -> None:
     """redpanda-data/redpanda#4308 "Align KIP-79; Redpanda shouldn't return negative value when retention expires",
     #4322 "ListOffsets returns -1 if no offset found", #19951 (empty topics): the end with a timestamp of -1, at which
     the Java client throws."""

@@ -102,7 +102,7 @@ WORDS_OF = {
 }
 """What a verb needs to be tried; the others need nothing."""
 
-ALWAYS_ANSWERED = {
+ALWAYS_SUCCEED = {
     "topics create",
     "topics list",
     "groups list",
@@ -117,7 +117,7 @@ ALWAYS_ANSWERED = {
     "quotas list",
     "quotas unset",
 }
-"""Verbs that ask for nothing by name, or make it."""
+"""Commands that name no resource, or create the one that they name."""
 
 NEED_MORE = {"acls add", "acls list", "acls delete", "acls explain", "mirror run"}
 """These need an authorizer or a second cluster."""
@@ -147,7 +147,7 @@ def test_no_cluster_is_exit_code_3_and_one_line_that_names_the_address(tool: Too
     assert "Traceback" not in err
 
 
-@pytest.mark.parametrize("path", [path for path in REMOTE if path not in ALWAYS_ANSWERED | NEED_MORE])
+@pytest.mark.parametrize("path", [path for path in REMOTE if path not in ALWAYS_SUCCEED | NEED_MORE])
 def test_a_missing_resource_is_exit_code_1_and_one_line_that_names_it(tool: Tool, path: str) -> None:
     code, out, err = tool(*words_of(path))
 

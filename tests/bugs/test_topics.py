@@ -79,7 +79,7 @@ async def test_topic_already_exists_takes_precedence_over_invalid_counts(broker:
 
 
 @on_broker()
-async def test_validation_alone_creates_nothing_and_tells_what_would_be(broker: WireBroker) -> None:
+async def test_validate_only_returns_the_result_without_creating_the_topic(broker: WireBroker) -> None:
     """redpanda "kafka/create_topics: validate_only improvements"."""
     await broker.create("old")
     response = await create(broker, topic("new", 3, 1), topic("old", 3, 1), validate_only=True)
@@ -258,7 +258,7 @@ async def test_a_topic_with_a_missing_partition_directory_can_be_deleted(broker:
 
 @on_broker()
 async def test_a_log_whose_creation_failed_is_created_by_the_next_append(broker: WireBroker) -> None:
-    """The disk had no room for it when the topic was created. Until it has, producers are told and may try again."""
+    """The disk was full when the topic was created. Until it has space, producers get a retriable error."""
     obstacle = Path(broker.running.directory) / "t-0"
     obstacle.write_bytes(b"")
     await broker.create("t")
@@ -306,7 +306,7 @@ async def test_a_topic_is_auto_created_only_if_the_request_allows_it(broker: Wir
 
 
 @on_broker({"auto.create.topics.enable": "false"})
-async def test_nothing_is_created_where_that_is_off(broker: WireBroker) -> None:
+async def test_no_topic_is_auto_created_if_the_broker_disables_it(broker: WireBroker) -> None:
     """KAFKA-5291, redpanda-data/redpanda#1256."""
     for version in range(14):
         request = MetadataRequest(topics=[MetadataRequestTopic(name="t")], allow_auto_topic_creation=True)
@@ -316,7 +316,7 @@ async def test_nothing_is_created_where_that_is_off(broker: WireBroker) -> None:
 
 
 @on_broker()
-async def test_many_clients_may_want_the_same_new_topics(broker: WireBroker) -> None:
+async def test_many_clients_can_auto_create_the_same_topics_at_once(broker: WireBroker) -> None:
     """redpanda-data/redpanda#1256: fifty names at once from several clients, each created once."""
     peers = [await broker.connect() for _ in range(4)]
     names = [f"t{number}" for number in range(50)]

@@ -462,7 +462,7 @@ def produced(request: ProduceRequest, row: PartitionProduceResponse) -> ProduceR
 
 
 def silence(broker: ScriptedBroker, request: Any) -> Message:
-    """Never answer."""
+    """Never respond."""
     raise Silence
 
 

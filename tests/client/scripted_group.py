@@ -180,7 +180,7 @@ def _join_refused(error: type[KafkaError], member_id: str = "") -> JoinGroupResp
 
 
 def moved_to(node_id: int) -> Responder:
-    """Let another broker coordinate from now on, and answer as the old one does then."""
+    """Let another broker coordinate from now on, and respond as the old one then does."""
 
     def respond(broker: ScriptedBroker, request: Any) -> Message:
         broker.cluster.coordinator = node_id

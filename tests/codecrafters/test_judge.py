@@ -11,7 +11,7 @@ from pathlib import Path
 from tests.codecrafters.tester import PROGRAM
 
 
-def test_the_tester_is_told_every_stage(tmp_path: Path) -> None:
+def test_the_official_tester_is_given_every_stage(tmp_path: Path) -> None:
     told = ("RANDOM_SEED", "REPOSITORY_DIR", "TEST_CASES_JSON")
     stand_in = tmp_path / "unshare"
     stand_in.write_text("#!/bin/sh\n" + "".join(f'echo "$CODECRAFTERS_{name}"\n' for name in told))

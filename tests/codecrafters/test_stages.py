@@ -82,7 +82,7 @@ def test_wa6_the_correlation_id_is_that_of_the_request(start: Start) -> None:
         assert program.connect().request(api_versions(2**31 - 3))[:4] == plain("7ffffffd")
 
 
-def test_nc5_a_version_that_there_is_not_is_told(start: Start) -> None:
+def test_nc5_an_unknown_version_gets_unsupported_version(start: Start) -> None:
     """Recorded with Kafka, which knew one version less of this request then. In the layout of version 0."""
     with start() as program:
         response = program.connect().request(
@@ -91,14 +91,14 @@ def test_nc5_a_version_that_there_is_not_is_told(start: Start) -> None:
         assert response == plain("605a05cd0023 00000001 001200000005")
 
 
-def test_pv1_versions_are_told(start: Start) -> None:
+def test_pv1_api_versions_lists_the_supported_versions(start: Start) -> None:
     check_versions(start)
 
 
 # ---- several requests at a time
 
 
-def test_nh4_requests_are_answered_one_after_the_other(start: Start) -> None:
+def test_nh4_consecutive_requests_on_one_connection_get_responses(start: Start) -> None:
     """On one connection, all with the same correlation id."""
     with start() as program:
         client = program.connect()
@@ -106,7 +106,7 @@ def test_nh4_requests_are_answered_one_after_the_other(start: Start) -> None:
         assert responses == responses[:1] * 4 and versions_in(responses[0])[18][1] >= 4
 
 
-def test_sk0_requests_are_answered_side_by_side(start: Start) -> None:
+def test_sk0_concurrent_connections_get_responses(start: Start) -> None:
     """All are asked before the first response is read, and read from the last one on."""
     with start() as program:
         clients = [program.connect() for _ in range(3)]
@@ -123,7 +123,7 @@ def test_yk1_describe_topic_partitions_is_among_the_versions(start: Start) -> No
     check_versions(start, (75, 0, 0))
 
 
-def test_vt6_an_unknown_topic_is_told(start: Start) -> None:
+def test_vt6_an_unknown_topic_gets_unknown_topic_or_partition(start: Start) -> None:
     """Recorded with Kafka."""
     with start([MANGO]) as program:
         response = program.connect().request(
@@ -167,7 +167,7 @@ def test_gs0_fetch_is_among_the_versions(start: Start) -> None:
     check_versions(start, (1, 16, 16))
 
 
-def test_dh6_a_fetch_of_nothing_brings_nothing(start: Start) -> None:
+def test_dh6_a_fetch_without_topics_gets_an_empty_response(start: Start) -> None:
     """Recorded with Kafka, but for the session."""
     with start() as program:
         response = program.connect().request(
@@ -194,7 +194,7 @@ def test_hn6_a_fetch_of_an_unknown_topic_is_refused(start: Start) -> None:
         assert without_session(program.connect().request(fetch(unknown))) == fetched_unknown(unknown)
 
 
-def test_cm4_a_fetch_of_an_empty_topic_brings_nothing(start: Start) -> None:
+def test_cm4_a_fetch_of_an_empty_topic_returns_no_records(start: Start) -> None:
     with start([MANGO]) as program:
         assert without_session(program.connect().request(fetch(MANGO.topic_id))) == fetched(MANGO.topic_id, b"", 0)
 
@@ -224,7 +224,7 @@ def test_xz1_produce_is_among_the_versions(start: Start) -> None:
     check_versions(start, (0, 11, 11))
 
 
-def test_zf2_what_cannot_be_produced_is_refused(start: Start) -> None:
+def test_zf2_a_produce_to_an_unknown_topic_or_partition_is_refused(start: Start) -> None:
     """Recorded with Kafka. A partition that there is not, then, on the same connection, a topic that there is not."""
     with start([topic("orange")]) as program:
         client = program.connect()

@@ -140,7 +140,7 @@ def test_an_address_at_its_limit_is_refused() -> None:
     assert harness.call(*connections) == ["in", "in", "refused"]
     assert harness.call(*new_connections(4, "10.0.0.9")) == ["in", "in", "in", "refused"]
     harness.gate.leave(connections[2])
-    assert harness.call(FakeConnection()) == ["refused"], "whoever was refused leaves no room"
+    assert harness.call(FakeConnection()) == ["refused"], "a refused connection frees no slot"
     harness.gate.leave(connections[0])
     assert harness.call(FakeConnection()) == ["in"]
 

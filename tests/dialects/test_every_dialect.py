@@ -98,7 +98,7 @@ DIALECTS = {
         b"",
     ),
 }
-"""Of Kafka's and Jafka's answers the size is left out, see `Peer.answer`."""
+"""Kafka's and Jafka's responses are given without their size, see `Peer.response`."""
 
 
 class Peer:

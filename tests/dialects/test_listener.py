@@ -42,15 +42,15 @@ class Client:
         client.writer.write(REQUEST)
         return client
 
-    async def is_answered(self) -> bool:
+    async def gets_response(self) -> bool:
         """True for a response, false for a connection that was ended (and is closed here, too)."""
         try:
-            is_answered = bool(await asyncio.wait_for(self.reader.read(65536), SECONDS))
+            gets_response = bool(await asyncio.wait_for(self.reader.read(65536), SECONDS))
         except ConnectionError:
-            is_answered = False
-        if not is_answered:
+            gets_response = False
+        if not gets_response:
             self.close()
-        return is_answered
+        return gets_response
 
     def close(self) -> None:
         self.writer.close()
@@ -78,9 +78,9 @@ def test_a_waiting_connection_is_served_once_another_closes(run: Any) -> None:
     async def main() -> None:
         async with running_broker({"max.connections": "1"}) as running:
             first = await Client.connect(running)
-            assert await first.is_answered()
+            assert await first.gets_response()
             second = await Client.connect(running)
-            waiting = asyncio.ensure_future(second.is_answered())
+            waiting = asyncio.ensure_future(second.gets_response())
             while running.server.listeners[0].connection_count < 2:
                 await asyncio.sleep(0)
             assert not waiting.done()
@@ -99,7 +99,7 @@ def test_without_a_host_every_address_is_served_at_one_port(run: Any) -> None:
             for host in hosts:
                 client = Client(*await asyncio.open_connection(host, port))
                 client.writer.write(REQUEST)
-                assert await client.is_answered()
+                assert await client.gets_response()
                 client.close()
 
     run(main())
@@ -124,7 +124,7 @@ async def buffers_of_a_connection(settings: dict[str, str]) -> tuple[int, int]:
         listener = running.server.listeners[0]
         client = Client(*await asyncio.open_connection("127.0.0.1", listener.port))
         client.writer.write(REQUEST)
-        assert await client.is_answered()
+        assert await client.gets_response()
         sizes = buffers_of_the_other_end(client.writer.get_extra_info("sockname")[1])
         client.close()
         return sizes
@@ -170,12 +170,12 @@ def test_limits_that_change_hold_for_the_next_connection(run: Any) -> None:
     async def main() -> None:
         async with running_broker() as running:
             first = await Client.connect(running)
-            assert await first.is_answered()
+            assert await first.gets_response()
             change(running, "max.connections.per.ip", "1")
-            assert not await (await Client.connect(running)).is_answered()
+            assert not await (await Client.connect(running)).gets_response()
             change(running, "max.connections.per.ip.overrides", "127.0.0.1:2,localhost:2")
             third = await Client.connect(running)
-            assert await third.is_answered()
+            assert await third.gets_response()
             first.close()
             third.close()
 
@@ -188,7 +188,7 @@ def test_waiting_connections_do_not_delay_shutdown(run: Any) -> None:
             client = await Client.connect(running)
             while running.server.listeners[0].connection_count < 1:
                 await asyncio.sleep(0)
-        assert not await client.is_answered()
+        assert not await client.gets_response()
 
     run(main())
 
@@ -197,12 +197,12 @@ def test_a_connection_that_is_silent_for_too_long_is_ended(run: Any) -> None:
     async def main() -> None:
         async with running_broker({"connections.max.idle.ms": "5000"}, clock=ManualClock(START_WALL_MS)) as running:
             silent = await Client.connect(running)
-            assert await silent.is_answered()
+            assert await silent.gets_response()
             running.advance(4.0)
             busy = await Client.connect(running)
-            assert await busy.is_answered()
+            assert await busy.gets_response()
             running.advance(2.0)
-            assert not await silent.is_answered()
+            assert not await silent.gets_response()
             assert running.server.listeners[0].connection_count == 1
             busy.close()
 

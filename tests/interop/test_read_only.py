@@ -84,7 +84,7 @@ def test_kafkas_own_producer_says_why(broker: ReadOnlyBroker) -> None:
     assert f"PolicyViolationException: {SAID}" in done.stdout + done.stderr
 
 
-def test_an_administrator_is_told_why(broker: ReadOnlyBroker) -> None:
+def test_an_admin_client_gets_the_reason_for_the_refusal(broker: ReadOnlyBroker) -> None:
     with pytest.raises(KafkaException, match=SAID):
         ConfluentClient(broker.address).create_topic("new")
 

@@ -1,4 +1,4 @@
-"""Kafka's own data for this room: `tests/golden/records/README.md` says what each file holds."""
+"""Kafka's own data for the record formats: `tests/golden/records/README.md` says what each file holds."""
 
 from __future__ import annotations
 

@@ -68,7 +68,7 @@ def sync(harness: GroupHarness, responses: list[Any]) -> None:
     )
 
 
-ANSWERED: dict[str, Callable[[GroupHarness, list[Any]], object]] = {
+GROUP_REQUESTS: dict[str, Callable[[GroupHarness, list[Any]], object]] = {
     "JoinGroup": lambda harness, responses: responses.append(harness.member(group_id=LOST).join().joined.error),
     "SyncGroup": sync,
     "DeleteGroups": lambda harness, responses: responses.extend(harness.delete_group(LOST)),
@@ -89,10 +89,10 @@ RAISED: dict[str, Callable[[GroupHarness], object]] = {
 }
 
 
-@pytest.mark.parametrize("api", ANSWERED)
+@pytest.mark.parametrize("api", GROUP_REQUESTS)
 def test_requests_to_groups_of_a_corrupt_shard_get_not_coordinator(api: str) -> None:
     responses: list[KafkaError | None] = []
-    ANSWERED[api](committed_harness(ConsumerHarness), responses)
+    GROUP_REQUESTS[api](committed_harness(ConsumerHarness), responses)
     assert [type(response) for response in responses] == [NotCoordinator]
 
 

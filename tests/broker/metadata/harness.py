@@ -1,4 +1,4 @@
-"""What the tests of this room stand on: a metadata store in memory, a controller on it, and Kafka's own directories."""
+"""The harness of the metadata tests: a metadata store in memory, a controller on it, and Kafka's own directories."""
 
 from __future__ import annotations
 

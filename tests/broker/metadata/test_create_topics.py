@@ -27,7 +27,7 @@ NEW_ID = topic_id(77)
 
 
 def accept(configs: Mapping[str, str]) -> None:
-    """Settings are another room's matter."""
+    """Topic settings are validated in `config/`, and tested there."""
 
 
 def decide(

@@ -1,4 +1,4 @@
-"""Commands against a broker in this process: data on stdout, talk on stderr, honest exit codes."""
+"""Commands against a broker in this process: data on stdout, messages on stderr, and exit codes."""
 
 from __future__ import annotations
 

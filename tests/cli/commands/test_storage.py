@@ -132,7 +132,7 @@ def test_zeros_hide_no_corruption_of_an_index(tmp_path, suffix, data, entries):
     assert (result.exit_code, ["problem" in row for row in rows(result.stdout)]) == (1, [False] * entries + [True])
 
 
-def test_damaged_file_ends_with_1(tmp_path: Path) -> None:
+def test_a_corrupt_file_gives_exit_code_1(tmp_path: Path) -> None:
     directory = unpack("torn", tmp_path)
     result = dump(str(directory / "tx-1"))
     assert result.exit_code == 1

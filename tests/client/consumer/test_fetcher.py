@@ -138,7 +138,7 @@ def go_to_the_follower(broker: ScriptedBroker, request: FetchRequest) -> Message
 
 
 def test_the_follower_that_a_leader_names_is_read_until_it_fails() -> None:
-    """KIP-392: with a rack, a leader may answer nothing but where to read."""
+    """KIP-392: with a rack, a leader may respond with only the replica to read from."""
     cluster = filled()
     cluster.followed_by[2].add(0)
 

@@ -41,7 +41,7 @@ def test_lag_is_counted_from_the_position_or_the_log_start_and_never_negative() 
     assert state.lag == 0
 
 
-def test_seeking_to_a_time_leaves_no_position_until_the_leader_answers() -> None:
+def test_seeking_to_a_time_leaves_no_position_until_the_leader_responds() -> None:
     subscription = Subscription()
     subscription.assign([A])
     state = subscription.state(A)

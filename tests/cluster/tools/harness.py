@@ -18,7 +18,7 @@ SETTINGS = {
 
 
 def serve(directory, work, settings=None, **options):
-    """Start a broker, return `await work(room)` and stop it."""
+    """Start a broker, return `await work(broker)` and stop it."""
 
     async def run():
         server = Server(

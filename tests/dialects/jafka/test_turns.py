@@ -47,7 +47,7 @@ def run(tmp_path: Path) -> Callable[[Callable[[RunningBroker], Awaitable[None]]]
 
 
 async def turns_for(running: RunningBroker, request: bytes, size_bytes: int) -> tuple[bytes, int]:
-    """Send a request and read its answer; returns with it in how many turns. Somebody else is answered before it is."""
+    """Return a request's response and the number of time slices it took. Another client is served first."""
     client, other = await Client.connect(running), await Client.connect(running)
     client.writer.write(request)
     response = asyncio.ensure_future(client.reader.readexactly(size_bytes))

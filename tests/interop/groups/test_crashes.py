@@ -63,7 +63,7 @@ def produce_through_a_crash(broker: Broker, topic: str, count: int, start: int) 
 
 
 @pytest.mark.parametrize("trio", TRIOS, ids="+".join)
-def test_a_group_goes_on_whoever_is_killed(
+def test_a_group_continues_whichever_process_is_killed(
     trio: tuple[str, str, str], broker: Broker, topic: str, start_member: Start
 ) -> None:
     wanted = produce(broker, topic, 100)

@@ -102,7 +102,7 @@ def test_three_libraries_share_a_group_through_kills_and_a_restart_of_the_broker
 
 
 @pytest.mark.parametrize("library", LIBRARIES)
-def test_a_static_member_that_comes_back_disturbs_nobody(
+def test_a_restarted_static_member_causes_no_rebalance(
     library: str, broker: Broker, topic: str, start_member: Start
 ) -> None:
     wanted = produce(broker, topic, 100)

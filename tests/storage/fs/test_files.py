@@ -66,7 +66,7 @@ def test_written_bytes_are_resident(tmp_path: Path) -> None:
     file.close()
 
 
-def test_opening_what_is_missing_needs_create(tmp_path: Path) -> None:
+def test_opening_a_missing_file_needs_create(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError):
         FILES.open(str(tmp_path / "f"))
 
@@ -80,7 +80,7 @@ def test_replace_leaves_only_the_new_contents(tmp_path: Path, durable: bool) -> 
     assert [entry.name for entry in tmp_path.iterdir()] == ["f"]
 
 
-def test_removing_what_is_gone_is_silent(tmp_path: Path) -> None:
+def test_removing_a_missing_file_succeeds(tmp_path: Path) -> None:
     FILES.remove(str(tmp_path / "f"))
     FILES.remove_tree(str(tmp_path / "d"))
 

@@ -45,7 +45,7 @@ def contents(files: FileSystem) -> dict[str, bytes | None]:
 
 
 def change(files: FileSystem, rng: Random) -> None:
-    """Do one thing that storage does, chosen by the dice; what is not there cannot be changed."""
+    """Run one random file operation of those that storage uses. A missing file cannot be changed."""
     directory = rng.choice(DIRECTORIES[1:])
     path, other = f"{directory}/{rng.choice(NAMES)}", f"{directory}/{rng.choice(NAMES)}"
     number = rng.randrange(8)

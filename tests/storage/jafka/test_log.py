@@ -33,7 +33,7 @@ def test_a_segment_is_rolled_when_it_is_larger_than_its_limit(tmp_path: Path) ->
     assert (log.start, log.readable_end, log.end) == (0, 800, 800)
 
 
-def test_reads_begin_where_they_are_asked_to_and_end_with_the_segment(tmp_path: Path) -> None:
+def test_a_read_begins_at_the_requested_position_and_ends_with_the_segment(tmp_path: Path) -> None:
     log = open_copy(tmp_path, SMALL)
     append(log, 6)
     assert len(log.read(0, 100_000)) == 400

@@ -144,7 +144,7 @@ def test_offsets_are_found_between_index_entries(tmp_path: Path, seed: int) -> N
     assert len(segments(tmp_path)) > 2
 
 
-def test_a_message_larger_than_what_is_read_at_once(tmp_path: Path) -> None:
+def test_a_message_larger_than_the_read_size_is_returned_whole(tmp_path: Path) -> None:
     log = open_topic_log(tmp_path)
     large = Random(1).randbytes(300_000)
     append(log, message(b"small") + message(large) + message(b"last"), 3)

@@ -74,7 +74,7 @@ def test_more_evidence_of_corruption_never_allows_a_silent_truncation(evidence):
             assert judge_tail(facts._replace(**evidence)) is not TailVerdict.TORN, facts
 
 
-def test_every_last_run_has_its_damage():
+def test_every_kind_of_last_run_has_its_expected_corruption():
     assert {run: run.damage.name for run in ALL_RUNS} == {run: look_up(DAMAGE, run) for run in ALL_RUNS}
 
 

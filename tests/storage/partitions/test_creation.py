@@ -65,7 +65,7 @@ def harness(tmp_path: Path) -> Harness:
     return Harness(tmp_path)
 
 
-def test_many_directories_are_made_in_turns(harness: Harness) -> None:
+def test_many_directories_are_created_in_the_background(harness: Harness) -> None:
     harness.create()
     assert harness.made() == MAX_INLINE_CREATIONS
     assert set(harness.manager.partitions()) == {partition(number) for number in range(MANY)}
@@ -77,7 +77,7 @@ def test_many_directories_are_made_in_turns(harness: Harness) -> None:
     assert harness.made() == MANY
 
 
-def test_few_directories_are_there_at_once(harness: Harness) -> None:
+def test_few_directories_are_created_at_once(harness: Harness) -> None:
     harness.create(3)
     assert harness.made() == 3
 
@@ -97,7 +97,7 @@ def test_a_log_that_has_no_directory_yet_takes_records_and_is_empty_before(harne
     assert harness.manager.offsets(LAST) == LogOffsets(0, 3, 3, 3)
 
 
-def test_what_is_deleted_before_its_turn_leaves_nothing(harness: Harness) -> None:
+def test_a_log_deleted_before_its_directory_is_created_leaves_no_files(harness: Harness) -> None:
     harness.create()
     harness.manager.delete(LAST)
     while harness.offload.callbacks:
@@ -138,7 +138,7 @@ def test_a_failed_creation_is_an_outage_and_is_repeated_on_use(harness: Harness)
     assert harness.made() == 1
 
 
-def test_a_stop_before_their_turn_leaves_the_others_to_the_next_start(harness: Harness) -> None:
+def test_directories_not_created_before_shutdown_are_created_at_the_next_startup(harness: Harness) -> None:
     harness.create()
     harness.manager.prepare_close()
     harness.manager.close()
