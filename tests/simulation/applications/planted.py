@@ -42,9 +42,9 @@ PLANTED_IN_CLIENT = {
     ),
     # Several brokers
     "seek_forgets_the_epochs": Planted(
-        "client/consumer/subscription.py", "or not 0 <= offset <= self.fetch_offset:", "or True:"
+        "client/consumer/subscription.py", "or not 0 <= offset <= self.fetch_offset:", "or True:", 12
     ),
-    "plain_commit_has_no_epoch": Planted(GROUP, "len(info.replicas) < 2", "True"),
+    "plain_commit_has_no_epoch": Planted(GROUP, "len(info.replicas) < 2", "True", 12),
     "until_end_keeps_a_truncated_end": Planted(
         "client/consumer/backlog.py", "min(end, self._ends.get(partition, end))", "self._ends.get(partition, end)"
     ),

@@ -346,6 +346,7 @@ class ClassicMembership(GroupMembership):
         """
         loop, cluster = asyncio.get_running_loop(), self._link.cluster
         seconds = cluster.settings.connection.request_timeout_ms / 1000
+        timer: asyncio.TimerHandle
 
         def refresh() -> None:
             nonlocal timer
