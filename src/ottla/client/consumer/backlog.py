@@ -143,7 +143,10 @@ class Backlog:
         return all(state.is_paused or self._is_at_end(state) for state in self._subscription.states.values())
 
     def _is_at_end(self, state: PartitionState) -> bool:
-        """A position past the end counts once a fetch has shown that it is not out of range."""
+        """Return whether the partition has been read up to the end that was looked up.
+
+        A position past that end may be out of range. It counts only once a fetch has shown that the log reaches it.
+        """
         end = self._ends.get(state.partition)
         is_there = end is not None and (state.position == end or end < state.position <= state.high_watermark)
         return is_there and self._is_validated(state)

@@ -228,7 +228,10 @@ class FetchCollector:
     # ---- loans
 
     def widen(self) -> None:
-        """Join the following batches to the open one. A loan covers only the open batch, which may be tiny."""
+        """Append the records of the following batches to the open batch, until it is large enough for a loan.
+
+        A loan takes records only from the open batch, so tiny batches would cost one trip to the event loop each.
+        """
         opened, fetched = self._open(), self._fetched
         if opened is None or fetched is None or fetched.state is not opened.state or fetched.is_outdated:
             return

@@ -529,7 +529,10 @@ class GroupConsumer:
         return positions
 
     def _is_stored(self, state: PartitionState) -> bool:
-        """After a truncation, the position may reach the committed offset again, but in another epoch."""
+        """Return whether the group already has this position as its committed offset.
+
+        The leader epoch must match too: after a truncation, the position can reach the same offset in other records.
+        """
         known = self._committed.get(state.partition) if self.is_subscribed else None
         epochs = (-1, state.epochs.before(state.position))
         return known is not None and known.offset == state.position and known.leader_epoch in epochs

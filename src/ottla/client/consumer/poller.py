@@ -75,7 +75,11 @@ class Poller:
         self._buffer.wake()
 
     def wake(self) -> None:
-        """Make the application's polls come to the group: those that wait, and those that a loan would serve."""
+        """Make the application's next poll reach the group, so that a pending rebalance or auto-commit can run.
+
+        This wakes the polls that are waiting. It also recalls the loan, from which the blocking consumer would
+        otherwise take records without coming to the event loop.
+        """
         self._collector.recall()
         self._buffer.wake()
 
@@ -203,7 +207,11 @@ class Poller:
             self.settle_last(is_finished=is_finished, kept=kept)
 
     def settle_last(self, *, is_finished: bool, kept: Collection[TopicPartition] = ()) -> None:
-        """Confirm or unread the last result, unless its partition is `kept`."""
+        """Decide whether the next commit covers the last record or batch that was returned.
+
+        It does if `is_finished`, unless every loop over the batch was left early. Otherwise the position moves back to
+        its start. Nothing is decided if its partition is in `kept`, which are those that stay assigned.
+        """
         collector = self._collector
         collector.recall()
         if collector.last_returned is not None and collector.last_returned[0].partition not in kept:

@@ -29,7 +29,11 @@ _MAX_LOOPS: Final = 100
 
 
 class WatchedRecords(list[Record]):
-    """A batch's records. Their iterators reveal a `break`, or an exception that was dismissed before closing."""
+    """A batch's records, as a list that remembers its iterators.
+
+    An iterator that has not reached the end shows that the application left its loop early, by `break` or by an
+    exception that it caught before closing the consumer.
+    """
 
     _loops: tuple[Iterator[Record], ...] = ()
 
@@ -75,9 +79,10 @@ def warn_if_unclear(partition: TopicPartition, offset: int, unreached: list[int]
 
 
 def has_task_finished(reader: asyncio.Task[object] | None, subscriber: asyncio.Task[object] | None) -> bool:
-    """Return whether a call from the current task confirms what `reader` polled.
+    """Return whether the task `reader`, which made the last poll, can be assumed to have processed its result.
 
-    A reader that has returned, such as the task of a poll with a timeout, is taken to have worked for `subscriber`.
+    That is so if it is the current task. If it has already returned normally, it may only have wrapped the poll, as
+    `asyncio.wait_for` does. The same test then applies to `subscriber`, the task that subscribed.
     """
     for task in (reader, subscriber):
         if task is None or task.cancelling():  # also if it has caught its cancellation
@@ -111,7 +116,10 @@ def _is_in_signal_handler() -> bool:
 
 
 def _is_signal_handler(frame: FrameType) -> bool:
-    """Python calls a handler with the interrupted frame, which is also the handler's caller."""
+    """Return whether `frame` runs a signal handler.
+
+    Python passes the interrupted frame to a handler, so a handler has its own caller among its arguments.
+    """
     if frame.f_code.co_argcount < 2 and not frame.f_code.co_flags & inspect.CO_VARARGS:
         return False  # reading a frame's variables keeps them alive until it returns
     names, rest, _, values = inspect.getargvalues(frame)

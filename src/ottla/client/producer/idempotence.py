@@ -117,10 +117,12 @@ class Sequencing:
     # ---- outcomes
 
     def on_written(self, batch: ProducerBatch, now: float) -> list[tuple[ProducerBatch, bool]]:
-        """Note an acknowledgement. Returns the batches that awaited it, each with whether it is known to be written.
+        """Note that `batch` was acknowledged. Returns the unresolved batches, each with whether it was written.
 
-        An unresolved batch counts as written only if it follows a written one. Behind a failed batch there may be a
-        real gap, and a broker that has since lost the producer's state accepts the later batch regardless.
+        A batch is unresolved if its retry was rejected as out of order, although its first attempt may have been
+        written. The acknowledgement of a later batch proves that it was, but only if the batch before it was written
+        too. After a failed batch the broker may have lost the producer's state, and then it accepts any sequence
+        number.
         """
         sequence = self._partitions[batch.queue]
         resolved = []

@@ -156,8 +156,8 @@ class TransactionManager:
     def fail_send(self, number: int, error: BaseException) -> None:
         """Prevent the commit of transaction `number`, because one of its records never reached a batch.
 
-        An error of the application's own code, such as a serializer, is an exception: as in Java, the application may
-        handle it and still commit. If the commit was requested before that error, the commit fails too.
+        This does not apply to an error in the application's own code, such as a serializer: as in Java, the application
+        may handle that and still commit. But if it had already requested the commit, the commit fails too.
         """
         if number != self.number or self.state not in _WRITABLE:
             return

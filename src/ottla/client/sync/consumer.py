@@ -319,7 +319,10 @@ class Consumer(Client[async_consumer.Consumer]):
         call: Callable[[], Coroutine[Any, Any, None]],
         kept: Collection[TopicPartition] = (),
     ) -> Coroutine[Any, Any, None]:
-        """Prepare a call that auto-commits partitions. Only this thread knows whether its last result is processed."""
+        """Wrap a call that gives up partitions, so that it first decides whether the last result is committed.
+
+        The facts are gathered here, on the calling thread, because the event loop cannot see that thread's state.
+        """
         is_finished = error is None and has_thread_finished(self._reader_id)
 
         async def run() -> None:
