@@ -89,7 +89,7 @@ class FetchSettings:
         )
 
 
-class Attempt(NamedTuple):
+class PartitionFetch(NamedTuple):
     """One partition's part of a Fetch request."""
 
     state: PartitionState
@@ -221,7 +221,9 @@ class Fetcher:
         attempts = {}
         for partition, position in wanted.items():
             state = self._subscription.states[partition]
-            attempts[partition] = Attempt(state, position, state.discard_count, state.preferred_replica is not None)
+            attempts[partition] = PartitionFetch(
+                state, position, state.discard_count, state.preferred_replica is not None
+            )
         self._fetching[node_id] = self._start(self._fetch(node_id, wanted, attempts))
 
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -260,7 +262,10 @@ class Fetcher:
     # ---- fetching
 
     async def _fetch(
-        self, node_id: int, wanted: Mapping[TopicPartition, FetchPosition], attempts: Mapping[TopicPartition, Attempt]
+        self,
+        node_id: int,
+        wanted: Mapping[TopicPartition, FetchPosition],
+        attempts: Mapping[TopicPartition, PartitionFetch],
     ) -> None:
         """Send one Fetch and apply its response to the partitions that have not moved on since."""
         try:
@@ -325,7 +330,7 @@ class Fetcher:
         raise error
 
     def _handle_response(
-        self, response: FetchResponse, names: Mapping[TopicId, str], attempts: Mapping[TopicPartition, Attempt]
+        self, response: FetchResponse, names: Mapping[TopicId, str], attempts: Mapping[TopicPartition, PartitionFetch]
     ) -> None:
         without_epoch = {key: attempt for key, attempt in attempts.items() if attempt.state.epochs.latest < 0}
         for topic in response.responses:
@@ -341,7 +346,7 @@ class Fetcher:
                 # No record has come since the seek, but the broker has accepted the offset in this epoch.
                 attempt.state.epochs.add(attempt.position.offset, attempt.position.leader_epoch)
 
-    def _handle_partition(self, attempt: Attempt, row: PartitionData, response: FetchResponse) -> None:
+    def _handle_partition(self, attempt: PartitionFetch, row: PartitionData, response: FetchResponse) -> None:
         state, error = attempt.state, error_for_code(row.error_code)
         replica = row.preferred_read_replica
         is_replica_unknown = replica >= 0 and replica not in self._cluster.brokers

@@ -14,7 +14,7 @@ from ottla.client.errors import DeliveryExpired, RefusedWithBatch, about_partiti
 from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.idempotence import Sequencing
-from ottla.client.producer.verdict import Cause, Verdict, cause_of
+from ottla.client.producer.verdict import Cause, FailureVerdict, cause_of
 from ottla.client.retry import Reaction, reaction_to
 from ottla.errors import InvalidRecord, KafkaError, OutOfOrderSequenceNumber
 from ottla.model import NO_OFFSET
@@ -69,17 +69,17 @@ class BatchCompletion:
         now = asyncio.get_running_loop().time()
         cause = Cause.PERMANENT if batch.done.done() or now >= batch.deadline else cause_of(error)
         match verdict := self._sequencing.judge(batch, cause):
-            case Verdict.RETRY | Verdict.RETRY_IN_NEW_EPOCH:
-                if verdict is Verdict.RETRY_IN_NEW_EPOCH and cause is Cause.OUT_OF_ORDER:
+            case FailureVerdict.RETRY | FailureVerdict.RETRY_IN_NEW_EPOCH:
+                if verdict is FailureVerdict.RETRY_IN_NEW_EPOCH and cause is Cause.OUT_OF_ORDER:
                     queue.failed += self._sequencing.take_unwritten(batch)
                 queue.failed.append(batch)
                 delay = 0.0 if has_moved else self._cluster.retry_delay_seconds(batch.attempts)
                 queue.retry_at = max(queue.retry_at, now + delay)
-            case Verdict.FAIL | Verdict.FAIL_AND_RENEW_EPOCH:
+            case FailureVerdict.FAIL | FailureVerdict.FAIL_AND_RENEW_EPOCH:
                 is_unknown = isinstance(error, OutOfOrderSequenceNumber) and batch.is_in_doubt
                 reported = _outcome_unknown(queue) if is_unknown else about_partition(queue.partition, error)
                 self._settle(batch, reported, record_errors)
-            case Verdict.AWAIT_LATER_BATCH:
+            case FailureVerdict.AWAIT_LATER_BATCH:
                 pass  # `Sequencing` returns the batch when its outcome is decided
         self._maybe_drained(queue)
 

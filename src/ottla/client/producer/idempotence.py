@@ -13,7 +13,7 @@ from itertools import islice, pairwise
 from typing import Final
 
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch
-from ottla.client.producer.verdict import Cause, FailureFacts, Verdict, judge_failure
+from ottla.client.producer.verdict import Cause, FailureFacts, FailureVerdict, judge_failure
 from ottla.errors import (
     KafkaError,
     NotEnoughReplicas,
@@ -141,7 +141,7 @@ class Sequencing:
         self._partitions[batch.queue].confirmed_until = 0.0
         batch.is_in_doubt |= not isinstance(error, NOT_WRITTEN)
 
-    def judge(self, batch: ProducerBatch, cause: Cause) -> Verdict:
+    def judge(self, batch: ProducerBatch, cause: Cause) -> FailureVerdict:
         """Decide about a batch that has been taken out of its queue, and apply the verdict to the sequence state."""
         queue = batch.queue
         sequence = self._partitions[queue]
@@ -160,9 +160,9 @@ class Sequencing:
                 are_others_numbered=any(other.base_sequence != NO_SEQUENCE for other in others),
             )
         )
-        if verdict is Verdict.AWAIT_LATER_BATCH:
+        if verdict is FailureVerdict.AWAIT_LATER_BATCH:
             sequence.unresolved.append(batch)
-        elif verdict in (Verdict.RETRY_IN_NEW_EPOCH, Verdict.FAIL_AND_RENEW_EPOCH):
+        elif verdict in (FailureVerdict.RETRY_IN_NEW_EPOCH, FailureVerdict.FAIL_AND_RENEW_EPOCH):
             sequence.has_gap = True
         return verdict
 

@@ -61,7 +61,7 @@ class FailureFacts(NamedTuple):
     """Another batch that is in flight or awaits a retry has a sequence number."""
 
 
-class Verdict(Enum):
+class FailureVerdict(Enum):
     RETRY = auto()
     """Send the batch again with the same sequence number."""
     RETRY_IN_NEW_EPOCH = auto()
@@ -73,25 +73,27 @@ class Verdict(Enum):
     FAIL_AND_RENEW_EPOCH = auto()
 
 
-def judge_failure(facts: FailureFacts) -> Verdict:
+def judge_failure(facts: FailureFacts) -> FailureVerdict:
     """Decide what becomes of a failed batch. The first matching case applies."""
     match facts:
         case FailureFacts(cause=Cause.TRANSIENT):
-            return Verdict.RETRY
+            return FailureVerdict.RETRY
         case FailureFacts(cause=Cause.OUT_OF_ORDER, is_numbered=False):
-            return Verdict.FAIL
+            return FailureVerdict.FAIL
         case FailureFacts(cause=Cause.OUT_OF_ORDER, follows_incomplete=True):  # the earlier batch explains the gap
-            return Verdict.RETRY
+            return FailureVerdict.RETRY
         case FailureFacts(is_transactional=True):  # its coordinator assigns the next epoch, when it aborts
-            return Verdict.FAIL
+            return FailureVerdict.FAIL
         case FailureFacts(cause=Cause.OUT_OF_ORDER, is_in_doubt=True, has_last_number=False):
             # A broker that has restarted from a snapshot recognizes only a producer's last batch as a duplicate.
-            return Verdict.AWAIT_LATER_BATCH if facts.are_others_numbered else Verdict.FAIL_AND_RENEW_EPOCH
+            return (
+                FailureVerdict.AWAIT_LATER_BATCH if facts.are_others_numbered else FailureVerdict.FAIL_AND_RENEW_EPOCH
+            )
         case FailureFacts(cause=Cause.FENCED) if facts.attempts > MAX_FENCED_ATTEMPTS:
-            return Verdict.FAIL_AND_RENEW_EPOCH
+            return FailureVerdict.FAIL_AND_RENEW_EPOCH
         case FailureFacts(cause=Cause.OUT_OF_ORDER | Cause.UNKNOWN_PRODUCER | Cause.FENCED):
-            return Verdict.RETRY_IN_NEW_EPOCH
+            return FailureVerdict.RETRY_IN_NEW_EPOCH
         case FailureFacts(is_numbered=True, are_others_numbered=False):
-            return Verdict.FAIL_AND_RENEW_EPOCH
+            return FailureVerdict.FAIL_AND_RENEW_EPOCH
         case _:
-            return Verdict.FAIL
+            return FailureVerdict.FAIL
