@@ -7,6 +7,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import shutil
 import subprocess
@@ -96,8 +97,10 @@ COMPILED: Final = (
     "dialects/kafka/handlers/produce_fast_path.py",
 )
 
-SHARED_LIBRARIES: Final = {"clock": "records", "engine": "records"}
+SHARED_LIBRARIES: Final = {"clock": "protocol", "engine": "protocol"}
 """Small modules join another package's library, because each library compiles its own copy of mypyc's C runtime."""
+ARITHMETIC_LIBRARY: Final = "ottla.records__mypyc"
+"""Gets level 2 instead of 1, which makes its loops over each record a sixth faster. The others mostly call Python."""
 
 COMPILER_REQUIREMENTS: Final = ("mypy>=2.4,<2.5", "librt>=0.17,<0.18")
 """Installed into the build environment only for a compiled build. Keep them equal to the ranges in `pyproject.toml`."""
@@ -221,12 +224,15 @@ def extensions() -> list[Extension]:
     announce(f"translating {len(sources)} modules to C")
     shutil.rmtree(TYPE_CACHE, ignore_errors=True)
     shutil.copytree(include_dir(), RUNTIME, dirs_exist_ok=True, copy_function=shutil.copyfile)
+    gc.disable()  # collecting mypy's live objects again and again would take a quarter of the translation
     modules: list[Extension] = mypycify(
         [*MYPY_FLAGS, *sources], opt_level=optimization_level(), debug_level="0", separate=libraries(sources)
     )
     for module in modules:
         module.include_dirs = [path.replace(include_dir(), str(RUNTIME)) for path in module.include_dirs]
         module.extra_compile_args = [*module.extra_compile_args, *C_FLAGS]
+        if module.name == ARITHMETIC_LIBRARY and optimization_level() == "1":
+            module.extra_compile_args.append("-O2")
     # Largest first, so that all cores stay busy until the end.
     return sorted(modules, key=lambda module: -os.path.getsize(module.sources[0]))
 
