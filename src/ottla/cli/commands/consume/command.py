@@ -152,7 +152,7 @@ def consume(
              %k key  %K its size  %s value  %S its size  %h headers  %% percent
              \\n newline  \\t tab  \\0 zero byte  \\xHH any byte  \\\\ backslash
     """
-    from ottla.cli.commands.consume.selecting import Selector
+    from ottla.cli.commands.consume.selecting import RecordSelector
     from ottla.cli.common.client_config import client_properties, is_given
     from ottla.client.consumer.fetcher import FetchSettings
     from ottla.client.group.membership import GroupSettings
@@ -175,7 +175,7 @@ def consume(
     decoder = _decoder(proto, context, uses_registry=decode, prefixed_bytes=prefixed_bytes)
     matching = _filter(text, part, where)
     is_read_as_text = matching is not None or (sys.stdout.isatty() and not (is_hex or quiet))
-    selector = Selector(decoder, matching, suggests_decoding=decoder is None and is_read_as_text)
+    selector = RecordSelector(decoder, matching, suggests_decoding=decoder is None and is_read_as_text)
     if share_group is not None:
         from ottla.cli.commands.consume.share import ShareReader
 

@@ -12,7 +12,7 @@ from typing import Final
 
 from ottla.cli.commands.consume.outages import Outages, following_settings
 from ottla.cli.commands.consume.printing import PendingBatch, Printer
-from ottla.cli.commands.consume.selecting import Selector
+from ottla.cli.commands.consume.selecting import RecordSelector
 from ottla.cli.commands.consume.standalone import ReadRange
 from ottla.cli.common.formats import Writer
 from ottla.cli.common.output import DONE, count_text, describe_error, no_topic, say, warn
@@ -68,7 +68,7 @@ class GroupReader(RebalanceListener):
         group: GroupSettings,
         wanted: ReadRange,
         write: Writer,
-        selector: Selector,
+        selector: RecordSelector,
         *,
         is_quiet: bool,
     ) -> None:

@@ -17,14 +17,14 @@ if TYPE_CHECKING:
 RECORDS_PER_YIELD: Final = 200
 
 
-class Selection(NamedTuple):
+class SelectedRecords(NamedTuple):
     """The records to print, out of the first `examined` ones."""
 
     records: Sequence[Record]
     examined: int
 
 
-class Selector:
+class RecordSelector:
     """Decodes and filters. With `suggests_decoding`, it mentions --decode at the first value that seems to need it.
 
     Attributes:
@@ -42,13 +42,13 @@ class Selector:
         """What the filter adds to the command's last line."""
         return "" if self._filter is None else f"; {self.skipped:,} did not match"
 
-    async def select(self, partition: TopicPartition, records: Sequence[Record], limit: int | None) -> Selection:
+    async def select(self, partition: TopicPartition, records: Sequence[Record], limit: int | None) -> SelectedRecords:
         """Examine records until `limit` of them are selected."""
         if self._suggests_decoding:
             self._suggest_decoding(partition, records)
         if self._decoder is None and self._filter is None:
             first = records[:limit]
-            return Selection(first, len(first))
+            return SelectedRecords(first, len(first))
         selected: list[Record] = []
         examined = 0
         while examined < len(records) and len(selected) != limit:
@@ -60,7 +60,7 @@ class Selector:
             if examined % RECORDS_PER_YIELD == 0:
                 await asyncio.sleep(0)  # for heartbeats and signals
         self.skipped += examined - len(selected)
-        return Selection(selected, examined)
+        return SelectedRecords(selected, examined)
 
     def _suggest_decoding(self, partition: TopicPartition, records: Sequence[Record]) -> None:
         from ottla.console.queries.decoding import may_name_schema

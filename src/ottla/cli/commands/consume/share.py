@@ -9,7 +9,7 @@ from itertools import groupby
 from typing import Final
 
 from ottla.cli.commands.consume.printing import PendingBatch, Printer
-from ottla.cli.commands.consume.selecting import Selector
+from ottla.cli.commands.consume.selecting import RecordSelector
 from ottla.cli.common.formats import Writer
 from ottla.cli.common.options import cluster_settings
 from ottla.cli.common.output import DONE, count_text, no_topic, say
@@ -33,7 +33,7 @@ class ShareReader:
         group_id: str,
         write: Writer,
         count: int | None,
-        selector: Selector,
+        selector: RecordSelector,
         *,
         is_quiet: bool,
     ) -> None:

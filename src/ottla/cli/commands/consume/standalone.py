@@ -11,7 +11,7 @@ from typing import Final
 
 from ottla.cli.commands.consume.outages import Outages, following_settings
 from ottla.cli.commands.consume.printing import PendingBatch, Printer
-from ottla.cli.commands.consume.selecting import Selector
+from ottla.cli.commands.consume.selecting import RecordSelector
 from ottla.cli.common.formats import Writer
 from ottla.cli.common.output import DONE, count_text, no_topic, say
 from ottla.cli.common.progress import Progress, no_progress, progress_bar
@@ -56,7 +56,7 @@ class StandaloneReader:
         fetch: FetchSettings,
         wanted: ReadRange,
         write: Writer,
-        selector: Selector,
+        selector: RecordSelector,
         *,
         is_quiet: bool,
     ) -> None:
