@@ -96,3 +96,10 @@ def test_a_fixed_port(run_pytest):
     source = f"from ottla.client.sync import Admin\ndef test_it():\n    with Admin('localhost:{port}') as admin:\n"
     output = run_pytest(source + "        admin.create_topic('t')", ini=block.text.replace("9092", port))
     assert "\n1 passed" in output, output
+
+
+def test_mistakes_in_the_ini_file_are_named(run_pytest):
+    ini = "[pytest]\nOttla_Brokers = 2\nottla_secure = false  # for now\nottla_settings = broker.rack=a  # or b"
+    output = run_pytest("def test_it(ottla_broker): ...", ini=ini)
+    for expected in ("'Ottla_Brokers' is ignored", "ottla_secure: invalid truth value", "broker.rack includes what"):
+        assert expected in output, output

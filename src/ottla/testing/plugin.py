@@ -46,7 +46,7 @@ class _UnknownIniOptions:
 
     def pytest_warning_recorded(self, warning_message: WarningMessage) -> None:
         if warning_message.category is pytest.PytestConfigWarning:
-            self._names += re.findall(r"^Unknown config option: (ottla\S*)", str(warning_message.message))
+            self._names += re.findall(r"^Unknown config option: ((?i:ottla)\S*)", str(warning_message.message))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -175,7 +175,27 @@ def _check_ini_names(config: pytest.Config) -> None:
     from ottla.client.validation import unknown
 
     for name in config.stash.get(_UNKNOWN_INI_OPTIONS, []):
-        pytest.fail(unknown("ini option", name, _INI_OPTIONS), pytrace=False)
+        if name.startswith("ottla"):
+            pytest.fail(unknown("ini option", name, _INI_OPTIONS), pytrace=False)
+        _warn(f"the ini option {name!r} is ignored, because the names of options are in lower case")
+
+
+def _warn(message: str) -> None:
+    warnings.warn(pytest.PytestWarning(message), stacklevel=1)
+
+
+def _ini_value(config: pytest.Config, name: str) -> Any:
+    """Return an option. pytest's own error for an invalid value does not say which option has it."""
+    try:
+        return config.getini(name)
+    except (TypeError, ValueError, pytest.UsageError) as error:  # which one depends on its version
+        pytest.fail(f"{name}: {error}; in an ini file, write the value without quotes or a comment", pytrace=False)
+
+
+def _check_ini_comments(config: pytest.Config) -> None:
+    for name in ("ottla_settings", "ottla_env"):
+        for key in (line.partition("=")[0] for line in config.getini(name) if re.search(r"\s[#;]\s", line)):
+            _warn(f"{name}: the value of {key.strip()} includes what looks like a comment; put that on its own line")
 
 
 def _read_ini(config: pytest.Config) -> tuple[dict[str, object], dict[str, Any]]:
@@ -187,11 +207,11 @@ def _read_ini(config: pytest.Config) -> tuple[dict[str, object], dict[str, Any]]
         from ottla.config.declared_topics import with_declared_topics
 
         settings.update(with_declared_topics(parse_overrides(lines), topics))
-    brokers = str(config.getini("ottla_brokers"))
+    brokers = str(_ini_value(config, "ottla_brokers"))
     if not brokers.isdecimal():
         pytest.fail(f"ottla_brokers is {brokers!r}; expected a number", pytrace=False)
     version = config.getini("ottla_kafka_version") or None
-    return settings, {"secure": config.getini("ottla_secure"), "brokers": int(brokers), "kafka_version": version}
+    return settings, {"secure": _ini_value(config, "ottla_secure"), "brokers": int(brokers), "kafka_version": version}
 
 
 def _check_marker(marker: pytest.Mark) -> None:
@@ -212,6 +232,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     if _EXPORTED in item.config.stash:  # it started before pytest reported unknown options
         _check_ini_names(item.config)
     fixtures = getattr(item, "fixturenames", ())
+    if _EXPORTED in item.config.stash or any(name in fixtures for name in __all__):
+        _check_ini_comments(item.config)
     if any(name in fixtures for name in __all__):  # before other fixtures patch the modules that it imports
         import_module("ottla.testing.embedded")
         for marker in item.iter_markers():
