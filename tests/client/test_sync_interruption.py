@@ -227,7 +227,7 @@ def test_a_member_with_a_listener_can_subscribe_again(address, producer, topic):
 def test_a_share_consumer_drops_no_record(address, producer, topic):
     with sync.Admin(address) as admin:
         admin.alter_configs({ConfigResource(ResourceType.GROUP, topic): {"share.auto.offset.reset": "earliest"}})
-    producer.send_many(topic, map(str, range(500)))
+    producer.send_many(topic, map(str, range(1000)))
     seen = []
 
     def process():

@@ -1,0 +1,208 @@
+"""Commits and offset lookups in rare cases, and what a member stops doing when it unsubscribes."""
+
+import asyncio
+
+import pytest
+
+from ottla.client import Consumer, GroupSettings, RebalanceListener, TopicPartition
+from ottla.client.group import offsets
+from ottla.client.group.coordinator import CoordinatorLink
+from ottla.errors import (
+    CoordinatorLoadInProgress,
+    TopicAuthorizationFailed,
+    UnknownTopicOrPartition,
+    UnstableOffsetCommit,
+)
+from ottla.model import ZERO_TOPIC_ID
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from ottla.protocol.messages.heartbeat import HeartbeatRequest
+from ottla.protocol.messages.offset_commit import OffsetCommitRequest
+from ottla.protocol.messages.offset_fetch import OffsetFetchRequest
+from tests.client.scripted import BOOTSTRAP, T0, TOPIC, TOPIC_ID, settings
+from tests.client.scripted_consumer import values
+from tests.client.scripted_group import GroupCluster
+
+
+@pytest.fixture
+def cluster():
+    cluster = GroupCluster(brokers=2)
+    cluster.fill(0, b"a", b"b", b"c")
+    return cluster
+
+
+def a_member(**group):
+    group = GroupSettings(**{"group_id": "g", "group_protocol": "classic", **group})
+    return Consumer(BOOTSTRAP, group=group, auto_offset_reset="earliest", cluster=settings())
+
+
+def failing_with(error):
+    """Fail the first partition of an OffsetCommit or OffsetFetch request."""
+
+    def respond(broker, request):
+        response = broker.usual(request)
+        topics = response.topics or response.groups[0].topics
+        topics[0].partitions[0].error_code = error.code
+        return response
+
+    return respond
+
+
+class SlowRevocation(RebalanceListener):
+    async def on_revoked(self, partitions):
+        await asyncio.sleep(10)
+
+
+def test_a_poll_returns_no_record_while_another_task_unsubscribes(cluster):
+    async def work():
+        async with a_member() as consumer:
+            await consumer.subscribe(TOPIC, listener=SlowRevocation())
+            await values(consumer, 1)
+            leaving = asyncio.create_task(consumer.unsubscribe())
+            await asyncio.sleep(1)
+            (result,) = await asyncio.gather(consumer.next_record(0), return_exceptions=True)
+            assert leaving.done()
+            assert "nothing is assigned" in str(result)
+
+    cluster.run(work)
+
+
+def test_a_cancelled_unsubscribe_ends_the_heartbeats(cluster):
+    async def work():
+        async with a_member() as consumer:
+            await consumer.subscribe(TOPIC, listener=SlowRevocation())
+            await values(consumer, 1)
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(consumer.unsubscribe(), 1)
+            await asyncio.sleep(60)
+            assert not cluster.sent(HeartbeatRequest)
+
+    cluster.run(work)
+
+
+def test_a_listener_cannot_poll_and_unsubscribe_raises_its_error(cluster):
+    async def work():
+        class Polling(RebalanceListener):
+            async def on_revoked(self, partitions):
+                await consumer.next_record(0)
+
+        async with a_member() as consumer, asyncio.timeout(60):
+            await consumer.subscribe(TOPIC, listener=Polling())
+            await values(consumer, 1)
+            with pytest.raises(RuntimeError, match="listener cannot poll"):
+                await consumer.unsubscribe()
+
+    cluster.run(work)
+
+
+def test_a_member_that_has_left_for_a_late_poll_does_not_leave_again(cluster):
+    async def work():
+        async with a_member(group_protocol="consumer", max_poll_interval_ms=10_000) as consumer:
+            await consumer.subscribe(TOPIC)
+            await values(consumer, 1)
+            await asyncio.sleep(20)
+
+    cluster.run(work)
+    assert [request.member_epoch for _, request in cluster.sent(ConsumerGroupHeartbeatRequest)].count(-1) == 1
+
+
+def test_an_unchanged_offset_without_an_epoch_is_not_committed_again(cluster):
+    cluster.committed[0] = (3, -1)
+    cluster.logs[0].move(1)
+    cluster.fill(0, b"d")
+
+    async def work():
+        async with a_member() as consumer:
+            await consumer.subscribe(TOPIC)
+            await values(consumer, 1)
+            consumer.seek(T0, 3)
+            await consumer.commit()
+
+    cluster.run(work)
+    assert not cluster.sent(OffsetCommitRequest)
+
+
+@pytest.mark.parametrize(("offset", "leader_epoch"), [(-1, -1), (0, 0), (3, 0), (4, -1)])
+def test_only_an_offset_among_the_fetched_records_gets_their_epoch(cluster, offset, leader_epoch):
+    async def work():
+        async with a_member(enable_auto_commit=False) as consumer:
+            await consumer.subscribe(TOPIC)
+            await values(consumer, 3)
+            await consumer.commit({T0: offset})
+
+    cluster.run(work)
+    assert cluster.committed[0] == (offset, leader_epoch)
+
+
+@pytest.mark.parametrize(("error", "attempts"), [(CoordinatorLoadInProgress, 2), (UnknownTopicOrPartition, 1)])
+def test_a_commit_is_retried_unless_its_topic_is_missing(cluster, error, attempts):
+    async def work():
+        async with a_member(enable_auto_commit=False) as consumer:
+            cluster.reply(ApiKey.OFFSET_COMMIT, failing_with(error))
+            (result,) = await asyncio.gather(consumer.commit({T0: 1}), return_exceptions=True)
+            assert result is None if attempts == 2 else isinstance(result, error)
+
+    cluster.run(work)
+    assert len(cluster.sent(OffsetCommitRequest)) == attempts
+
+
+def test_an_offset_of_a_deleted_topic_does_not_hold_back_the_others(cluster):
+    gone = TopicPartition("gone", 0)
+
+    async def work():
+        async with a_member() as consumer:
+            link = CoordinatorLink(consumer._cluster, "g")
+            wanted = offsets.with_metadata({gone: 1, T0: 2})
+            results = await offsets.commit_offsets(link, wanted, topic_ids={gone: b"x" * 16, T0: TOPIC_ID})
+            assert isinstance(results[gone], UnknownTopicOrPartition)
+
+    cluster.run(work)
+    assert cluster.committed == {0: (2, -1)}
+
+
+def test_offsets_are_committed_and_fetched_by_topic_id(cluster):
+    async def work():
+        async with a_member(enable_auto_commit=False) as consumer:
+            await consumer.commit({T0: 1})
+            await consumer.committed(T0)
+
+    cluster.run(work)
+    ((_, commit),), ((_, fetch),) = cluster.sent(OffsetCommitRequest), cluster.sent(OffsetFetchRequest)
+    assert commit.topics[0].topic_id == fetch.groups[0].topics[0].topic_id == TOPIC_ID != ZERO_TOPIC_ID
+
+
+def test_a_lookup_omits_a_missing_topic_and_raises_other_partition_errors(cluster):
+    cluster.committed[0] = (1, -1)
+    cluster.reply(ApiKey.OFFSET_FETCH, failing_with(UnknownTopicOrPartition), failing_with(TopicAuthorizationFailed))
+
+    async def work():
+        async with a_member() as consumer:
+            assert await consumer.committed(T0) == {}
+            with pytest.raises(TopicAuthorizationFailed):
+                await consumer.committed(T0)
+
+    cluster.run(work)
+
+
+def test_a_lookup_backs_off_before_its_first_retry(cluster):
+    async def work():
+        async with a_member() as consumer:
+            await consumer.committed(T0)
+            cluster.reply(ApiKey.OFFSET_FETCH, failing_with(UnstableOffsetCommit))
+            began = asyncio.get_running_loop().time()
+            await consumer.committed(T0)
+            assert asyncio.get_running_loop().time() - began == pytest.approx(0.1, rel=0.25)
+
+    cluster.run(work)
+
+
+def test_the_first_poll_warns_once_that_assign_has_resumed_by_default(cluster, caplog):
+    cluster.committed[0] = (1, -1)
+
+    async def work():
+        async with a_member() as consumer:
+            await consumer.assign([T0])
+            assert await values(consumer, 2) == [b"b", b"c"]
+
+    cluster.run(work)
+    assert caplog.text.count("pass resume=True") == 1

@@ -1,0 +1,45 @@
+"""What a producer learns from a failed attempt, and what it reports of it."""
+
+import pytest
+
+from ottla.client.errors import DeliveryExpired
+from ottla.errors import NotEnoughReplicas, NotLeaderOrFollower, TopicAuthorizationFailed
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.metadata import MetadataRequest
+from tests.client.scripted import TOPIC, ScriptedCluster, refuse
+from tests.client.scripted_producer import a_producer
+
+
+@pytest.mark.parametrize(("error", "refreshes"), [(NotLeaderOrFollower, 1), (NotEnoughReplicas, 0)])
+def test_only_an_error_about_the_leader_refreshes_the_metadata(error, refreshes):
+    cluster = ScriptedCluster()
+
+    async def work():
+        async with a_producer() as producer:
+            await producer.send_and_wait(TOPIC, b"a")
+            cluster.requests.clear()
+            cluster.reply(ApiKey.PRODUCE, refuse(error))
+            await producer.send_and_wait(TOPIC, b"b")
+
+    cluster.run(work)
+    assert len(cluster.sent(MetadataRequest)) == refreshes
+
+
+def test_an_expired_record_names_the_error_of_its_topic():
+    cluster = ScriptedCluster()
+
+    def deny(broker, request):
+        cluster.reply(ApiKey.METADATA, deny)
+        response = broker.usual(request)
+        response.topics[0].error_code, response.topics[0].partitions = TopicAuthorizationFailed.code, []
+        return response
+
+    async def work():
+        async with a_producer(delivery_timeout_ms=5000) as producer:
+            await producer.send_and_wait(TOPIC, b"a")
+            cluster.reply(ApiKey.PRODUCE, refuse(NotLeaderOrFollower))
+            cluster.reply(ApiKey.METADATA, deny)
+            with pytest.raises(DeliveryExpired, match="last error: topic 't'"):
+                await producer.send_and_wait(TOPIC, b"b")
+
+    cluster.run(work)
