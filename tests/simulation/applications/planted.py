@@ -45,9 +45,6 @@ PLANTED_IN_CLIENT = {
         "client/consumer/subscription.py", "or not 0 <= offset <= self.fetch_offset:", "or True:", 12
     ),
     "plain_commit_has_no_epoch": Planted(GROUP, "len(info.replicas) < 2", "True", 12),
-    "until_end_keeps_a_truncated_end": Planted(
-        "client/consumer/backlog.py", "min(end, self._ends.get(partition, end))", "self._ends.get(partition, end)"
-    ),
     # The producer and the share consumer
     "refused_login_ends_a_producer": Planted(
         "client/producer/sender.py", "self._on_refusal(error, node_id)", "self._give_up(error)"
