@@ -58,7 +58,7 @@ def select(release, public, later):
 
 
 def run(directory, arguments, wrong_results):
-    """Run pytest in a release's tree, and tell whether exactly the tests in `wrong_results` failed."""
+    """Run pytest in a release's tree, and tell whether only the tests that `wrong_results` lists failed."""
     shutil.rmtree(directory / "src")  # nothing may import the release's own code
     shutil.copy(HERE / "release_conftest.py", directory / "conftest.py")
     (directory / "wrong_results.json").write_text(json.dumps(wrong_results))

@@ -11,10 +11,11 @@ WARNING = "ottla: warning: "
 
 def pytest_collection_modifyitems(config, items):
     """Expect the failures that `wrong_results.toml` lists."""
-    reasons = json.loads((config.rootpath / "wrong_results.json").read_text())
+    wrong_results = json.loads((config.rootpath / "wrong_results.json").read_text())
     for item in items:
-        if reason := reasons.get(item.nodeid):
-            item.add_marker(pytest.mark.xfail(reason=reason, strict=True))
+        for result, tests in wrong_results.items():
+            if item.nodeid in tests or item.nodeid.partition("[")[0] in tests:
+                item.add_marker(pytest.mark.xfail(reason=result, strict=item.nodeid in tests))
 
 
 def pytest_collection_finish():

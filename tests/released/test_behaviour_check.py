@@ -47,6 +47,13 @@ ORIGINAL = """
     def first(room): return TopicPartition(room, 0)
     def test_old_name(): assert first("guide.md").partition == 0
 """
+OUTCOMES = """
+    import pytest
+
+    def test_passes(): ...
+    @pytest.mark.parametrize("case", [0, 1])
+    def test_fails(case): assert case
+"""
 PAGE = "Text.\n```sh\nottla ping\n```\n"
 
 
@@ -102,11 +109,13 @@ def test_only_pages_whose_code_has_changed_are_followed(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("listed", "passes"), [(["test_fails"], True), ([], False), (["test_fails", "test_passes"], False)], ids=str
+    ("listed", "passes"),
+    [(["test_fails"], True), (["test_fails[1]"], False), (["test_fails", "test_passes"], False)],
+    ids=str,
 )
 def test_exactly_the_listed_tests_must_fail(tmp_path, listed, passes):
-    tree(tmp_path, {"tests/test_it.py": "def test_passes(): ...\ndef test_fails(): assert False"})
-    assert run(tmp_path, ["tests"], {f"tests/test_it.py::{name}": "a wrong result" for name in listed}) is passes
+    tree(tmp_path, {"tests/test_it.py": OUTCOMES})
+    assert run(tmp_path, ["tests"], {"a wrong result": [f"tests/test_it.py::{name}" for name in listed]}) is passes
 
 
 def test_a_tree_without_history_gets_a_remedy(tmp_path, monkeypatch):
