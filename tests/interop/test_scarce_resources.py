@@ -161,6 +161,48 @@ def test_a_broker_restarts_on_a_full_disk_and_retention_frees_it(tmp_path, on_tm
             assert ready(broker, 30).returncode == 0
 
 
+REMEDIES = {
+    "delete": "topics delete ballast",
+    "retention": "topics alter ballast -c retention.ms=1",
+    "trim": "topics trim ballast --before end",
+    "cap": "configs set broker default ottla.log.max.total.bytes=4000000",
+}
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
+@pytest.mark.parametrize("remedy", ["remove_other_files", *REMEDIES])
+def test_each_documented_remedy_frees_a_full_disk(tmp_path, on_tmpfs, remedy, restarts):
+    def write(broker, topic, count):
+        producer = Producer(CLIENT | {"bootstrap.servers": broker.address})
+        outcomes = []
+        for _ in range(count):
+            producer.produce(topic, bytes(500_000), on_delivery=lambda error, _: outcomes.append(error))
+        assert (producer.flush(60), outcomes) == (0, [None] * count)
+
+    settings = (*SETTINGS, "log.initial.task.delay.ms=0", "ottla.journal.bytes=0")
+    with launched([*on_tmpfs, "sh", "-c", "echo mounted; exec sleep 300"]) as mount, ExitStack() as brokers:
+        mount.wait_for_output("mounted")
+        volume = Path(f"/proc/{mount.process.pid}/root{tmp_path}")
+        broker = brokers.enter_context(started(volume / "data", *settings))
+        with Admin(broker.address) as admin:
+            admin.create_topic("ballast", configs={"segment.bytes": "2000000"} if remedy == "trim" else {})
+        write(broker, "orders", 1)
+        write(broker, "ballast", 20)
+        fill(volume / "filler")
+        if restarts:
+            broker.kill()
+            broker = brokers.enter_context(started(volume / "data", *settings))
+            fill(volume / "more")
+        if remedy in REMEDIES:
+            subprocess.run([*OTTLA, *REMEDIES[remedy].split(), "-b", broker.address], check=True)
+        else:
+            (volume / "filler").unlink()
+        broker.wait_until(lambda: shutil.disk_usage(volume).free > 5_000_000, "free space")
+        write(broker, "orders", 1)
+        assert ready(broker, 30).returncode == 0
+
+
 def test_a_full_disk_is_reported_and_retention_ends_it(tmp_path, on_tmpfs):
     with under_load(tmp_path / "data", on_tmpfs) as (broker, port, abort), Admin(broker.address) as admin:
         producer = Producer(CLIENT | {"bootstrap.servers": broker.address})

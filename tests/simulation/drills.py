@@ -10,6 +10,7 @@ from tests.simulation.clients.producers import Producer
 from tests.simulation.clients.share import ShareGroup
 from tests.simulation.loop import DAY
 from tests.simulation.model import require
+from tests.simulation.size_cap import expose_to_cap, set_cap
 
 
 async def share_backlog(world, auditor):
@@ -53,8 +54,8 @@ async def share_contention(world, auditor):
 
 
 async def freeing_a_full_disk(world, auditor):
-    """Retention, a lower retention limit and deletions free space without needing any, at any age of the broker."""
-    remedy = world.random.choice(("wait", "configure", "trim", "delete"))
+    """Retention, a lower retention limit, deletions and the size cap free space without needing any, at any age."""
+    remedy = world.random.choice(("wait", "configure", "trim", "delete", "cap"))
     topic = await auditor.must(
         auditor.create, "large", 1, {"retention.ms": 15 * DAY * 1000 if remedy == "wait" else -1}
     )
@@ -67,6 +68,9 @@ async def freeing_a_full_disk(world, auditor):
     if remedy == "trim":  # as in Kafka, this never deletes the active segment
         await auditor.must(auditor.configure, topic, "segment.ms", 1)
         await auditor.check_writes([partition])
+    elif remedy == "cap":  # setting it may take a restart
+        expose_to_cap(world)
+        await auditor.must(set_cap, auditor, 0)
     world.trace("fault: full disk; remedy:", remedy)
     world.device.capacity_bytes = world.random.choice((0, world.machine.disk.used_bytes()))
     if remedy == "configure":
@@ -81,6 +85,8 @@ async def freeing_a_full_disk(world, auditor):
     kept = [path for path, data in files.items() if f"/{partition}" in path and f"{0:020}.log" in path and data]
     require(not kept, "freeing space needs space", remedy, kept)
     world.device.heal()
+    if remedy == "cap":
+        await auditor.must(set_cap, auditor, None)
     if not topic.is_deleted:
         await auditor.check_writes([partition])
         await auditor.must(auditor.delete, topic)

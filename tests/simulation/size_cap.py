@@ -38,6 +38,14 @@ def total_bytes(world):
     return sum(map(sum, segment_sizes(world).values()))
 
 
+def expose_to_cap(world):
+    """Allow the deletion of all current records that the cap may take, and return their partitions."""
+    exposed = [one for one in world.model.partitions() if not (one.topic.is_compacted or one.topic.is_jafka)]
+    for partition in exposed:
+        partition.trimmed_to = max(partition.trimmed_to, partition.end_offset)
+    return exposed
+
+
 async def size_cap(world, auditor):
     """A generous cap deletes nothing. A tight one is met as far as it can be, and only from plain `delete` topics."""
     topic = await auditor.must(auditor.create, "capped", 2, {"retention.ms": -1, "segment.ms": 1})
@@ -46,9 +54,7 @@ async def size_cap(world, auditor):
     await asyncio.sleep(45)
     await auditor.check_records()
 
-    exposed = [one for one in world.model.partitions() if not (one.topic.is_compacted or one.topic.is_jafka)]
-    for partition in exposed:
-        partition.trimmed_to = max(partition.trimmed_to, partition.end_offset)
+    exposed = expose_to_cap(world)
     limit_bytes = world.random.choice((0, total_bytes(world) - 1, total_bytes(world) - 300))
     await auditor.must(set_cap, auditor, max(limit_bytes, 0))
     faults = Faults(world, (*world.excluded, "client_death"))

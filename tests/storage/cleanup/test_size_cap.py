@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from ottla.config.log_config import LogConfig
 from ottla.model import SHARE_GROUP_STATE_TOPIC, TopicPartition
 from ottla.storage.cleanup import size_cap as module
@@ -33,6 +35,7 @@ def test_active_segments_go_only_if_that_meets_the_cap():
     logs = [written_at(A, 10), written_at(B, 20, 30)]
     assert choose_oldest(logs, 300, 99) == {A: 1, B: 2}
     assert choose_oldest(logs, 301, 99) == {B: 1}
+    assert choose_oldest(logs, 301, 99, to_roll={A}) == {A: 1, B: 1}
 
 
 def test_compacted_internal_and_mirrored_data_is_never_deleted():
@@ -79,6 +82,36 @@ async def test_an_active_segment_is_rolled_before_a_later_check_deletes_it(world
     assert segment_sizes(world)["t-0"] == [size_bytes, 0]
     await asyncio.sleep(10)
     assert segment_sizes(world)["t-0"] == [0]
+
+
+@pytest.mark.parametrize("is_opened", [True, False], ids=["opened", "unopened"])
+@pytest.mark.parametrize("can_be_met", [True, False], ids=["reachable", "unreachable"])
+@simulated()
+async def test_an_active_segment_that_cannot_roll_on_a_full_disk_is_deleted_at_once(
+    world, client, is_opened, can_be_met
+):
+    await filled(client, "kept", 1, {"cleanup.policy": "compact"})
+    partition = await filled(client, "t", 3, {})
+    if not is_opened:
+        await world.machine.stop()
+        await world.machine.start()
+    await client.must(set_cap, client, total_bytes(world) - 1 if can_be_met else 1)
+    world.device.capacity_bytes = 0
+    await asyncio.sleep(55)
+    assert segment_sizes(world)["t-0"] == [0]
+    world.device.heal()
+    await client.check_writes([partition])
+    assert sorted(partition.by_offset) == [0, 1, 2, 3]
+
+
+@simulated()
+async def test_a_failed_roll_deletes_nothing_below_the_cap(world, client):
+    await filled(client, "t", 3, {})
+    size_bytes = total_bytes(world)
+    await client.must(set_cap, client, size_bytes)
+    world.device.capacity_bytes = 0
+    await asyncio.sleep(55)
+    assert segment_sizes(world)["t-0"] == [size_bytes]
 
 
 @simulated()

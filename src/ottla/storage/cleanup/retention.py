@@ -207,7 +207,7 @@ class RetentionManager:
             self.apply_retention()
 
     def remove_now(self, log: PartitionLog, count: int) -> None:
-        """Delete a log's oldest inactive segments, without the usual delay for their files."""
+        """Delete a log's oldest segments, without the usual delay for their files."""
         self._delete_files(log, log.take_oldest(count), 0)
 
     def _next(self) -> None:

@@ -2,7 +2,8 @@
 
 All segments count, but only topics with the plain `delete` policy lose any, and neither internal topics nor mirrors.
 Segments that retention is about to delete count as free. An active segment is rolled instead of deleted, which gives
-consumers one more interval to read it.
+consumers one more interval to read it. A roll needs space for the segment's indexes, so on a full disk the segment is
+deleted at once instead.
 
 A check adds up sizes in memory. Only if they exceed the cap does it need the segments' times, for which it scans the
 directories that have changed, on a thread.
@@ -13,14 +14,14 @@ from __future__ import annotations
 import heapq
 import logging
 from collections import Counter
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from ottla.config.log_config import LogConfig
-from ottla.errors import KafkaError, UnknownTopicOrPartition
+from ottla.errors import KafkaError, KafkaStorageError, UnknownTopicOrPartition
 from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
@@ -39,7 +40,7 @@ from ottla.storage.cleanup.retention import (
 from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.segment import format_offset
+from ottla.storage.log.segment import Segment, format_offset
 from ottla.storage.logdir.directory import JAFKA_SUFFIX
 
 SETTING: Final = "ottla.log.max.total.bytes"
@@ -81,14 +82,19 @@ def may_delete_early(partition: TopicPartition, config: LogConfig) -> bool:
     return config.cleanup_policy == {"delete"} and not config.ottla_mirror and not partition.topic.startswith("__")
 
 
-def choose_oldest(candidates: Sequence[Candidate], excess_bytes: int, now_ms: int) -> dict[TopicPartition, int]:
+def choose_oldest(
+    candidates: Sequence[Candidate], excess_bytes: int, now_ms: int, to_roll: Collection[TopicPartition] = ()
+) -> dict[TopicPartition, int]:
     """Return the offsets below which to delete, so that the oldest `excess_bytes` go.
 
     If even all of the candidates are too few, their active segments are spared: losing those would not help.
+    The logs in `to_roll` are the exception, because their active segments are about to become inactive.
     """
 
     def by_age(candidate: Candidate) -> Iterator[tuple[int, TopicPartition, SegmentInfo]]:
-        for segment in candidate.segments if is_reachable else candidate.segments[:-1]:
+        for segment in (
+            candidate.segments if is_reachable or candidate.partition in to_roll else candidate.segments[:-1]
+        ):
             if segment.size_bytes:
                 yield -age_ms(segment, now_ms), candidate.partition, segment
 
@@ -171,9 +177,7 @@ class SizeCap:
         yield from self._scan(unknown, failures)
         yield partial(self._measure_jafka, self._logs.jafka_directories())
         active_bytes = {
-            one.partition: one.log.active.size_bytes
-            for one in targets
-            if one.log is not None and may_delete_early(one.partition, one.config)
+            one.partition: self._active_bytes(one) for one in targets if may_delete_early(one.partition, one.config)
         }
         to_roll = choose_rolls(active_bytes, limit_bytes)
         chosen = dict.fromkeys(sorted(to_roll), 0)
@@ -208,6 +212,12 @@ class SizeCap:
         self.usage.size_bytes = total
         return total
 
+    def _active_bytes(self, target: RetentionTarget) -> int:
+        if target.log is not None:
+            return target.log.active.size_bytes
+        scan = self._scans.get(target.partition)
+        return scan.infos[-1].size_bytes if scan is not None and scan.infos else 0
+
     def _measure_jafka(self, directories: Sequence[str]) -> None:
         filesystem, total = self._context.filesystem, 0
         for directory in directories:
@@ -239,7 +249,7 @@ class SizeCap:
         chosen: dict[TopicPartition, int],
         failures: list[str],
     ) -> _Steps:
-        """Add to `chosen` the offset below which each log is to be deleted."""
+        """Add to `chosen`, which has the logs to roll, the offset below which each log is to be deleted."""
         candidates: list[Candidate] = []
         expired: list[Candidate] = []
         now_ms = self._context.clock.wall_ms()
@@ -280,7 +290,7 @@ class SizeCap:
             )
         else:
             self._context.health.resolve(ProblemKind.SIZE_CAP, "size")
-        yield lambda: chosen.update(choose_oldest(candidates, excess_bytes, self._context.clock.wall_ms()))
+        yield lambda: chosen.update(choose_oldest(candidates, excess_bytes, self._context.clock.wall_ms(), set(chosen)))
 
     def _delete_below(self, partition: TopicPartition, end_offset: int, *, must_roll: bool) -> None:
         """Delete the inactive segments below an offset, and roll the active one if it is among them."""
@@ -289,8 +299,20 @@ class SizeCap:
         log = self._logs.log(partition)
         if not may_delete_early(partition, log.config) or not can_remove_from(log) or log.is_compacting:
             return
-        active, start_offset = log.active, log.log_start_offset
-        doomed = [one for one in log.segments[:-1] if one.next_offset <= min(end_offset, log.high_watermark)]
+        active = log.active
+        doomed = [one for one in log.segments if one.next_offset <= min(end_offset, log.high_watermark)]
+        self._delete(log, [one for one in doomed if one is not active])
+        if must_roll or active.base_offset < end_offset:
+            try:
+                log.roll()
+            except KafkaStorageError:
+                if active not in doomed or log.is_deleting:  # the files that are being deleted will free space
+                    raise
+                self._delete(log, list(log.segments))
+
+    def _delete(self, log: PartitionLog, doomed: Sequence[Segment]) -> None:
+        """Delete a log's oldest segments, unless they are all empty."""
+        partition, start_offset = log.partition, log.log_start_offset
         if size_bytes := sum(segment.size_bytes for segment in doomed):
             self._retention.remove_now(log, len(doomed))
             self.usage.deleted_bytes[partition.topic] += size_bytes
@@ -304,8 +326,6 @@ class SizeCap:
                 size_bytes,
                 SETTING,
             )
-        if must_roll or active.base_offset < end_offset:
-            log.roll()
 
     def _report(self, subject: str, message: str) -> None:
         self._context.health.report(Problem(ProblemKind.SIZE_CAP, subject, f"{SETTING}: {message}"), _log)
