@@ -1,10 +1,14 @@
 """Bound the memory of received requests on all listeners together (`queued.max.request.bytes`).
 
-Above the limit, connections with large requests form a line and are not read, except for the first: it can always
-complete its request, so they cannot deadlock. Small requests are never paused, so the line does not delay heartbeats.
+An incomplete request is of no use, so memory that is spread over too many of them serves nobody. A large request
+therefore *reserves* the memory for its remaining bytes, and is then read to its end. If its reservation does not fit
+into the limit, its connection waits in a line and is not read. Small requests are never paused, so the line does not
+delay heartbeats.
 
-A stalled sender must not block the line. Its turn passes on while less than twice the limit is in use, and beyond that
-it is closed.
+One connection at a time has the *turn*, which lets it exceed the limit, so the line cannot deadlock. Slow senders leave
+much of their reservations empty. The turn then passes on at every tick, until twice the limit is used or reserved.
+
+A stalled sender must not block the line. It first loses its reservation, and later its connection.
 """
 
 from __future__ import annotations
@@ -23,8 +27,15 @@ LARGE_READ_BYTES: Final = 128 * 1024
 TICK_SECONDS: Final = 0.1
 STALLED_SECONDS: Final = 2.0
 DEADLINE_SECONDS: Final = 10.0
+TRUST_FACTOR: Final = 32
+"""A request reserves at most this many times what has arrived. Thus a large request of up to 1 MiB reserves it all."""
 
 _log = logging.getLogger(__name__)
+
+
+def expected_size(received_bytes: int, declared_bytes: int = AHEAD_BYTES) -> int:
+    """Return the memory to plan for an incomplete request. The default is for protocols that declare no size here."""
+    return min(declared_bytes, TRUST_FACTOR * received_bytes)
 
 
 class Receiver(Protocol):
@@ -36,6 +47,9 @@ class Receiver(Protocol):
     @property
     def is_receiving(self) -> bool:
         """Whether the broker is waiting for the rest of a request, so that silence is the client's fault."""
+
+    def expected_bytes(self) -> int:
+        """See `Session.expected_bytes`."""
 
     def wait_for_memory(self, must_wait: bool) -> None:
         """Stop or resume reading."""
@@ -60,9 +74,10 @@ class RequestMemory:
         self._clock = clock
         self._heap = heap
         self._sizes: dict[Receiver, int] = {}
-        self._line: dict[Receiver, None] = {}  # until a request is complete, in order of arrival
-        self._paused: dict[Receiver, None] = {}
-        self._turn: Receiver | None = None
+        self._reservations: dict[Receiver, int] = {}
+        self._reserved_bytes = 0
+        self._line: dict[Receiver, None] = {}  # the paused connections, in order of arrival
+        self._turn: Receiver | None = None  # taken whenever the line is not empty
         self._turn_began_at = 0.0
         self._is_ticking = False
 
@@ -78,65 +93,111 @@ class RequestMemory:
         if self.used_bytes > PEAK_BYTES and self._heap is not None:
             self._heap.note_peak()
         self.used_bytes += growth
-        self.is_full = self.used_bytes > self.limit_bytes
-        self.buffers.is_frugal = 2 * self.used_bytes > self.limit_bytes or bool(self._line)
-        if growth < 0 and self._line:
-            self._line.pop(receiver, None)
+        reserved_bytes = self._release(receiver) if self._reserved_bytes else 0
+        if growth < 0:  # the request is complete, or its connection is closed
+            if receiver is self._turn:
+                self._turn = None
             self._resume(receiver)
+        elif size > self._large_bytes:
+            self._admit(receiver, reserved_bytes - growth)
+        if self._line:
             self._advance()
-        elif growth > 0 and self.is_full:
-            if size > self._large_bytes and receiver.is_receiving and receiver is not self._turn:
-                self._line.setdefault(receiver)
-                self._paused[receiver] = None
-                receiver.wait_for_memory(True)
-                self._advance()
-            while self.used_bytes > self._ceiling:  # thousands of connections, each with a small request
-                self._evict(max(self._sizes, key=self._waste))
+        self._note_pressure()
+        while growth > 0 and self.used_bytes > self._ceiling:  # thousands of connections, each with a small request
+            self._evict(max(self._sizes, key=self._waste))
+
+    def _note_pressure(self) -> None:
+        taken_bytes = self.used_bytes + self._reserved_bytes
+        self.is_full = taken_bytes > self.limit_bytes or bool(self._line)
+        self.buffers.is_frugal = self.is_full or 2 * taken_bytes > self.limit_bytes
+
+    # -- reservations
+
+    def _missing_bytes(self, receiver: Receiver) -> int:
+        return max(0, receiver.expected_bytes() - self._sizes[receiver])
+
+    def _fits(self, more_bytes: int) -> bool:
+        return self.used_bytes + self._reserved_bytes + more_bytes <= self.limit_bytes
+
+    def _reserve(self, receiver: Receiver, size_bytes: int) -> None:
+        if size_bytes > 0:
+            self._reservations[receiver] = size_bytes
+            self._reserved_bytes += size_bytes
+
+    def _release(self, receiver: Receiver) -> int:
+        """End a connection's reservation, and return its size."""
+        size_bytes = self._reservations.pop(receiver, 0)
+        self._reserved_bytes -= size_bytes
+        return size_bytes
+
+    # -- the line
+
+    def _admit(self, receiver: Receiver, granted_bytes: int) -> None:
+        """Reserve the rest of a large request, or put it in line. `granted_bytes` remain of its last reservation."""
+        if receiver in self._line:  # a read that was under way
+            return
+        missing_bytes = self._missing_bytes(receiver)
+        if missing_bytes <= granted_bytes or receiver is self._turn or self._fits(missing_bytes):
+            self._reserve(receiver, missing_bytes)
+        elif receiver.is_receiving:
+            self._line[receiver] = None
+            receiver.wait_for_memory(True)
 
     def _advance(self) -> None:
-        """Resume the first in line, and as many others as are likely to fit."""
-        first = next(iter(self._line), None)
-        if first is not self._turn:
-            self._turn, self._turn_began_at = first, self._clock.monotonic()
-        if first is not None:
+        """Resume connections in order of arrival while they fit, and give the next one the turn if it is free."""
+        while self._line:
+            first = next(iter(self._line))
+            missing_bytes = self._missing_bytes(first)
+            if not self._fits(missing_bytes):
+                if self._turn is not None:
+                    break
+                self._turn, self._turn_began_at = first, self._clock.monotonic()
+            self._reserve(first, missing_bytes)
             self._resume(first)
-        free_bytes = self.limit_bytes - self.used_bytes
-        while self._paused and free_bytes >= 0:
-            self._resume(next(iter(self._paused)))
-            free_bytes -= AHEAD_BYTES
-        if self._paused and not self._is_ticking:
+        if self._line and not self._is_ticking:
             self._is_ticking = True
             self._timers.call_at(self._clock.monotonic() + TICK_SECONDS, self._tick)
 
     def _resume(self, receiver: Receiver) -> None:
-        if receiver in self._paused:
-            del self._paused[receiver]
+        if receiver in self._line:
+            del self._line[receiver]
             receiver.wait_for_memory(False)
+
+    # -- slow and stalled senders
 
     def _tick(self) -> None:
         self._is_ticking = False
-        if self._paused and self._timers.lag_seconds < STALLED_SECONDS / 2:  # else the silence was the broker's
+        if self._line and self._timers.lag_seconds < STALLED_SECONDS / 2:  # else the silence was the broker's
             self._remove_obstacles()
         self._advance()
+        self._note_pressure()
 
     def _remove_obstacles(self) -> None:
-        now, first = self._clock.monotonic(), self._turn
-        assert first is not None
+        now, holder = self._clock.monotonic(), self._turn
+        assert holder is not None
+        for receiver in self._silent_since(now - STALLED_SECONDS):
+            self._release(receiver)
         has_spare = self.used_bytes < 2 * self.limit_bytes
+        stalled = self._silent_since(now - (DEADLINE_SECONDS if has_spare else STALLED_SECONDS))
+        is_silent = holder.is_receiving and now - holder.last_active >= TICK_SECONDS
         is_overdue = now - self._turn_began_at >= DEADLINE_SECONDS
-        silent_since = now - (DEADLINE_SECONDS if has_spare else STALLED_SECONDS)
-        stalled = [
-            receiver
-            for receiver, size in self._sizes.items()
-            if size > self._large_bytes and receiver.is_receiving and receiver.last_active <= silent_since
-        ]
-        is_silent = first.is_receiving and now - first.last_active >= TICK_SECONDS
-        if (has_spare and is_silent) or (is_overdue and (has_spare or not first.is_receiving)):
-            self._line[first] = self._line.pop(first)
+        if self.used_bytes + self._reserved_bytes < 2 * self.limit_bytes:
+            if is_silent or is_overdue or self.used_bytes < self.limit_bytes:
+                self._turn = None
+        elif is_overdue and (has_spare or not holder.is_receiving):
+            self._release(holder)
+            self._turn = None
         elif is_overdue and not stalled:
-            stalled.append(first)
+            stalled.append(holder)
         for receiver in stalled:
             self._evict(receiver)
+
+    def _silent_since(self, time: float) -> list[Receiver]:
+        return [
+            receiver
+            for receiver, size in self._sizes.items()
+            if size > self._large_bytes and receiver.is_receiving and receiver.last_active <= time
+        ]
 
     def _waste(self, receiver: Receiver) -> tuple[float, int]:
         size = self._sizes[receiver]

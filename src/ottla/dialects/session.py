@@ -80,6 +80,9 @@ class Session(Protocol):
     def buffered_bytes(self) -> int:
         """Return the memory held for requests that are incomplete or waiting."""
 
+    def expected_bytes(self) -> int:
+        """Return the memory that the incomplete request will need; see `request_memory.expected_size`."""
+
     def ended(self) -> bool:
         """Handle the peer's EOF. Return True to keep the connection open until `close`, for pending responses."""
 

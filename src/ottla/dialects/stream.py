@@ -189,6 +189,9 @@ class Stream(asyncio.BufferedProtocol):
     def is_receiving(self) -> bool:
         return self._wants_input and self._is_reading and not self._waits_for_memory
 
+    def expected_bytes(self) -> int:
+        return 0 if self._session is None else self._session.expected_bytes()
+
     def give_up_memory(self) -> None:
         _log.warning(
             "closing a connection that is slow to read %d bytes: ottla.queued.max.response.bytes is exceeded",

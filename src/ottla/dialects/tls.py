@@ -75,6 +75,9 @@ class TlsSession:
     def buffered_bytes(self) -> int:
         return 0 if self._session is None else self._session.buffered_bytes()
 
+    def expected_bytes(self) -> int:
+        return 0 if self._session is None else self._session.expected_bytes()
+
     def ended(self) -> bool:
         return False
 

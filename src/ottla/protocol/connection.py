@@ -127,6 +127,14 @@ class FrameReader:
         return self._end - self._at
 
     @property
+    def declared_bytes(self) -> int:
+        """The size of the next frame with its prefix, or 0 until that prefix has arrived. It is not validated."""
+        if self._end - self._at < 4:
+            return 0
+        size: int = _read_size(self._source, self._at)[0]
+        return size + 4
+
+    @property
     def allocated_bytes(self) -> int:
         """The memory that this reader holds. Of a mapped buffer, only the written pages count."""
         own = self._own

@@ -14,6 +14,7 @@ from typing import Final
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.jafka.codec import Malformed
 from ottla.dialects.jafka.handlers import JafkaHandlers
+from ottla.dialects.request_memory import expected_size
 from ottla.dialects.session import Channel, Peer
 from ottla.errors import KafkaError
 
@@ -126,6 +127,9 @@ class Conversation(ABC):
 
     def buffered_bytes(self) -> int:
         return len(self.pending) + (0 if self._steps is None else self._work_bytes)
+
+    def expected_bytes(self) -> int:
+        return expected_size(len(self.pending))
 
     def ended(self) -> bool:
         """Close on EOF: all requests have been handled, unless the client is not reading its responses."""

@@ -51,7 +51,7 @@ from ottla.dialects.kafka.handlers.fetch_decoding import FetchArguments
 from ottla.dialects.kafka.handlers.produce_fast_path import RUN_REQUESTS, AppendedRun, append_run
 from ottla.dialects.kafka.responses import Authenticator, DeferredResponse, HandlerResult, RequestContext, Settled
 from ottla.dialects.kafka.router import Route, Router
-from ottla.dialects.request_memory import LARGE_REQUEST_BYTES
+from ottla.dialects.request_memory import LARGE_REQUEST_BYTES, expected_size
 from ottla.dialects.session import Channel, Part
 from ottla.engine import Ticket
 from ottla.protocol.apis import API, ApiKey
@@ -184,6 +184,9 @@ class KafkaSession:
 
     def buffered_bytes(self) -> int:
         return self._reader.allocated_bytes + self._request_bytes_in_steps
+
+    def expected_bytes(self) -> int:
+        return expected_size(self._reader.pending_bytes, self._reader.declared_bytes)
 
     def ended(self) -> bool:
         """Kafka clients never half-close, so end of input means that the client is gone."""

@@ -15,6 +15,7 @@ from ottla.broker.broker import Broker
 from ottla.broker.security.authorizer import require_anonymous
 from ottla.dialects.lite.codec import encode_error, read_request
 from ottla.dialects.lite.handlers import handle
+from ottla.dialects.request_memory import expected_size
 from ottla.dialects.session import Channel, Peer
 from ottla.errors import KafkaError
 
@@ -95,6 +96,9 @@ class LiteSession:
 
     def buffered_bytes(self) -> int:
         return len(self._received) + self._decoded_bytes
+
+    def expected_bytes(self) -> int:
+        return 0 if self._is_busy else expected_size(self.buffered_bytes())
 
     def ended(self) -> bool:
         self._is_last = True
