@@ -1,6 +1,7 @@
 """Logins and ACLs."""
 
 import asyncio
+import re
 from contextlib import aclosing
 
 import jwt
@@ -16,7 +17,7 @@ from ottla.testing import EmbeddedBroker
 from ottla.testing.clock import ManualClock
 from ottla.web.logins import LoginListener
 from tests.support.acls import AUTHORIZER
-from tests.support.registry import CITY, WEIGHT, Api, avro, basic
+from tests.support.registry import CITY, CITY_WITH_DEFAULT, WEIGHT, Api, avro, basic, serve_with_registry
 
 UNSIGNED_TOKENS = (
     "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required "
@@ -113,6 +114,21 @@ def test_each_change_needs_its_permission(ann):
     assert ann.error("POST", "/subjects/new-value/versions", body, saying="'secret'") == 40301
 
 
+def test_deletions_are_logged_with_their_caller(tmp_path):
+    with serve_with_registry(tmp_path) as server:
+        for schema in (ORDER, avro("Order", WEIGHT, CITY_WITH_DEFAULT)):
+            server.api.register("s", schema)
+        assert server.api.error("DELETE", "/subjects/s?permanent=true")
+        server.api.ok("DELETE", "/subjects/s/versions/1")
+        server.api.purge("s")
+        server.wait_for_output("permanently deleted")
+        assert re.findall(r"INFO \S+ (.*deleted) by an anonymous user from 127.0.0.1", server.printed) == [
+            "version 1 of subject 's' soft-deleted",
+            "subject 's' with 1 versions soft-deleted",
+            "subject 's' with 2 versions permanently deleted",
+        ]
+
+
 def test_request_faults_and_the_request_log_skip_the_registry(secured, ann):
     secured.clear_requests()
     with secured.faults.disconnect("*"):
@@ -126,6 +142,7 @@ def test_a_login_ends_with_its_user_and_when_idle(secured):
         listener = LoginListener(config["bootstrap"], config["cluster"], ["SCRAM-SHA-256"])
         async with aclosing(Logins([listener], clock)) as logins:
             first = await logins.identify(basic("bob", "secret"))
+            assert first.name == "user 'bob'"
             clock.advance(IDLE_SECONDS + 1)
             await logins.close_unused()
             with pytest.raises(ClientClosed):

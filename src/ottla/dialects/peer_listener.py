@@ -111,7 +111,7 @@ class _PeerRequests(Interceptor):
         self._latest: dict[tuple[str | None, int], int] = {}  # the newest connection, by broker and API
 
     def on_connect(self, context: RequestContext) -> None:
-        context.authorizer = None
+        context.authorizer, context.is_from_broker = None, True
         self._connections[context] = next(self._numbers)
 
     def on_disconnect(self, context: RequestContext) -> None:

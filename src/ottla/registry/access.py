@@ -43,8 +43,10 @@ def topic_of(subject: str) -> str:
 class Caller:
     """The permissions of a client's identity. Without a client, everything is allowed."""
 
-    def __init__(self, cluster: Cluster | None) -> None:
+    def __init__(self, cluster: Cluster | None, name: str = "an anonymous user") -> None:
         self._cluster = cluster
+        self.name = name
+        """For the log."""
 
     async def require(self, operation: Operation, *subjects: str) -> None:
         """Raise `ApiError` unless the operation is allowed on all subjects."""
@@ -112,7 +114,8 @@ class Logins:
         login.used_at = now
         if key in self._logins:
             self._logins[key] = self._logins.pop(key)
-        return Caller(login.admin.cluster)
+        is_token, user, _ = _parse(authorization)  # only the cluster knows a token's principal
+        return Caller(login.admin.cluster, "a bearer token" if is_token else f"user {user!r}")
 
     async def _check(self, key: bytes, authorization: str) -> _Login:
         try:

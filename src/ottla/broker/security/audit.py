@@ -1,4 +1,7 @@
-"""The audit log: one line for each change to users, ACLs, quotas, settings and topics. It never holds a secret."""
+"""The audit log: one line for each administrative change, and for each request that destroys records or offsets.
+
+It never holds a secret.
+"""
 
 from __future__ import annotations
 

@@ -34,6 +34,12 @@ T = TypeVar("T")
 Entries = Iterator[AuditEntry]
 
 
+def log_request(context: RequestContext, action: str, **fields: object) -> None:
+    """Log what a client's request has changed. Requests between a cluster's brokers are routine, and get no line."""
+    if not context.is_from_broker:
+        log_change(AuditEntry(action, fields), context.principal, context.peer.host)
+
+
 def audited(
     context: RequestContext,
     change: Steps[Committed[T]],

@@ -69,6 +69,8 @@ class RequestContext:
         self._writable_version = -1
         self.quota: ConnectionQuota | None = None
         """None until the cluster has a client quota."""
+        self.is_from_broker = False
+        """True on the listener that only a cluster's own brokers can use."""
         self.is_disconnected = False
         self.fetch_session_id = 0
         self.stats: ConnectionStats | None = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -27,6 +28,9 @@ _FORM_TYPES: Final = ("application/x-www-form-urlencoded", "multipart/form-data"
 """The types that a page on another site may post without the browser asking first."""
 
 T = TypeVar("T")
+
+_audit = logging.getLogger("ottla.registry.audit")
+_audit.setLevel(logging.INFO)  # the registry's processes otherwise log only warnings
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +95,12 @@ class Call:
         if offset is None or count is None:
             raise ApiError(Code.BAD_REQUEST, "offset and limit must be integers, and offset must not be negative")
         return list(islice(items, offset, None if limit.startswith("-") else offset + count))
+
+    def log_deletion(self, what: str, *, is_permanent: bool = True) -> None:
+        """Log what the caller has deleted. Names in `what` must be quoted with `repr`."""
+        host = "an unknown address" if self.request.client is None else self.request.client.host
+        action = "permanently deleted" if is_permanent else "soft-deleted"
+        _audit.info("%s %s by %s from %s", what, action, self.caller.name, host)
 
     async def read_subject(self) -> State:
         """Return the current state, if the caller may read the subject in the path."""

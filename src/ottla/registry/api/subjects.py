@@ -114,12 +114,18 @@ def _verdict(call: Call, problems: list[str]) -> Json:
 
 async def delete_subject(call: Call) -> list[int]:
     await call.caller.require(Operation.DELETE, call.subject)
-    return await call.store.commit(partial(deletion.delete_subject, call.subject, call.flag("permanent")))
+    is_permanent = call.flag("permanent")
+    numbers = await call.store.commit(partial(deletion.delete_subject, call.subject, is_permanent))
+    call.log_deletion(f"subject {call.subject!r} with {len(numbers)} versions", is_permanent=is_permanent)
+    return numbers
 
 
 async def delete_version(call: Call) -> int:
     await call.caller.require(Operation.DELETE, call.subject)
-    return await call.store.commit(partial(deletion.delete_version, call.subject, call.version, call.flag("permanent")))
+    is_permanent = call.flag("permanent")
+    number = await call.store.commit(partial(deletion.delete_version, call.subject, call.version, is_permanent))
+    call.log_deletion(f"version {number} of subject {call.subject!r}", is_permanent=is_permanent)
+    return number
 
 
 async def _read_proposal(call: Call) -> SchemaProposal:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import overlap
+from ottla.dialects.kafka.audit import log_request
 from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.errors import (
     GroupAuthorizationFailed,
@@ -27,6 +28,7 @@ def _delete(result: DeletableGroupResult, context: RequestContext) -> Steps[None
         if not context.allows(Operation.DELETE, Resource.GROUP, result.group_id):
             raise GroupAuthorizationFailed
         yield from context.broker.groups.delete_group(result.group_id)
+        log_request(context, "group deleted", group=result.group_id)
     except KafkaError as error:
         result.error_code = error.code
         if isinstance(error, PolicyViolation):  # Kafka's own errors have no message

@@ -11,7 +11,7 @@ from functools import partial
 from ottla.acls import Operation, Resource
 from ottla.broker.partition import HIGH_WATERMARK
 from ottla.broker.runtime.time_slices import Steps
-from ottla.broker.security.audit import AuditEntry, log_change
+from ottla.dialects.kafka.audit import log_request
 from ottla.dialects.kafka.pending_rows import PendingRows
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
 from ottla.engine import Pending
@@ -58,8 +58,7 @@ def _row(
             if offset == HIGH_WATERMARK:  # records that arrive during the wait must survive
                 offset = broker.partition(topic, number).offsets().high_watermark
             raise
-        fields = {"topic": topic, "partition": number, "before_offset": row.low_watermark}
-        log_change(AuditEntry("records deleted", fields), context.principal, context.peer.host)
+        log_request(context, "records deleted", topic=topic, partition=number, before_offset=row.low_watermark)
 
     pending.fill(row, attempt)
     return row

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.audit import log_request
 from ottla.dialects.kafka.handlers.group_rows import code_of
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import (
@@ -41,6 +42,10 @@ def handle(request: OffsetDeleteRequest, context: RequestContext) -> Steps[Offse
         return OffsetDeleteResponse(error_code=error.code)
     for row, outcome in zip(rows, outcomes, strict=True):
         row.error_code = code_of(outcome)
+    for topic in response.topics:
+        if numbers := [row.partition_index for row in topic.partitions if not row.error_code]:
+            log_request(context, "offsets deleted", group=request.group_id, topic=topic.name, partitions=numbers)
+            yield
     return response
 
 

@@ -7,6 +7,7 @@ from typing import Any
 from ottla.acls import Operation, Resource
 from ottla.broker.groups.share.offsets import ShareProgress
 from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.audit import log_request
 from ottla.dialects.kafka.authorization import denial
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import GroupAuthorizationFailed, KafkaError, UnknownTopicOrPartition
@@ -78,6 +79,9 @@ def alter(request: altering.AlterShareGroupOffsetsRequest, context: RequestConte
             fields = _fields(None if (name, number) in altered else denied[name] or UnknownTopicOrPartition())
             result.partitions.append(altering.AlterShareGroupOffsetsResponsePartition(partition_index=number, **fields))
             yield
+        changed = (row for row in topic.partitions if (name, row.partition_index) in altered)
+        if starts := {row.partition_index: row.start_offset for row in changed}:
+            log_request(context, "share offsets reset", group=request.group_id, topic=name, start_offsets=starts)
     return response
 
 
@@ -96,6 +100,8 @@ def delete(request: deleting.DeleteShareGroupOffsetsRequest, context: RequestCon
             {"topic_id": _topic_id(name, context)} if name in deleted else _fields(refusal or unknown)
         )
         response.responses.append(deleting.DeleteShareGroupOffsetsResponseTopic(topic_name=name, **fields))
+        if name in deleted:
+            log_request(context, "share offsets deleted", group=request.group_id, topic=name)
         yield
     return response
 

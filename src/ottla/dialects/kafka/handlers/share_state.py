@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from ottla.broker.runtime.share_state import ShareKey, ShareState, StateCall, StateOperation
 from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.audit import log_request
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import KafkaError
+from ottla.model import format_uuid
 from ottla.protocol.apis import API
 from ottla.protocol.share_state import add_entry, read_entry
+
+_CHANGES: Final = {
+    StateOperation.INITIALIZE: "share state initialized",
+    StateOperation.WRITE: "share state written",
+    StateOperation.DELETE: "share state deleted",
+}
 
 
 def handle(request: Any, context: RequestContext) -> Steps[Settled]:
@@ -23,6 +31,9 @@ def handle(request: Any, context: RequestContext) -> Steps[Settled]:
             key = ShareKey(request.group_id, topic.topic_id, entry.partition)
             call = StateCall(StateOperation(api_key), key, ShareState.of(*read_entry(entry)))
             result = yield from context.broker.coordinators.share_state.serve(call)
+            if call.operation in _CHANGES and not isinstance(result, KafkaError):
+                fields = {"group": key.group_id, "topic_id": format_uuid(key.topic_id), "partition": key.partition}
+                log_request(context, _CHANGES[call.operation], **fields)
             add_entry(results, "partitions", {"partition": entry.partition, **_fields_of(result)})
             yield
     return response

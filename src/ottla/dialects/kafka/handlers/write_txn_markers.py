@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.audit import log_request
 from ottla.dialects.kafka.handlers.group_rows import code_of
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.topic_partitions import flatten_partitions, group_by_topic
@@ -42,6 +43,9 @@ def _write(requested: WritableTxnMarker, context: RequestContext) -> Steps[_Outc
     )
     partitions = yield from flatten_partitions((topic.name, topic.partition_indexes) for topic in requested.topics)
     errors = yield from context.broker.participant.write_markers(marker, partitions)
+    if not context.is_from_broker and (ended := [str(one) for one in partitions if errors.get(one) is None]):
+        action = "transaction committed" if marker.is_commit else "transaction aborted"
+        log_request(context, action, producer_id=requested.producer_id, partitions=",".join(ended))
     return {partition: errors.get(partition) for partition in partitions}
 
 
