@@ -253,7 +253,7 @@ def test_the_first_group_on_a_full_disk_gives_only_the_cause(tmp_path, caplog):
             return server.readiness_problems()
 
     outages = asyncio.run(scenario())
-    assert any("cannot be loaded" in outage for outage in outages)
+    assert any("cannot be created" in outage for outage in outages)
     assert len(set(outages)) == len(outages)
     assert not [outage for outage in outages if "No space left on device" not in outage or "repair" in outage]
     assert [record.message for record in caplog.records if record.exc_info] == []

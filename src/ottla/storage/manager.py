@@ -70,7 +70,7 @@ from ottla.storage.logdir.metadata_progress import MetadataProgress
 from ottla.storage.maintenance import LogMaintenance
 from ottla.storage.partitions.creation import DirectoryCreator
 from ottla.storage.partitions.future_log import FoundFuture
-from ottla.storage.partitions.location import Ownership, Removal, collect_checkpoints
+from ottla.storage.partitions.location import Creation, Ownership, Removal, collect_checkpoints
 from ottla.storage.partitions.moves import LogMoves
 from ottla.storage.partitions.registry import PartitionRegistry
 from ottla.storage.shutdown import prepare_close, shut_down
@@ -392,6 +392,11 @@ class LogManager:
     def log(self, partition: TopicPartition) -> PartitionLog:
         """Return a log, opening it if necessary. Raises `UnknownTopicOrPartition`, `KafkaStorageError`."""
         return self.loader.log(partition)
+
+    def is_unused(self, partition: TopicPartition) -> bool:
+        """True if a partition has no log, or one that this run has created and never opened. Touches no file."""
+        location = self._registry.by_partition.get(partition)
+        return location is None or location.creation is not Creation.DONE
 
     def observe_flushes(self, observer: Callable[[float], None]) -> None:
         """Report the duration of each flush, in seconds."""

@@ -39,6 +39,8 @@ class LocalLogs(RecordLog, Protocol):
 
     def log(self, partition: TopicPartition) -> PartitionLog: ...
 
+    def is_unused(self, partition: TopicPartition) -> bool: ...
+
 
 class LocalStateStore:
     """State shards on local partitions, which exist before they are used."""
@@ -58,7 +60,7 @@ class LocalStateStore:
         compaction replaces a segment that it still needs, and must then be repeated.
         """
         partition = TopicPartition(shard.topic, shard.partition)
-        if not self._logs.contains(partition):
+        if self._logs.is_unused(partition):  # opening would create its files, for all 50 shards of a new topic at once
             return
         reader = _SegmentReader()
         try:

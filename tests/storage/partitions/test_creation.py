@@ -8,10 +8,11 @@ from pathlib import Path
 import pytest
 
 from ottla.config.log_config import LogConfig
-from ottla.engine import LogOffsets, ReadLimit
+from ottla.engine import LogOffsets, ReadLimit, Shard, StateRecord
 from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 from ottla.storage.partitions.creation import MAX_INLINE_CREATIONS, SLICE_SECONDS
+from ottla.storage.state_store import LocalStateStore
 from tests.storage.disks import FaultyDisk
 from tests.storage.harness import (
     TOPIC_ID,
@@ -33,11 +34,11 @@ class Harness(LogHarness):
         self.disk = FaultyDisk()
         super().__init__(directory, filesystem=self.disk)
         self.disk.faults.fails = self._take_time
+        self.making_seconds = 0.0
 
     def _take_time(self, call: str, _path: str) -> bool:
-        """A new directory takes a quarter of a time slice."""
         if call == "make_directory":
-            self.clock.advance(MAKING_SECONDS)
+            self.clock.advance(self.making_seconds)
         return False
 
     def create(self, count: int = MANY) -> None:
@@ -70,11 +71,30 @@ def test_many_directories_are_created_in_the_background(harness: Harness) -> Non
     assert harness.made() == MAX_INLINE_CREATIONS
     assert set(harness.manager.partitions()) == {partition(number) for number in range(MANY)}
 
+    harness.making_seconds = MAKING_SECONDS
     harness.turn()
     assert harness.made() == MAX_INLINE_CREATIONS + SLICE_SECONDS // MAKING_SECONDS
     while harness.offload.callbacks:
         harness.turn()
     assert harness.made() == MANY
+
+
+def test_a_slow_disk_gets_one_directory_in_each_turn(harness: Harness) -> None:
+    harness.making_seconds = 10 * SLICE_SECONDS
+    harness.create(3)
+    for count in (1, 2, 3):
+        assert harness.made() == count
+        harness.turn()
+
+
+def test_loading_a_new_coordinator_shard_creates_no_files(harness: Harness) -> None:
+    harness.create()
+    files = set(harness.directory.rglob("*"))
+    store = LocalStateStore(harness.manager, harness.clock)
+    assert [batch for number in range(MANY) for batch in store.load(Shard(*partition(number)))] == []
+    assert set(harness.directory.rglob("*")) == files
+    store.append(Shard(*LAST), [StateRecord(b"key", b"value")], 0)
+    assert len(list(store.load(Shard(*LAST)))) == 1
 
 
 def test_few_directories_are_created_at_once(harness: Harness) -> None:

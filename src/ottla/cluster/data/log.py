@@ -165,6 +165,10 @@ class ClusterLog:
     def contains(self, partition: TopicPartition) -> bool:
         return partition in self._known
 
+    def is_unused(self, partition: TopicPartition) -> bool:
+        """Another broker may have written any known partition."""
+        return not self.contains(partition)
+
     def partitions(self) -> Mapping[TopicPartition, TopicId]:
         return {partition: known.topic_id for partition, known in self._known.items()}
 

@@ -1,7 +1,8 @@
 """Create partition directories. Large requests are spread over several event-loop iterations.
 
-Each directory takes hundreds of microseconds, so thousands would block other connections for seconds. A directory that
-is needed early is created on demand, and the next startup creates those that a shutdown skipped.
+Each directory takes hundreds of microseconds, and a hundred times that on a busy disk, so creating all at once could
+block other connections for seconds. A directory that is needed early is created on demand, and the next startup creates
+those that a shutdown skipped.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from ottla.storage.log.context import LogContext
 from ottla.storage.partitions.registry import PartitionRegistry
 
 MAX_INLINE_CREATIONS: Final = 32
-"""The number of directories created synchronously."""
+"""The number of directories created synchronously, unless they take `SLICE_SECONDS` first."""
 SLICE_SECONDS: Final = 0.01
 
 _log = logging.getLogger(__name__)
@@ -26,23 +27,30 @@ _log = logging.getLogger(__name__)
 class DirectoryCreator:
     """The queue of partitions that have no directory yet."""
 
-    __slots__ = ("_context", "_created", "_registry", "_waiting")
+    __slots__ = ("_context", "_created", "_is_queuing", "_registry", "_spent_seconds", "_waiting")
 
     def __init__(self, registry: PartitionRegistry, context: LogContext) -> None:
         self._registry = registry
         self._context = context
         self._waiting: dict[TopicPartition, None] = {}  # a dict as an ordered set
-        self._created = 0  # since the queue was last empty
+        self._is_queuing = False
+        self._created = 0  # synchronously, since the queue was last empty
+        self._spent_seconds = 0.0  # on those directories
 
     def begin(self, partition: TopicPartition) -> None:
         """Create a partition's directory now or queue it. Raises `OSError` only in the first case."""
-        if self._created < MAX_INLINE_CREATIONS:
-            self._created += 1
-            if self._created == MAX_INLINE_CREATIONS:
-                self._context.offload.call_soon(self._run_slice)
-            self._registry.ensure_created(partition)
-        else:
+        if self._is_queuing:
             self._waiting[partition] = None
+            return
+        began = self._context.clock.monotonic()
+        try:
+            self._registry.ensure_created(partition)
+        finally:
+            self._created += 1
+            self._spent_seconds += self._context.clock.monotonic() - began
+            if self._created >= MAX_INLINE_CREATIONS or self._spent_seconds >= SLICE_SECONDS:
+                self._is_queuing = True
+                self._context.offload.call_soon(self._run_slice)
 
     def _run_slice(self) -> None:
         """Create queued directories for one time slice."""
@@ -56,7 +64,7 @@ class DirectoryCreator:
             if self._waiting:
                 self._context.offload.call_soon(self._run_slice)
             else:
-                self._created = 0
+                self._is_queuing, self._created, self._spent_seconds = False, 0, 0.0
 
     def _create(self, partition: TopicPartition) -> None:
         try:
