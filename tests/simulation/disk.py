@@ -34,6 +34,7 @@ class Device:
         self.has_linked_partitions = random.random() < 0.5
         self.errors = 0
         self.on_journal_release = lambda: None
+        self.on_operation = lambda operation, path: None
         self.heal()
 
     def heal(self):
@@ -75,17 +76,28 @@ class Disk(MemoryFileSystem):
         return disk
 
     def cut_power(self, rng):
-        """Sometimes nothing unsynced survives. A change of a directory survives if a later one depends on it."""
-        if rng.random() < 0.25:
-            names = {path: type(inode)(inode.durable, inode.durable) for path, inode in self._durable_names.items()}
-            for path, inode in names.items():
-                inode.modified_ms = self._durable_names[path].modified_ms
-            disk, survival_rate = self._successor(names), 0
-        else:
-            disk, survival_rate = super().cut_power(rng), 0.5
+        """Sometimes nothing unsynced survives."""
+        return self.lose_unsynced() if rng.random() < 0.25 else self.tear_unsynced(rng)
+
+    def tear_unsynced(self, rng):
+        """Return the disk after a power cut that keeps a random part of what is unsynced."""
+        return self._undo_directory_changes(super().cut_power(rng), lambda: rng.random() < 0.5)
+
+    def lose_unsynced(self, surviving_names=slice(0)):
+        """Return the disk after a power cut that keeps no unsynced data, and a slice of the unsynced name changes."""
+        inodes = dict(self._durable_names)
+        for change in self._changes[surviving_names]:
+            change.apply(inodes)
+        names = {path: type(inode)(inode.durable, inode.durable) for path, inode in inodes.items()}
+        for path, inode in names.items():
+            inode.modified_ms = inodes[path].modified_ms
+        return self._undo_directory_changes(self._successor(names), lambda: surviving_names == slice(None))
+
+    def _undo_directory_changes(self, disk, survives):
+        """A change of a directory also survives if a later one depends on it."""
         kept = set()
         for old, new in reversed(self._directory_changes):
-            if kept & {old, new} - {None} or rng.random() < survival_rate:
+            if kept & {old, new} - {None} or survives():
                 kept |= {old, new}
             else:
                 self.device.trace("disk: undone:", old, "->", new)
@@ -110,6 +122,12 @@ class Disk(MemoryFileSystem):
         """Return every file's bytes by path, without faults."""
         return {path: inode.data for path, inode in self._names.items()}
 
+    def fingerprint(self):
+        """Return a value that differs between disks that differ now or could after a power cut."""
+        files = frozenset((path, bytes(inode.data), inode.durable) for path, inode in self._names.items())
+        unsynced = len(self._changes), len(self._directory_changes)
+        return hash((files, frozenset(self._durable_names), frozenset(self._directories), unsynced))
+
     def leaked_files(self):
         """Return the paths of deleted files that are still open."""
         named = set(self._names.values())
@@ -128,6 +146,7 @@ class Disk(MemoryFileSystem):
         if not self.is_detached:
             device.operations += 1
             device.trace("file:", operation, path)
+            device.on_operation(operation, path)
             if trigger := device.triggers.pop(device.operations, None) or device.triggers.pop(operation, None):
                 trigger()
         if self.is_detached:

@@ -17,6 +17,18 @@ REPLAY_EVERY = 50
 PROGRESS_EVERY = 25
 
 
+def fix_hash_seed():
+    """Start this program again unless the order of sets is the same in every run."""
+    if os.environ.get("PYTHONHASHSEED") != "0":
+        os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], os.environ | {"PYTHONHASHSEED": "0"})
+
+
+def ignore_dead_processes():
+    """Killed processes leave coroutines and generators behind, which fail when they are collected."""
+    warnings.filterwarnings("ignore", "coroutine .* was never awaited")
+    sys.unraisablehook = lambda _: None
+
+
 def run_seed(seed, options):
     """Return the run's failure or None, and the digest of its responses."""
     world = World(seed, is_traced=options.trace)
@@ -32,9 +44,7 @@ def run_seed(seed, options):
 def check_seed(seed, options):
     """Return the failure or None, and the CPU seconds used."""
     started = time.process_time()
-    # Killed processes leave coroutines and generators behind, which fail when they are collected.
-    warnings.filterwarnings("ignore", "coroutine .* was never awaited")
-    sys.unraisablehook = lambda _: None
+    ignore_dead_processes()
     failure, digest = run_seed(seed, options)
     is_replayed = failure is None and seed % REPLAY_EVERY == 0 and not options.trace
     if is_replayed and (replay := run_seed(seed, options)) != (None, digest):
@@ -45,8 +55,7 @@ def check_seed(seed, options):
 
 def main(package, description, scenario, optional):
     """Run `scenario(world, excluded)` for each seed. `optional` names what `--without` may exclude."""
-    if os.environ.get("PYTHONHASHSEED") != "0":  # it decides the order of sets
-        os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], os.environ | {"PYTHONHASHSEED": "0"})
+    fix_hash_seed()
     parser = argparse.ArgumentParser(prog=f"python -m {package}", description=description)
     parser.set_defaults(scenario=scenario)
     parser.add_argument("seeds", type=int, nargs="*", help="the seeds to run (default: a random one)")

@@ -113,8 +113,7 @@ class TransactionalProducer(Producer):
         for _ in range(self.random.randint(1, 3)):
             await self.write(transaction, self.choose_partition())
         if self.world.chance(0.4):
-            partition = self.choose_partition()
-            await self.retry(self._send_offset, partition, partition.new_commit(self.name, transaction))
+            await self.send_offset(transaction, self.choose_partition())
         await asyncio.sleep(self.random.choice((0, 1, 8)))
         if self.world.chance(0.1):
             await self._become_zombie(transaction)
@@ -147,6 +146,9 @@ class TransactionalProducer(Producer):
         fields = self._fields("v3_and_below_")
         response = await self.call("ADD_PARTITIONS_TO_TXN", 3, **fields, v3_and_below_topics=topics)
         check(response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code)
+
+    async def send_offset(self, transaction, partition):
+        await self.retry(self._send_offset, partition, partition.new_commit(self.name, transaction))
 
     async def _send_offset(self, partition, commit):
         await self.find_coordinator(GROUP, self.name)

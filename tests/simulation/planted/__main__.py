@@ -1,9 +1,11 @@
-"""Plant one fault, and run CI's seeds until one catches it: `python -m tests.simulation.planted NAME`."""
+"""Plant one fault, and run CI's seeds or its sweep until it is caught: `python -m tests.simulation.planted NAME`."""
 
 import argparse
+import io
 import os
 import subprocess
 import sys
+from contextlib import redirect_stdout
 from importlib.machinery import SourceFileLoader
 
 from tests.simulation.applications.planted import PLANTED_IN_CLIENT
@@ -29,12 +31,30 @@ def fails_anyway(name, seed):
     return subprocess.run(command, env=os.environ | {"PYTHONPATH": str(SOURCE)}, check=False).returncode != 0
 
 
+def is_missed_by_sweep(name, script):
+    from tests.simulation.model import Violation  # these import the broker
+    from tests.simulation.runner import ignore_dead_processes
+    from tests.simulation.sweeps.scripts import CI_STEP, sweep
+
+    ignore_dead_processes()
+    try:
+        with redirect_stdout(io.StringIO()):
+            sweep(script, CI_STEP)
+    except Violation as violation:
+        print(f"{name}: {script}: {violation}", *getattr(violation, "__notes__", ()))
+        return violation.kind == "outdated script"
+    print(f"{name}: the script {script} has not caught it")
+    return True
+
+
 def main():
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.planted", description=__doc__)
     parser.add_argument("name", choices=PLANTED | PLANTED_IN_CLIENT, metavar="NAME", help="%(choices)s")
     name = parser.parse_args().name
     fault = (PLANTED | PLANTED_IN_CLIENT)[name]
     plant(fault)
+    if fault.script is not None:
+        return is_missed_by_sweep(name, fault.script)
     from tests.simulation.runner import check_seed  # these import the broker
 
     if name in PLANTED:

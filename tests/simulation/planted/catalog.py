@@ -12,6 +12,8 @@ class Planted(NamedTuple):
     new: str
     seed: int = 1
     """The last one known to catch it, which is tried first."""
+    script: str | None = None
+    """The sweep that catches it instead of a seed."""
 
     def source(self):
         text = (SOURCE / "ottla" / self.path).read_text()
@@ -21,6 +23,7 @@ class Planted(NamedTuple):
 
 
 WRITER, REPLAY = "storage/journal/writer.py", "storage/journal/replay.py"
+SWAP, RECOVERY = "storage/log/swap.py", "storage/log/recovery.py"
 LOG, WINDOW = "storage/log/partition_log.py", "broker/share/window.py"
 PLANTED = {
     # The journal
@@ -73,6 +76,24 @@ PLANTED = {
         "self._observed.add(batch.producer_id)\n            return True",
         "return False",
         3,
+    ),
+    # Crashes within one or two file operations
+    "swap_is_not_synced": Planted(
+        SWAP, "must then stay\n    filesystem.sync_directory(directory)", "must then stay", script="compaction"
+    ),
+    "recovery_does_not_sync_segments": Planted(
+        RECOVERY, "        _sync_segments(log, validated)", "        pass", script="recovery"
+    ),
+    "journal_goes_before_its_replay_is_synced": Planted(
+        REPLAY,
+        "        self._sync(targets)\n",
+        "        if not (self._problems or self._missing):\n"
+        "            self._filesystem.remove(self._path)\n"
+        "        self._sync(targets)\n",
+        script="recovery",
+    ),
+    "recovery_discards_committed_swap": Planted(
+        SWAP, "swaps = file_offsets(names, LOG_SUFFIX + SWAP_SUFFIX)", "swaps = []", script="compaction"
     ),
     # Producers
     "retry_is_stored_again": Planted(LOG, "if duplicate is not None:", "if False:"),

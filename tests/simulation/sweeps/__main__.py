@@ -1,0 +1,25 @@
+"""Crash at every file operation of a script, and again in each recovery: `python -m tests.simulation.sweeps`."""
+
+import argparse
+import sys
+import time
+
+from tests.simulation.runner import fix_hash_seed, ignore_dead_processes
+from tests.simulation.sweeps.scripts import SCRIPTS, sweep
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="python -m tests.simulation.sweeps", description=__doc__)
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"default: all of {', '.join(SCRIPTS)}")
+    parser.add_argument("--step", type=int, default=1, help="crash only every Nth recovery, at every Nth point")
+    options = parser.parse_args()
+    ignore_dead_processes()
+    for name in options.names or SCRIPTS:
+        started = time.process_time()
+        first, second = sweep(name, options.step)
+        print(f"{name}: {first} first and {second} second crashes in {time.process_time() - started:.1f} CPU seconds")
+
+
+if __name__ == "__main__":
+    fix_hash_seed()
+    sys.exit(main())
