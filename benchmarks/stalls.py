@@ -3,6 +3,8 @@
 A second connection sends ApiVersions without a pause. The figure is the most CPU time that the broker's event loop used
 during one of these requests, so other load on the machine hardly affects it. For compaction, whose thread can hold the
 GIL, it is that of all threads.
+
+`python -m benchmarks.stalls WORD` measures only the large groups whose description contains that word.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -25,10 +28,11 @@ from benchmarks.target import LoadFailed, Target, own_broker
 from benchmarks.wire import TIMEOUT_S, Connection, Frame, fetch_request, produce_request
 from ottla.model import MAX_TIMESTAMP
 from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.messages.streams_group_heartbeat import Subtopology, Topology
+from ottla.protocol.messages.streams_group_heartbeat import Subtopology, TopicInfo, Topology
 from ottla.records.compression import Codec
 from tests.support import wire
 from tests.support.batches import batch
+from tests.support.group_wire import subscription
 from tests.support.ports import find_free_port
 from tests.support.share import build
 
@@ -42,6 +46,8 @@ CONVERTED: Final = 10
 """Batches in a request that are recompressed or converted."""
 SEGMENTS: Final = 2_000
 SHARE_GROUPS: Final = 1_000
+MEMBERS: Final = 1_000
+"""In a large group."""
 SCRAPE_ATTEMPTS: Final = 10
 COMPACTION: Final = "Compaction of such a batch"
 PIPELINED: Final = 250
@@ -60,6 +66,15 @@ SETTINGS: Final = (
     "transaction.remove.expired.transaction.cleanup.interval.ms=2000",
     "metadata.log.max.snapshot.interval.ms=20000",
 )
+GROUP_KINDS: Final = ("consumer", "share", "streams")
+GROUP_SETTINGS: Final = (
+    *(f"group.{kind}.{bound}session.timeout.ms=1800000" for kind in GROUP_KINDS for bound in ("", "max.")),
+    *(f"group.{kind}.max.size={MEMBERS}" for kind in GROUP_KINDS),
+    "group.streams.num.standby.replicas=1",
+    "group.initial.rebalance.delay.ms=1000",
+)
+ASSIGNMENT_SECONDS: Final = 1.1
+"""Longer than the default interval between assignments."""
 BACKGROUND_SECONDS: Final = 21.0
 VERSIONS: Final = {"PRODUCE": 12, "FETCH": 12, "OFFSET_COMMIT": 9, "OFFSET_FETCH": 9, "INIT_PRODUCER_ID": 5}
 """Where the latest version is unstable or needs topic ids."""
@@ -253,6 +268,83 @@ class _Audit:
         time.sleep(1)
 
 
+class _LargeGroups(_Audit):
+    """Groups that form and then lose a member. Their first member is at first assigned everything."""
+
+    def all(self) -> Iterator[tuple[str, Work]]:
+        for name in (*TOPICS, *(f"{it}-changelog" for it in TOPICS[:10])):
+            self._target.create_topic(name, WIDTH)
+        self._find_coordinator(0)
+        for kind, form, describe, unit, counts in (
+            ("Classic", self._classic, "DESCRIBE_GROUPS", "subscriptions", (1, MEMBERS)),
+            (
+                "Uniform",
+                partial(self._consumer, "uniform"),
+                "CONSUMER_GROUP_DESCRIBE",
+                "subscriptions",
+                (1, 2, MEMBERS),
+            ),
+            ("Range", partial(self._consumer, "range"), "CONSUMER_GROUP_DESCRIBE", "subscriptions", (1, MEMBERS)),
+            ("Share", self._share, "SHARE_GROUP_DESCRIBE", "subscriptions", (1, 2, MEMBERS)),
+            ("Streams", self._streams, "STREAMS_GROUP_DESCRIBE", "processes", (1, 30, MEMBERS)),
+        ):
+            for count in counts:
+                name = f"{kind} group, {MEMBERS:,} members, {unit}: {count:,}"
+                yield name, partial(form, name, count)
+                yield f"{name}, described", self.call(describe, groups=[name], group_ids=[name])[1]
+
+    def _classic(self, group: str, variants: int) -> None:
+        """The broker only relays subscriptions and assignments, and stores them in one record."""
+        fields: dict[str, Any] = {"group_id": group, "protocol_type": "consumer", "protocol_name": "range"}
+        with ExitStack() as stack:
+            connections = [stack.enter_context(Connection(self._target.address)) for _ in range(MEMBERS)]
+            for number, connection in enumerate(connections):
+                protocols = [{"name": "range", "metadata": subscription(*_subscription(number, variants))}]
+                timeouts = {"session_timeout_ms": TIMEOUT_S * 1000, "rebalance_timeout_ms": TIMEOUT_S * 1000}
+                member = {"group_instance_id": f"m{number}", "protocols": protocols}
+                connection.send(join := _frame("JOIN_GROUP", **fields, **member, **timeouts))
+                time.sleep(0.003)  # as when they learn of a rebalance from their heartbeats
+            leader = max((join.decode(it.receive()) for it in connections), key=lambda it: len(it.members))
+        if len(leader.members) != MEMBERS:
+            raise LoadFailed(f"{group} has {len(leader.members)} members")
+        fields |= {"member_id": leader.member_id, "generation_id": leader.generation_id}
+        assignments = [{"member_id": it.member_id, "assignment": bytes(150)} for it in leader.members]
+        self.send([_frame("SYNC_GROUP", assignments=assignments, **fields)])
+
+    def _consumer(self, assignor: str, group: str, variants: int) -> None:
+        fields = {"server_assignor": assignor, "topic_partitions": []}
+        members = [{"subscribed_topic_names": _subscription(it, variants), **fields} for it in range(MEMBERS)]
+        self._form("CONSUMER", group, members)
+
+    def _share(self, group: str, variants: int) -> None:
+        self._form("SHARE", group, [{"subscribed_topic_names": _subscription(it, variants)} for it in range(MEMBERS)])
+
+    def _streams(self, group: str, process_count: int) -> None:
+        """All members have one topology, a tenth of it stateful. Processes differ in size."""
+        subtopologies = [Subtopology(subtopology_id=it, source_topics=[it]) for it in TOPICS]
+        for one in subtopologies[:10]:
+            one.state_changelog_topics = [TopicInfo(name=f"{one.subtopology_id}-changelog")]
+        fields = {"topology": Topology(subtopologies=subtopologies)}
+        tasks: dict[str, Any] = {"active_tasks": [], "standby_tasks": [], "warmup_tasks": []}
+        processes = [min(int(it**0.5), process_count - 1) if process_count < MEMBERS else it for it in range(MEMBERS)]
+        self._form("STREAMS", group, [{"process_id": f"p{it}", **fields, **tasks} for it in processes])
+
+    def _form(self, kind: str, group: str, members: list[dict[str, Any]]) -> None:
+        heartbeat = partial(_frame, f"{kind}_GROUP_HEARTBEAT", group_id=group, rebalance_timeout_ms=TIMEOUT_S * 1000)
+        joins = [heartbeat(member_id=f"m{number}", **fields) for number, fields in enumerate(members)]
+        leave = heartbeat(member_id=f"m{MEMBERS // 2}", member_epoch=-1)
+        for frames in (joins[:1], joins[:1], joins, joins[:1], [leave], joins[1:2]):
+            self.send(frames)
+            time.sleep(ASSIGNMENT_SECONDS)
+
+
+def _subscription(member: int, variants: int) -> list[str]:
+    """Return one of `variants` subscriptions. The first has all topics, and each other lacks two."""
+    variant, count = member % variants, len(TOPICS)
+    omitted = (variant % count, (variant + 1 + variant // count) % count) if variant else ()
+    return [name for number, name in enumerate(TOPICS) if number not in omitted]
+
+
 _ANY_ACL: Final = {
     **dict.fromkeys(("resource_type_filter", "pattern_type_filter", "operation", "permission_type"), 1),
     **dict.fromkeys(("resource_name_filter", "principal_filter", "host_filter")),
@@ -308,8 +400,20 @@ def _measure_cold_log(sheet: Sheet) -> None:
                 )
 
 
-def measure_stalls() -> Sheet:
+def _measure_large_groups(sheet: Sheet, word: str = "") -> None:
+    options = [text for setting in GROUP_SETTINGS for text in ("-o", setting)]
+    with own_broker(SYSTEMS[SYSTEM], options) as target, Connection(target.address) as connection:
+        for name, work in _LargeGroups(target, connection, 0).all():
+            if word in name:
+                _put(sheet, target, name, work)
+
+
+def measure_stalls(word: str | None = None) -> Sheet:
+    """Measure everything, or only the large groups whose description contains `word`."""
     sheet, http_port = Sheet(f"Longest wait of another client with {SIZE:,} of everything, ms of CPU"), find_free_port()
+    if word is not None:
+        _measure_large_groups(sheet, word)
+        return sheet
     options = ["--http", f"127.0.0.1:{http_port}", *(word for setting in SETTINGS for word in ("-o", setting))]
     with own_broker(SYSTEMS[SYSTEM], options) as target, Connection(target.address) as connection:
         audit = _Audit(target, connection, http_port)
@@ -319,8 +423,9 @@ def measure_stalls() -> Sheet:
                 _put(sheet, target, name, work)
         print(*(line for line in target.server.output.splitlines() if "stalled" in line), sep="\n", file=sys.stderr)
     _measure_cold_log(sheet)
+    _measure_large_groups(sheet)
     return sheet
 
 
 if __name__ == "__main__":
-    print(measure_stalls().format())
+    print(measure_stalls(*sys.argv[1:2]).format())

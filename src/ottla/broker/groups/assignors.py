@@ -9,8 +9,10 @@ are processed in the given order; Kafka uses hash order.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from heapq import heapify, heappop, heappush, heapreplace
+from itertools import islice, repeat
 from typing import Final, NamedTuple
 
 from ottla.model import TopicId
@@ -25,6 +27,12 @@ class TopicIdPartition(NamedTuple):
 
 Assignment = frozenset[TopicIdPartition]
 NO_PARTITIONS: Final[Assignment] = frozenset()
+_NOBODY: Final = -1
+
+
+def partitions_of_topic(topic_id: bytes, numbers: Iterable[int]) -> Iterator[TopicIdPartition]:
+    """Return a topic's partitions with these numbers, faster than the constructor."""
+    return map(tuple.__new__, repeat(TopicIdPartition), zip(repeat(topic_id), numbers))
 
 
 class AssignableMember(NamedTuple):
@@ -45,14 +53,13 @@ Assignor = Callable[[Members, PartitionCounts], dict[str, Assignment]]
 
 def assign_range(members: Members, topics: PartitionCounts) -> dict[str, Assignment]:
     """Assign each member a range of every subscribed topic. Static members sort first, to keep their ranges."""
-    ordered = sorted(members, key=lambda member_id: _range_order(member_id, members[member_id]))
+    ordered = sorted(members.items(), key=lambda item: _range_order(*item))
     assigned: dict[str, list[TopicIdPartition]] = {member_id: [] for member_id in members}
     for topic_id, count in topics.items():
-        subscribers = [member_id for member_id in ordered if topic_id in members[member_id].topics]
-        first = 0
+        subscribers = [member_id for member_id, member in ordered if topic_id in member.topics][:count]
+        partitions = partitions_of_topic(topic_id, range(count))
         for member_id, size in zip(subscribers, _even_shares(count, len(subscribers)), strict=True):
-            assigned[member_id].extend(TopicIdPartition(topic_id, first + i) for i in range(size))
-            first += size
+            assigned[member_id] += islice(partitions, size)
     return {member_id: frozenset(partitions) for member_id, partitions in assigned.items()}
 
 
@@ -78,10 +85,10 @@ def assign_uniform(members: Members, topics: PartitionCounts) -> dict[str, Assig
 
 def _all_partitions(topics: PartitionCounts, wanted: Collection[TopicId]) -> list[TopicIdPartition]:
     return [
-        TopicIdPartition(topic_id, partition)
+        partition
         for topic_id, count in topics.items()
         if topic_id in wanted
-        for partition in range(count)
+        for partition in partitions_of_topic(topic_id, range(count))
     ]
 
 
@@ -120,63 +127,82 @@ class _HeterogeneousAssignment:
     """Assigns partitions when subscriptions differ.
 
     Members keep their valid partitions. Unassigned partitions go to the least loaded subscriber, and partitions then
-    move while that improves the balance.
+    move while that improves the balance. Members are identified by their position, which also breaks ties.
     """
 
     def __init__(self, members: Members, topics: PartitionCounts) -> None:
         self._members = members
         self._subscribers = {
-            topic_id: [member_id for member_id, member in members.items() if topic_id in member.topics]
+            topic_id: subscribers
             for topic_id in topics
+            if (subscribers := [index for index, member in enumerate(members.values()) if topic_id in member.topics])
         }
-        self._topics = {topic_id: count for topic_id, count in topics.items() if self._subscribers[topic_id]}
-        self._owners: dict[TopicIdPartition, str] = {}
-        self._load = dict.fromkeys(members, 0)
+        self._owners = {topic_id: [_NOBODY] * topics[topic_id] for topic_id in self._subscribers}
+        """By topic and partition number."""
+        self._loads = [0] * len(members)
 
     def assign(self) -> dict[str, Assignment]:
         self._keep()
         # Topics with the fewest subscribers come first.
-        ordered = sorted(self._topics, key=lambda topic_id: len(self._subscribers[topic_id]))
+        ordered = sorted(self._owners, key=lambda topic_id: len(self._subscribers[topic_id]))
         for topic_id in ordered:
             self._fill(topic_id)
         while any([self._rebalance_topic(topic_id) for topic_id in ordered]):
             pass
-        assigned: dict[str, set[TopicIdPartition]] = {member_id: set() for member_id in self._members}
-        for partition, owner in self._owners.items():
-            assigned[owner].add(partition)
-        return {member_id: frozenset(mine) for member_id, mine in assigned.items()}
+        assigned: list[list[TopicIdPartition]] = [[] for _ in self._members]
+        for topic_id, owners in self._owners.items():
+            for owner, partition in zip(owners, partitions_of_topic(topic_id, range(len(owners))), strict=True):
+                assigned[owner].append(partition)
+        return dict(zip(self._members, map(frozenset, assigned), strict=True))
 
     def _keep(self) -> None:
-        for member_id, member in self._members.items():
-            for partition in member.assigned:
-                exists = partition.partition < self._topics.get(partition.topic_id, 0)
-                if exists and partition.topic_id in member.topics and partition not in self._owners:
-                    self._give(partition, member_id)
+        for index, member in enumerate(self._members.values()):
+            for topic_id, number in member.assigned:
+                owners = self._owners.get(topic_id, [])
+                if number < len(owners) and topic_id in member.topics and owners[number] == _NOBODY:
+                    owners[number] = index
+                    self._loads[index] += 1
 
     def _fill(self, topic_id: TopicId) -> None:
-        for number in range(self._topics[topic_id]):
-            partition = TopicIdPartition(topic_id, number)
-            if partition not in self._owners:
-                self._give(partition, self._least_loaded(topic_id))
+        owners = self._owners[topic_id]
+        if _NOBODY in owners:
+            idlest = self._rank(topic_id)
+            for number, owner in enumerate(owners):
+                if owner == _NOBODY:
+                    owners[number] = self._load_idlest(idlest)
 
     def _rebalance_topic(self, topic_id: TopicId) -> bool:
         """Move partitions to subscribers with at least two fewer; return whether any moved."""
-        has_moved = False
-        for number in reversed(range(self._topics[topic_id])):
-            partition = TopicIdPartition(topic_id, number)
-            owner, taker = self._owners[partition], self._least_loaded(topic_id)
-            if self._load[owner] > self._load[taker] + 1:
-                self._load[owner] -= 1
-                self._give(partition, taker)
-                has_moved = True
-        return has_moved
+        owners, loads = self._owners[topic_id], self._loads
+        if (
+            max(map(loads.__getitem__, owners), default=0)
+            <= min(map(loads.__getitem__, self._subscribers[topic_id])) + 1
+        ):
+            return False
+        idlest = self._rank(topic_id)
+        for number in reversed(range(len(owners))):
+            while idlest[0][0] != loads[idlest[0][1]]:  # an entry from before its member gave up a partition
+                heappop(idlest)
+            owner = owners[number]
+            if loads[owner] > idlest[0][0] + 1:
+                owners[number] = self._load_idlest(idlest)
+                loads[owner] -= 1
+                heappush(idlest, (loads[owner], owner))
+        return True
 
-    def _least_loaded(self, topic_id: TopicId) -> str:
-        return min(self._subscribers[topic_id], key=self._load.__getitem__)
+    def _rank(self, topic_id: TopicId) -> list[tuple[int, int]]:
+        """Return a heap of the topic's subscribers, each as its load and its position."""
+        subscribers = self._subscribers[topic_id]
+        heap = list(zip(map(self._loads.__getitem__, subscribers), subscribers, strict=True))
+        heapify(heap)
+        return heap
 
-    def _give(self, partition: TopicIdPartition, member_id: str) -> None:
-        self._owners[partition] = member_id
-        self._load[member_id] += 1
+    def _load_idlest(self, idlest: list[tuple[int, int]]) -> int:
+        """Count one more partition for the first member of the heap, and return that member."""
+        load, index = idlest[0]
+        self._loads[index] = load + 1
+        heapreplace(idlest, (load + 1, index))
+        return index
 
 
 ASSIGNORS: Final[Mapping[str, Assignor]] = {"uniform": assign_uniform, "range": assign_range}

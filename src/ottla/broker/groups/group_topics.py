@@ -5,7 +5,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import cache
 
 from ottla.broker.groups.metadata_hash import hash_group, hash_topic
 from ottla.broker.metadata.image import MetadataView, TopicImage
@@ -34,6 +35,11 @@ class GroupTopics:
     def find(self, names: Iterable[str]) -> list[TopicImage]:
         """Return the named topics that exist, sorted by name."""
         return [topic for name in sorted(names) if (topic := self._view.topic(name)) is not None]
+
+    def id_lookup(self, names: Iterable[str]) -> Callable[[frozenset[str]], frozenset[TopicId]]:
+        """Return a function that gives the ids of the existing topics in a subset of `names`, for many subsets."""
+        ids = {topic.name: topic.topic_id for topic in self.find(names)}
+        return cache(lambda subset: frozenset(filter(None, map(ids.get, subset))))
 
     def by_name(self, name: str) -> TopicImage | None:
         return self._view.topic(name)

@@ -604,3 +604,16 @@ def test_no_partition_ever_has_two_owners_and_in_the_end_each_has_one(seed: int)
     for topic, size in sizes.items():
         wanted = any(topic in consumer.topics for consumer in consumers.values())
         assert len(owners(list(consumers.values()), topic)) == (size if wanted else 0)
+
+
+def test_a_description_is_not_affected_by_changes_between_its_steps():
+    harness = ConsumerHarness()
+    harness.topic("t", 2)
+    first, second = harness.consumer("a", "t").join(), harness.consumer("b", "t").join()
+    harness.beat(first, second)
+    members = harness.coordinator.describe_consumer("g").members()
+    described = [next(members)]
+    second.leave()
+    harness.beat(first)
+    described += members
+    assert [len(topic.partitions) for one in described for topic in one.target] == [1, 1]

@@ -95,7 +95,7 @@ def test_epochs_members_and_assignments_are_kafkas(listed: Mapping[str, Any], co
                         "assignment": flat(one.assigned),
                         "target_assignment": flat(one.target),
                     }
-                    for one in described.members
+                    for one in described.members()
                 ),
                 key=str,
             ),

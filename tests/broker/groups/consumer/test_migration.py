@@ -212,7 +212,7 @@ def test_a_classic_member_joins_a_consumer_group(harness: ConsumerHarness) -> No
 
     assert assigned(member) == [2, 3]
     assert member.heartbeat() is None
-    assert harness.coordinator.describe_consumer("g").members[0].member.classic is not None
+    assert next(harness.coordinator.describe_consumer("g").members()).member.classic is not None
 
 
 def test_classic_members_of_a_consumer_group_get_classic_errors(harness: ConsumerHarness) -> None:

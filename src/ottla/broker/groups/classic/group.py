@@ -280,8 +280,10 @@ class ClassicGroup:
             return False
         if not self.members:  # all members left while an issued member id is still pending
             return bool(protocols)
-        common = self.common_protocols()
-        return any(protocol.name in common for protocol in protocols)
+        names = {protocol.name for protocol in protocols}
+        if names.issuperset(protocol.name for protocol in next(iter(self.members.values())).protocols):
+            return True  # the common protocols are among any member's, so a large group need not be searched
+        return not names.isdisjoint(self.common_protocols())
 
     # -- state ----------------------------------------------------------------------------------------------------
 
@@ -482,7 +484,7 @@ def _stored_member(stored: MemberMetadata, protocol_name: str | None) -> Classic
 def subscribed_topics(subscriptions: Iterable[bytes]) -> frozenset[str] | None:
     """Return the topics in the subscriptions of consumers; None when one of them cannot be read."""
     topics: set[str] = set()
-    for subscription in subscriptions:
+    for subscription in set(subscriptions):
         try:
             topics.update(decode_versioned(ConsumerProtocolSubscription, subscription).topics)
         except (DecodeError, KafkaError):

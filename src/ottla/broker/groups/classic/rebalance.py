@@ -156,6 +156,8 @@ class ClassicProtocol:
     def _has_capacity(self, group: ClassicGroup, member_id: str) -> bool:
         """Check the size limit. During a rebalance, the members that rejoin first stay."""
         max_size = self._services.integer("group.max.size")
+        if len(group.members) < max_size:
+            return True
         member = group.members.get(member_id)
         match group.state:
             case ClassicState.EMPTY | ClassicState.DEAD:
@@ -163,7 +165,7 @@ class ClassicProtocol:
             case ClassicState.PREPARING_REBALANCE:
                 return (member is not None and member.is_awaiting_join) or group.awaiting_join_count < max_size
             case ClassicState.COMPLETING_REBALANCE | ClassicState.STABLE:
-                return member is not None or len(group.members) < max_size
+                return member is not None
 
     def _join_new_member(self, group: ClassicGroup, request: JoinRequest, reply: JoinReply) -> None:
         instance_id = request.group_instance_id

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -33,29 +33,27 @@ class DescribedMember:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DescribedConsumerGroup:
-    """A group, with members sorted by id."""
+    """A copy of a group, which stays consistent while its members are described in steps."""
 
     group: ConsumerGroup
     assignor_name: str
-    members: Sequence[DescribedMember]
+    topics: GroupTopics
+
+    def members(self) -> Iterator[DescribedMember]:
+        """Describe the members in order of their ids, resolving topic ids to names and omitting deleted topics."""
+        for member_id, member in sorted(self.group.members.items()):
+            yield DescribedMember(
+                member=member,
+                assigned=_assigned_topics(member.owned, self.topics),
+                target=_assigned_topics(self.group.target_of(member_id), self.topics),
+            )
 
 
 def describe_consumer_group(
     group: ConsumerGroup, topics: GroupTopics, settings: LiveGroupSettings
 ) -> DescribedConsumerGroup:
-    """Describe a group, resolving topic ids to names and omitting deleted topics."""
-    return DescribedConsumerGroup(
-        group=group,
-        assignor_name=group.choose_assignor(settings.assignors[0]),
-        members=[
-            DescribedMember(
-                member=member,
-                assigned=_assigned_topics(member.owned, topics),
-                target=_assigned_topics(group.target_of(member_id), topics),
-            )
-            for member_id, member in sorted(group.members.items())
-        ],
-    )
+    assignor_name = group.choose_assignor(settings.assignors[0])
+    return DescribedConsumerGroup(group=group.copy(), assignor_name=assignor_name, topics=topics)
 
 
 def _assigned_topics(partitions: Iterable[TopicIdPartition], topics: GroupTopics) -> list[AssignedTopic]:

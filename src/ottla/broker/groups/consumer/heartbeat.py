@@ -135,19 +135,15 @@ def _maybe_assign(draft: Draft[ConsumerGroup], context: HeartbeatContext) -> Non
     group = draft.group
     if not is_assignment_due(group, context.assignment_interval_ms, context.now_ms):
         return
-    topics = context.topics.find(group.subscribed_topics())
+    names = group.subscribed_topics()
+    ids_of = context.topics.id_lookup(names)
+    members = {
+        member_id: AssignableMember(member.instance_id, ids_of(group.topics_of(member)), group.target_of(member_id))
+        for member_id, member in sorted(group.members.items())
+    }
     assignor = ASSIGNORS[group.choose_assignor(context.assignors[0])]
-    targets = assignor(
-        {member_id: _assignable(group, member_id, context.topics) for member_id in sorted(group.members)},
-        {topic.topic_id: len(topic.partitions) for topic in topics},
-    )
+    targets = assignor(members, {topic.topic_id: len(topic.partitions) for topic in context.topics.find(names)})
     set_targets(draft, targets, context.now_ms)
-
-
-def _assignable(group: ConsumerGroup, member_id: str, topics: GroupTopics) -> AssignableMember:
-    member = group.members[member_id]
-    wanted = _subscribed_ids(group, member, topics)
-    return AssignableMember(member.instance_id, wanted, group.target_of(member_id))
 
 
 def _subscribed_ids(group: ConsumerGroup, member: ConsumerMember, topics: GroupTopics) -> frozenset[TopicId]:

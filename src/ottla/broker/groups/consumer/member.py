@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import chain, repeat
+from itertools import repeat
 
 from ottla.broker.groups.assignors import Assignment, TopicIdPartition
 from ottla.broker.groups.classic.requests import AssignmentProtocol
@@ -120,15 +119,20 @@ class ConsumerMember(Owner[TopicIdPartition]):
 
 def by_topic(partitions: Iterable[TopicIdPartition]) -> dict[TopicId, list[int]]:
     """Group partition numbers by topic, sorted."""
-    topics: defaultdict[TopicId, list[int]] = defaultdict(list)
+    topics: dict[TopicId, list[int]] = {}
     for topic_id, partition in partitions:
-        topics[topic_id].append(partition)
-    return {topic_id: sorted(topics[topic_id]) for topic_id in sorted(topics)}  # much faster than sorting the pairs
+        if topic_id in topics:
+            topics[topic_id].append(partition)
+        else:
+            topics[topic_id] = [partition]
+    for numbers in topics.values():
+        numbers.sort()  # much faster than sorting the pairs
+    return {topic_id: topics[topic_id] for topic_id in sorted(topics)}
 
 
 def of_topics(topics: Iterable[tuple[bytes, Iterable[int]]]) -> Assignment:
     """Flatten partitions that are grouped by topic."""
-    pairs = chain.from_iterable(zip(repeat(topic_id), numbers) for topic_id, numbers in topics)
+    pairs = [(topic_id, number) for topic_id, numbers in topics for number in numbers]
     return frozenset(map(tuple.__new__, repeat(TopicIdPartition), pairs))  # faster than the constructor
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from itertools import starmap
 from typing import Any, Generic, TypeVar
 
 from ottla.broker.groups.group_topics import GroupTopics
@@ -67,9 +68,7 @@ def is_assignment_due(group: ModernGroup[Any, Any], interval_ms: int, now_ms: in
 def set_targets(draft: Draft[GroupT], targets: Mapping[str, object], now_ms: int) -> None:
     """Store the target assignment of the current group epoch."""
     group = draft.group
-    changed = [
-        group.target_record(member_id, target)
-        for member_id, target in targets.items()
-        if target != group.targets.get(member_id)
-    ]
-    draft.apply(*changed, group.assignment_epoch_record(group.group_epoch, now_ms))
+    changed = {member_id: target for member_id, target in targets.items() if target != group.targets.get(member_id)}
+    draft.records += starmap(group.target_record, changed.items())
+    draft.apply(group.assignment_epoch_record(group.group_epoch, now_ms))
+    draft.group.targets.update(changed)  # on the copy; replaying a large group's records would take much longer

@@ -10,47 +10,60 @@ from collections.abc import Sequence
 from heapq import heapify, heappop, heappush
 from typing import Final
 
-from ottla.broker.groups.assignors import Assignment, Members, TopicIdPartition
+from ottla.broker.groups.assignors import Assignment, Members, TopicIdPartition, partitions_of_topic
 from ottla.broker.groups.consumer.member import by_topic
+from ottla.model import TopicId
 
 NAME: Final = "simple"
+
+_Shares = dict[str, list[TopicIdPartition]]
+"""Partitions by member id."""
 
 
 def assign(members: Members, partitions: Assignment) -> dict[str, Assignment]:
     pools: defaultdict[tuple[str, ...], list[TopicIdPartition]] = defaultdict(list)
+    held_by_pool: dict[tuple[str, ...], _Shares] = {}
+    held_by_topic: dict[TopicId, _Shares] = {}
     for topic_id, numbers in by_topic(partitions).items():
-        if subscribers := tuple(member_id for member_id, member in members.items() if topic_id in member.topics):
-            pools[subscribers] += (TopicIdPartition(topic_id, number) for number in numbers)
-    targets: dict[str, set[TopicIdPartition]] = {member_id: set() for member_id in members}
+        if subscribers := tuple([member_id for member_id, member in members.items() if topic_id in member.topics]):
+            pools[subscribers] += partitions_of_topic(topic_id, numbers)
+            held_by_topic[topic_id] = held_by_pool.setdefault(subscribers, defaultdict(list))
+    for member_id, member in members.items():
+        for partition in sorted(partitions.intersection(member.assigned)):
+            if partition.topic_id in member.topics:
+                held_by_topic[partition.topic_id][member_id].append(partition)
+    targets: _Shares = {member_id: [] for member_id in members}
     for subscribers, pool in pools.items():
-        for member_id, share in _balance({member_id: members[member_id] for member_id in subscribers}, pool).items():
-            targets[member_id] |= share
+        for member_id, share in _balance(subscribers, pool, held_by_pool[subscribers]).items():
+            targets[member_id] += share
     return {member_id: frozenset(target) for member_id, target in targets.items()}
 
 
-def _balance(members: Members, pool: Sequence[TopicIdPartition]) -> dict[str, set[TopicIdPartition]]:
-    if len(members) == 1:
-        return {member_id: set(pool) for member_id in members}
-    copies = -(-len(members) // len(pool))
-    quota, extras = divmod(copies * len(pool), len(members))
+def _balance(subscribers: Sequence[str], pool: Sequence[TopicIdPartition], held: _Shares) -> _Shares:
+    """Share the pool evenly. `held` has the partitions of it that each subscriber had before."""
+    copies = -(-len(subscribers) // len(pool))
+    quota, extras = divmod(copies * len(pool), len(subscribers))
     vacancies = dict.fromkeys(pool, copies)
-    shares: dict[str, set[TopicIdPartition]] = {}
-    for member_id, member in members.items():
-        kept = [one for one in sorted(member.assigned) if vacancies.get(one)][: quota + (extras > 0)]
+    keepers: defaultdict[TopicIdPartition, set[str]] = defaultdict(set)
+    shares: _Shares = {member_id: [] for member_id in subscribers}
+    for member_id, before in held.items():
+        kept = shares[member_id] = [one for one in before if vacancies[one]][: quota + (extras > 0)]
         extras -= len(kept) > quota
-        shares[member_id] = set(kept)
         for partition in kept:
             vacancies[partition] -= 1
+            if vacancies[partition]:
+                keepers[partition].add(member_id)
     loads = [(len(share), member_id) for member_id, share in shares.items()]
     heapify(loads)
     for partition in pool:
         visited: list[str] = []
         while vacancies[partition]:
-            visited.append(heappop(loads)[1])
-            vacancies[partition] -= partition not in shares[visited[-1]]
-            shares[visited[-1]].add(partition)
+            visited.append(member_id := heappop(loads)[1])
+            if member_id not in keepers.get(partition, ()):
+                shares[member_id].append(partition)
+                vacancies[partition] -= 1
         for member_id in visited:
             heappush(loads, (len(shares[member_id]), member_id))
     if not all(quota <= load <= quota + 1 for load, _ in loads):  # the idle members already had the vacant partitions
-        return _balance({key: member._replace(assigned=frozenset()) for key, member in members.items()}, pool)
+        return _balance(subscribers, pool, {})
     return shares

@@ -6,7 +6,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import NamedTuple
 
-from ottla.broker.groups.assignors import NO_PARTITIONS, AssignableMember
+from ottla.broker.groups.assignors import NO_PARTITIONS, AssignableMember, Members
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.modern.draft import Draft, is_assignment_due, maybe_raise_epoch, set_targets
 from ottla.broker.groups.modern.member import JOIN_EPOCH, LEAVE_EPOCH
@@ -69,14 +69,14 @@ def decide_heartbeat(
     has_new_topics = names != before.subscribed_topics
     maybe_raise_epoch(draft, topics, is_due=has_new_topics or _has_unassigned_partitions(draft.group, topics))
     if is_assignment_due(draft.group, interval_ms, now_ms):
-        members = {key: _assignable(draft.group, one, topics) for key, one in sorted(draft.group.members.items())}
-        set_targets(draft, assign(members, draft.group.partitions.initialized), now_ms)
+        set_targets(draft, assign(_assignable(draft.group, topics), draft.group.partitions.initialized), now_ms)
     epoch = draft.group.assignment_epoch
     if member.member_epoch != epoch:
         member = replace(member, member_epoch=epoch, previous_member_epoch=member.member_epoch)
     elif not has_new_topics:
         return member
-    _, subscribed, target = _assignable(draft.group, member, topics)
+    subscribed = {topic.topic_id for topic in topics.find(names)}
+    target = draft.group.targets.get(member.member_id, NO_PARTITIONS)
     member = replace(member, assigned=frozenset(one for one in target if one.topic_id in subscribed))
     draft.records.append(member.assignment_record(beat.group_id))
     return member
@@ -92,6 +92,9 @@ def _has_unassigned_partitions(group: ShareGroup, topics: GroupTopics) -> bool:
     return not unassigned.isdisjoint(group.partitions.initialized)
 
 
-def _assignable(group: ShareGroup, member: ShareMember, topics: GroupTopics) -> AssignableMember:
-    subscribed = {topic.topic_id for topic in topics.find(member.subscribed_topics)}
-    return AssignableMember(None, subscribed, group.targets.get(member.member_id, NO_PARTITIONS))
+def _assignable(group: ShareGroup, topics: GroupTopics) -> Members:
+    ids_of = topics.id_lookup(group.subscribed_topics())
+    return {
+        member_id: AssignableMember(None, ids_of(member.subscribed_topics), group.targets.get(member_id, NO_PARTITIONS))
+        for member_id, member in sorted(group.members.items())
+    }

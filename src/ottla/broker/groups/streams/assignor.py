@@ -106,11 +106,6 @@ class _Placement:
         return False
 
     def _spread(self, tasks: list[Task]) -> None:
-        if len(self._threads) == 1:  # no processes to rank, and no standby tasks
-            (process_id,) = self._threads
-            for task in tasks:
-                self._add(task, process_id, self._idlest(process_id))
-            return
         heap = sorted(map(self._rank, self._threads))
         for task in tasks:
             tried = [heapq.heappop(heap)[-1]]

@@ -11,7 +11,7 @@ from typing import Final
 from ottla.broker.groups.consumer.describe import AssignedTopic, DescribedConsumerGroup, DescribedMember
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.handlers.group_descriptions import check_topics_visible, describe_each
-from ottla.dialects.kafka.responses import RequestContext
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.protocol.messages.consumer_group_describe import (
     Assignment,
     ConsumerGroupDescribeRequest,
@@ -26,16 +26,17 @@ CONSUMER: Final = 1
 
 
 def handle(request: ConsumerGroupDescribeRequest, context: RequestContext) -> Steps[ConsumerGroupDescribeResponse]:
-    def describe(group_id: str) -> DescribedGroup:
+    def describe(group_id: str) -> Steps[DescribedGroup]:
         group = context.broker.groups.describe_consumer(group_id)
-        topics = {topic.name for member in group.members for topic in (*member.assigned, *member.target)}
-        check_topics_visible(topics, context)
-        return _described(group)
+        members = yield from map_in_steps(group.members(), _member)
+        assignments = (one for member in members for one in (member.assignment, member.target_assignment))
+        check_topics_visible({topic.topic_name for one in assignments for topic in one.topic_partitions}, context)
+        return _described(group, members)
 
     return ConsumerGroupDescribeResponse(groups=(yield from describe_each(request, context, DescribedGroup, describe)))
 
 
-def _described(described: DescribedConsumerGroup) -> DescribedGroup:
+def _described(described: DescribedConsumerGroup, members: list[Member]) -> DescribedGroup:
     group = described.group
     return DescribedGroup(
         group_id=group.group_id,
@@ -43,7 +44,7 @@ def _described(described: DescribedConsumerGroup) -> DescribedGroup:
         group_epoch=group.group_epoch,
         assignment_epoch=group.assignment_epoch,
         assignor_name=described.assignor_name,
-        members=[_member(member) for member in described.members],
+        members=members,
     )
 
 

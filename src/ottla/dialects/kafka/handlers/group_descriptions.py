@@ -8,7 +8,7 @@ from typing import Protocol, TypeVar
 from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.authorized_operations import authorized_operations
-from ottla.dialects.kafka.responses import RequestContext, map_in_steps
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import GroupAuthorizationFailed, KafkaError, TopicAuthorizationFailed
 
 
@@ -25,22 +25,30 @@ RowT = TypeVar("RowT", bound=_Row)
 
 
 def describe_each(
-    request: _Request, context: RequestContext, row_class: Callable[..., RowT], describe: Callable[[str], RowT]
+    request: _Request, context: RequestContext, row_class: Callable[..., RowT], describe: Callable[[str], Steps[RowT]]
 ) -> Steps[list[RowT]]:
-    """Return each group's description, or a row with the error that `describe` raised."""
+    """Return each group's description, or a row with the error that `describe` raised.
 
-    def row(group_id: str) -> RowT:
+    Other requests run while a group's members are described, so `describe` must work on a copy of the group.
+    """
+
+    def row(group_id: str) -> Steps[RowT]:
         if not context.allows(Operation.DESCRIBE, Resource.GROUP, group_id):
             return row_class(group_id=group_id, error_code=GroupAuthorizationFailed.code)
         try:
-            described = describe(group_id)
+            described = yield from describe(group_id)
         except KafkaError as error:
             return row_class(group_id=group_id, error_code=error.code, error_message=str(error) if group_id else None)
         if request.include_authorized_operations:
             described.authorized_operations = authorized_operations(context, Resource.GROUP, group_id)
         return described
 
-    return (yield from map_in_steps(request.group_ids, row))
+    rows = []
+    for group_id in request.group_ids:
+        if rows:
+            yield
+        rows.append((yield from row(group_id)))
+    return rows
 
 
 def check_topics_visible(topics: Iterable[str], context: RequestContext) -> None:

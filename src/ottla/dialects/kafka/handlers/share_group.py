@@ -11,7 +11,7 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.handlers.group_descriptions import check_topics_visible, describe_each
 from ottla.dialects.kafka.handlers.group_rows import client_host
 from ottla.dialects.kafka.handlers.share_delivery import check_member_id
-from ottla.dialects.kafka.responses import RequestContext, Settled
+from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
 from ottla.errors import KafkaError, TopicAuthorizationFailed
 from ottla.protocol.messages import share_group_describe as described
 from ottla.protocol.messages.share_group_heartbeat import (
@@ -55,15 +55,16 @@ def describe(request: described.ShareGroupDescribeRequest, context: RequestConte
     return described.ShareGroupDescribeResponse(groups=rows)
 
 
-def _group(group_id: str, context: RequestContext) -> described.DescribedGroup:
-    group = context.broker.groups.share(group_id).get(group_id)
+def _group(group_id: str, context: RequestContext) -> Steps[described.DescribedGroup]:
+    group = context.broker.groups.share(group_id).get(group_id).copy()
+    members = yield from map_in_steps(sorted(group.members), lambda key: _member(group.members[key], context))
     return described.DescribedGroup(
         group_id=group_id,
         group_state=group.state_name,
         group_epoch=group.group_epoch,
         assignment_epoch=group.assignment_epoch,
         assignor_name=assignor.NAME,
-        members=[_member(member, context) for _, member in sorted(group.members.items())],
+        members=members,
     )
 
 

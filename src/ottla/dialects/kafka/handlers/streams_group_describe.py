@@ -14,7 +14,7 @@ from ottla.broker.groups.streams.member import StreamsMember
 from ottla.broker.groups.streams.tasks import Task, TaskOffsets, task_rows
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.handlers.group_descriptions import check_topics_visible, describe_each
-from ottla.dialects.kafka.responses import RequestContext
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.errors import UnsupportedVersion
 from ottla.protocol.internal import streams_group_records as stored
 from ottla.protocol.messages import streams_group_describe as wire
@@ -30,16 +30,17 @@ NOT_STORED: Final = 1
 
 
 def handle(request: StreamsGroupDescribeRequest, context: RequestContext) -> Steps[StreamsGroupDescribeResponse]:
-    def describe(group_id: str) -> wire.DescribedGroup:
-        group = context.broker.groups.describe_streams(group_id)
+    def describe(group_id: str) -> Steps[wire.DescribedGroup]:
+        group = context.broker.groups.describe_streams(group_id).copy()
         check_topics_visible(group.topology.topics, context)
+        members = yield from map_in_steps(sorted(group.members), lambda key: _member(group, group.members[key]))
         return wire.DescribedGroup(
             group_id=group_id,
             group_state=group.state_name,
             group_epoch=group.group_epoch,
             assignment_epoch=group.assignment_epoch,
             topology=_topology(group),
-            members=[_member(group, member) for _, member in sorted(group.members.items())],
+            members=members,
             topology_description_status=NOT_STORED if request.include_topology_description else NOT_REQUESTED,
             assignor_name=ASSIGNOR,
         )
