@@ -13,10 +13,14 @@ from __future__ import annotations
 import heapq
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from operator import attrgetter
+from operator import attrgetter, itemgetter
+from typing import Final
 
 from ottla.broker.groups.streams.member import StreamsMember
 from ottla.broker.groups.streams.tasks import Role, Task, TaskOffsets, tasks_of
+
+_ACTIVE: Final = Role.ACTIVE
+"""Looking up a member of an enum is slow, and happens several times for each task."""
 
 
 def assign(
@@ -34,7 +38,7 @@ def assign(
         offsets: The local state that each member has reported.
     """
     placement = _Placement(members)
-    owners = {task: [member] for member in members for task in member.assigned if task.role is Role.ACTIVE}
+    owners = {task: [member] for member in members for task in member.assigned if task.role is _ACTIVE}
     replicas = _members_with_state(members, offsets)
     active = [task for key, count in task_counts.items() for task in tasks_of(key, range(count))]
     placement.place(active, owners, replicas)
@@ -58,11 +62,11 @@ def _members_with_state(members: Iterable[StreamsMember], offsets: Mapping[str, 
     ranked = []
     for member in members:
         restored = offsets.get(member.member_id, {})
-        running = {task.as_role(Role.ACTIVE) for task in member.owned}
+        running = {task.as_role(_ACTIVE) for task in member.owned}
         for task in running.union(restored):
             ranked.append(((task not in running, -restored.get(task, 0), member.member_id), task, member))
     candidates = defaultdict(list)
-    for _, task, member in sorted(ranked, key=lambda entry: entry[0]):
+    for _, task, member in sorted(ranked, key=itemgetter(0)):
         candidates[task].append(member)
     return candidates
 
@@ -95,29 +99,35 @@ class _Placement:
 
     def _stick(self, task: Task, candidates: _Candidates, *, any_thread: bool) -> bool:
         """Give the task to the best candidate below its quota, or with `any_thread` to a member of its process."""
-        key = task.as_role(Role.ACTIVE)
+        key = task.as_role(_ACTIVE)
         for member in candidates.get(key, ()):
             member_id = self._idlest(member.process_id) if any_thread else member.member_id
             load = len(self.tasks[member_id])
             if load < self._quota + (self._spare > 0) and key not in self._hosted[member.process_id]:
                 self._spare -= load == self._quota
-                self._add(task, member.process_id, member_id)
+                self.tasks[member_id].append(task)
+                self._hosted[member.process_id].add(key)
                 return True
         return False
 
     def _spread(self, tasks: list[Task]) -> None:
         heap = sorted(map(self._rank, self._threads))
         for task in tasks:
-            tried = [heapq.heappop(heap)[-1]]
-            while task.as_role(Role.ACTIVE) in self._hosted[tried[-1]]:
-                tried.append(heapq.heappop(heap)[-1])
-            self._add(task, tried[-1], self._idlest(tried[-1]))
-            for process_id in tried:
-                heapq.heappush(heap, self._rank(process_id))
+            key, skipped = task.as_role(_ACTIVE), []
+            while key in self._hosted[heap[0][2]]:
+                skipped.append(heapq.heappop(heap))
+            _, _, process_id, member_id = heap[0]
+            self.tasks[member_id].append(task)
+            self._hosted[process_id].add(key)
+            heapq.heapreplace(heap, self._rank(process_id))
+            for rank in skipped:
+                heapq.heappush(heap, rank)
 
-    def _rank(self, process_id: str) -> tuple[int, float, str]:
+    def _rank(self, process_id: str) -> tuple[int, float, str, str]:
+        """Return the process's place in the order of loads. It ends with the process and its idlest member."""
+        member_id = self._idlest(process_id)
         average = len(self._hosted[process_id]) / len(self._threads[process_id])
-        return len(self.tasks[self._idlest(process_id)]), average, process_id
+        return len(self.tasks[member_id]), average, process_id, member_id
 
     def _idlest(self, process_id: str) -> str:
         heap = self._threads[process_id]
@@ -126,7 +136,3 @@ class _Placement:
             if load == len(self.tasks[member_id]):
                 return member_id
             heapq.heapreplace(heap, (len(self.tasks[member_id]), member_id))
-
-    def _add(self, task: Task, process_id: str, member_id: str) -> None:
-        self.tasks[member_id].append(task)
-        self._hosted[process_id].add(task.as_role(Role.ACTIVE))

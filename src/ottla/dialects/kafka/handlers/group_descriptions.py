@@ -43,7 +43,7 @@ def describe_each(
             described.authorized_operations = authorized_operations(context, Resource.GROUP, group_id)
         return described
 
-    rows = []
+    rows: list[RowT] = []
     for group_id in request.group_ids:
         if rows:
             yield
