@@ -82,8 +82,9 @@ MIGRATIONS: Final[dict[str, str]] = {
     # Retention adds rows to `garbage` before anything is freed, so the table keeps empty pages for a full disk.
     "reserve-space-for-garbage": """
         alter table garbage set (vacuum_truncate = false);
-        insert into garbage select 'reserve/' || lpad(number::text, 64, '0') from generate_series(1, 500) as number;
-        delete from garbage where starts_with(object_key, 'reserve/')
+        savepoint reserve;
+        insert into garbage select lpad(number::text, 72, '0') from generate_series(1, 500) as number;
+        rollback to reserve
     """,
 }
 """The statements of each migration by name, in order. The table `migration` lists those that were applied."""

@@ -138,7 +138,7 @@ def collect_live_segments(patch):
 COLLECTION = "collection", "cut after", Point("select object_key from garbage", "Sync", 1)
 PLANTED = {
     commit_although_fenced: ("seal", "pause", Point("begin", "Query", 1), {"after_pause": 60}, ZOMBIE),
-    keep_stalled_sessions: ("seal", "pause", Point("insert into segment", "Bind", 1), {"patience": 3}, "took over"),
+    keep_stalled_sessions: ("seal", "pause", Point("insert into segment", "Bind", 1), {"patience": 6}, "took over"),
     overtake_uploads: ("commit", "pause", Point(UPLOAD, "Execute", 1), {"before_pause": 8}, DATA_LOSS),
     resend_under_a_new_number: ("commit", "cut after", Point(APPEND, "Sync", 1), {}, DATA_LOSS),
     trust_uploads: ("seal", "lagging standby", Point("begin", "Query", 1), {}, DATA_LOSS),
