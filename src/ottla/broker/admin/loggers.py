@@ -57,6 +57,7 @@ MODULES: Final = (
     "ottla.cluster.data.retention",
     "ottla.cluster.data.tasks",
     "ottla.cluster.migrations",
+    "ottla.cluster.stalled_sessions",
     "ottla.dialects.connection_gate",
     "ottla.dialects.jafka.conversation",
     "ottla.dialects.kafka.authentication",
