@@ -1,6 +1,7 @@
 """What seeks, pauses, lookups and loans do to a position and to the state around it."""
 
 import asyncio
+import math
 
 import pytest
 
@@ -199,5 +200,32 @@ def test_a_poll_raises_for_a_partition_without_a_position_unless_it_is_paused(cl
                 await consumer.next_record(1000)
             consumer.pause(T0)
             assert await consumer.next_record(1000) is None
+
+    cluster.run(work)
+
+
+def test_the_fast_path_takes_a_record_only_until_it_is_time_to_yield(cluster):
+    async def work():
+        async with a_consumer() as consumer:
+            await consumer.assign([T0])
+            await values(consumer, 1)
+            collector = consumer._collector
+            collector.yield_at = 0.0
+            assert collector.take_without_yielding() is None
+            collector.yield_at = math.inf
+            assert collector.take_without_yielding().value == b"1"
+
+    cluster.run(work)
+
+
+def test_a_position_from_a_lookup_has_its_leader_epoch_before_the_first_fetch(cluster):
+    cluster.logs[0].move(1)
+
+    async def work():
+        async with a_consumer("latest") as consumer:
+            await consumer.assign([T0])
+            consumer.pause(T0)
+            assert await consumer.position(T0) == 10
+            assert consumer._subscription.states[T0].epochs.latest == 1
 
     cluster.run(work)

@@ -1,10 +1,11 @@
-"""Commits and offset lookups in rare cases, and what a member stops doing when it unsubscribes."""
+"""Commits, offset lookups, revocations and unsubscribing in rare cases."""
 
 import asyncio
 
 import pytest
 
 from ottla.client import Consumer, GroupSettings, RebalanceListener, TopicPartition
+from ottla.client.consumer.consumer import poller_of
 from ottla.client.group import offsets
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.errors import (
@@ -15,13 +16,13 @@ from ottla.errors import (
 )
 from ottla.model import ZERO_TOPIC_ID
 from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from ottla.protocol.messages.consumer_group_heartbeat import Assignment, ConsumerGroupHeartbeatRequest, TopicPartitions
 from ottla.protocol.messages.heartbeat import HeartbeatRequest
 from ottla.protocol.messages.offset_commit import OffsetCommitRequest
 from ottla.protocol.messages.offset_fetch import OffsetFetchRequest
 from tests.client.scripted import BOOTSTRAP, T0, TOPIC, TOPIC_ID, settings
 from tests.client.scripted_consumer import values
-from tests.client.scripted_group import GroupCluster
+from tests.client.scripted_group import GroupCluster, moved_to
 
 
 @pytest.fixture
@@ -206,3 +207,67 @@ def test_the_first_poll_warns_once_that_assign_has_resumed_by_default(cluster, c
 
     cluster.run(work)
     assert caplog.text.count("pass resume=True") == 1
+
+
+def test_a_lookup_follows_a_coordinator_that_has_moved(cluster):
+    cluster.committed[0] = (1, -1)
+    cluster.reply(ApiKey.OFFSET_FETCH, moved_to(2))
+
+    async def work():
+        async with a_member() as consumer:
+            assert (await consumer.committed(T0))[T0].offset == 1
+
+    cluster.run(work)
+
+
+def test_a_member_that_keeps_polling_buffered_records_is_not_overdue(cluster, caplog):
+    cluster.fill(0, *[b"v"] * 10)
+
+    async def work():
+        async with a_member(max_poll_interval_ms=10_000) as consumer:
+            await consumer.subscribe(TOPIC)
+            for _ in range(10):
+                await values(consumer, 1)
+                await asyncio.sleep(4)
+            assert "did not poll" not in caplog.text
+            await asyncio.sleep(10)
+            assert "did not poll" in caplog.text
+
+    cluster.run(work)
+
+
+def test_a_change_for_the_gate_ends_a_loan(cluster):
+    async def work():
+        async with a_member() as consumer:
+            await consumer.subscribe(TOPIC)
+            *_, lent = await poller_of(consumer).borrow(None, None, prepares=True)
+            lent.extend_to(1000)
+            cluster.group.forget()
+            await asyncio.sleep(10)
+            assert not lent.rows
+
+    cluster.run(work)
+
+
+def test_an_assignment_that_arrives_during_a_revocation_does_not_repeat_it():
+    cluster, revoked = GroupCluster(partitions=2), []
+
+    class Listener(RebalanceListener):
+        async def on_revoked(self, partitions):
+            revoked.append(list(partitions))
+            await asyncio.sleep(10)
+
+    def keep_first_partition(broker, request):
+        response = broker.usual(request)
+        response.assignment = Assignment(topic_partitions=[TopicPartitions(topic_id=TOPIC_ID, partitions=[0])])
+        return response
+
+    async def work():
+        async with a_member(group_protocol="consumer") as consumer:
+            await consumer.subscribe(TOPIC, listener=Listener())
+            await consumer.next_record(1000)
+            cluster.reply(ApiKey.CONSUMER_GROUP_HEARTBEAT, keep_first_partition, keep_first_partition)
+            await consumer.next_record(60_000)
+            assert revoked == [[TopicPartition(TOPIC, 1)]]
+
+    cluster.run(work)
