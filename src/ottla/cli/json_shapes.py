@@ -223,6 +223,7 @@ SHAPES: Final[dict[str, Shape]] = {
         "problems": ["text"],
         "has_synchronous_standby": "yes/no",
         **dict.fromkeys(("segments", "segment_bytes", "wal_rows", "garbage_objects"), "number"),
+        "warnings": ["text"],
     },
     "cluster check": {
         **dict.fromkeys(("partitions", "objects", "unreferenced_objects"), "number"),

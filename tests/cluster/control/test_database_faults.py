@@ -80,13 +80,19 @@ async def test_health_passes_for_a_read_only_role(nodes, database_url):
 
 
 @clustered
-async def test_health_names_the_session_whose_snapshot_keeps_old_renewals(nodes, database_url, monkeypatch):
+async def test_health_only_warns_of_a_snapshot_that_keeps_old_renewals(nodes, database_url, monkeypatch):
     monkeypatch.setattr("ottla.cluster.tools.health.OLD_LEASE_VERSIONS", 10)
     await nodes.start(1)
     backup = await asyncpg.connect(database_url)
     nodes.cleanup.callback(backup.terminate)
     await backup.execute("begin isolation level repeatable read; select 1")
-    await until_reported(nodes, f"session {backup.get_server_pid()} keeps old rows")
+
+    async def health_with_warnings():
+        return found if (found := await nodes.tool(read_health)).warnings else None
+
+    health = await until(health_with_warnings)
+    assert f"session {backup.get_server_pid()} keeps old rows" in health.warnings[0]
+    assert health.problems == []
 
 
 @clustered

@@ -20,6 +20,7 @@ from ottla.cli.common.output import (
     print_table,
     say,
     say_error,
+    warn,
 )
 from ottla.cli.common.progress import transfer_progress
 
@@ -55,6 +56,8 @@ async def health(settings: Mapping[str, str], as_json: bool) -> int:
             f"store: {count_text(found.segment_bytes, 'byte')} in {count_text(found.segments, 'sealed segment')}, "
             f"{count_text(found.garbage_objects, 'object')} awaiting deletion"
         )
+    for warning in found.warnings:
+        warn(warning)
     for problem in found.problems:
         say_error(problem)
     return FAILED if found.problems else DONE

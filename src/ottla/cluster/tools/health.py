@@ -42,6 +42,8 @@ class BrokerHealth(NamedTuple):
 
 
 class ClusterHealth(NamedTuple):
+    """The cluster is healthy without `problems`, even if it has `warnings`."""
+
     cluster_id: str
     state: str
     brokers: list[BrokerHealth]
@@ -52,6 +54,7 @@ class ClusterHealth(NamedTuple):
     segment_bytes: int
     wal_rows: int
     garbage_objects: int
+    warnings: list[str]
 
 
 async def read_health(services: Services) -> ClusterHealth:
@@ -70,12 +73,14 @@ async def read_health(services: Services) -> ClusterHealth:
     read_only = await find_read_only(services.database, session)
     problems = [read_only] if read_only else _find_problems(services.state, brokers, led.total())
     problems += [f"broker {node_id}: {problem}" for node_id, report in reports.items() for problem in report.problems]
-    problems += [_describe_old_snapshot(process_id) for (process_id,) in old_snapshots]
     if (claim := await read_claim(services)) is not None and not await is_known(session, claim):
         problems.insert(0, str(not_owner(services)))
     if missing_standby := await find_missing_standby(services.database, session):
         problems.insert(0, missing_standby)
-    return ClusterHealth(services.cluster_id, services.state, brokers, led.total(), problems, **totals)
+    warnings = [_describe_old_snapshot(process_id) for (process_id,) in old_snapshots]
+    return ClusterHealth(
+        services.cluster_id, services.state, brokers, led.total(), problems, **totals, warnings=warnings
+    )
 
 
 def _describe(broker: BrokerImage, live: set[UUID], partitions: int) -> BrokerHealth:
