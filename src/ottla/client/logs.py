@@ -1,7 +1,8 @@
 """The client's loggers, whose handlers may use a blocking client, for example to send the log to a topic.
 
 Such a handler holds its lock while it waits for the background loop, so that loop must neither wait for the lock nor
-run the handler. It passes each record to another thread and waits only briefly, which keeps other handlers in order.
+run the handler. The loop passes each log record to another thread instead. It waits briefly for that thread, so that
+ordinary handlers still write their lines in order.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ def client_logger(name: str) -> logging.Logger:
 
 
 def relay_logs(start_thread: Callable[[Callable[[], object]], object]) -> None:
-    """Have the calling thread's records handled on threads from `start_thread`."""
+    """From now on, run the handlers of whatever the calling thread logs on new threads from `start_thread`."""
     _local.start_thread, _local.awaited = start_thread, threading.Lock()
 
 

@@ -50,9 +50,11 @@ class EpochHistory:
         return self._starts[0].leader_epoch if self._starts else NO_LEADER_EPOCH
 
     def add(self, offset: int, leader_epoch: int) -> None:
-        """Note that the records from `offset` on have this epoch. A lower epoch replaces the bounds above it.
+        """Note that the records from `offset` on have this epoch.
 
-        Records in old formats have the epoch -1. They cannot be validated, so they end the history.
+        Epochs never decrease along a log. An earlier entry with a higher epoch was therefore only an upper bound, and
+        gets this epoch instead. Records in old formats have the epoch -1 and cannot be validated, so they clear the
+        history.
         """
         if leader_epoch < 0:
             self.clear()

@@ -14,7 +14,10 @@ MAX_CHECK_SECONDS: Final = 1.0
 
 
 class PollGate:
-    """Holds assignment changes back until the application polls, and polls until the changes are done."""
+    """Lets the assignment change only during a poll, when the application has finished with its earlier records.
+
+    A submitted change waits for the next poll. That poll then returns no records until the change is done.
+    """
 
     def __init__(self, wake: Callable[[], None], max_poll_interval_ms: int) -> None:
         """`wake` makes pending polls come to the gate."""

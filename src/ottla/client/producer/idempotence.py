@@ -169,8 +169,9 @@ class Sequencing:
     def take_unwritten(self, rejected: ProducerBatch) -> list[ProducerBatch]:
         """Return the unresolved batches if they are known to be missing, now that `rejected` is out of order too.
 
-        If the log ended with one of these batches, the broker would have recognized that one. This proves nothing if a
-        batch between them was given up, because the log may end with it.
+        A broker recognizes a retry of the last batch that it has stored. It has rejected each of these batches, so none
+        is that last batch, and none was written. The proof needs consecutive sequence numbers: a batch between them
+        that was given up was not retried, and may be the last one stored.
         """
         sequence = self._partitions[rejected.queue]
         batches = sequence.unresolved

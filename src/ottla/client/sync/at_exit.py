@@ -48,9 +48,11 @@ class ExitFlush:
 
 
 class _Handler:
-    """The exit handler. CPython releases it after all handlers have run, while daemon threads are still running.
+    """The exit handler. Calling it is the first flush, and its finalizer is the last one.
 
-    It also releases a handler that was registered too late to be called, as when an exit handler imports this module.
+    `atexit` has no way to run a handler after all others. But CPython drops its references to the handlers once all
+    have run, while the background loop's daemon thread is still alive. It also drops a handler that was registered too
+    late to be called, as when an exit handler imports this module.
     """
 
     def __call__(self) -> None:

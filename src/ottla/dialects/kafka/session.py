@@ -5,7 +5,8 @@ flush at once. A response that cannot be sent yet keeps its place in the queue `
 handled and encoded in steps, and the connection lets the others run when its time slice ends.
 
 The session handles received frames until one of these reasons makes it wait (`_must_wait`). Whatever clears a reason
-then calls `_advance`, which continues with the buffered frames.
+then calls `_advance`, which continues with the buffered frames. After a completed response they are handled only in the
+next event-loop iteration, because the code that completed it may be halfway through a change of state (`_settle`).
 
 | Reason to wait | Set when | Cleared when | Socket is read |
 | --- | --- | --- | --- |
@@ -17,12 +18,15 @@ then calls `_advance`, which continues with the buffered frames.
 | `_throttle_timer` | A response has a throttle time | That time has passed | No |
 | `_delay_timer` | An injected fault delays a response | The delay has passed | Yes |
 | `Channel.is_congested` | The client is slow to read | The output is sent | Yes |
-| `_held_bytes` over the exempt size | The broker's response memory is full | A pending response is sent | Yes |
+| `_held_bytes` is large | The broker's response memory is full | A pending response is sent | Yes |
 | `MAX_IN_FLIGHT` | That many requests are pending | A pending response is sent | Yes |
 | `_is_finishing` | Shutdown, or an error after pending requests | Never | Yes |
 | `_is_closed` | Either side closes the connection | Never | No |
 
 "Yes" means until more than `HELD_BYTES` are buffered; reading on is how the session notices a disconnect.
+
+`_held_bytes` is the memory that this connection's pending responses keep. Up to `ResponseMemory.exempt_bytes` it is no
+reason to wait, so a client with small requests is served even while others have filled the budget.
 
 Any request that is handled in steps blocks later ones, even a Produce. The block ends once `_pending` is empty, or as
 soon as the steps of a Produce have appended its batches and only the flush remains. Steps are idle while they only

@@ -45,7 +45,11 @@ class Gathering:
         self._frame_appends, self._appends = self._appends, 0
 
     def begin_wait(self, is_one_log: bool) -> bool:
-        """After a frame's sync, return whether the next frame should wait for `note_append` or `give_up`."""
+        """After a frame's sync, return whether the next frame should wait for more appends.
+
+        It waits only if a single log is written and its producer keeps several requests in flight. The wait ends when
+        `note_append` returns True, or when the caller's timer calls `give_up`.
+        """
         window = self._frame_appends + self._appends
         is_saturated = self._appends > 0 or self._is_gathered
         self._is_gathered = False
@@ -69,7 +73,7 @@ class Gathering:
         return True
 
     def give_up(self, wait: int) -> bool:
-        """End the wait with this number. Returns False if it has already ended."""
+        """End a wait that has timed out, or return False if it has already ended. `wait` is its number in `waits`."""
         if wait != self.waits or not self._expected:
             return False
         self._expected = 0
