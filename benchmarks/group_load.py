@@ -283,7 +283,7 @@ async def run_load(
     )
 
 
-def on_loop(work: Coroutine[Any, Any, GroupFigures]) -> GroupFigures:
+def _run_to_end(work: Coroutine[Any, Any, GroupFigures]) -> GroupFigures:
     """Run the load on uvloop."""
     return uvloop.run(work)
 
@@ -296,7 +296,7 @@ def main() -> None:
     parser.add_argument("--connections", type=int, default=100)
     parser.add_argument("--seconds", type=float, default=60)
     said = parser.parse_args()
-    found = on_loop(
+    found = _run_to_end(
         run_load(
             said.address, groups=said.groups, size=said.members, connections=said.connections, seconds=said.seconds
         )

@@ -16,7 +16,7 @@ def test_the_system_clock_has_unix_milliseconds_and_a_monotonic_time() -> None:
     assert clock.monotonic() <= clock.monotonic()
 
 
-def test_a_manual_clock_moves_only_when_told() -> None:
+def test_a_manual_clock_moves_only_when_advanced() -> None:
     clock = ManualClock(wall_ms=1000)
     clock.advance(1.5)
     assert (clock.wall_ms(), clock.monotonic()) == (2500, 1.5)

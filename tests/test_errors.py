@@ -47,7 +47,7 @@ def test_each_error_matches_its_row_in_kafkas_table(code: str, name: str, retria
     assert isinstance(error, InvalidMetadataError) is (superclass == "InvalidMetadataException")
 
 
-def test_every_error_says_in_one_sentence_of_its_own_what_it_means() -> None:
+def test_every_error_has_a_unique_one_sentence_description() -> None:
     sentences = [cls.sentence for cls in ERRORS.values()]
     assert len(set(sentences)) == len(sentences)
     for sentence in sentences:

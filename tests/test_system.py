@@ -65,12 +65,12 @@ def test_only_an_unsupported_full_sync_falls_back(full_sync):
 def test_the_limit_of_open_files_is_raised_as_far_as_it_may(
     limits: tuple[int, int], raised: tuple[int, int] | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked: list[tuple[int, int]] = []
+    requested: list[tuple[int, int]] = []
     monkeypatch.setattr(resource, "getrlimit", lambda _: limits)
-    monkeypatch.setattr(resource, "setrlimit", lambda _, wanted: asked.append(wanted))
+    monkeypatch.setattr(resource, "setrlimit", lambda _, wanted: requested.append(wanted))
     limit = system.raise_descriptor_limit()
     assert limit == (raised or limits)[0]
-    assert asked == ([] if raised is None else [raised])
+    assert requested == ([] if raised is None else [raised])
 
 
 def test_a_limit_of_open_files_that_cannot_be_raised_stays(monkeypatch: pytest.MonkeyPatch) -> None:

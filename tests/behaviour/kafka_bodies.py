@@ -1,7 +1,7 @@
 """Request and response bodies between our message classes and Kafka's JSON form, as the recordings have them.
 
 Driven by the declarations: field names in camel case, uuids as 22 characters, `bytes` as base64, and `records` as the
-recordings' own objects (hex, and decoded batches in answers).
+recordings' own objects (hex, and decoded batches in responses).
 """
 
 from __future__ import annotations

@@ -87,7 +87,7 @@ class Run:
         if "response" not in step:
             return None
         if response is None:
-            return "nothing was answered"
+            return "there was no response"
         if isinstance(response, dict):
             self.variables.capture(step, response)
             self.variables.keep_only_ours(step, response)

@@ -134,9 +134,9 @@ def test_lookup_by_time_works_after_timestamps_go_backwards(step_ms: int) -> Non
                 times.append(clock.wall_ms())
                 broker.running.advance(30)
             assert await broker.read_all("t") == [(number, b"%d" % number) for number in range(6)]
-            for asked in times:
-                found = await broker.list_offset("t", asked)
-                first = next(number for number, time_ms in enumerate(times) if time_ms >= asked)
+            for timestamp_ms in times:
+                found = await broker.list_offset("t", timestamp_ms)
+                first = next(number for number, time_ms in enumerate(times) if time_ms >= timestamp_ms)
                 assert (found.offset, found.timestamp) == (first, times[first])
             assert [one.max_timestamp for one in batches_of(await broker.fetch("t", 5))] == times[5:]
 

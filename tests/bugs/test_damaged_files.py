@@ -59,9 +59,9 @@ async def responses(broker: WireBroker) -> dict[str, Any]:
         (one,) = batches_of(row)
         aborted = {(gone.producer_id, gone.first_offset) for gone in row.aborted_transactions or ()}
         told["fetch"].append((one.base_offset, {gone for gone in aborted if gone[1] <= one.last_offset}))
-    for asked in (MAX_TIMESTAMP, *range(START_MS - 500, START_MS + BATCHES * 1000 + 500, 500)):
-        found = await broker.list_offset("t", asked)
-        told["times"].append((asked, found.offset, found.timestamp))
+    for lookup_ms in (MAX_TIMESTAMP, *range(START_MS - 500, START_MS + BATCHES * 1000 + 500, 500)):
+        found = await broker.list_offset("t", lookup_ms)
+        told["times"].append((lookup_ms, found.offset, found.timestamp))
     again = await broker.produce("t", batch(b"again", producer=(7, 0, BATCHES - 1)))
     told["again"] = (again.error_code, again.base_offset)
     told["gap"] = (await broker.produce("t", batch(b"gap", producer=(7, 0, BATCHES + 1)))).error_code
@@ -122,7 +122,7 @@ def test_corrupt_indexes_and_snapshots_are_rebuilt(
     left: tuple[Path, dict[str, Any]], tmp_path: Path, kind: str, damage: str, is_clean: bool
 ) -> None:
     """bitnami/bitnami-docker-kafka#34 "Kafka corrupted index", KAFKA-13603, KAFKA-4734: an end at the start, wrong
-    answers by time, records of aborted transactions."""
+    lookups by time, records of aborted transactions."""
     if (kind, damage) in UNSEEN:
         is_clean = False
     data = tmp_path / "data"

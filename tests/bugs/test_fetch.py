@@ -103,7 +103,7 @@ async def test_offsets_outside_the_log_get_offset_out_of_range(broker: WireBroke
 
 @on_broker()
 async def test_a_long_poll_ends_with_the_first_record(broker: WireBroker) -> None:
-    """nisshi-io/nisshi#672, #674 "propagate max_wait on fetch", KAFKA-13767: an empty answer at once, or the whole
+    """nisshi-io/nisshi#672, #674 "propagate max_wait on fetch", KAFKA-13767: an empty response at once, or the whole
     wait."""
     await broker.create("t", partitions=2)
     waiting = broker.peer.send(fetch_request({"t": {0: 0, 1: 0}}, max_wait_ms=8000), 12)
@@ -206,7 +206,7 @@ async def test_an_incremental_fetch_returns_only_changed_partitions(broker: Wire
 
 @on_broker()
 async def test_a_session_is_strict_about_its_epoch(broker: WireBroker) -> None:
-    """redpanda-data/redpanda#1123 and KIP-227: a skipped epoch means that an answer was lost."""
+    """redpanda-data/redpanda#1123 and KIP-227: a skipped epoch means that a response was lost."""
     await broker.create("t")
     full = await broker.request(fetch_request({"t": {0: 0}}, session=(0, 0)), 12)
     session_id = full.session_id
@@ -265,7 +265,7 @@ async def end_of_epoch(
 def test_leader_epochs_in_requests_are_validated(tmp_path: Path) -> None:
     """redpanda "k/fetch: validate leader epoch in fetch api" and "k/list_offsets: validate leader epoch", franz-go
     (kfake OffsetForLeaderEpoch), redpanda-data/redpanda#11864, KAFKA-6857: -1 compared literally, replica -2 refused,
-    the current epoch answered whatever was asked."""
+    the current epoch was returned whichever one was requested."""
 
     async def main() -> None:
         settings = {"log.dirs": str(tmp_path)}
@@ -327,7 +327,7 @@ def test_a_segment_that_cannot_be_read_is_an_error_in_every_version(tmp_path: Pa
 
 @on_broker()
 async def test_a_reader_that_does_not_read_costs_a_bounded_buffer(broker: WireBroker) -> None:
-    """KAFKA-7639 and its kind, from the other side: answers that nobody takes must not pile up in memory."""
+    """KAFKA-7639 and its kind, from the other side: unread responses must not pile up in memory."""
     await broker.create("t", partitions=16)
     for number in range(16):
         await broker.append("t", bytes(MIB - KIB), partition=number)

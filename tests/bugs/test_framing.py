@@ -31,7 +31,7 @@ ANY = 1
 GIB = 1 << 30
 
 
-def asked(key: int, version: int, body: bytes, *, is_flexible: bool = False) -> bytes:
+def requested(key: int, version: int, body: bytes, *, is_flexible: bool = False) -> bytes:
     """A frame with any key and version, correlation id 7, client id `test`."""
     head = key.to_bytes(2, "big", signed=True) + version.to_bytes(2, "big") + (7).to_bytes(4, "big") + b"\x00\x04test"
     return sized(head + (b"\x00" if is_flexible else b"") + body)
@@ -47,7 +47,7 @@ async def is_served(peer: Peer) -> bool:
 async def test_a_newer_api_versions_request_gets_a_response_in_version_0(broker: WireBroker) -> None:
     """KIP-511; redpanda "kafka: fix api_versions_response for flex versions", IBM/sarama#3337, franz-go "kfake: fix
     ApiVersions handling for unknown (high) versions": the connection was closed, or the error could not be read."""
-    broker.peer.write(asked(ApiKey.API_VERSIONS, 127, b"\x05test\x021\x00", is_flexible=True))
+    broker.peer.write(requested(ApiKey.API_VERSIONS, 127, b"\x05test\x021\x00", is_flexible=True))
     response = read_response(await broker.peer.receive(), ApiVersionsResponse, 0, 7)
 
     assert response.error_code == UNSUPPORTED_VERSION
@@ -108,19 +108,19 @@ async def test_names_of_client_software_are_checked(broker: WireBroker, name: st
 
 
 LIES = {
-    "a tag of 1 GiB in the header": asked(3, 12, b"")[4:-1] + b"\x01\x00\x80\x80\x80\x80\x04",
-    "2^31-1 tags in the header": asked(3, 12, b"")[4:] + b"\xff\xff\xff\xff\x07",
-    "a tag of 1 GiB in the body": asked(3, 12, b"\x01\x01\x00\x01\x00\x80\x80\x80\x80\x04", is_flexible=True)[4:],
-    "an array of 2^31-1": asked(3, 1, b"\x7f\xff\xff\xff")[4:],
-    "an array of -2 that cannot be null": asked(3, 0, b"\xff\xff\xff\xfe")[4:],
-    "a compact array of 2^31-2": asked(3, 12, b"\xff\xff\xff\xff\x07", is_flexible=True)[4:],
-    "a compact array of 2^32-1": asked(3, 12, b"\xff\xff\xff\xff\x0f", is_flexible=True)[4:],
-    "a varint that does not end": asked(3, 12, b"\xff" * 20, is_flexible=True)[4:],
-    "a string past the end": asked(3, 1, b"\x00\x00\x00\x01\x7f\xff")[4:],
-    "a string of -2": asked(3, 1, b"\x00\x00\x00\x01\xff\xfe")[4:],
-    "records of 2^31-1": asked(0, 3, bytes.fromhex("ffff 0001 00000000 00000001 0001 74 00000001 00000000 7fffffff"))[
-        4:
-    ],
+    "a tag of 1 GiB in the header": requested(3, 12, b"")[4:-1] + b"\x01\x00\x80\x80\x80\x80\x04",
+    "2^31-1 tags in the header": requested(3, 12, b"")[4:] + b"\xff\xff\xff\xff\x07",
+    "a tag of 1 GiB in the body": requested(3, 12, b"\x01\x01\x00\x01\x00\x80\x80\x80\x80\x04", is_flexible=True)[4:],
+    "an array of 2^31-1": requested(3, 1, b"\x7f\xff\xff\xff")[4:],
+    "an array of -2 that cannot be null": requested(3, 0, b"\xff\xff\xff\xfe")[4:],
+    "a compact array of 2^31-2": requested(3, 12, b"\xff\xff\xff\xff\x07", is_flexible=True)[4:],
+    "a compact array of 2^32-1": requested(3, 12, b"\xff\xff\xff\xff\x0f", is_flexible=True)[4:],
+    "a varint that does not end": requested(3, 12, b"\xff" * 20, is_flexible=True)[4:],
+    "a string past the end": requested(3, 1, b"\x00\x00\x00\x01\x7f\xff")[4:],
+    "a string of -2": requested(3, 1, b"\x00\x00\x00\x01\xff\xfe")[4:],
+    "records of 2^31-1": requested(
+        0, 3, bytes.fromhex("ffff 0001 00000000 00000001 0001 74 00000001 00000000 7fffffff")
+    )[4:],
     "a client id past the end": b"\x00\x03\x00\x01\x00\x00\x00\x07\x7f\xff",
 }
 
@@ -194,18 +194,18 @@ async def test_a_large_frame_takes_memory_only_as_its_bytes_arrive(broker: WireB
 
 
 UNKNOWN = {
-    "api key 9999": asked(9999, 0, b""),
-    "api key -1": asked(-1, 0, b""),
-    "an api that brokers do not serve": asked(4, 0, b""),
-    "Metadata 200": asked(3, 200, b""),
-    "Produce 2": asked(0, 2, b""),
+    "api key 9999": requested(9999, 0, b""),
+    "api key -1": requested(-1, 0, b""),
+    "an api that brokers do not serve": requested(4, 0, b""),
+    "Metadata 200": requested(3, 200, b""),
+    "Produce 2": requested(0, 2, b""),
 }
 
 
 @pytest.mark.parametrize("name", list(UNKNOWN))
 @on_broker()
 async def test_an_unsupported_request_closes_only_its_own_connection(broker: WireBroker, name: str) -> None:
-    """KAFKA-3088, redpanda "Introduce malformed_header_exception": a worker died, or an answer was made up."""
+    """KAFKA-3088, redpanda "Introduce malformed_header_exception": a worker died, or a response was made up."""
     await broker.create("t")
     stranger = await broker.connect()
     stranger.write(UNKNOWN[name])
@@ -247,7 +247,7 @@ async def test_every_announced_version_is_served(broker: WireBroker) -> None:
             try:
                 read_response(await peer.receive(), api.response, version, 7)
             except asyncio.IncompleteReadError as error:
-                raise AssertionError(f"{api.name} {version} was not answered") from error
+                raise AssertionError(f"{api.name} {version} got no response") from error
             await peer.close()
 
 

@@ -288,10 +288,10 @@ async def test_commits_are_checked(broker: WireBroker) -> None:
 async def test_offset_fetch_reports_not_coordinator_in_the_field_of_each_version(broker: WireBroker) -> None:
     """KAFKA-19246 "OffsetFetch API does not return group level errors correctly with version 1",
     dpkp/kafka-python#2428 (consumers reset to the earliest offset because of it)."""
-    asked = [OffsetFetchRequestTopic(name="t", partition_indexes=[0, 1])]
+    requested = [OffsetFetchRequestTopic(name="t", partition_indexes=[0, 1])]
     by_version = {}
     for version in range(1, 8):
-        response = await broker.request(OffsetFetchRequest(group_id="g", topics=asked), version)
+        response = await broker.request(OffsetFetchRequest(group_id="g", topics=requested), version)
         rows = [row.error_code for topic in response.topics for row in topic.partitions]
         by_version[version] = (response.error_code, rows)
     assert by_version[1] == (0, [NOT_COORDINATOR, NOT_COORDINATOR])

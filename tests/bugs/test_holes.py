@@ -54,7 +54,7 @@ def empty_batch(of: RecordBatch) -> bytes:
 )
 def test_consumers_read_past_compacted_gaps(tmp_path: Path, kept: set[int], emptied: int | None, codec: Codec) -> None:
     """redpanda-data/redpanda#8698 "last offset off by one error", IBM/sarama#3221 "stuck on the batch with zero records
-    length", dpkp/kafka-python#1571, tulios/kafkajs#562, kafka4beam/brod#263: an empty answer for ever."""
+    length", dpkp/kafka-python#1571, tulios/kafkajs#562, kafka4beam/brod#263: an empty response for ever."""
     settings = {"log.dirs": str(tmp_path)}
 
     async def write() -> None:

@@ -40,7 +40,7 @@ SETTINGS = {
 
 
 async def pass_time(broker: WireBroker, seconds: int = 5) -> None:
-    """Let time pass; what the broker does about it on threads is done when it answers a few times."""
+    """Let time pass; what the broker does about it on threads is done when it responds a few times."""
     broker.running.advance(seconds)
     for _ in range(3):
         await broker.bounds("stays")

@@ -122,7 +122,7 @@ async def test_a_partition_gets_one_batch_of_the_current_format(broker: WireBrok
 @pytest.mark.parametrize("at", [16, 17, 21, HEADER_BYTES, HEADER_BYTES + 5])
 @on_broker()
 async def test_a_changed_bit_is_found(broker: WireBroker, at: int) -> None:
-    """redpanda "Fix for legacy incorrect crc calc", KAFKA-4776: stored, and answered with success."""
+    """redpanda "Fix for legacy incorrect crc calc", KAFKA-4776: stored, and acknowledged."""
     records = bytearray(batch(b"some value"))
     records[at] ^= 1
     await broker.create("t")

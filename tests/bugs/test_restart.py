@@ -90,12 +90,12 @@ def test_acknowledged_records_are_stored_once_after_a_kill_at_any_point(tmp_path
 @pytest.mark.parametrize("number", [KILL, TERM], ids=["SIGKILL", "SIGTERM"])
 def test_a_signal_during_produce_loses_and_duplicates_nothing(tmp_path: Path, number: int) -> None:
     """franz-go "kfake: fix shutdown race that caused duplicate records after restart", AutoMQ/automq#369: requests
-    are on their way when the signal comes; whatever was answered is there, and the producer goes on."""
+    are on their way when the signal comes; every acknowledged record is there, and the producer goes on."""
     first_unknown = 0
 
     async def produce(address: str, end: Callable[[int], None]) -> int:
         """Send twenty requests, end the broker after a few responses; returns the count of responses."""
-        answered = 0
+        acknowledged = 0
         async with broker_at(address) as wire_broker:
             for sequence in range(first_unknown, first_unknown + 20):
                 wire_broker.peer.send(
@@ -105,13 +105,13 @@ def test_a_signal_during_produce_loses_and_duplicates_nothing(tmp_path: Path, nu
                 for correlation_id in range(1, 21):
                     response = await wire_broker.peer.receive_response(ProduceResponse, 12, correlation_id)
                     (row,) = response.responses[0].partition_responses
-                    assert (row.error_code, row.base_offset) == (0, first_unknown + answered)
-                    answered += 1
-                    if answered == 5:
+                    assert (row.error_code, row.base_offset) == (0, first_unknown + acknowledged)
+                    acknowledged += 1
+                    if acknowledged == 5:
                         end(number)
             except (asyncio.IncompleteReadError, ConnectionError):
                 pass
-        return answered
+        return acknowledged
 
     async def create(address: str) -> None:
         async with broker_at(address) as wire_broker:
@@ -130,12 +130,12 @@ def test_a_signal_during_produce_loses_and_duplicates_nothing(tmp_path: Path, nu
         with started(tmp_path) as broker:
             if round_number == 0:
                 asyncio.run(create(broker.address))
-            answered = asyncio.run(produce(broker.address, broker.process.send_signal))
+            acknowledged = asyncio.run(produce(broker.address, broker.process.send_signal))
             code = broker.process.wait(SECONDS)
             assert code == (0 if number == TERM else -KILL)
         with started(tmp_path) as broker:
             stored = asyncio.run(read_and_go_on(broker.address))
-            assert stored >= first_unknown + answered
+            assert stored >= first_unknown + acknowledged
             first_unknown = stored
 
 

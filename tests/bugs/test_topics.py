@@ -299,7 +299,7 @@ async def test_a_topic_is_auto_created_only_if_the_request_allows_it(broker: Wir
     assert await all_names(broker) == set()
 
     assert (await metadata(broker, "bad name", may_create=True)).error_code == INVALID_TOPIC
-    await metadata(broker, "yes", may_create=True)  # Kafka answers 3 once, which clients try again
+    await metadata(broker, "yes", may_create=True)  # Kafka returns error 3 once, which clients try again
     assert (await metadata(broker, "yes", may_create=True)).error_code == 0
     assert await broker.append("yes", b"v") == 0
     assert await all_names(broker) == {"yes"}

@@ -182,8 +182,8 @@ def test_json_output_matches_the_declared_shape(
 
 
 def test_every_command_that_prints_json_declares_its_shape() -> None:
-    answering = {path for path, _ in leaf_commands()} - {"run", "console", "registry", "completion"}
-    assert answering == SHAPES.keys()
+    with_json = {path for path, _ in leaf_commands()} - {"run", "console", "registry", "completion"}
+    assert with_json == SHAPES.keys()
 
 
 def test_shapes_are_formatted_and_mismatches_are_named() -> None:

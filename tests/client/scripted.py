@@ -4,7 +4,7 @@
     cluster.reply(ApiKey.PRODUCE, refuse(NotLeaderOrFollower))   # the next Produce; after it, the usual response
     cluster.run(work)                                            # `work` is a coroutine function of a test
 
-Requests and answers go through the real codecs and frames; only sockets are missing. Brokers keep what is produced to
+Requests and responses go through the real codecs and frames; only sockets are missing. Brokers keep what is produced to
 them in one log for each partition, with Kafka's checks of sequence and epoch, so that a test sees what was written, how
 often, and in which order.
 """
@@ -86,7 +86,7 @@ T = TypeVar("T")
 
 
 class Silence(Exception):
-    """A broker that gets this as its response never answers."""
+    """A broker that gets this as its response stays silent."""
 
 
 class HangUp(Exception):
@@ -151,7 +151,7 @@ class ScriptedLog:
 
 
 class ScriptedBroker:
-    """One broker: answers each request by the cluster's script, else as usual."""
+    """One broker: responds to each request by the cluster's script, else as usual."""
 
     served: tuple[ApiKey, ...] = SERVED
 
@@ -193,7 +193,7 @@ class ScriptedBroker:
     # ---- the usual responses
 
     def usual(self, request: Message) -> Message:
-        """Answer as a broker does that has no trouble."""
+        """Respond as a healthy broker does."""
         return getattr(self, f"_{_snake(type(request).__name__.removesuffix('Request'))}")(request)  # type: ignore[no-any-return]
 
     def _api_versions(self, request: Message) -> Message:
@@ -360,7 +360,7 @@ class ScriptedCluster:
         self.requests: list[tuple[int, Message]] = []
         self.stopped: set[int] = set()
         self.entrances: dict[str, int] = {BOOTSTRAP: 1}
-        """Addresses that are in no metadata, and which broker answers there."""
+        """Addresses that are in no metadata, and which broker listens there."""
         self.attempts: list[str] = []
         """Every address that the client tried to reach."""
         self.producer_ids = 0
@@ -407,7 +407,7 @@ class ScriptedCluster:
         return rows
 
 
-# ---- answers to script
+# ---- responses to script
 
 
 def refuse(error: type[KafkaError]) -> Responder:
@@ -467,7 +467,7 @@ def silence(broker: ScriptedBroker, request: Any) -> Message:
 
 
 def hang_up(broker: ScriptedBroker, request: Any) -> Message:
-    """Close the connection instead of answering."""
+    """Close the connection instead of responding."""
     raise HangUp
 
 

@@ -46,7 +46,7 @@ def respond(writer: asyncio.StreamWriter, correlation_id: bytes, body: bytes) ->
 
 
 async def old_broker(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Knows ApiVersions up to 2 and Metadata up to 1, and answers no Metadata."""
+    """Knows ApiVersions up to 2 and Metadata up to 1, and never responds to Metadata."""
     keys = [
         ApiVersion(api_key=ApiKey.API_VERSIONS, min_version=0, max_version=2),
         ApiVersion(api_key=ApiKey.METADATA, min_version=0, max_version=1),

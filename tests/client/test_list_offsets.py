@@ -18,10 +18,10 @@ def test_list_offsets_waits_until_a_leader_is_known() -> None:
         async with a_consumer() as consumer:
             await consumer.partitions_of(TOPIC)
             cluster.logs[0].leader = 9  # every broker refuses for a while
-            asking = asyncio.ensure_future(consumer.end_offsets([T0]))
+            lookup = asyncio.ensure_future(consumer.end_offsets([T0]))
             await asyncio.sleep(10)
-            assert not asking.done()
+            assert not lookup.done()
             cluster.logs[0].leader = 2
-            assert await asking == {T0: 2}
+            assert await lookup == {T0: 2}
 
     cluster.run(work)

@@ -1,6 +1,6 @@
 """The challenge's requests, and the responses of a real Kafka to them, in bytes.
 
-All requests have a header of version 2. Answers to ApiVersions have one without tags, the others one with.
+All requests have a header of version 2. Responses to ApiVersions have one without tags, the others one with.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def batch_of(*texts: str) -> bytes:
     return batches.batch(*map(str.encode, texts), timestamp_ms=MESSAGE_TIMESTAMP_MS, leader_epoch=0, producer=(0, 0, 0))
 
 
-# -- answers, behind their size
+# -- responses, behind their size
 
 
 def versions_in(response: bytes, correlation_id: int = CORRELATION_ID) -> dict[int, tuple[int, int]]:
@@ -84,7 +84,7 @@ def versions_in(response: bytes, correlation_id: int = CORRELATION_ID) -> dict[i
 
 
 def described(*topics: TopicFiles) -> bytes:
-    return _answer(bytes(4) + bytes([len(topics) + 1]) + b"".join(map(_described_topic, topics)) + b"\xff\x00")
+    return _response(bytes(4) + bytes([len(topics) + 1]) + b"".join(map(_described_topic, topics)) + b"\xff\x00")
 
 
 def _described_topic(topic: TopicFiles) -> bytes:
@@ -98,7 +98,7 @@ def _described_topic(topic: TopicFiles) -> bytes:
 
 
 def described_unknown(name: str) -> bytes:
-    return _answer(bytes(4) + plain("02 0003") + compact(name) + bytes(17) + b"\x01" + OPERATIONS + plain("00 ff 00"))
+    return _response(bytes(4) + plain("02 0003") + compact(name) + bytes(17) + b"\x01" + OPERATIONS + plain("00 ff 00"))
 
 
 def without_session(response: bytes) -> bytes:
@@ -110,16 +110,16 @@ def fetched(topic_id: bytes, records: bytes, count: int) -> bytes:
     """The response to a fetch, without its session: so many records, all of a log that begins at 0."""
     offsets = struct.pack(">qqq", count, count, 0)
     row = plain("02 00000000 0000") + offsets + plain("00 ffffffff") + _sized(records) + bytes(2)
-    return _answer(bytes(6) + b"\x02" + topic_id + row + b"\x00")
+    return _response(bytes(6) + b"\x02" + topic_id + row + b"\x00")
 
 
 def fetched_unknown(topic_id: bytes) -> bytes:
     row = plain("02 00000000 0064") + b"\xff" * 24 + plain("01 ffffffff 01") + bytes(2)
-    return _answer(bytes(6) + b"\x02" + topic_id + row + b"\x00")
+    return _response(bytes(6) + b"\x02" + topic_id + row + b"\x00")
 
 
 def fetched_nothing() -> bytes:
-    return _answer(bytes(6) + b"\x01\x00")
+    return _response(bytes(6) + b"\x01\x00")
 
 
 def produced(topics: Produced, error_code: int = 0) -> bytes:
@@ -131,8 +131,8 @@ def produced(topics: Produced, error_code: int = 0) -> bytes:
             struct.pack(">ihqqq", index, error_code, place, -1, place) + plain("01 00 00") for index, _ in partitions
         ]
         body += compact(name) + bytes([len(rows) + 1]) + b"".join(rows) + b"\x00"
-    return _answer(body + bytes(4) + b"\x00")
+    return _response(body + bytes(4) + b"\x00")
 
 
-def _answer(body: bytes) -> bytes:
+def _response(body: bytes) -> bytes:
     return struct.pack(">i", CORRELATION_ID) + b"\x00" + body

@@ -1,6 +1,6 @@
 """The 25 stages of the challenge "Build your own Kafka": each starts `your_program.sh` as the challenge does.
 
-Answers are compared whole, byte by byte, with those of a real Kafka 4.0 to the same requests on the same files, of
+Responses are compared whole, byte by byte, with those of a real Kafka 4.0 to the same requests on the same files, of
 which there are recordings (marked). Left out is what is any broker's own: the number of a fetch session and the list
 of all requests that it knows.
 """

@@ -1,4 +1,4 @@
-"""Describing and altering, against what Kafka 4.4 answered in recorded conversations.
+"""Describing and altering, against Kafka 4.4's responses in recorded conversations.
 
 Only what pure logic decides is replayed: whether a resource exists, and which names are allowed, is the handlers' part.
 """

@@ -44,8 +44,8 @@ class GateHarness:
         self.clock = ManualClock(START_WALL_MS)
         self.timers = Timers()
         self.static = BrokerConfig.from_properties(dotted(settings))
-        self.asked: list[tuple[str, Callable[[Sequence[str]], None]]] = []
-        self.gate = ConnectionGate(self.static, self.timers, self.clock, lambda *asked: self.asked.append(asked))
+        self.lookups: list[tuple[str, Callable[[Sequence[str]], None]]] = []
+        self.gate = ConnectionGate(self.static, self.timers, self.clock, lambda *lookups: self.lookups.append(lookups))
 
     def call(self, *new_connections: FakeConnection) -> list[str]:
         for caller in new_connections:
@@ -156,7 +156,7 @@ def test_a_per_ip_limit_of_0_admits_only_the_overrides() -> None:
 
 def test_a_host_name_override_applies_once_it_is_resolved() -> None:
     harness = GateHarness(max_connections_per_ip="1", max_connections_per_ip_overrides="a.example:2,10.0.0.9:1")
-    ((name, response),) = harness.asked
+    ((name, response),) = harness.lookups
     assert harness.call(*new_connections(2)) == ["in", "refused"]
     response(["10.0.0.1", "::1", "10.0.0.9"])
     assert name == "a.example"

@@ -64,14 +64,14 @@ def test_produces_wait_for_the_disk_together() -> None:
         for number in range(50):
             broker.peer.send(produce_request({"t": {0: batch(b"%d" % number)}}), 12)
         waiting_at_most = 0
-        answered = 0
-        while answered < 50:
-            response = await broker.peer.receive_response(ProduceResponse, 12, FIRST_ID + 1 + answered)
-            answered += 1
-            assert response.responses[0].partition_responses[0].base_offset == answered
+        acknowledged = 0
+        while acknowledged < 50:
+            response = await broker.peer.receive_response(ProduceResponse, 12, FIRST_ID + 1 + acknowledged)
+            acknowledged += 1
+            assert response.responses[0].partition_responses[0].base_offset == acknowledged
             offsets = partition.offsets()
-            assert offsets.high_watermark > answered, "answered before it was durable"
-            waiting_at_most = max(waiting_at_most, offsets.log_end_offset - answered)
+            assert offsets.high_watermark > acknowledged, "acknowledged before it was durable"
+            waiting_at_most = max(waiting_at_most, offsets.log_end_offset - acknowledged)
         assert waiting_at_most > 1
 
     test()
@@ -216,13 +216,13 @@ async def test_max_connections_holds_newcomers_back(broker: WireBroker) -> None:
     assert await is_served(second)
     assert await is_served(third)
     fourth = await broker.connect()
-    asked = fourth.send(MetadataRequest(topics=[]), 12)
+    pending = fourth.send(MetadataRequest(topics=[]), 12)
     for _ in range(10):
         assert await is_served(broker.peer)
     assert not fourth.has_received
     await second.close()
 
-    await fourth.receive_response(MetadataResponse, 12, asked)
+    await fourth.receive_response(MetadataResponse, 12, pending)
 
 
 @on_broker({"max.connections.per.ip": "2"})
@@ -242,7 +242,7 @@ async def test_max_connections_per_ip_refuses_newcomers(broker: WireBroker) -> N
 async def test_connections_come_no_faster_than_their_rate(broker: WireBroker) -> None:
     assert await is_served(broker.peer)
     newcomers = [await broker.connect() for _ in range(6)]
-    asked = [newcomer.send(MetadataRequest(topics=[]), 12) for newcomer in newcomers]
+    pending = [newcomer.send(MetadataRequest(topics=[]), 12) for newcomer in newcomers]
     for _ in range(20):
         assert await is_served(broker.peer)
     let_in = [sum(newcomer.has_received for newcomer in newcomers)]
@@ -255,7 +255,7 @@ async def test_connections_come_no_faster_than_their_rate(broker: WireBroker) ->
     assert let_in[0] < 6
     assert all(later - earlier <= 2 for earlier, later in pairwise(let_in))
     assert let_in[-1] == 6
-    for newcomer, correlation_id in zip(newcomers, asked, strict=True):
+    for newcomer, correlation_id in zip(newcomers, pending, strict=True):
         await newcomer.receive_response(MetadataResponse, 12, correlation_id)
 
 

@@ -53,7 +53,7 @@ def logs() -> list[bytes]:
 
 @cache
 def response_bodies() -> list[bytes]:
-    """Answers behind a byte for the API key and one for the version."""
+    """Responses behind a byte for the API key and one for the version."""
     keys = {f"{api.name}Response": api.key for api in API.values()}
     rows = [row for row in _rows("messages/responses.jsonl.gz") if row["msg"] in keys]
     bodies = [bytes([keys[row["msg"]], row["v"]]) + bytes.fromhex(row["hex"]) for row in rows]

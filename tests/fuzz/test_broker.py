@@ -1,4 +1,4 @@
-"""Corrupt requests to a whole broker over TCP: it answers or hangs up, logs no fault of its own, and serves others.
+"""Corrupt requests to a whole broker over TCP: it responds or closes, logs no fault of its own, and serves others.
 
 Changing settings is left out: a good one may well tell the broker under test to take no more connections.
 """

@@ -75,7 +75,7 @@ def test_the_page_installs_a_service_that_starts(tmp_path: Path, request: pytest
 
 
 def start(unit: Path, root: Path) -> None:
-    """Do what systemd does with a unit's lines, and see that it answers."""
+    """Do what systemd does with a unit's lines, and see that the broker responds."""
     parser = RawConfigParser(strict=False)
     parser.optionxform = str  # type: ignore[assignment,method-assign]  # systemd's keys have capitals
     parser.read(unit)

@@ -62,14 +62,14 @@ def test_librdkafka_gives_up_producing(broker: ReadOnlyBroker, is_idempotent: bo
 
 
 @pytest.mark.usefixtures("kafka_python_sockets")
-def test_kafka_python_says_why(broker: ReadOnlyBroker) -> None:
+def test_kafka_python_reports_the_policy_violation(broker: ReadOnlyBroker) -> None:
     producer = KafkaProducer(bootstrap_servers=broker.address)
     with pytest.raises(PolicyViolationError, match=SAID):
         producer.send(TOPIC, b"value").get(AT_ONCE_S)
     producer.close()
 
 
-def test_kafkas_own_producer_says_why(broker: ReadOnlyBroker) -> None:
+def test_the_java_producer_reports_the_policy_violation(broker: ReadOnlyBroker) -> None:
     """Idempotent by default, so that it asks for a producer id first."""
     command = [str(KAFKA_HOME / "bin/kafka-console-producer.sh"), "--bootstrap-server", broker.address]
     done = subprocess.run(

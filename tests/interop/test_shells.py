@@ -69,7 +69,7 @@ def test_words_are_completed(shell: list[str], script: str, tmp_path: Path) -> N
     assert exchange(shell, script, tmp_path) == COMPLETED
 
 
-def test_fish_also_says_what_each_word_does_with_all_its_commas(tmp_path: Path) -> None:
+def test_fish_completions_keep_descriptions_that_contain_commas(tmp_path: Path) -> None:
     rows = [row.partition("\t") for row in exchange(["fish", "--no-config"], FISH, tmp_path)]
     assert [word for word, _, _ in rows] == COMPLETED
     assert rows[0][2].startswith("Create, list, describe")

@@ -1,4 +1,4 @@
-"""Frames out of received bytes, whatever the pieces they come in; answers paired with requests."""
+"""Frames out of received bytes, whatever the pieces they come in; responses paired with requests."""
 
 from __future__ import annotations
 

@@ -99,15 +99,15 @@ def test_a_usual_request_is_read_as_the_codec_reads_it(version: int, size: int) 
     records = batch(value=b"x" * size)
     frame = frame_of(usual(records=records, topic="naïve-тема"), version)
 
-    asked = read(frame)
+    decoded = read(frame)
 
-    assert asked is not None
-    assert asked.frame_bytes == 4 + len(frame)
-    assert (asked.api_version, asked.acks) == (version, -1)
+    assert decoded is not None
+    assert decoded.frame_bytes == 4 + len(frame)
+    assert (decoded.api_version, decoded.acks) == (version, -1)
     is_by_id = version >= TOPIC_ID_FROM
-    assert asked.topic == (None if is_by_id else "naïve-тема")
-    assert asked.topic_id == (topic_id_of("naïve-тема") if is_by_id else None)
-    assert batches_of(asked, frame) == [(3, records)]
+    assert decoded.topic == (None if is_by_id else "naïve-тема")
+    assert decoded.topic_id == (topic_id_of("naïve-тема") if is_by_id else None)
+    assert batches_of(decoded, frame) == [(3, records)]
 
 
 @pytest.mark.parametrize("version", VERSIONS)
@@ -121,7 +121,7 @@ def test_the_batches_of_several_partitions_are_found(version, count):
 @pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize("count", [1, 2, 126, 127, MAX_PARTITIONS])
 def test_the_response_equals_the_codecs(version: int, count: int) -> None:
-    asked = read(frame_of(several(*[batch()] * count), version))
+    decoded = read(frame_of(several(*[batch()] * count), version))
     rows = [
         PartitionProduceResponse(
             index=index, error_code=56, base_offset=1 << 40, log_append_time_ms=1_750_000_000_000, log_start_offset=9
@@ -133,12 +133,12 @@ def test_the_response_equals_the_codecs(version: int, count: int) -> None:
         topic = TopicProduceResponse(topic_id=topic_id_of("orders"), partition_responses=rows)
     parts = encode_response_frame(ApiKey.PRODUCE, version, 77, ProduceResponse(responses=[topic]))
 
-    assert asked is not None
+    assert decoded is not None
     out = BytesWriter()
-    asked.begin_response(out)
+    decoded.begin_response(out)
     for index in range(count):
-        asked.write_partition(out, index, 56, 1 << 40, 1_750_000_000_000, 9)
-    asked.end_response(out)
+        decoded.write_partition(out, index, 56, 1 << 40, 1_750_000_000_000, 9)
+    decoded.end_response(out)
     assert out.getvalue() == b"".join(bytes(part) for part in parts if isinstance(part, bytes))
 
 
@@ -196,16 +196,16 @@ def test_whatever_byte_is_changed_both_ways_read_the_same(version: int, count: i
     for at in range(len(frame)):
         for value in (0, 1, 2, 0x7F, 0x80, 0xFF):
             damaged = frame[:at] + bytes([value]) + frame[at + 1 :]
-            asked = read(damaged)
-            if asked is None or (asked.topic is None and asked.topic_id is None):
+            decoded = read(damaged)
+            if decoded is None or (decoded.topic is None and decoded.topic_id is None):
                 continue
             header, body_at = decode_request_header(memoryview(damaged))
             request = decode(ProduceRequest, header.api_version, memoryview(damaged), body_at)
-            assert (header.api_version, request.acks) == (asked.api_version, asked.acks)
+            assert (header.api_version, request.acks) == (decoded.api_version, decoded.acks)
             topic = request.topic_data[0]
-            assert topic.name == (asked.topic or "")
-            assert asked.topic_id is None or asked.topic_id == topic.topic_id
-            assert [(data.index, data.records) for data in topic.partition_data] == batches_of(asked, damaged)
+            assert topic.name == (decoded.topic or "")
+            assert decoded.topic_id is None or decoded.topic_id == topic.topic_id
+            assert [(data.index, data.records) for data in topic.partition_data] == batches_of(decoded, damaged)
 
 
 def test_kafkas_sample_requests_are_parsed_or_left_to_the_general_path() -> None:
@@ -214,8 +214,8 @@ def test_kafkas_sample_requests_are_parsed_or_left_to_the_general_path() -> None
         parts = encode_request_frame(header, ProduceRequest())
         prefix = b"".join(bytes(part) for part in parts if isinstance(part, bytes))[4:]
         _, body_at = decode_request_header(memoryview(prefix))
-        asked = read(prefix[:body_at] + bytes.fromhex(case["hex"]))
-        assert asked is None or len(case["json"]["topicData"]) == 1, case["case"]
+        decoded = read(prefix[:body_at] + bytes.fromhex(case["hex"]))
+        assert decoded is None or len(case["json"]["topicData"]) == 1, case["case"]
 
 
 def test_other_apis_are_not_looked_at() -> None:
@@ -223,10 +223,10 @@ def test_other_apis_are_not_looked_at() -> None:
         frame = bytearray(frame_of(usual(), 7))
         frame[:2] = int(api.key).to_bytes(2, "big")
         try:
-            asked = read(bytes(frame))
+            decoded = read(bytes(frame))
         except DecodeError:  # it must not even try
             pytest.fail(api.name)
-        assert (asked is not None) == (api.key == ApiKey.PRODUCE)
+        assert (decoded is not None) == (api.key == ApiKey.PRODUCE)
 
 
 def plain(
@@ -235,9 +235,9 @@ def plain(
     builder = BatchBuilder(producer_id=producer_id, producer_epoch=min(producer_id, 0), base_sequence=producer_id)
     builder.append(1_750_000_000_000, b"k", b"v")
     request = usual(records=bytes(builder.build()), acks=acks, topic=topic, partition=partition)
-    asked = read(frame_of(request, version))
-    assert asked is not None
-    return asked
+    decoded = read(frame_of(request, version))
+    assert decoded is not None
+    return decoded
 
 
 def test_requests_are_combined_only_for_the_same_partition_acks_and_version() -> None:
@@ -247,7 +247,7 @@ def test_requests_are_combined_only_for_the_same_partition_acks_and_version() ->
     assert not plain(topic="order").is_like(plain())
     assert not plain(partition=4).is_like(plain())
     assert not read(frame_of(several(batch(), batch()), 9)).is_like(plain(acks=-1, partition=0))
-    assert not plain(version=10).is_like(plain()), "they are answered in one form"
+    assert not plain(version=10).is_like(plain()), "their responses would share one format"
 
 
 def test_a_later_request_is_parsed_without_consuming_earlier_ones() -> None:
@@ -255,10 +255,10 @@ def test_a_later_request_is_parsed_without_consuming_earlier_ones() -> None:
     reader = reader_of(*frames)
     behind_bytes = 0
     for number in range(3):
-        asked = read_produce_frame(reader, behind_bytes)
-        assert asked is not None
-        assert bytes(reader.view(asked.batches[0].start, asked.batches[0].end)) == batch(value=b"%d" % number)
-        behind_bytes += asked.frame_bytes
+        decoded = read_produce_frame(reader, behind_bytes)
+        assert decoded is not None
+        assert bytes(reader.view(decoded.batches[0].start, decoded.batches[0].end)) == batch(value=b"%d" % number)
+        behind_bytes += decoded.frame_bytes
     assert read_produce_frame(reader, behind_bytes) is None, "it is not all there"
     reader.skip(4 + len(frames[0]))
     assert bytes(reader.next_frame() or b"") == frames[1]

@@ -24,14 +24,14 @@ class ListedRetention:
     def __init__(self, case: Case) -> None:
         self.fates = list(case["batchRetention"])
         self.retained_offsets = set(case["retainOffsets"])
-        self.asked: list[int] = []
+        self.visited: list[int] = []
 
     def check_batch(self, batch: RecordBatch | LegacyBatch) -> tuple[BatchRetention, bool]:
         fate = self.fates.pop(0) if len(self.fates) > 1 else self.fates[0]
         return BatchRetention[fate["policy"]], fate["containsMarkerForEmptyTxn"]
 
     def should_retain(self, batch: RecordBatch | LegacyBatch, record: Record) -> bool:
-        self.asked.append(int(record.offset))
+        self.visited.append(int(record.offset))
         return int(record.offset) in self.retained_offsets
 
 
@@ -40,7 +40,7 @@ def run(case: Case) -> tuple[FilterResult, list[int]]:
     result = filter_batches(
         bytes.fromhex(case["hex"]), retention, now_ms=case["now"], delete_retention_ms=case["deleteRetentionMs"]
     )
-    return result, retention.asked
+    return result, retention.visited
 
 
 def is_legacy(case: Case) -> bool:
@@ -51,9 +51,9 @@ def test_filtered_batches_equal_kafkas() -> None:
     for case in CASES:
         if "error" in case or is_legacy(case):
             continue
-        result, asked = run(case)
+        result, visited = run(case)
         expected = case["result"]
-        assert asked == expected["recordsAskedFor"], case["id"]
+        assert visited == expected["recordsAskedFor"], case["id"]
         counts = (result.records_read, result.bytes_read, result.records_retained)
         assert counts == (expected["messagesRead"], expected["bytesRead"], expected["messagesRetained"]), case["id"]
         last = (result.max_offset, result.max_timestamp_ms, result.last_offset_of_max_timestamp)
@@ -88,9 +88,9 @@ def test_messages_of_old_formats_keep_what_kafka_keeps() -> None:
     for case in CASES:
         if "error" in case or not is_legacy(case):
             continue
-        result, asked = run(case)
+        result, visited = run(case)
         expected = case["result"]
-        assert asked == expected["recordsAskedFor"], case["id"]
+        assert visited == expected["recordsAskedFor"], case["id"]
         assert [
             (record.offset, record.timestamp, hex_or_none(record.key), hex_or_none(record.value))
             for batch in split_any(b"".join(result.output))
@@ -104,7 +104,7 @@ def test_messages_of_old_formats_keep_what_kafka_keeps() -> None:
     assert seen > 20
 
 
-def test_what_kafka_cannot_filter_is_refused() -> None:
+def test_a_batch_that_kafka_cannot_filter_is_refused() -> None:
     for case in CASES:
         if "error" in case and not is_legacy(case):
             with pytest.raises(KafkaError):

@@ -55,7 +55,7 @@ PROVIDERS = {"config.providers": "File, EnvVar,Directory"} | {
     ],
 )
 @asynchronous
-async def test_what_cannot_be_enforced_fails_startup_by_name(settings, message):
+async def test_an_unenforceable_setting_fails_startup_and_is_named(settings, message):
     with pytest.raises((ConfigError, StartError), match=re.escape(message)) as caught:
         async with running_broker(settings):
             pass

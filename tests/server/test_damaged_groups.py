@@ -104,7 +104,7 @@ async def request_all(peer: Peer, group_id: str) -> Mapping[str, Any]:
         "OffsetFetch of one group": (OffsetFetchRequest(group_id=group_id, topics=[one]), 7),
         "OffsetDelete": (OffsetDeleteRequest(group_id=group_id, topics=[delete]), 0),
     }
-    found = {name: (await peer.request(*asked)).error_code for name, asked in on_top.items()}
+    found = {name: (await peer.request(*arguments)).error_code for name, arguments in on_top.items()}
     old = await peer.request(OffsetFetchRequest(group_id=group_id, topics=[one]), 1)
     found["OffsetFetch before errors on top"] = old.topics[0].partitions[0].error_code
     found["OffsetFetch"] = (await committed(peer, group_id))[0]

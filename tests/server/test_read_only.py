@@ -100,10 +100,10 @@ async def check_offsets(broker: WireBroker, case: str, expected: dict[str, Any])
         topic, _, number = name.rpartition("-")
         if (case, TopicPartition(topic, int(number))) in ADOPTED:
             continue
-        for asked, isolation_level in (("-2", 0), ("-1", 0), ("-1_read_committed", 1)):
-            timestamp = int(asked.removesuffix("_read_committed"))
+        for requested, isolation_level in (("-2", 0), ("-1", 0), ("-1_read_committed", 1)):
+            timestamp = int(requested.removesuffix("_read_committed"))
             found = await broker.list_offset(topic, timestamp, partition=int(number), isolation_level=isolation_level)
-            assert asked not in responses or found.offset == responses[asked][0], (name, asked)
+            assert requested not in responses or found.offset == responses[requested][0], (name, requested)
 
 
 async def sizes_by_directory(broker: WireBroker) -> dict[str, dict[str, int]]:

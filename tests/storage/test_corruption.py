@@ -292,7 +292,7 @@ def test_restoring_a_segment_does_not_expose_a_transaction_that_was_aborted_with
     assert list(log.read_committed()) == [0, 2]
 
 
-def test_a_batch_that_a_power_cut_took_before_a_roll_is_no_duplicate():
+def test_the_retry_of_a_batch_lost_before_a_roll_is_not_a_duplicate():
     log = SimulatedPartition()
     for sequence in range(2):
         log.append(b"old", producer=(1, 0, sequence))
@@ -309,7 +309,7 @@ def test_a_batch_that_a_power_cut_took_before_a_roll_is_no_duplicate():
     assert log.read_committed() == {0: b"old", 2: b"retry"}
 
 
-def test_a_wrong_length_after_a_clean_shutdown_is_no_torn_tail():
+def test_a_wrong_length_after_a_clean_shutdown_is_not_a_torn_tail():
     log = filled()
     log.stop()
     path, position, _ = log.locate(5)
@@ -455,7 +455,7 @@ def test_corruption_that_startup_does_not_read_is_reported_until_it_expires(offs
     assert not log.problems()
 
 
-def test_compaction_during_a_scrub_is_no_corruption(monkeypatch, caplog):
+def test_compaction_during_a_scrub_is_not_reported_as_corruption(monkeypatch, caplog):
     monkeypatch.setattr("ottla.storage.scrubber.STEP_BYTES", 1)
     log = SimulatedPartition(cleanup_policy=("compact",))
     for size in range(1, 9):

@@ -63,7 +63,7 @@ class Member:
     rebalance_timeout_ms: int = 60_000
     version: int = JOIN_VERSION
     joined: Any = field(default_factory=JoinGroupResponse)
-    asked: int = 0
+    join_id: int = 0
 
     @classmethod
     async def connect(cls, broker: WireBroker, **said: Any) -> Member:
@@ -92,11 +92,11 @@ class Member:
             protocol_type=self.protocol_type,
             protocols=protocols,
         )
-        self.asked = self.peer.send(request, self.version)
+        self.join_id = self.peer.send(request, self.version)
 
     async def end_join(self) -> int:
         """Wait for the response; returns its error."""
-        self.joined = await self.peer.receive_response(JoinGroupResponse, self.version, self.asked)
+        self.joined = await self.peer.receive_response(JoinGroupResponse, self.version, self.join_id)
         self.member_id = self.joined.member_id or self.member_id
         code: int = self.joined.error_code
         return code
@@ -203,8 +203,8 @@ async def commit(
 
 async def committed(peer: Peer, group_id: str, topic: str, partition: int = 0) -> int:
     """Return a group's offset, -1 where it has none."""
-    asked = OffsetFetchRequestTopics(name=topic, partition_indexes=[partition])
-    request = OffsetFetchRequest(groups=[OffsetFetchRequestGroup(group_id=group_id, topics=[asked])])
+    requested = OffsetFetchRequestTopics(name=topic, partition_indexes=[partition])
+    request = OffsetFetchRequest(groups=[OffsetFetchRequestGroup(group_id=group_id, topics=[requested])])
     (group,) = (await peer.request(request, 9)).groups
     row = group.topics[0].partitions[0]
     assert (group.error_code, row.error_code) == (0, 0)

@@ -133,8 +133,8 @@ def read_response(data: bytes, response: type[Message], version: int, correlatio
     """Decode a frame that must be the response to `correlation_id` and hold nothing behind it."""
     key = response.SCHEMA.key
     assert key is not None
-    answered, position = decode_response_header(memoryview(data), API[key].response_header_version(version))
-    assert answered == correlation_id
+    received_id, position = decode_response_header(memoryview(data), API[key].response_header_version(version))
+    assert received_id == correlation_id
     message, end = decode_with_end(response, version, memoryview(data), position)
     assert end == len(data), f"{len(data) - end} bytes follow the {response.__name__} of version {version}"
     return message

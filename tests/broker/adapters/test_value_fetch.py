@@ -72,10 +72,10 @@ def append(running: RunningBroker, *values: bytes) -> None:
     append_values(running.broker, "t", *values)
 
 
-def take_turns(running: RunningBroker, asked: PendingFetch) -> int:
+def take_turns(running: RunningBroker, pending: PendingFetch) -> int:
     """Run timers until the fetch has a response, and return the number of rounds."""
     turns = 0
-    while not asked.responses:
+    while not pending.responses:
         running.advance(0)
         turns += 1
         assert turns < 100
@@ -86,10 +86,10 @@ def test_a_large_fetch_reads_across_segments_one_chunk_per_time_slice(run: Calla
     async def test(running: RunningBroker) -> None:
         for number in range(300):
             append(running, *[b"%010d" % number * 100] * 10)
-        asked = PendingFetch(running, 10)
-        assert take_turns(running, asked) >= 3 * MIB // CHUNK_BYTES - 1
-        assert asked.responses == [(2990, b"".join(b"%010d" % number * 1000 for number in range(1, 300)))]
-        assert max(asked.opened) <= CHUNK_BYTES / 1000
+        pending = PendingFetch(running, 10)
+        assert take_turns(running, pending) >= 3 * MIB // CHUNK_BYTES - 1
+        assert pending.responses == [(2990, b"".join(b"%010d" % number * 1000 for number in range(1, 300)))]
+        assert max(pending.opened) <= CHUNK_BYTES / 1000
 
     run(test)
 
@@ -109,15 +109,15 @@ def test_a_response_respects_max_bytes_but_has_at_least_one_value(run: Callable[
 def test_a_waiting_fetch_decodes_each_value_at_most_twice(run: Callable[..., None]) -> None:
     async def test(running: RunningBroker) -> None:
         append(running, b"a", b"b")
-        asked = PendingFetch(running, 1, min_count=4, max_wait_ms=1000)
+        pending = PendingFetch(running, 1, min_count=4, max_wait_ms=1000)
         for value in (b"c", b"d"):
             append(running, value)
             running.advance(0)
-        assert (asked.responses, asked.opened) == ([], [1, 1, 1])
+        assert (pending.responses, pending.opened) == ([], [1, 1, 1])
         append(running, b"e", b"f")
         running.advance(0)
-        assert asked.responses == [(5, b"bcdef")]
-        assert asked.opened == [1, 1, 1, 2, 5]
+        assert pending.responses == [(5, b"bcdef")]
+        assert pending.opened == [1, 1, 1, 2, 5]
 
     run(test)
 
@@ -125,12 +125,12 @@ def test_a_waiting_fetch_decodes_each_value_at_most_twice(run: Callable[..., Non
 def test_a_fetch_that_times_out_returns_the_values_so_far(run: Callable[..., None]) -> None:
     async def test(running: RunningBroker) -> None:
         append(running, b"a")
-        asked = PendingFetch(running, min_count=4, max_wait_ms=1000)
+        pending = PendingFetch(running, min_count=4, max_wait_ms=1000)
         append(running, b"b")
         running.advance(0.9)
-        assert not asked.responses
+        assert not pending.responses
         running.advance(0.2)
-        assert asked.responses == [(2, b"ab")]
+        assert pending.responses == [(2, b"ab")]
 
     run(test)
 
@@ -168,11 +168,11 @@ def test_finish_now_responds_and_cancel_does_not(run: Callable[..., None]) -> No
 
 def test_a_missing_or_deleted_topic_gives_unknown_topic_or_partition(run: Callable[..., None]) -> None:
     async def test(running: RunningBroker) -> None:
-        asked = PendingFetch(running, min_count=1, max_wait_ms=1000)
+        pending = PendingFetch(running, min_count=1, max_wait_ms=1000)
         running.broker.metadata.delete_topics([TopicReference(name="t")])
         running.advance(2)
-        for told in (asked, PendingFetch(running)):
-            ((count, error),) = told.responses
+        for failed in (pending, PendingFetch(running)):
+            ((count, error),) = failed.responses
             assert count == 0 and isinstance(error, UnknownTopicOrPartition)
 
     run(test)

@@ -33,7 +33,7 @@ def sessions(clock: ManualClock | None = None, *, slots: int = 10) -> FetchSessi
     )
 
 
-def asked(*partitions: int, offset: int = 0) -> dict[PartitionKey, FetchEntry]:
+def requested(*partitions: int, offset: int = 0) -> dict[PartitionKey, FetchEntry]:
     return {("t", number): FetchEntry("t", ZERO_TOPIC_ID, number, offset, 1000) for number in partitions}
 
 
@@ -45,7 +45,7 @@ def entries(context: FetchContext) -> list[FetchEntry]:
 def told(
     context: FetchContext, *, high_watermark: int = 5, records: Sequence[int] = (), errors: Sequence[int] = ()
 ) -> list[int]:
-    """Answer every partition and return which ones the response names."""
+    """Give every partition a result, and return which ones the response names."""
     named = []
     for entry in entries(context):
         offsets = LogOffsets(0, high_watermark, high_watermark, high_watermark)
@@ -57,7 +57,7 @@ def told(
 
 
 def test_a_full_request_opens_a_session_and_lists_every_partition() -> None:
-    context = sessions().resume(NO_SESSION, INITIAL_EPOCH, asked(0, 1))
+    context = sessions().resume(NO_SESSION, INITIAL_EPOCH, requested(0, 1))
 
     assert context.session_id == 100
     assert told(context) == [0, 1]
@@ -65,7 +65,7 @@ def test_a_full_request_opens_a_session_and_lists_every_partition() -> None:
 
 def test_an_incremental_response_lists_only_changed_partitions() -> None:
     cache = sessions()
-    told(cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0, 1)))
+    told(cache.resume(NO_SESSION, INITIAL_EPOCH, requested(0, 1)))
 
     assert told(cache.resume(100, 1, {})) == []
     assert told(cache.resume(100, 2, {}), records=[1]) == [1]
@@ -74,7 +74,7 @@ def test_an_incremental_response_lists_only_changed_partitions() -> None:
 
 def test_a_partition_error_is_listed_in_every_response_and_once_after_it_ends() -> None:
     cache = sessions()
-    told(cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0)))
+    told(cache.resume(NO_SESSION, INITIAL_EPOCH, requested(0)))
 
     assert told(cache.resume(100, 1, {}), errors=[0]) == [0]
     assert told(cache.resume(100, 2, {}), errors=[0]) == [0]
@@ -84,7 +84,7 @@ def test_a_partition_error_is_listed_in_every_response_and_once_after_it_ends() 
 
 def test_a_partition_that_returned_records_moves_to_the_end_of_the_order() -> None:
     cache = sessions()
-    told(cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0, 1, 2)))
+    told(cache.resume(NO_SESSION, INITIAL_EPOCH, requested(0, 1, 2)))
     told(cache.resume(100, 1, {}), records=[0])
 
     assert [entry.partition for entry in entries(cache.resume(100, 2, {}))] == [1, 2, 0]
@@ -92,16 +92,16 @@ def test_a_partition_that_returned_records_moves_to_the_end_of_the_order() -> No
 
 def test_an_incremental_request_adds_moves_and_forgets() -> None:
     cache = sessions()
-    told(cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0, 1)))
+    told(cache.resume(NO_SESSION, INITIAL_EPOCH, requested(0, 1)))
 
-    context = cache.resume(100, 1, asked(1, 2, offset=7), [("t", 0)])
+    context = cache.resume(100, 1, requested(1, 2, offset=7), [("t", 0)])
 
     assert {entry.partition: entry.fetch_offset for entry in entries(context)} == {1: 7, 2: 7}
 
 
 def test_a_wrong_epoch_is_refused_and_does_not_advance_the_session() -> None:
     cache = sessions()
-    cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0))
+    cache.resume(NO_SESSION, INITIAL_EPOCH, requested(0))
 
     with pytest.raises(InvalidFetchSessionEpoch):
         cache.resume(100, 2, {})
@@ -116,7 +116,7 @@ def test_an_unknown_session_is_not_found() -> None:
 
 def test_the_final_epoch_closes_a_session() -> None:
     cache = sessions()
-    cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0))
+    cache.resume(NO_SESSION, INITIAL_EPOCH, requested(0))
 
     assert cache.resume(100, FINAL_EPOCH, {}).session_id == NO_SESSION
     with pytest.raises(FetchSessionIdNotFound):
@@ -125,7 +125,7 @@ def test_the_final_epoch_closes_a_session() -> None:
 
 def test_a_session_that_forgot_everything_is_closed() -> None:
     cache = sessions()
-    cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0))
+    cache.resume(NO_SESSION, INITIAL_EPOCH, requested(0))
 
     assert cache.resume(100, 1, {}, [("t", 0)]).session_id == NO_SESSION
     assert len(cache) == 0
@@ -133,7 +133,7 @@ def test_a_session_that_forgot_everything_is_closed() -> None:
 
 def test_a_session_does_not_change_between_names_and_ids() -> None:
     cache = sessions()
-    cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0), uses_topic_ids=False)
+    cache.resume(NO_SESSION, INITIAL_EPOCH, requested(0), uses_topic_ids=False)
 
     with pytest.raises(FetchSessionTopicIdError):
         cache.resume(100, 1, {}, uses_topic_ids=True)
@@ -145,36 +145,36 @@ def test_a_request_without_partitions_opens_no_session() -> None:
 
 def test_a_full_cache_serves_the_fetch_without_a_session() -> None:
     cache = sessions(slots=1)
-    cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0))
+    cache.resume(NO_SESSION, INITIAL_EPOCH, requested(0))
 
-    context = cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0, 1, 2))
+    context = cache.resume(NO_SESSION, INITIAL_EPOCH, requested(0, 1, 2))
 
     assert context.session_id == NO_SESSION
-    assert all(context.include(entry, PartitionRead(LogOffsets(0, 0, 0, 0))) for entry in asked(0, 1, 2).values())
+    assert all(context.include(entry, PartitionRead(LogOffsets(0, 0, 0, 0))) for entry in requested(0, 1, 2).values())
 
 
 def test_a_session_unused_for_the_eviction_time_gives_up_its_slot() -> None:
     clock = ManualClock(START_WALL_MS)
     cache = sessions(clock, slots=1)
-    cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0, 1, 2))
+    cache.resume(NO_SESSION, INITIAL_EPOCH, requested(0, 1, 2))
     clock.advance(EVICTION_SECONDS + 1)
 
-    assert cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0)).session_id == 101
+    assert cache.resume(NO_SESSION, INITIAL_EPOCH, requested(0)).session_id == 101
 
 
 def test_a_larger_session_evicts_a_smaller_one_after_the_eviction_time() -> None:
     clock = ManualClock(START_WALL_MS)
     cache = sessions(clock, slots=1)
-    told(cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0)))
+    told(cache.resume(NO_SESSION, INITIAL_EPOCH, requested(0)))
     clock.advance(EVICTION_SECONDS + 1)
     cache.resume(100, 1, {})  # in use, so not stale
 
-    assert cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0)).session_id == NO_SESSION
-    assert cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0, 1)).session_id == 101
+    assert cache.resume(NO_SESSION, INITIAL_EPOCH, requested(0)).session_id == NO_SESSION
+    assert cache.resume(NO_SESSION, INITIAL_EPOCH, requested(0, 1)).session_id == 101
 
 
 def test_without_slots_there_are_no_sessions() -> None:
-    assert sessions(slots=0).resume(NO_SESSION, INITIAL_EPOCH, asked(0)).session_id == NO_SESSION
+    assert sessions(slots=0).resume(NO_SESSION, INITIAL_EPOCH, requested(0)).session_id == NO_SESSION
 
 
 def test_the_epoch_after_the_last_is_1() -> None:

@@ -39,7 +39,7 @@ def plan(*entries: FetchEntry, max_wait_ms: int = 500, min_bytes: int = 1, max_b
 
 
 def now(running: RunningBroker, wanted: FetchPlan) -> Reads:
-    """Fetch what must be answered at once."""
+    """Fetch where the response must come at once."""
     result = running.broker.fetches.fetch(wanted, _never)
     assert isinstance(result, list)
     return result
@@ -54,7 +54,7 @@ def later(running: RunningBroker, wanted: FetchPlan) -> tuple[list[Reads], Waiti
 
 
 def _never(reads: Reads) -> None:
-    raise AssertionError("answered twice")
+    raise AssertionError("responded twice")
 
 
 def sizes(reads: Reads) -> list[int]:
@@ -188,10 +188,10 @@ def test_a_fetch_from_an_inactive_segment_does_not_wait_for_min_bytes() -> None:
 
 def test_the_read_that_ends_a_wait_is_reused_for_the_response() -> None:
     async def test(running: RunningBroker) -> None:
-        asked: list[FetchEntry] = []
+        requested: list[FetchEntry] = []
 
         def find(wanted: FetchEntry) -> Partition:
-            asked.append(wanted)
+            requested.append(wanted)
             return running.broker.partition(TOPIC, wanted.partition)
 
         purgatory: Purgatory[FetchPlan] = Purgatory(running.broker.timers)
@@ -201,7 +201,7 @@ def test_the_read_that_ends_a_wait_is_reused_for_the_response() -> None:
         for number in (1, 2):
             append(running, b"one")
             fetching.notify([running.broker.partition(TOPIC, 0)])
-            assert len(asked) == 1 + number
+            assert len(requested) == 1 + number
 
         assert [sizes(reads) for reads in responses] == [[2 * SIZE]]
 

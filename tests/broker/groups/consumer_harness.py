@@ -179,10 +179,10 @@ class Consumer:
             "brings_own_id": self.brings_own_id,
             **said,
         }
-        start(self.harness.coordinator.consumer_heartbeat(Heartbeat(**said)), self._answered, self._answered)  # type: ignore[arg-type]
+        start(self.harness.coordinator.consumer_heartbeat(Heartbeat(**said)), self._on_response, self._on_response)  # type: ignore[arg-type]
         return self
 
-    def _answered(self, outcome: HeartbeatOutcome | KafkaError) -> None:
+    def _on_response(self, outcome: HeartbeatOutcome | KafkaError) -> None:
         self.responses.append(outcome)
         if isinstance(outcome, HeartbeatOutcome):
             self.member_id, self.epoch = outcome.member_id, outcome.member_epoch

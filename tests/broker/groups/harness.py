@@ -262,7 +262,7 @@ class GroupHarness:
         metadata: str = "",
         expire_timestamp_ms: int = -1,
     ) -> list[KafkaError | None]:
-        """Commit `(topic, partition, offset)`s. Returns what is answered so far, one for each."""
+        """Commit `(topic, partition, offset)`s. Returns the results so far, one for each."""
         responses: list[KafkaError | None] = []
         start(
             self.coordinator.commit_offsets(

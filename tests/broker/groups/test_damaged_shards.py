@@ -1,6 +1,6 @@
 """A partition of `__consumer_offsets` that cannot be loaded: its groups have no coordinator, all others are served.
 
-What each API answers is what Apache Kafka 4.4.0 answered, started on a partition with a bit turned in the length of a
+Each API responds as Apache Kafka 4.4.0 did, started on a partition with a bit turned in the length of a
 batch: NOT_COORDINATOR wherever a group is named, and a ListGroups without these groups.
 """
 

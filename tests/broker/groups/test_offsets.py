@@ -158,8 +158,8 @@ def test_a_commit_that_cannot_be_written_changes_nothing(harness: GroupHarness) 
 
 def delete(harness: GroupHarness, *partitions: tuple[str, int], group_id: str = "g") -> list[KafkaError | None]:
     responses: list[KafkaError | None] = []
-    asked = [TopicPartition(*partition) for partition in partitions]
-    start(harness.coordinator.delete_offsets(group_id, asked), responses.extend)
+    requested = [TopicPartition(*partition) for partition in partitions]
+    start(harness.coordinator.delete_offsets(group_id, requested), responses.extend)
     return responses
 
 
@@ -179,7 +179,7 @@ def test_offsets_of_topics_that_members_read_are_not_deleted(harness: GroupHarne
     assert delete(harness, ("t", 0)) == [None]
 
 
-def test_offsets_of_live_groups_that_are_no_consumers_are_not_deleted(harness: GroupHarness) -> None:
+def test_offsets_of_a_live_group_of_another_protocol_type_are_not_deleted(harness: GroupHarness) -> None:
     harness.stable_group(1, protocol_type="connect")
     assert raised(lambda: delete(harness, ("t", 0))) is NonEmptyGroup
     assert raised(lambda: delete(harness, ("t", 0), group_id="nobody")) is GroupIdNotFound

@@ -18,8 +18,8 @@ STATE = state_of(quota({"user": "alice"}, "producer_byte_rate", 1000.0))
 
 def error_of(entity: dict[str, str | None], *changes: tuple[str, float | None], state: MetadataState = STATE) -> str:
     decision = decide_alter_client_quotas(state, [QuotaAlteration(entity, changes)])
-    ((answered, error),) = decision.result
-    assert answered == entity
+    ((returned, error),) = decision.result
+    assert returned == entity
     assert error is None or not decision.records
     return "" if error is None else error.name
 

@@ -42,8 +42,8 @@ def outcome(*alterations: CredentialAlteration, state: MetadataState = STATE) ->
 def test_the_stored_keys_prove_the_password_of_rfc_7677() -> None:
     salt = b64decode("W22ZaJ0SNY7soEsUEjb6gQ==")
     salted_password = hashlib.pbkdf2_hmac("sha256", b"pencil", salt, 4096)
-    asked = CredentialUpsertion("user", SHA_256, 4096, salt, salted_password)
-    (record,) = decide_alter_scram_users(STATE, [asked]).records
+    requested = CredentialUpsertion("user", SHA_256, 4096, salt, salted_password)
+    (record,) = decide_alter_scram_users(STATE, [requested]).records
     assert isinstance(record, UserScramCredentialRecord)
     nonce = b"rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0"
     said = b"n=user,r=rOprNGfwEbeRWgbNEkqO,r=" + nonce + b",s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096,c=biws,r=" + nonce
@@ -63,7 +63,7 @@ def test_keys_are_as_long_as_their_hash() -> None:
 
 
 @pytest.mark.parametrize(
-    ("asked", "error"),
+    ("requested", "error"),
     [
         (upsertion(), None),
         (upsertion(iterations=16384), None),
@@ -81,12 +81,12 @@ def test_keys_are_as_long_as_their_hash() -> None:
         (CredentialDeletion("known", 9), "UNSUPPORTED_SASL_MECHANISM"),
     ],
 )
-def test_one_credential_is_checked_as_by_kafka(asked: CredentialAlteration, error: str | None) -> None:
-    assert outcome(asked) == {asked.name: error}
+def test_one_credential_is_checked_as_by_kafka(requested: CredentialAlteration, error: str | None) -> None:
+    assert outcome(requested) == {requested.name: error}
 
 
 @pytest.mark.parametrize(
-    ("asked", "error"),
+    ("requested", "error"),
     [
         ([upsertion(), upsertion(mechanism=SHA_512)], "DUPLICATE_RESOURCE"),
         ([upsertion(), upsertion(), upsertion()], "DUPLICATE_RESOURCE"),
@@ -96,9 +96,9 @@ def test_one_credential_is_checked_as_by_kafka(asked: CredentialAlteration, erro
     ],
 )
 def test_a_user_that_appears_twice_in_a_request_is_rejected_alone(
-    asked: list[CredentialAlteration], error: str
+    requested: list[CredentialAlteration], error: str
 ) -> None:
-    assert outcome(*asked, upsertion("other")) == {"u": error, "other": None}
+    assert outcome(*requested, upsertion("other")) == {"u": error, "other": None}
 
 
 def test_a_deletion_takes_the_credential_away_and_with_the_last_one_the_user() -> None:

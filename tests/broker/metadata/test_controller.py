@@ -350,8 +350,8 @@ def take_step(controller: LocalController, step: str, name: str, number: int) ->
             if topic is not None:
                 controller.write_leader_epoch(topic.topic_id, 0)
         case "quota":
-            asked = QuotaAlteration({"user": name}, [("producer_byte_rate", float(number) or None)])
-            controller.commit(decide_alter_client_quotas(controller.view, [asked]))
+            requested = QuotaAlteration({"user": name}, [("producer_byte_rate", float(number) or None)])
+            controller.commit(decide_alter_client_quotas(controller.view, [requested]))
         case "user":
             upsertion = CredentialUpsertion(name, 1, 4096, b"salt", b"salted")
             user = upsertion if number else CredentialDeletion(name, 1)
@@ -467,13 +467,13 @@ def test_deleting_topics_in_steps_gives_the_same_result_as_at_once() -> None:
     for controller, in_steps in zip(controllers, [False, True], strict=True):
         controller.create_topics([TopicSpec(f"t{number}", 1, 1) for number in range(100)])
         (last,) = [topic for topic in controller.view.topics() if topic.name == "t99"]
-        asked = [TopicReference(f"t{number}") for number in range(10, 120)]
-        asked += [TopicReference(), TopicReference("t10"), TopicReference(None, last.topic_id)]
+        requested = [TopicReference(f"t{number}") for number in range(10, 120)]
+        requested += [TopicReference(), TopicReference("t10"), TopicReference(None, last.topic_id)]
         if in_steps:
-            committed, yields = finish(controller.delete_topics_in_steps(asked))
+            committed, yields = finish(controller.delete_topics_in_steps(requested))
             assert yields > 100 / 8
         else:
-            committed = controller.delete_topics(asked)
+            committed = controller.delete_topics(requested)
         responses.append([(row.name, str(row.error)) for row in committed.result])
     assert responses[0] == responses[1]
     assert snapshot_of(controllers[0]) == snapshot_of(controllers[1])
@@ -485,8 +485,8 @@ def test_a_storage_error_between_steps_fails_only_the_remaining_deletions() -> N
     controller = start(store)
     controller.create_topics([TopicSpec(f"t{number}", 1, 1) for number in range(20)])
     fails_after(store, 1)
-    asked = [TopicReference(f"t{number}") for number in range(20)]
-    committed, _ = finish(controller.delete_topics_in_steps(asked))
+    requested = [TopicReference(f"t{number}") for number in range(20)]
+    committed, _ = finish(controller.delete_topics_in_steps(requested))
     assert [row.error is None for row in committed.result] == [True] * 8 + [False] * 12
     with pytest.raises(KafkaStorageError):
-        finish(controller.delete_topics_in_steps(asked))
+        finish(controller.delete_topics_in_steps(requested))

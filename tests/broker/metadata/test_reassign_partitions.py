@@ -34,8 +34,8 @@ STATE = state_of(*RECORDS)
 
 
 def outcome(partition: int, replicas: Sequence[int] | None, topic: str = "t", *, may_change: bool = True) -> str | None:
-    asked = [RequestedReassignment(topic, partition, replicas)]
-    decision = decide_reassignments(STATE, asked, allow_replication_factor_change=may_change)
+    requested = [RequestedReassignment(topic, partition, replicas)]
+    decision = decide_reassignments(STATE, requested, allow_replication_factor_change=may_change)
     (error,) = decision.result
     assert error is None or not decision.records
     return None if error is None else error.name
@@ -69,8 +69,8 @@ def test_topics_must_be_known_and_the_number_of_replicas_may_be_kept() -> None:
 
 
 def test_a_partition_that_stays_is_not_recorded() -> None:
-    asked = [RequestedReassignment("t", 0, [1])]
-    assert decide_reassignments(STATE, asked, allow_replication_factor_change=True).records == []
+    requested = [RequestedReassignment("t", 0, [1])]
+    assert decide_reassignments(STATE, requested, allow_replication_factor_change=True).records == []
 
 
 def test_a_reassignment_drops_missing_brokers_and_keeps_the_leader_epoch() -> None:

@@ -282,10 +282,10 @@ def test_syncs_beyond_the_queue_depth_are_not_submitted(files: list[Opened]) -> 
 
 
 def test_missing_kernel_support_is_probed_only_once(files: list[Opened]) -> None:
-    asked: list[str] = []
+    imported: list[str] = []
 
     def load(package: str, name: str) -> Any:
-        asked.append(package)
+        imported.append(package)
         return refuse(package, name)
 
     async def run() -> None:
@@ -296,7 +296,7 @@ def test_missing_kernel_support_is_probed_only_once(files: list[Opened]) -> None
         syncs.close()
 
     asyncio.run(run())
-    assert asked == ["caio"]
+    assert imported == ["caio"]
 
 
 def test_closing_waits_for_running_syncs(files: list[Opened]) -> None:

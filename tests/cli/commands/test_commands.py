@@ -295,7 +295,7 @@ WRONG = [
 
 
 @pytest.mark.parametrize("words", WRONG, ids=" ".join)
-def test_wrong_use_is_exit_code_2_and_one_line_that_names_the_help(ottla: Ottla, words: tuple[str, ...]) -> None:
+def test_a_usage_error_exits_with_2_and_one_line_that_names_the_help(ottla: Ottla, words: tuple[str, ...]) -> None:
     code, out, err = ottla(*words)
 
     assert (code, out) == (2, "")

@@ -144,11 +144,11 @@ class FallsSilent:
     def _serve(self) -> None:
         client, _ = self._server.accept()
         with client, socket.create_connection(self._target) as broker:
-            threading.Thread(target=self._answer, args=(broker, client), daemon=True).start()
+            threading.Thread(target=self._relay_responses, args=(broker, client), daemon=True).start()
             while data := client.recv(65_536):
                 broker.sendall(data)
 
-    def _answer(self, broker: socket.socket, client: socket.socket) -> None:
+    def _relay_responses(self, broker: socket.socket, client: socket.socket) -> None:
         while self._left > 0 and (data := broker.recv(min(65_536, self._left))):
             self._left -= len(data)
             client.sendall(data)

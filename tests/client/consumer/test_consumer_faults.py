@@ -41,7 +41,7 @@ def usual(broker: ScriptedBroker, request: Any) -> Message:
 
 
 def move(broker: ScriptedBroker, request: FetchRequest) -> Message:
-    """Both partitions get other leaders, and whoever is asked answers as it is then."""
+    """Both partitions get other leaders, and every broker responds with the new state."""
     for log in broker.cluster.logs:
         log.move(leader=3 - log.leader)
     return broker.usual(request)

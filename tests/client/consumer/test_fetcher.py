@@ -57,10 +57,10 @@ def test_a_leader_hint_in_the_response_needs_no_metadata_request() -> None:
         async with a_consumer() as consumer:
             await consumer.assign([T0])
             await values(consumer, 1)
-            asked = len(cluster.sent(MetadataRequest))
+            sent_before = len(cluster.sent(MetadataRequest))
             cluster.reply(ApiKey.FETCH, move)
             assert await values(consumer, 2) == [b"b", b"c"]
-            assert len(cluster.sent(MetadataRequest)) == asked
+            assert len(cluster.sent(MetadataRequest)) == sent_before
 
     cluster.run(work)
 

@@ -249,7 +249,7 @@ def test_an_outage_that_has_ended_does_not_fail_a_read_until_the_end(cluster, pr
 
 
 @pytest.mark.parametrize("refusals", [1, 100])
-def test_a_long_rebalance_is_no_part_of_the_outages_around_it(cluster, refusals):
+def test_a_long_rebalance_does_not_join_two_outages_into_one(cluster, refusals):
     async def work():
         async with a_member("classic") as consumer:
             await consumer.subscribe(TOPIC)

@@ -215,9 +215,11 @@ def test_records_that_expire_between_two_attempts_leave_no_gap() -> None:
             with pytest.raises(DeliveryExpired):
                 await producer.send_and_wait(TOPIC, b"expires")
             cluster.scripts[ApiKey.PRODUCE].clear()
-            asked = len(cluster.sent(ProduceRequest))
+            sent_before = len(cluster.sent(ProduceRequest))
             await producer.send_and_wait(TOPIC, b"a")
-            assert len(cluster.sent(ProduceRequest)) == asked + 1, "not refused first for a sequence that begins at 1"
+            assert len(cluster.sent(ProduceRequest)) == sent_before + 1, (
+                "not refused first for a sequence that begins at 1"
+            )
 
     cluster.run(work)
 

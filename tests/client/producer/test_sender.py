@@ -73,10 +73,10 @@ def test_a_leader_hint_in_the_response_needs_no_backoff_or_metadata_request() ->
         async with a_producer() as producer:
             await producer.partitions_of(TOPIC)
             cluster.reply(ApiKey.PRODUCE, move)
-            asked = len(cluster.sent(MetadataRequest))
+            sent_before = len(cluster.sent(MetadataRequest))
             await producer.send_and_wait(TOPIC, b"a")
             times.append(asyncio.get_running_loop().time())
-            assert len(cluster.sent(MetadataRequest)) == asked
+            assert len(cluster.sent(MetadataRequest)) == sent_before
 
     cluster.run(work)
 

@@ -164,7 +164,7 @@ async def test_old_data_is_read_through_a_bounded_cache(cluster):
 
 @pytest.mark.parametrize("message", ["does not exist", "fails its checksum"])
 @on_loop
-async def test_a_damaged_segment_gives_a_storage_error_until_it_is_repaired(cluster, message):
+async def test_a_corrupt_segment_gives_a_storage_error_until_it_is_repaired(cluster, message):
     node = await cluster.start(TP)
     await node.write(b"value")
     await node.seal()

@@ -260,10 +260,10 @@ def test_the_lite_dialect_reads_and_writes_a_jafka_topic(run: Any) -> None:
     settings = {**SETTINGS, "listeners": SETTINGS["listeners"] + ",LITE://127.0.0.1:0"}
 
     async def lite(running: RunningBroker, request: str) -> str:
-        asker = await Client.connect(running, 3)
-        asker.writer.write(bytes.fromhex(request))
-        response = await asyncio.wait_for(asker.reader.read(), SECONDS)
-        asker.close()
+        requester = await Client.connect(running, 3)
+        requester.writer.write(bytes.fromhex(request))
+        response = await asyncio.wait_for(requester.reader.read(), SECONDS)
+        requester.close()
         return response.hex()
 
     async def test(running: RunningBroker) -> None:

@@ -63,8 +63,8 @@ async def turns_for(running: RunningBroker, request: bytes, size_bytes: int) -> 
     return response.result(), turns
 
 
-async def in_turns(running: RunningBroker, asked: Awaitable[Any]) -> Any:
-    response = asyncio.ensure_future(asked)
+async def in_turns(running: RunningBroker, call: Awaitable[Any]) -> Any:
+    response = asyncio.ensure_future(call)
     while not response.done():
         await asyncio.sleep(0)
         running.advance(0)

@@ -497,7 +497,7 @@ class BusyBroker:
     def turn(self) -> None:
         self.harness.timers.run_due(self.clock.monotonic())
 
-    def until_answered(self, count: int) -> tuple[list[ReceivedResponse], int]:
+    def until_response(self, count: int) -> tuple[list[ReceivedResponse], int]:
         """Run the loop until `one` has this many responses. `other` is served at once in every iteration."""
         responses = self.one.responses()
         turns = 0
@@ -548,7 +548,7 @@ def test_pipelined_requests_are_spread_over_time_slices(begin: Begin, key: ApiKe
     count = 3000 if key == ApiKey.PRODUCE else 500
     busy.one.send(b"".join(busy.one.frame(key, version, request) for _ in range(count)))
 
-    responses, turns = busy.until_answered(count)
+    responses, turns = busy.until_response(count)
 
     assert len(responses) == count and turns >= 4
     if key == ApiKey.PRODUCE:
@@ -583,7 +583,7 @@ def test_a_request_with_many_elements_is_spread_over_time_slices(begin: Begin) -
     frames = [busy.one.frame(ApiKey.METADATA, 9, metadata_of(count)) for count in (5000, 1)]
     busy.one.send(b"".join(frames))
 
-    (long, short), turns = busy.until_answered(2)
+    (long, short), turns = busy.until_response(2)
 
     assert turns > 10
     assert isinstance(long.message, MetadataResponse) and isinstance(short.message, MetadataResponse)
@@ -625,7 +625,7 @@ def test_the_first_request_level_error_fails_all_of_a_large_produce(begin: Begin
         request.topic_data.append(TopicProduceData(name=f"u{magic}", partition_data=[data]))
     busy.one.send(busy.one.frame(ApiKey.PRODUCE, 9, request))
 
-    (response,), _ = busy.until_answered(1)
+    (response,), _ = busy.until_response(1)
 
     assert isinstance(response.message, ProduceResponse)
     rows = [row for topic in response.message.responses for row in topic.partition_responses]
@@ -660,7 +660,7 @@ def test_a_server_that_stops_finishes_a_long_request(begin: Begin) -> None:
     busy.one.session.finish()
     assert not busy.one.channel.is_closed
 
-    responses, _ = busy.until_answered(1)
+    responses, _ = busy.until_response(1)
 
     assert len(responses) == 1 and busy.one.channel.is_closed
 
@@ -712,7 +712,7 @@ def test_a_fetch_of_many_partitions_is_spread_over_time_slices_around_its_wait(b
         busy.harness.timers.run_due(busy.clock.monotonic() + 1)
     else:
         busy.one.session.finish()
-    (response,), turns = busy.until_answered(1)
+    (response,), turns = busy.until_response(1)
 
     assert turns > 0 and isinstance(response.message, FetchResponse)  # idle partitions are encoded, not read again
     rows = response.message.responses[0].partitions
@@ -813,7 +813,7 @@ def test_a_small_request_gives_way_between_slow_batches(tmp_path):
     busy.one.send(busy.one.frame(ApiKey.PRODUCE, 9, request))
     busy.one.session.get_buffer()[:5000] = bytes(5000)  # the shared buffer is reused meanwhile
 
-    (response,), turns = busy.until_answered(1)
+    (response,), turns = busy.until_response(1)
 
     rows = response.message.responses[0].partition_responses
     assert [(row.index, row.error_code, row.base_offset) for row in rows] == [(index, 0, 0) for index in range(20)]

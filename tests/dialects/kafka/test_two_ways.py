@@ -59,7 +59,7 @@ class Side:
         return self.connection.frame(ApiKey.PRODUCE, version, request, expects_response=acks != 0)
 
     def rows(self) -> list[tuple[Any, ...]]:
-        """What was answered since the last call, without ids, which differ from side to side."""
+        """The responses since the last call, without ids, which differ from side to side."""
         self.disk.run_all()
         rows = []
         for response in self.connection.responses():

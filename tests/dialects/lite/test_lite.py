@@ -221,12 +221,12 @@ async def until_waiting(running: RunningBroker) -> None:
 
 def test_a_fetch_waits_for_as_many_records_as_it_wants(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
-        asked = asyncio.ensure_future(exchange(running, WAIT_FOR_TWO))
+        fetching = asyncio.ensure_future(exchange(running, WAIT_FOR_TWO))
         await until_waiting(running)
         append(running, b"one")
         await until_waiting(running)
         append(running, b"two")
-        assert await asked == plain("00000002 00000003 6f6e65 00000003 74776f")
+        assert await fetching == plain("00000002 00000003 6f6e65 00000003 74776f")
 
     run(test, clock=ManualClock(START_WALL_MS))
 
@@ -234,26 +234,26 @@ def test_a_fetch_waits_for_as_many_records_as_it_wants(run: Any) -> None:
 def test_a_fetch_that_times_out_returns_the_records_so_far(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         for values, response in (([], "00000000"), ([b"one"], "00000001 00000003 6f6e65")):
-            asked = asyncio.ensure_future(exchange(running, WAIT_FOR_TWO))
+            fetching = asyncio.ensure_future(exchange(running, WAIT_FOR_TWO))
             await until_waiting(running)
             for value in values:
                 append(running, value)
             running.advance(4.9)
             await until_waiting(running)
             running.advance(0.2)
-            assert await asked == plain(response)
+            assert await fetching == plain(response)
 
     run(test, clock=ManualClock(START_WALL_MS))
 
 
 def test_shutdown_completes_a_waiting_fetch(run: Any) -> None:
-    asked: list[asyncio.Future[str]] = []
+    fetching: list[asyncio.Future[str]] = []
 
     async def test(running: RunningBroker) -> None:
-        asked.append(asyncio.ensure_future(exchange(running, WAIT_FOR_TWO)))
+        fetching.append(asyncio.ensure_future(exchange(running, WAIT_FOR_TWO)))
         await until_waiting(running)
         await running.server.listeners[1].drain(SECONDS)
-        assert await asked[0] == "00000000"
+        assert await fetching[0] == "00000000"
 
     run(test)
 

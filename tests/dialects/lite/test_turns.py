@@ -40,7 +40,7 @@ def run(request: pytest.FixtureRequest) -> Any:
 
 
 async def turns_for(running: RunningBroker, request: bytes) -> tuple[bytes, int]:
-    """Send requests, end the sending, and read all responses; somebody else is answered before they are all there."""
+    """Send requests, end the sending, and read all responses; another client is served before they are all there."""
     reader, writer = await connect(running)
     other_reader, other_writer = await connect(running)
     writer.write(request)

@@ -49,7 +49,7 @@ class Client(ABC):
         acks: Acks = -1,
         is_idempotent: bool = False,
     ) -> None:
-        """Produce to partition 0 and wait until all is sent (acks=0) or answered. Raises when a record is refused."""
+        """Produce to partition 0 and wait until all is sent (acks=0) or acknowledged. Raises if a record is refused."""
 
     @abstractmethod
     def consume(self, topic: str, count: int, *, offset: int = 0) -> list[Row]:

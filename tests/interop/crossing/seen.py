@@ -147,9 +147,9 @@ async def _look_at_partition(
     end = (await broker.list_offset(topic, LATEST_TIMESTAMP, partition=number)).offset
     stable = await broker.list_offset(topic, LATEST_TIMESTAMP, partition=number, isolation_level=READ_COMMITTED)
     times = []
-    for asked in (MAX_TIMESTAMP, *timestamps_ms):
-        found = await broker.list_offset(topic, asked, partition=number)
-        times.append((asked, found.offset, found.timestamp))
+    for timestamp_ms in (MAX_TIMESTAMP, *timestamps_ms):
+        found = await broker.list_offset(topic, timestamp_ms, partition=number)
+        times.append((timestamp_ms, found.offset, found.timestamp))
     batches, aborted = await _read_batches(broker, topic, number, start)
     digests = [
         BatchSeen(one.base_offset, one.last_offset, hashlib.sha256(one.buffer).hexdigest()[:12]) for one in batches

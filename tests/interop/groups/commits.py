@@ -9,8 +9,8 @@ from ottla.client import Admin
 from tests.interop.groups.members import MemberProcess
 
 
-def answered(*members: MemberProcess) -> dict[int, int]:
-    """The highest offset of each partition whose commit some member saw answered."""
+def acknowledged(*members: MemberProcess) -> dict[int, int]:
+    """The highest offset of each partition whose commit some member saw acknowledged."""
     newest: dict[int, int] = defaultdict(int)
     for member in members:
         for partition, offset in list(member.committed.items()):
@@ -30,7 +30,7 @@ def stored(address: str, group: str) -> dict[int, int]:
 
 
 def check_commits_are_kept(address: str, group: str, before: dict[int, int]) -> None:
-    """Raises when the broker has a lower offset than one that it had, or whose commit was answered."""
+    """Raises when the broker has a lower offset than one that it had, or whose commit was acknowledged."""
     now = stored(address, group)
     lost = {partition: (offset, now.get(partition)) for partition, offset in before.items()}
-    assert all(offset <= (kept or 0) for offset, kept in lost.values()), f"answered, and kept: {lost}"
+    assert all(offset <= (kept or 0) for offset, kept in lost.values()), f"acknowledged, and kept: {lost}"

@@ -1,6 +1,6 @@
 """Groups of three different clients, through joins, leaves, and kill -9 of members and of the broker.
 
-Every record is delivered, no partition is assigned to two members of a generation, and no commit that was answered is
+Every record is delivered, no partition is assigned to two members of a generation, and no acknowledged commit is
 lost.
 """
 
@@ -12,7 +12,7 @@ import pytest
 from confluent_kafka import Producer
 
 from tests.interop.brokers import Broker
-from tests.interop.groups.commits import answered, check_commits_are_kept
+from tests.interop.groups.commits import acknowledged, check_commits_are_kept
 from tests.interop.groups.generations import check_nothing_is_assigned_twice
 from tests.interop.groups.members import WAIT_SECONDS, MemberProcess
 from tests.interop.groups.workload import PARTITIONS, SETTINGS, produce, wait_for_records, wait_for_share
@@ -71,7 +71,7 @@ def test_a_group_continues_whichever_process_is_killed(
     wait_for_share(*members)
     wait_for_records(wanted, *members)
 
-    before = answered(*members)
+    before = acknowledged(*members)
     wanted |= produce_through_a_crash(broker, topic, 100, start=100)
     check_commits_are_kept(broker.address, GROUP, before)
     wait_for_records(wanted, *members)
@@ -83,7 +83,7 @@ def test_a_group_continues_whichever_process_is_killed(
     wait_for_records(wanted, *members)
 
     fourth = start_member(trio[0])
-    before = answered(*members)
+    before = acknowledged(*members)
     wanted |= produce_through_a_crash(broker, topic, 100, start=300)
     check_commits_are_kept(broker.address, GROUP, before)
     wait_for_share(second, third, fourth)
@@ -92,5 +92,5 @@ def test_a_group_continues_whichever_process_is_killed(
     wanted |= produce(broker, topic, 100, start=400)
     wait_for_records(wanted, *members, fourth)
 
-    check_commits_are_kept(broker.address, GROUP, answered(*members, fourth))
+    check_commits_are_kept(broker.address, GROUP, acknowledged(*members, fourth))
     check_nothing_is_assigned_twice(broker.address, GROUP)

@@ -2,7 +2,7 @@
 
 All pairs go through it side by side, on one broker: a join, a restart of the broker, kill -9 of a member, a new one in
 its place, a leave. Every record is delivered, no partition is assigned to two members of a generation, and no commit
-that was answered is lost.
+that was acknowledged is lost.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from tests.interop.brokers import Broker
-from tests.interop.groups.commits import answered, check_commits_are_kept, stored
+from tests.interop.groups.commits import acknowledged, check_commits_are_kept, stored
 from tests.interop.groups.generations import check_nothing_is_assigned_twice
 from tests.interop.groups.members import MemberProcess
 from tests.interop.groups.workload import SETTINGS, produce, wait_for_commits, wait_for_records, wait_for_share
@@ -58,8 +58,8 @@ class Pair:
         wait_for_records(self.wanted, *self.members)
 
     def commits(self) -> dict[int, int]:
-        """What the broker must have: what its members saw answered, and what it showed."""
-        told, shown = answered(*self.members), stored(self.broker.address, self.name)
+        """What the broker must have: what its members saw acknowledged, and what it showed."""
+        told, shown = acknowledged(*self.members), stored(self.broker.address, self.name)
         return {number: max(told.get(number, 0), shown.get(number, 0)) for number in {*told, *shown}}
 
 
@@ -107,5 +107,5 @@ def test_every_client_dies_and_leaves_beside_another(pairs: list[Pair]) -> None:
     for pair in pairs:
         pair.wait(2)
         wait_for_commits(len(pair.wanted), *pair.members)
-        check_commits_are_kept(pair.broker.address, pair.name, answered(*pair.members))
+        check_commits_are_kept(pair.broker.address, pair.name, acknowledged(*pair.members))
         check_nothing_is_assigned_twice(pair.broker.address, pair.name)

@@ -208,21 +208,23 @@ class Front:
         return relayed
 
     async def list_offsets(self, request):
-        asked = {(topic.name, row.partition_index): copy(row) for topic in request.topics for row in topic.partitions}
+        requested = {
+            (topic.name, row.partition_index): copy(row) for topic in request.topics for row in topic.partitions
+        }
         for topic in request.topics:
             for row in topic.partitions:
                 row.current_leader_epoch = -1
-        keys = {partition: self._key(*partition) for partition in asked}
+        keys = {partition: self._key(*partition) for partition in requested}
         response = await self._relay(request)
         for topic in response.topics:
             for row in topic.partitions:
                 partition = topic.name, row.partition_index
                 key = keys[partition] if keys[partition] == self._key(*partition) else None
-                row.error_code = row.error_code or self._read_error(key, asked[partition].current_leader_epoch)
+                row.error_code = row.error_code or self._read_error(key, requested[partition].current_leader_epoch)
                 if row.error_code:
                     continue
                 term = self._term(key)
-                if asked[partition].timestamp == EARLIEST_TIMESTAMP:
+                if requested[partition].timestamp == EARLIEST_TIMESTAMP:
                     row.offset = self._show(key, row.offset)
                     row.leader_epoch = term.epoch_at(row.offset)
                 else:
@@ -243,13 +245,13 @@ class Front:
         ]
         return build(API[ApiKey.OFFSET_FOR_LEADER_EPOCH].response, {"topics": topics})
 
-    def _epoch_end(self, name, asked):
-        key = self._key(name, asked.partition)
-        row = {"partition": asked.partition, "error_code": self._read_error(key, asked.current_leader_epoch)}
-        if not row["error_code"] and asked.leader_epoch <= (term := self._term(key)).epoch:
+    def _epoch_end(self, name, requested):
+        key = self._key(name, requested.partition)
+        row = {"partition": requested.partition, "error_code": self._read_error(key, requested.current_leader_epoch)}
+        if not row["error_code"] and requested.leader_epoch <= (term := self._term(key)).epoch:
             log_end = min(term.end, self._cluster.log(key).shown) + term.doomed_count
-            row["leader_epoch"] = max(epoch for epoch, _ in term.starts if epoch <= asked.leader_epoch)
-            row["end_offset"] = next((start for epoch, start in term.starts if epoch > asked.leader_epoch), log_end)
+            row["leader_epoch"] = max(epoch for epoch, _ in term.starts if epoch <= requested.leader_epoch)
+            row["end_offset"] = next((start for epoch, start in term.starts if epoch > requested.leader_epoch), log_end)
         return row
 
     # ---- fetches
@@ -276,9 +278,9 @@ class Front:
         if any(row and (row.error_code or row.records or row.preferred_read_replica >= 0) for row in own_rows.values()):
             request.max_wait_ms = 0
         topics = {}
-        for key, asked in self._session.items():
+        for key, requested in self._session.items():
             if own_rows[key] is None:
-                relayed = copy(asked)
+                relayed = copy(requested)
                 relayed.current_leader_epoch = -1
                 topics.setdefault(key[0], FetchTopic(topic_id=key[0], partitions=[])).partitions.append(relayed)
         if not topics:
@@ -291,19 +293,19 @@ class Front:
 
     def _own_row(self, key, rack):
         """Return an error, a redirection or the part after the real records; None if the real broker must respond."""
-        asked, term = self._session[key], self._term(key)
-        error_code = self._read_error(key, asked.current_leader_epoch, needs_leader=False)
+        requested, term = self._session[key], self._term(key)
+        error_code = self._read_error(key, requested.current_leader_epoch, needs_leader=False)
         replica = int(rack[-1]) if rack else NO_NODE
         is_redirected = term.leader == self._node.node_id != replica and replica in self._view.hosts
-        if not (error_code or is_redirected or asked.fetch_offset >= term.end):
+        if not (error_code or is_redirected or requested.fetch_offset >= term.end):
             return None
         row = self._empty_row(key)
-        if error_code or asked.fetch_offset > term.end + term.doomed_count:
+        if error_code or requested.fetch_offset > term.end + term.doomed_count:
             row.error_code = error_code or errors.OffsetOutOfRange.code
         elif is_redirected:
             row.preferred_read_replica = replica
         else:
-            for offset in range(asked.fetch_offset, row.high_watermark)[:3]:
+            for offset in range(requested.fetch_offset, row.high_watermark)[:3]:
                 batch = writable_batch(b"%d" % term.end, key=DOOMED)
                 stamp(batch, offset, term.epoch)
                 row.records += batch

@@ -84,8 +84,8 @@ def test_offset_and_epoch_lookups_work_on_a_jafka_log(tmp_path: Path) -> None:
     append(manager, b"one", b"two")
     assert log.offsets(TP) == LogOffsets(0, 2, 2, 2)
     assert log.delete_records(TP, 1) == 1
-    asked = (EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, MAX_TIMESTAMP, 5, START_WALL_MS + 1)
-    assert [log.offset_for_timestamp(TP, at) for at in asked] == [
+    timestamps = (EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, MAX_TIMESTAMP, 5, START_WALL_MS + 1)
+    assert [log.offset_for_timestamp(TP, at) for at in timestamps] == [
         (NO_TIMESTAMP_MS, 1, NO_LEADER_EPOCH),
         (NO_TIMESTAMP_MS, 2, NO_LEADER_EPOCH),
         (START_WALL_MS, 1, NO_LEADER_EPOCH),

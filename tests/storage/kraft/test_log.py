@@ -580,16 +580,16 @@ def test_reserved_space_allows_appends_on_a_full_disk(tmp_path: Path) -> None:
     assert log.has_space()
     while disk.free_blocks:
         disk.take(str(tmp_path / f"ballast-{disk.free_blocks}"), 4096)
-    asked = 0
+    requested = 0
     while log.has_space():
         append(log, bytes(1000))
-        asked += 1000
+        requested += 1000
     left = 0
     with pytest.raises(KafkaStorageError, match="No space left"):
         while True:
             append(log, bytes(1000))
             left += 1000
-    assert asked > RESERVE_BYTES // 4
+    assert requested > RESERVE_BYTES // 4
     assert left > RESERVE_BYTES // 4
     disk.remove(str(tmp_path / "ballast-1"))
     append(log, b"one more block")

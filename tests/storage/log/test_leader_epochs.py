@@ -37,8 +37,8 @@ def test_the_file_and_lookups_agree_with_kafka(tmp_path: Path, case: dict[str, A
     epochs.store()
 
     assert FILES.read(epochs.path).decode() == case["text"]
-    for asked, epoch, end_offset in case["endOffsetFor"]:
-        assert epochs.end_offset_for(asked, LOG_END_OFFSET) == (epoch, end_offset), asked
+    for requested, epoch, end_offset in case["endOffsetFor"]:
+        assert epochs.end_offset_for(requested, LOG_END_OFFSET) == (epoch, end_offset), requested
 
 
 @pytest.mark.parametrize("case", of_kind("leaderEpochAssign"), ids=lambda case: case["id"])

@@ -1,4 +1,4 @@
-"""Reads of a log: which bytes a fetch gets, offsets for times, aborted transactions, as Kafka answers."""
+"""Reads of a log: which bytes a fetch gets, offsets for times, aborted transactions, as in Kafka."""
 
 from __future__ import annotations
 

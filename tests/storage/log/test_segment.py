@@ -163,7 +163,7 @@ def test_indexes_of_an_emptied_segment_are_rebuilt(tmp_path: Path) -> None:
     assert again.time_index.last_entry.offset == 0
 
 
-def test_read_of_a_file_that_is_no_log_is_a_storage_error(tmp_path: Path) -> None:
+def test_reading_a_file_without_valid_batches_is_a_storage_error(tmp_path: Path) -> None:
     segment = segment_at(tmp_path)
     append_batches(segment, 3)
     FILES.write(segment.file.path, bytes(segment.size_bytes))

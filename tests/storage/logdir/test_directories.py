@@ -139,20 +139,20 @@ def test_list_offsets_results_match_kafkas(opened: tuple[str, LogManager, list[P
         partition = TopicPartition(topic, int(number))
         if (case, partition) in ADOPTED:
             continue
-        for asked, (offset, timestamp_ms, leader_epoch) in responses.items():
-            if asked.endswith("_read_committed"):
-                continue  # the broker's own step: it lowers the answer to the last stable offset
+        for requested, (offset, timestamp_ms, leader_epoch) in responses.items():
+            if requested.endswith("_read_committed"):
+                continue  # the broker's own step: it lowers the result to the last stable offset
             if 0 <= offset < manager.offsets(partition).log_start_offset:
                 continue  # Kafka names records that were deleted; we find times only in what is left
-            found = manager.offset_for_timestamp(partition, int(asked))
+            found = manager.offset_for_timestamp(partition, int(requested))
             if found is not None and offset < 0 <= found.offset and is_found_by_us(case, manager, partition):
                 continue
             if found is None:
-                assert (offset, timestamp_ms) == (-1, -1), (name, asked)
+                assert (offset, timestamp_ms) == (-1, -1), (name, requested)
                 continue
-            assert (found.offset, found.timestamp_ms) == (offset, timestamp_ms), (name, asked)
-            if int(asked) >= 0:
-                assert found.leader_epoch == leader_epoch, (name, asked)
+            assert (found.offset, found.timestamp_ms) == (offset, timestamp_ms), (name, requested)
+            if int(requested) >= 0:
+                assert found.leader_epoch == leader_epoch, (name, requested)
 
 
 def test_producers_are_those_that_kafka_knows(opened: tuple[str, LogManager, list[Path]]) -> None:

@@ -56,7 +56,7 @@ def test_a_state_survives_on_disk_and_a_missing_one_is_none(tmp_path: Path) -> N
     assert (tmp_path / "quorum-state").read_text() == VOTER
 
 
-def test_bytes_that_are_no_text_are_refused(tmp_path: Path) -> None:
+def test_a_binary_quorum_state_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "quorum-state").write_bytes(b"\xff\xfe")
     with pytest.raises(CorruptQuorumState):
         read_quorum_state(LocalFileSystem(), str(tmp_path / "quorum-state"))

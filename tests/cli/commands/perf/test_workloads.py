@@ -32,12 +32,12 @@ def quiet(line: str) -> None:
     """A machine that is busy may be told of an interval."""
 
 
-@pytest.mark.parametrize("asked", [1, 2, 500, 1000])
-def test_a_consume_load_counts_exactly_the_requested_records(address: str, asked: int) -> None:
+@pytest.mark.parametrize("requested", [1, 2, 500, 1000])
+def test_a_consume_load_counts_exactly_the_requested_records(address: str, requested: int) -> None:
     """kafka-consumer-perf-test counts whole polls, up to 499 records more than were asked for."""
-    count, size_bytes, seconds = asyncio.run(consume_load(address, "read", asked, quiet))
-    assert count == asked
-    assert size_bytes == {1: 8, 2: 9}.get(asked, asked + 7)
+    count, size_bytes, seconds = asyncio.run(consume_load(address, "read", requested, quiet))
+    assert count == requested
+    assert size_bytes == {1: 8, 2: 9}.get(requested, requested + 7)
     assert seconds > 0
 
 

@@ -148,8 +148,11 @@ def test_sizes_are_reported_without_opening_the_logs(tmp_path: Path) -> None:
 
 
 def test_partitions_that_are_not_here_are_left_out(harness: HandlerHarness) -> None:
-    asked = [DescribableLogDirTopic(topic="b", partitions=[0, 7]), DescribableLogDirTopic(topic="nope", partitions=[0])]
-    (directory,) = harness.request(describe_log_dirs, DescribeLogDirsRequest(topics=asked), 4).results
+    requested = [
+        DescribableLogDirTopic(topic="b", partitions=[0, 7]),
+        DescribableLogDirTopic(topic="nope", partitions=[0]),
+    ]
+    (directory,) = harness.request(describe_log_dirs, DescribeLogDirsRequest(topics=requested), 4).results
     assert [(topic.name, [row.partition_index for row in topic.partitions]) for topic in directory.topics] == [
         ("b", [0])
     ]
@@ -157,8 +160,8 @@ def test_partitions_that_are_not_here_are_left_out(harness: HandlerHarness) -> N
 
 def test_alter_replica_log_dirs_validates_partition_and_directory(harness: HandlerHarness, tmp_path: Path) -> None:
     def exchange(path: str, topic: str, number: int) -> int:
-        asked = AlterReplicaLogDirTopic(name=topic, partitions=[number])
-        request = AlterReplicaLogDirsRequest(dirs=[AlterReplicaLogDir(path=path, topics=[asked])])
+        requested = AlterReplicaLogDirTopic(name=topic, partitions=[number])
+        request = AlterReplicaLogDirsRequest(dirs=[AlterReplicaLogDir(path=path, topics=[requested])])
         (row,) = harness.request(alter_replica_log_dirs, request, 2).results
         return int(row.partitions[0].error_code)
 
@@ -171,22 +174,25 @@ def test_alter_replica_log_dirs_validates_partition_and_directory(harness: Handl
 
 def test_the_last_directory_wins_for_a_duplicate_partition(harness: HandlerHarness) -> None:
     (directory,) = harness.broker.administration.log_directories()
-    asked = AlterReplicaLogDirTopic(name="a", partitions=[0, 0])
+    requested = AlterReplicaLogDirTopic(name="a", partitions=[0, 0])
     request = AlterReplicaLogDirsRequest(
-        dirs=[AlterReplicaLogDir(path=directory.path, topics=[asked]), AlterReplicaLogDir(path="/nope", topics=[asked])]
+        dirs=[
+            AlterReplicaLogDir(path=directory.path, topics=[requested]),
+            AlterReplicaLogDir(path="/nope", topics=[requested]),
+        ]
     )
     (topic,) = harness.request(alter_replica_log_dirs, request, 2).results
     assert [(row.partition_index, row.error_code) for row in topic.partitions] == [(0, NO_SUCH_DIRECTORY)]
 
 
 def test_describe_producers_gives_kafkas_errors(harness: HandlerHarness) -> None:
-    asked = [
+    requested = [
         TopicRequest(name="a", partition_indexes=[0, 9]),
         TopicRequest(name="nope", partition_indexes=[0]),
         TopicRequest(name="..", partition_indexes=[0]),
         TopicRequest(name="b"),
     ]
-    response = harness.request(describe_producers, DescribeProducersRequest(topics=asked), 0)
+    response = harness.request(describe_producers, DescribeProducersRequest(topics=requested), 0)
     rows = [[(row.error_code, row.error_message is None) for row in topic.partitions] for topic in response.topics]
     assert rows == [[(0, True), (UNKNOWN_TOPIC, True)], [(UNKNOWN_TOPIC, False)], [(INVALID_TOPIC, False)], []]
 
@@ -195,8 +201,10 @@ def test_describe_producers_gives_kafkas_errors(harness: HandlerHarness) -> None
 
 
 def test_no_election_is_needed(harness: HandlerHarness) -> None:
-    asked = [TopicPartitions(topic="a", partitions=[0, 9])]
-    (topic,) = harness.request(elect_leaders, ElectLeadersRequest(topic_partitions=asked), 2).replica_election_results
+    requested = [TopicPartitions(topic="a", partitions=[0, 9])]
+    (topic,) = harness.request(
+        elect_leaders, ElectLeadersRequest(topic_partitions=requested), 2
+    ).replica_election_results
     assert [(row.partition_id, row.error_code) for row in topic.partition_result] == [(0, 84), (9, 3)]
     every = harness.request(elect_leaders, ElectLeadersRequest(topic_partitions=None), 2).replica_election_results
     assert sorted((topic.topic, topic.partition_result) for topic in every) == [("a", []), ("b", [])]
@@ -209,11 +217,11 @@ def test_an_unknown_election_type_is_rejected_unless_no_partition_is_named(harne
 
 
 def test_a_reassignment_to_the_current_replicas_changes_nothing(harness: HandlerHarness) -> None:
-    asked = ReassignableTopic(
+    requested = ReassignableTopic(
         name="a",
         partitions=[ReassignablePartition(partition_index=0, replicas=[1]), ReassignablePartition(partition_index=1)],
     )
-    request = AlterPartitionReassignmentsRequest(topics=[asked, ReassignableTopic(name="e")])
+    request = AlterPartitionReassignmentsRequest(topics=[requested, ReassignableTopic(name="e")])
     topic, empty = harness.request(alter_partition_reassignments, request, 1).responses
     assert [(row.error_code, row.error_message) for row in topic.partitions] == [(0, None), (85, None)]
     assert (empty.name, empty.partitions) == ("e", [])
@@ -276,8 +284,8 @@ def test_unregistering_nodes_and_changing_voters_get_kafkas_errors(harness: Hand
 def test_a_quota_is_set_and_found(harness: HandlerHarness) -> None:
     (row,) = harness.request(alter_client_quotas, user_quota(5.0), 1).entries
     assert (row.error_code, row.error_message) == (0, None)
-    asked = DescribeClientQuotasRequest(components=[ComponentData(entity_type="user", match_type=0, match="u")])
-    (entry,) = harness.request(describe_client_quotas, asked, 1).entries
+    requested = DescribeClientQuotasRequest(components=[ComponentData(entity_type="user", match_type=0, match="u")])
+    (entry,) = harness.request(describe_client_quotas, requested, 1).entries
     assert [(value.key, value.value) for value in entry.values] == [("producer_byte_rate", 5.0)]
 
 
@@ -359,9 +367,9 @@ def test_a_moving_log_is_a_future_replica_and_its_new_directory_is_recorded(tmp_
         )
 
     def request(broker: Broker, path: Path, topic: str) -> int:
-        asked = [AlterReplicaLogDir(path=str(path), topics=[AlterReplicaLogDirTopic(name=topic, partitions=[0])])]
+        requested = [AlterReplicaLogDir(path=str(path), topics=[AlterReplicaLogDirTopic(name=topic, partitions=[0])])]
         context = RequestContext(broker, Peer(LISTENER, "localhost", 50_000), api_version=2)
-        (row,) = finish(alter_replica_log_dirs.handle(AlterReplicaLogDirsRequest(dirs=asked), context))[0].results
+        (row,) = finish(alter_replica_log_dirs.handle(AlterReplicaLogDirsRequest(dirs=requested), context))[0].results
         return row.partitions[0].error_code
 
     def replicas(broker: Broker) -> dict[str, list[tuple[int, int, bool]]]:

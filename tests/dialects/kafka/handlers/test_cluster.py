@@ -25,7 +25,7 @@ from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTop
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 
 NONE, UNKNOWN_TOPIC, NOT_AVAILABLE, INVALID_TOPIC, INVALID_REQUEST, BAD_TIMEOUT, UNKNOWN_ID = 0, 3, 15, 17, 42, 50, 100
-NOT_ASKED, TOPIC_OPERATIONS = -(2**31), 3576
+NOT_REQUESTED, TOPIC_OPERATIONS = -(2**31), 3576
 
 
 @pytest.fixture
@@ -73,12 +73,12 @@ def test_authorized_operations_are_returned_for_unknown_names_but_not_unknown_id
     (named,) = harness.request(metadata, by_name, 12).topics
     (with_id,) = harness.request(metadata, by_id, 12).topics
     assert (named.error_code, named.topic_authorized_operations) == (UNKNOWN_TOPIC, TOPIC_OPERATIONS)
-    assert (with_id.error_code, with_id.topic_authorized_operations) == (UNKNOWN_ID, NOT_ASKED)
+    assert (with_id.error_code, with_id.topic_authorized_operations) == (UNKNOWN_ID, NOT_REQUESTED)
 
 
 @pytest.mark.parametrize("version", [10, 11, 12, 13])
 def test_a_topic_without_name_and_id_makes_the_request_invalid(harness: HandlerHarness, version: int) -> None:
-    """Kafka answers UNKNOWN_SERVER_ERROR from version 12 on; we say what is wrong."""
+    """Kafka returns UNKNOWN_SERVER_ERROR from version 12 on; we say what is wrong."""
     response = harness.request(metadata, MetadataRequest(topics=[MetadataRequestTopic(name=None)]), version)
     assert (response.brokers, response.cluster_id, response.controller_id) == ([], None, -1)
     assert [row.error_code for row in response.topics] == [INVALID_REQUEST]

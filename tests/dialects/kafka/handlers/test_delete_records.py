@@ -28,11 +28,11 @@ def harness(tmp_path: Path) -> HandlerHarness:
     return harness
 
 
-def delete(harness: HandlerHarness, *asked: tuple[str, int, int], timeout_ms: int = 5000) -> list[Row]:
+def delete(harness: HandlerHarness, *requested: tuple[str, int, int], timeout_ms: int = 5000) -> list[Row]:
     """Ask with a topic of its own for each partition; the rows as (topic, partition, low watermark, error)."""
     topics = [
         DeleteRecordsTopic(name=name, partitions=[DeleteRecordsPartition(partition_index=number, offset=offset)])
-        for name, number, offset in asked
+        for name, number, offset in requested
     ]
     response = harness.request(delete_records, DeleteRecordsRequest(topics=topics, timeout_ms=timeout_ms), 2)
     return [

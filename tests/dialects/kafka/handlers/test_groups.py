@@ -200,8 +200,8 @@ def test_a_topic_is_known_by_its_id_from_version_10_on(harness: HandlerHarness) 
         request.topics[0].topic_id = topic_id
         (row,) = harness.request(offset_commit, request, 10).topics
         assert (row.topic_id, row.partitions[0].error_code) == (topic_id, code)
-        asked = OffsetFetchRequestTopics(topic_id=topic_id, partition_indexes=[0])
-        group = OffsetFetchRequestGroup(group_id="g", topics=[asked])
+        requested = OffsetFetchRequestTopics(topic_id=topic_id, partition_indexes=[0])
+        group = OffsetFetchRequestGroup(group_id="g", topics=[requested])
         (response,) = harness.request(offset_fetch, OffsetFetchRequest(groups=[group]), 10).groups
         assert (response.error_code, response.topics[0].partitions[0].error_code) == (0, code)
 
@@ -217,10 +217,10 @@ def test_offset_fetch_by_id_omits_deleted_topics(harness: HandlerHarness) -> Non
 
 def test_a_group_error_is_returned_in_the_field_of_each_version(harness: HandlerHarness) -> None:
     """KAFKA-19246: in version 1 that is every partition."""
-    asked = [OffsetFetchRequestTopic(name="t", partition_indexes=[0, 1])]
-    first = harness.request(offset_fetch, OffsetFetchRequest(group_id="g", topics=asked), 1)
+    requested = [OffsetFetchRequestTopic(name="t", partition_indexes=[0, 1])]
+    first = harness.request(offset_fetch, OffsetFetchRequest(group_id="g", topics=requested), 1)
     assert [row.error_code for row in first.topics[0].partitions] == [NOT_COORDINATOR, NOT_COORDINATOR]
-    second = harness.request(offset_fetch, OffsetFetchRequest(group_id="g", topics=asked), 2)
+    second = harness.request(offset_fetch, OffsetFetchRequest(group_id="g", topics=requested), 2)
     assert (second.error_code, second.topics) == (NOT_COORDINATOR, [])
     groups = [OffsetFetchRequestGroup(group_id=name, topics=None) for name in ("g", "h")]
     several = harness.request(offset_fetch, OffsetFetchRequest(groups=groups), 8).groups

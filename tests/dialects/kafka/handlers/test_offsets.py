@@ -24,8 +24,8 @@ def harness(tmp_path: Path) -> HandlerHarness:
 
 
 def test_a_topic_without_partitions_is_omitted_from_the_response(harness: HandlerHarness) -> None:
-    asked = [ListOffsetsPartition(partition_index=0, timestamp=LATEST)]
-    topics = [ListOffsetsTopic(name="nope"), ListOffsetsTopic(name="t", partitions=asked)]
+    requested = [ListOffsetsPartition(partition_index=0, timestamp=LATEST)]
+    topics = [ListOffsetsTopic(name="nope"), ListOffsetsTopic(name="t", partitions=requested)]
 
     response = harness.request(list_offsets, ListOffsetsRequest(topics=topics), 6)
 
@@ -40,9 +40,9 @@ def test_a_leader_epoch_below_minus_one_is_ignored_by_fetch_but_fenced_by_list_o
     fetched = harness.request(
         fetch, FetchRequest(topics=[FetchTopic(topic="t", partitions=[partition])], max_wait_ms=0), 12
     )
-    asked = ListOffsetsPartition(current_leader_epoch=epoch, timestamp=LATEST)
+    requested = ListOffsetsPartition(current_leader_epoch=epoch, timestamp=LATEST)
     listed = harness.request(
-        list_offsets, ListOffsetsRequest(topics=[ListOffsetsTopic(name="t", partitions=[asked])]), 6
+        list_offsets, ListOffsetsRequest(topics=[ListOffsetsTopic(name="t", partitions=[requested])]), 6
     )
 
     assert fetched.responses[0].partitions[0].error_code == 0
