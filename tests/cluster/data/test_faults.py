@@ -234,6 +234,17 @@ async def test_a_delayed_commit_cannot_take_the_number_of_one_that_passes_it_in_
     await node.write(b"next")
 
 
+@on_loop
+async def test_a_number_is_not_skipped_while_a_delayed_commit_is_taking_it(cluster):
+    node = await cluster.start(TP)
+    lease_writer = node.log.leadership.writer
+    async with lease_writer._services.database.session().transaction() as delayed:
+        await delayed.execute(writer._APPEND, node.lease, 1, b"", None, b"")
+        skipping = asyncio.create_task(lease_writer._skip_number(1))
+        await cluster.until_exists("pg_locks where not granted")
+    assert not await skipping, "the records would be committed again"
+
+
 def ignore_object_floor(patch):
     patch.setattr(orphans, "_may_commit", lambda *_: False)
     trust_uploads(patch)

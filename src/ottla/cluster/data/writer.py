@@ -162,7 +162,9 @@ class LeaseWriter:
     async def _skip_number(self, seq: int) -> bool:
         """Use up a number, so that a delayed attempt cannot commit under it. Returns False if one has done so."""
         try:
-            async with self._session.use() as connection:
+            async with self._session.transaction() as connection:
+                # An append only locks the row, so an update that had waited for it would not check the number again.
+                await connection.execute("select from lease where id = $1 for no key update", self.lease)
                 is_skipped = bool(await connection.fetch(_ADVANCE, self.lease, seq, self.object_floor))
         except DatabaseError as error:  # there is no telling whether this or the attempt has the number
             raise ClusterError(f"the outcome of a commit is unknown: {error}") from None
