@@ -27,18 +27,21 @@ async def find_missing_standby(database: Database, session: DatabaseSession) -> 
     )
 
 
-async def find_read_only(database: Database, session: DatabaseSession) -> str | None:
-    """Return the problem if the server or database is read-only, and not just this role. Raises `DatabaseError`."""
+async def explain_silent_leases(database: Database, session: DatabaseSession, symptoms: list[str]) -> list[str]:
+    """Name a read-only database, in which running brokers look as if they had stopped. Raises `DatabaseError`."""
     async with session.use() as connection:
-        if not await connection.fetchval(
-            """select setting = 'on' and source not in ('user', 'database user', 'client')
-               from pg_settings where name = 'default_transaction_read_only'"""
-        ):
-            return None
-    return (
-        f"{database.connector.current_name} is read-only, so brokers can neither write nor renew their leases; turn "
-        "default_transaction_read_only off, after adding space if a managed service set it for a full disk"
-    )
+        source = await connection.fetchval(
+            "select source from pg_settings where name = 'default_transaction_read_only' and setting = 'on'"
+        )
+    if source is None:
+        return symptoms
+    name, effect = database.connector.current_name, "can neither write nor renew their leases"
+    if source in ("user", "database user", "client"):  # a command may have a role of its own
+        return [f"{name} is read-only for this role or URL; brokers that share it {effect}", *symptoms]
+    return [
+        f"{name} is read-only, so brokers {effect}; turn default_transaction_read_only off, after adding space if a "
+        "managed service set it for a full disk"
+    ]
 
 
 @asynccontextmanager

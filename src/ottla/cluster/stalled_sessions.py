@@ -30,6 +30,8 @@ _END: Final = f"""select set_config('client_min_messages', 'error', true), pid, 
     and (select bool_or(locktype = 'advisory' and (classid::bigint << 32 | objid::bigint) = {SESSION_MARK})
             and bool_or(mode = 'ExclusiveLock' and locktype <> 'virtualxid')
          from pg_locks where pid = session.pid and granted)"""
+_IS_LOCK_AWAITED: Final = """select true from pg_stat_activity
+    where datname = current_database() and wait_event_type = 'Lock'"""
 
 _log = logging.getLogger(__name__)
 
@@ -45,19 +47,27 @@ async def end_stalled_sessions(connection: Connection) -> None:
 
 @asynccontextmanager
 async def ending_stalled_sessions(database: Database) -> AsyncIterator[None]:
-    """Keep a block from waiting for stalled sessions, where no lease keeper runs."""
+    """Keep a block from waiting for stalled sessions, where no lease keeper runs.
+
+    Sessions are ended only while a lock is awaited, because the block's own may be receiving a large result slowly.
+    """
+    ended = asyncio.get_running_loop().create_future()
 
     async def watch() -> None:
         with closing(database.session(is_background=True)) as session:
             while True:
-                await asyncio.sleep(POLL_SECONDS)
+                await asyncio.wait([ended], timeout=POLL_SECONDS)
+                if ended.done():
+                    return
                 with suppress(ClusterError):  # the block reports the outage
                     async with session.use() as connection:
-                        await end_stalled_sessions(connection)
+                        if await connection.fetchval(_IS_LOCK_AWAITED):
+                            await end_stalled_sessions(connection)
 
     watching = asyncio.create_task(watch())
     try:
         yield
     finally:
-        watching.cancel()
-        await asyncio.wait([watching])
+        ended.set_result(None)
+        with suppress(TimeoutError):  # asyncpg may log an error if it is cancelled while it connects
+            await asyncio.wait_for(watching, POLL_SECONDS)

@@ -8,6 +8,7 @@ import pytest
 from ottla.cluster.data.maintenance import Maintenance
 from ottla.cluster.database import Database
 from ottla.cluster.tools.health import read_health
+from ottla.cluster.tools.stopped import fence_stopped_brokers
 from ottla.model import TopicPartition
 from tests.cluster.control.harness import LARGE, SHORT_LEASE, clustered, until_reported
 from tests.support.polling import until
@@ -61,21 +62,23 @@ async def test_a_broker_whose_commits_are_refused_is_not_ready(nodes):
     waiting.cancel()
 
 
+@pytest.mark.parametrize("scope", ["database", "role ottla in database"])
 @clustered
-async def test_health_and_ready_name_a_read_only_database(nodes, database_url):
+async def test_health_and_ready_name_a_read_only_database(nodes, database_url, scope):
     node, name = await nodes.start(1, SHORT_LEASE), database_url.rpartition("/")[2]
-    await nodes.sql(f"alter database {name} set default_transaction_read_only = on")
+    await nodes.sql(f"alter {scope} {name} set default_transaction_read_only = on")
     node.proxy.cut()
     node.proxy.restore()
     await until(lambda: "read-only" in "".join(node.control.problems()))
     problems = (await nodes.tool(read_health)).problems
-    assert "is read-only" in problems[0] and "no broker is running" not in problems
+    assert "is read-only" in problems[0]
+    assert ("no broker is running" in problems) == (scope != "database"), "the brokers may have another role"
 
 
 @clustered
-async def test_health_passes_for_a_read_only_role(nodes, database_url):
-    await nodes.start(1)
-    nodes.services["ottla.cluster.database"] = f"{database_url}?options=-cdefault_transaction_read_only%3Don"
+async def test_health_passes_if_only_the_brokers_may_write(nodes, database_url):
+    await nodes.sql(f"alter database {database_url.rpartition('/')[2]} set default_transaction_read_only = on")
+    await nodes.start(1, {"ottla.cluster.database": f"{database_url}?options=-cdefault_transaction_read_only%3Doff"})
     assert (await nodes.tool(read_health)).problems == []
 
 
@@ -108,14 +111,30 @@ async def test_health_names_an_unreachable_peer_port(nodes):
     await until(lambda: not reporter.broker.health.problems())
 
 
-@clustered
-async def test_a_paused_broker_cannot_prevent_a_halt(nodes, database_url, monkeypatch):
+async def pause_in_a_metadata_change(nodes, monkeypatch):
     monkeypatch.setattr("ottla.cluster.stalled_sessions.STALL_SECONDS", 0.2)
-    node, paused = await nodes.start(1), await Database(database_url).connect()
+    monkeypatch.setattr("ottla.cluster.stalled_sessions.POLL_SECONDS", 0.1)
+    paused = await Database(nodes.services["ottla.cluster.database"]).connect()
     nodes.cleanup.callback(paused.terminate)
-    node.control._tasks.cancel_running()
     await paused.execute("begin; select from cluster for update")
     await paused.prepare("select 1")
+
+
+@clustered
+async def test_a_paused_broker_cannot_block_a_command(nodes, monkeypatch):
+    async def fence(services):
+        await pause_in_a_metadata_change(nodes, monkeypatch)
+        return await fence_stopped_brokers(services.database.session(), "an export")
+
+    await nodes.stop(await nodes.start(1))
+    assert await nodes.tool(fence)
+
+
+@clustered
+async def test_a_paused_broker_cannot_prevent_a_halt(nodes, monkeypatch):
+    node = await nodes.start(1)
+    node.control._tasks.cancel_running()
+    await pause_in_a_metadata_change(nodes, monkeypatch)
     node.control.on_regression("commits are lost")
     await until(lambda: node.control._tasks.is_idle)
     assert await nodes.sql("select state from ottla.cluster") == "halted"

@@ -67,6 +67,7 @@ async def existing_cluster(settings: Mapping[str, str]) -> AsyncIterator[Service
     """Connect to a cluster without creating one. Raises `ClusterError`."""
     from ottla.cluster.failover import naming_missing_standby
     from ottla.cluster.services import open_services
+    from ottla.cluster.stalled_sessions import ending_stalled_sessions
     from ottla.cluster.store_owner import rule_out_former_primary, rule_out_stale_promotion
 
     services = await open_services(settings[DATABASE], settings[STORE], create_as=None)
@@ -74,5 +75,5 @@ async def existing_cluster(settings: Mapping[str, str]) -> AsyncIterator[Service
         with closing(services.database.session()) as session:
             await rule_out_former_primary(services, session)
             await rule_out_stale_promotion(services, session)
-        async with naming_missing_standby(services.database):
+        async with naming_missing_standby(services.database), ending_stalled_sessions(services.database):
             yield services

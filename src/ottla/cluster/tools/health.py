@@ -13,7 +13,8 @@ from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.metadata_log import load_state
 from ottla.cluster.control.reports import read_reports, wait_for_new_reports
 from ottla.cluster.errors import ClusterError
-from ottla.cluster.failover import find_missing_standby, find_read_only
+from ottla.cluster.failover import explain_silent_leases, find_missing_standby
+from ottla.cluster.schema import ACTIVE
 from ottla.cluster.services import Services
 from ottla.cluster.store_owner import is_known, not_owner, read_claim
 from ottla.cluster.tools.catalog import SCAN_SECONDS
@@ -69,9 +70,9 @@ async def read_health(services: Services) -> ClusterHealth:
         old_snapshots = await connection.fetch(_OLD_SNAPSHOT, OLD_LEASE_VERSIONS * max(len(live), 1))
     led = Counter(one.leader for topic in metadata.topics() for one in topic.partitions)
     brokers = sorted(_describe(broker, live, led[broker.node_id]) for broker in metadata.brokers())
-    # Brokers that cannot renew their leases would look as if they had stopped.
-    read_only = await find_read_only(services.database, session)
-    problems = [read_only] if read_only else _find_problems(services.state, brokers, led.total())
+    problems = _find_problems(services.state, brokers, led.total())
+    if problems and services.state == ACTIVE:
+        problems = await explain_silent_leases(services.database, session, problems)
     problems += [f"broker {node_id}: {problem}" for node_id, report in reports.items() for problem in report.problems]
     if (claim := await read_claim(services)) is not None and not await is_known(session, claim):
         problems.insert(0, str(not_owner(services)))
