@@ -251,10 +251,19 @@ def test_groups_that_a_running_copier_leaves_out_only_draw_a_warning(orders):
     assert (result.code, "no offset for the group billing" in result.err) == (0, True)
 
 
-def test_each_pattern_must_match_a_topic(orders):
+def test_a_pattern_may_match_a_promoted_topic_that_the_source_has_deleted(orders):
+    orders.source.create_topic("refunds", 1)
+    orders.copy()
+    orders.promote("--topic", "refunds")
+    assert orders.ottla("topics", "delete", "refunds", "-b", orders.source.address).code == 0
+    assert [one.code for one in verdicts(orders, "--topic", "ord*", "--topic", "ref*")] == [0, 0, 0]
+
+
+def test_a_pattern_that_matches_nothing_fails_status_and_promote_but_no_copy(orders):
     patterns = ("--topic", "ord*", "--topic", "paymnts*")
-    for result in (orders.run(*patterns), *verdicts(orders, *patterns), orders.run("--dry-run", *patterns[2:])):
-        assert (result.code, "--topic paymnts* matches no topic" in result.err) == (1, True)
+    results = orders.run(*patterns), *verdicts(orders, *patterns), orders.run("--dry-run", *patterns[2:])
+    assert [one.code for one in results] == [0, 1, 0, 1, 1]
+    assert all("--topic paymnts* matches no topic" in one.out + one.err for one in results)
     assert orders.is_identical()
     with orders.following(topics=patterns[1::2]) as running:
         running.wait_for("--topic paymnts* matches no topic")

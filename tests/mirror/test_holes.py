@@ -10,7 +10,18 @@ from ottla.mirror import promotion, side
 from ottla.records.batch import split_batches, stamp
 from ottla.records.builder import empty_batch
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
-from tests.mirror.harness import COMPACTED, append, replace_segment, transact, trim, values
+from tests.mirror.harness import (
+    COMPACTED,
+    append,
+    commit,
+    committed,
+    end_transaction,
+    replace_segment,
+    transact,
+    trim,
+    values,
+)
+from tests.support.polling import wait_until
 
 DAY = 86_400
 
@@ -79,12 +90,28 @@ def test_a_lost_first_segment_is_noticed(orders):
     assert_lost(orders, 0)
 
 
-def test_a_corrupt_batch_is_lost_before_any_repair(orders):
-    orders.copy()
-    with (orders.target.directory / "orders-0" / f"{0:020}.log").open("r+b") as segment:
+@pytest.mark.parametrize("topic", ["orders", "prices"])
+def test_a_corrupt_batch_is_lost_before_any_repair(request, topic):
+    """Consumers stop at it, even if a later value replaces its record."""
+    pair = request.getfixturevalue(topic)
+    pair.copy()
+    with (pair.target.directory / "orders-0" / f"{0:020}.log").open("r+b") as segment:
         segment.seek(next(split_batches(segment.read())).size_in_bytes - 2)
         segment.write(b"x")
-    assert_lost(orders, 0)
+    assert_lost(pair, 0)
+
+
+def test_a_running_copier_copies_a_deleted_mirror_again_with_its_groups(orders):
+    commit(orders.source, "billing", 2)
+    orders.copy()
+    damage(orders, {1: filled})
+    with orders.following() as running:
+        running.wait_for("has caught up")
+        assert status(orders).code == 1
+        assert orders.ottla("topics", "delete", "orders", "-b", orders.target.address).code == 0
+        orders.wait_until_identical()
+        assert wait_until(lambda: committed(orders.target, "billing")).offset == 2
+        wait_until(lambda: status(orders).code == 0)
 
 
 def test_a_loss_can_be_overlooked_or_accepted(orders):
@@ -138,6 +165,35 @@ def test_a_commit_that_a_repair_turned_into_an_abort_is_a_loss(orders):
     assert status(orders).code == 0
     damage(orders, {6: aborted})
     assert_lost(orders, 6)
+
+
+@pytest.mark.parametrize("configs", [{}, COMPACTED], ids=["uncompacted", "compacted"])
+def test_a_lost_abort_marker_is_a_loss_because_the_next_commit_takes_its_place(pair, configs):
+    pair.source.create_topic("orders", 1, configs=configs)
+    for sequence, value in enumerate([b"aborted", b"committed"]):
+        append(pair.source, value, key=value, producer=(7, 0, sequence), is_transactional=True)
+        end_transaction(pair.source, 7, commit=value == b"committed")
+    pair.copy()
+    damage(pair, {1: removed})
+    assert values(pair.target) == [b"aborted", b"committed"]
+    assert_lost(pair, 1)
+
+
+def test_the_search_waits_out_the_sources_quota(orders, monkeypatch):
+    send_fetch, throttled = side.send_fetch, []
+
+    async def throttle_once(cluster, *arguments, **options):
+        fetched = await send_fetch(cluster, *arguments, **options)
+        if "isolation_level" in options and cluster not in throttled:
+            throttled.append(cluster)
+            return fetched._replace(partitions={}, is_throttled=True)
+        return fetched
+
+    transact(orders.source, 7, b"aborted", commit=False)
+    orders.copy()
+    monkeypatch.setattr(side, "send_fetch", throttle_once)
+    monkeypatch.setattr("ottla.client.leaders._can_retry", lambda *_: False)  # as after the API timeout
+    assert (status(orders).code, len(throttled)) == (0, 2)
 
 
 @pytest.fixture

@@ -143,9 +143,9 @@ class Copier:
             if self._stops_at_end:
                 raise MirrorError(_NO_TOPICS)
             self._messages.warn(f"{_NO_TOPICS}; waiting for one")
-        elif not self._stops_at_end:
+        else:
             for problem in survey.unmatched.values():
-                self._messages.warn(f"{problem}; waiting for one")
+                self._messages.warn(problem)
         await self._follow(survey, is_first=True)
         try:
             if not self._stops_at_end:
@@ -166,7 +166,7 @@ class Copier:
                 problems += failures
             await self._report_exit()
             if self._stops_at_end:
-                problems += [*survey.unmatched.values(), *await self._find_losses()]
+                problems += await self._find_losses()
         topics = {key.topic for key in self._copies}
         return Summary(len(topics), len(self._copies), self._copied_bytes, self._is_promoted, problems)
 

@@ -19,11 +19,12 @@ from ottla.records.record import Record
 class ForwardReader:
     """Returns each batch or record at most once, so calls must ask for ascending offsets. They raise `KafkaError`.
 
-    Corrupt and empty batches are left out, and under READ_COMMITTED aborted ones. So are abort markers, because a
-    repair writes them in place of lost records.
+    Corrupt and empty batches are left out, and under READ_COMMITTED aborted ones.
     """
 
     def __init__(self, side: Side, key: TopicPartition, topic_id: TopicId, isolation: IsolationLevel) -> None:
+        self.corrupt_offsets: list[int] = []
+        """The base offsets of the corrupt batches so far."""
         self._side = side
         self._key = key
         self._topic_id = topic_id
@@ -52,7 +53,7 @@ class ForwardReader:
                     yield record
             if self._records or (batch := await self.next_batch(offsets)) is None:
                 return
-            if not batch.is_control or self._isolation is IsolationLevel.READ_UNCOMMITTED:
+            if not batch.is_control or (self._isolation is IsolationLevel.READ_UNCOMMITTED and not is_abort(batch)):
                 self._records.extend(batch.decode())
 
     async def _fetch(self, offset: int) -> int:
@@ -69,12 +70,14 @@ class ForwardReader:
         aborted, next_offset = Aborted(aborted_of(row)), offset
         for batch in split_batches(records_of(row)):
             next_offset = max(next_offset, batch.next_offset)
-            if batch.is_crc_valid() and not aborted.is_void(batch) and batch.count and not _is_abort_marker(batch):
+            if not batch.is_crc_valid():
+                self.corrupt_offsets.append(batch.base_offset)
+            elif not aborted.is_void(batch) and batch.count:
                 self._batches.append(batch)
         if next_offset == offset:
             raise CorruptMessage(f"{self._side.address} returns no complete batch at offset {offset}")
         return next_offset
 
 
-def _is_abort_marker(batch: RecordBatch) -> bool:
+def is_abort(batch: RecordBatch) -> bool:
     return (marker := marker_of(batch)) is not None and marker.type is ControlType.ABORT

@@ -16,12 +16,13 @@ from typing import Final
 from ottla.client.chunks import chunks
 from ottla.client.results import or_raise
 from ottla.errors import KafkaError
-from ottla.mirror.forward_reader import ForwardReader
+from ottla.mirror.forward_reader import ForwardReader, is_abort
 from ottla.mirror.model import Selection
 from ottla.mirror.resume import Pair, pairs_of
 from ottla.mirror.side import Side
-from ottla.mirror.survey import COPY_AGAIN, Survey
+from ottla.mirror.survey import Survey
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition
+from ottla.records.batch import RecordBatch
 
 PARTITIONS_AT_ONCE: Final = 8
 """Each holds a response of both clusters in memory."""
@@ -47,18 +48,20 @@ async def find_losses(
     problems = {}
 
     async def check(pair: Pair) -> None:
-        key, search = pair.key, _LossSearch(source, target, pair)
+        key = pair.key
         try:
             offsets = range(or_raise(starts[key]), min(or_raise(ends[key]), or_raise(source_ends[key])))
-            lost = await search.first_loss(offsets, or_raise(stable[key]))
+            for _ in range(2):  # retention or compaction during one search can look like a loss
+                if (lost := await _LossSearch(source, target, pair).first_loss(offsets, or_raise(stable[key]))) is None:
+                    return
         except KafkaError as error:
-            problems[key] = f"the copy cannot be checked for lost records: {error}"
+            problems[key] = f"the copy cannot be checked for lost records (--ends-only skips this): {error}"
         else:
-            if lost is not None:
-                problems[key] = (
-                    f"the copy has lost the record at offset {lost}, and perhaps others, which the source still has; "
-                    f"{COPY_AGAIN} (`ottla topics delete {key.topic}`, then `ottla mirror run`)"
-                )
+            problems[key] = (
+                f"the copy has lost the record at offset {lost}, and perhaps others; mirror the source into a new "
+                "target, or back up this one, which may have the only copy of other records, and then delete the "
+                "topic there and copy it again (see docs/mirror/standby.md)"
+            )
 
     for chunk in chunks(pairs, PARTITIONS_AT_ONCE):
         await asyncio.gather(*map(check, chunk))
@@ -72,6 +75,8 @@ class _LossSearch:
         self._source = source
         self._target = target
         self._pair = pair
+        self._lost_batches: list[int] = []
+        """The offsets of corrupt batches and missing abort markers, which harm consumers whatever else the copy has."""
 
     def _original(self, isolation: IsolationLevel) -> ForwardReader:
         return ForwardReader(self._source, self._pair.key, self._pair.source_id, isolation)
@@ -83,17 +88,14 @@ class _LossSearch:
         """Compaction stops at the copy's last stable offset, so from there on every record must be present."""
         if self._pair.is_compacted:
             compacted = range(offsets.start, min(last_stable_offset, offsets.stop))
-            lost = await self._lost_value(compacted)
-            if lost is not None:  # the source's cleaner may have removed its replacement during the search
-                lost = await self._lost_value(compacted)
-            if lost is not None:
+            if (lost := await self._lost_value(compacted)) is not None:
                 return lost
             offsets = offsets[len(compacted) :]
         original = self._original(IsolationLevel.READ_UNCOMMITTED)
-        async for hole in _holes(self._copy(IsolationLevel.READ_UNCOMMITTED), offsets):
+        async for hole in self._holes(IsolationLevel.READ_UNCOMMITTED, offsets):
             async for record in original.records(hole):
                 return record.offset
-        return None
+        return min(self._lost_batches, default=None)
 
     async def _lost_value(self, offsets: range) -> int | None:
         """Find a record that the copy lacks although no later one replaces it."""
@@ -108,7 +110,7 @@ class _LossSearch:
                         if not lacking:
                             return
 
-        async for hole in _holes(self._copy(IsolationLevel.READ_COMMITTED), offsets):
+        async for hole in self._holes(IsolationLevel.READ_COMMITTED, offsets):
             await drop_replaced(hole.start)
             async for record in original.records(hole):
                 if record.key is not None:  # compaction removes the others
@@ -129,18 +131,38 @@ class _LossSearch:
                 return tombstones[record.key]
         return None
 
+    async def _holes(self, isolation: IsolationLevel, offsets: range) -> AsyncIterator[range]:
+        """Yield the runs of `offsets` at which the copy has no record, and note the losses that show on the way."""
+        copy, original = self._copy(isolation), self._original(IsolationLevel.READ_UNCOMMITTED)
+        position = batch_end = offsets.start
+        in_transaction: set[int] = set()
+        while (batch := await copy.next_batch(offsets)) is not None:
+            await self._note_lost_aborts(original, range(batch_end, batch.base_offset), in_transaction)
+            batch_end = batch.next_offset
+            if batch.is_control:
+                in_transaction.discard(batch.producer_id)
+            elif batch.is_transactional:
+                in_transaction.add(batch.producer_id)
+            for start, stop in _runs_of(batch):
+                if position < start and position < offsets.stop:
+                    yield range(position, min(start, offsets.stop))
+                position = max(position, stop)
+        await self._note_lost_aborts(original, range(batch_end, offsets.stop), in_transaction)
+        self._lost_batches += copy.corrupt_offsets
+        if position < offsets.stop:
+            yield range(position, offsets.stop)
 
-async def _holes(copy: ForwardReader, offsets: range) -> AsyncIterator[range]:
-    """Yield the runs of `offsets` that have no record. Only batches that compaction has thinned out are decoded."""
-    position = offsets.start
-    while (batch := await copy.next_batch(offsets)) is not None:
-        if batch.count > batch.last_offset_delta:
-            runs = [(batch.base_offset, batch.next_offset)]
-        else:
-            runs = [(record.offset, record.offset + 1) for record in batch.decode()]
-        for start, stop in runs:
-            if position < start and position < offsets.stop:
-                yield range(position, min(start, offsets.stop))
-            position = max(position, stop)
-    if position < offsets.stop:
-        yield range(position, offsets.stop)
+    async def _note_lost_aborts(self, original: ForwardReader, gap: range, producer_ids: Set[int]) -> None:
+        """Without its abort marker, a transaction of the copy stays open or is committed with the producer's next."""
+        while gap and producer_ids and (batch := await original.next_batch(gap)) is not None:
+            if batch.producer_id in producer_ids and is_abort(batch):
+                self._lost_batches.append(batch.base_offset)
+
+
+def _runs_of(batch: RecordBatch) -> list[tuple[int, int]]:
+    """Return the start and stop of each run of records. Only batches that compaction has thinned out are decoded."""
+    if is_abort(batch):  # a repair writes these in place of lost records
+        return []
+    if batch.count > batch.last_offset_delta:
+        return [(batch.base_offset, batch.next_offset)]
+    return [(record.offset, record.offset + 1) for record in batch.decode()]

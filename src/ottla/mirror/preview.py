@@ -50,7 +50,9 @@ class Preview(NamedTuple):
     failures: list[Omission]
 
 
-async def preview(source: Side, target: Side, selection: Selection, *, accepts_compaction: bool = False) -> Preview:
+async def preview(
+    source: Side, target: Side, selection: Selection, *, stops_at_end: bool = False, accepts_compaction: bool = False
+) -> Preview:
     """Make the checks of a run and list its work. Raises as `Copier.run`."""
     await check_target(target)
     survey = await take_survey(source, target, selection)
@@ -61,7 +63,8 @@ async def preview(source: Side, target: Side, selection: Selection, *, accepts_c
     if accepts_compaction:
         survey.originals = {name: one.accepting_compaction() for name, one in survey.originals.items()}
     failures, omissions = await _check_topics(source, target, survey, selection)
-    failures += [Omission("topic", pattern, reason) for pattern, reason in survey.unmatched.items()]
+    unmatched = [Omission("topic", pattern, reason) for pattern, reason in survey.unmatched.items()]
+    (failures if stops_at_end and not survey.source_topics else omissions).extend(unmatched)
     listed = await source.admin.groups.list_groups()
     if not listed and GROUPS not in selection.skipped and await source.lacks_cluster_describe():
         failures.append(Omission("group", "all", HIDDEN_GROUPS))

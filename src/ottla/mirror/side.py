@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -46,6 +47,8 @@ PARTITIONS_PER_REQUEST: Final = 2_000
 PROBE_BYTES: Final = 128 * 1024
 PROBE_WAIT_MS: Final = 1_000
 FETCH_BYTES: Final = 1024 * 1024
+THROTTLED_SECONDS: Final = 60.0
+"""How long `fetch` waits for a quota. That can take longer than the API timeout, and is no failure."""
 _OMITTED: Final = "the response omits the partition, as it does over a quota"
 
 States = dict[TopicPartition, "MirrorPartitionState | KafkaError"]
@@ -187,16 +190,12 @@ class Side:
 
         async def request(connection: Connection, _: list[TopicPartition]) -> dict[TopicPartition, PartitionData]:
             plan = without_session({key: self.position(key, topic_id, offset, FETCH_BYTES)})
-            fetched = await send_fetch(
-                self.cluster,
-                connection,
-                plan,
-                max_bytes=FETCH_BYTES,
-                max_wait_ms=PROBE_WAIT_MS,
-                isolation_level=isolation,
-            )
-            if (row := fetched.partitions.get(key)) is None:
-                raise RequestTimedOut(_OMITTED)
+            send = partial(send_fetch, self.cluster, connection, plan, max_bytes=FETCH_BYTES, isolation_level=isolation)
+            deadline = time.monotonic() + THROTTLED_SECONDS
+            while key not in (fetched := await send(max_wait_ms=PROBE_WAIT_MS)).partitions:
+                if not fetched.is_throttled or time.monotonic() >= deadline:  # the connection delays the next request
+                    raise RequestTimedOut(_OMITTED)
+            row = fetched.partitions[key]
             raise_error(row.error_code)
             end = row.last_stable_offset if isolation is IsolationLevel.READ_COMMITTED else row.high_watermark
             if not records_of(row) and offset < end and await self._may_have_batches(key, topic_id, offset):

@@ -69,7 +69,7 @@ class Survey:
         conflicts: The source's topics that exist on the target as ordinary topics.
         problems: Why a mirror cannot be continued, or another topic cannot be copied.
         source_topics: All of those that the source has.
-        unmatched: A message for each `--topic` that matches neither a topic of the source nor a mirror.
+        unmatched: A message for each `--topic` that matches no topic of either cluster.
     """
 
     mirrors: dict[str, Mirror]
@@ -153,7 +153,7 @@ async def take_survey(source: Side, target: Side, selection: Selection) -> Surve
     survey = Survey({name: mirror for name, mirror in mirrors.items() if selection.has_topic(name)})
     selected = [name for name in topics if selection.has_topic(name)]
     survey.source_topics = {name: topics[name] for name in selected}
-    for pattern in selection.unmatched({*topics, *mirrors}):
+    for pattern in selection.unmatched({*topics, *existing}):
         survey.unmatched[pattern] = f"--topic {pattern} matches no topic of the source that this user can see"
     described = await source.topic_settings(selected, [_POLICY, _DELETE_RETENTION, FORMAT, MIRROR])
     for name, settings in described.items():

@@ -102,7 +102,9 @@ def run_mirror(
     async def work() -> int:
         async with aclosing(source.side()) as original, aclosing(Side(bootstrap, cluster_settings())) as target:
             if dry_run:
-                found = await preview(original, target, selection, accepts_compaction=accept_compaction)
+                found = await preview(
+                    original, target, selection, stops_at_end=until is not None, accepts_compaction=accept_compaction
+                )
                 _print_preview(found, as_json=as_json)
                 return FAILED if found.failures else DONE
             with _progress() as on_progress:
@@ -182,9 +184,8 @@ def status(*, source: SourceOptions, selection: Selection, by_partition: bool, a
     """Show how far each mirror is behind its source. Exits with 1 unless the copy is complete.
 
     It compares both clusters, so give it the options of `ottla mirror run`, and it reads the whole copy. A running
-    copier has five seconds to deliver what the source had.
-    By default the source is looked for where the last copier found it. If it does not
-    respond, the exit code is 3, and the lag that of the last report.
+    copier has five seconds to deliver what the source had. By default the source is looked for where the last copier
+    found it. If it does not respond, the exit code is 3, and the lag that of the last report.
     """
 
     async def work() -> int:
