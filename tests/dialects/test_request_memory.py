@@ -163,3 +163,23 @@ def test_silent_senders_lose_their_reservations_before_their_connections():
     network.run(6)
     assert all(network.completed[sender] for sender in senders)
     assert network.memory.evictions == 0
+
+
+@pytest.mark.parametrize("bytes_per_second", [10, 1_000])
+def test_trickling_senders_do_not_keep_others_from_unused_memory(bytes_per_second):
+    network = Network()
+    trickling = network.add(40, 1_000_000, 400_000)
+    network.run(0.1)
+    for sender in trickling:
+        sender.bytes_per_tick = bytes_per_second // 10
+    (fast,) = network.add(1, 1_000_000, 1_000_000)
+    network.run(20)
+    assert network.completed[fast] >= 15
+    assert network.memory.evictions == 0
+
+
+def test_trickling_senders_that_fill_the_memory_all_finish():
+    network = Network()
+    senders = network.add(40, 1_000_000, 12_000)
+    network.run(200)
+    assert all(network.completed[sender] for sender in senders)

@@ -8,7 +8,8 @@ delay heartbeats.
 One connection at a time has the *turn*, which lets it exceed the limit, so the line cannot deadlock. Slow senders leave
 much of their reservations empty. The turn then passes on at every tick, until twice the limit is used or reserved.
 
-A stalled sender must not block the line. It first loses its reservation, and later its connection.
+A sender that is silent or only trickles must not block the line with memory that it does not use. It loses its
+reservation, and is then read only while the received bytes are within the limit. A silent sender is later closed.
 """
 
 from __future__ import annotations
@@ -25,8 +26,12 @@ DEFAULT_LIMIT_BYTES: Final = 64 * 1024 * 1024
 LARGE_REQUEST_BYTES: Final = 32 * 1024
 LARGE_READ_BYTES: Final = 128 * 1024
 TICK_SECONDS: Final = 0.1
+TURN_SECONDS: Final = 1.0
+"""How long a slow sender keeps the turn while the memory is full, but less than twice the limit is used or reserved."""
 STALLED_SECONDS: Final = 2.0
 DEADLINE_SECONDS: Final = 10.0
+MAX_RESERVED_SECONDS: Final = 60.0
+"""A sender that would need longer to fill its reservation is trickling. This is twice the clients' default timeout."""
 TRUST_FACTOR: Final = 32
 """A request reserves at most this many times what has arrived. Thus a large request of up to 1 MiB reserves it all."""
 
@@ -76,6 +81,8 @@ class RequestMemory:
         self._sizes: dict[Receiver, int] = {}
         self._reservations: dict[Receiver, int] = {}
         self._reserved_bytes = 0
+        self._samples: dict[Receiver, tuple[float, int]] = {}  # a time and the size then, to measure a sender's rate
+        self._trickling: set[Receiver] = set()
         self._line: dict[Receiver, None] = {}  # the paused connections, in order of arrival
         self._turn: Receiver | None = None  # taken whenever the line is not empty
         self._turn_began_at = 0.0
@@ -97,6 +104,8 @@ class RequestMemory:
         if growth < 0:  # the request is complete, or its connection is closed
             if receiver is self._turn:
                 self._turn = None
+            self._samples.pop(receiver, None)
+            self._trickling.discard(receiver)
             self._resume(receiver)
         elif size > self._large_bytes:
             self._admit(receiver, reserved_bytes - growth)
@@ -136,11 +145,16 @@ class RequestMemory:
         """Reserve the rest of a large request, or put it in line. `granted_bytes` remain of its last reservation."""
         if receiver in self._line:  # a read that was under way
             return
+        if receiver in self._trickling:
+            if self.used_bytes <= self.limit_bytes:
+                return
+            self._trickling.remove(receiver)
         missing_bytes = self._missing_bytes(receiver)
         if missing_bytes <= granted_bytes or receiver is self._turn or self._fits(missing_bytes):
             self._reserve(receiver, missing_bytes)
         elif receiver.is_receiving:
             self._line[receiver] = None
+            self._samples.pop(receiver, None)
             receiver.wait_for_memory(True)
 
     def _advance(self) -> None:
@@ -175,14 +189,13 @@ class RequestMemory:
     def _remove_obstacles(self) -> None:
         now, holder = self._clock.monotonic(), self._turn
         assert holder is not None
-        for receiver in self._silent_since(now - STALLED_SECONDS):
-            self._release(receiver)
+        self._release_trickling(now)
         has_spare = self.used_bytes < 2 * self.limit_bytes
         stalled = self._silent_since(now - (DEADLINE_SECONDS if has_spare else STALLED_SECONDS))
         is_silent = holder.is_receiving and now - holder.last_active >= TICK_SECONDS
         is_overdue = now - self._turn_began_at >= DEADLINE_SECONDS
         if self.used_bytes + self._reserved_bytes < 2 * self.limit_bytes:
-            if is_silent or is_overdue or self.used_bytes < self.limit_bytes:
+            if is_silent or now - self._turn_began_at >= TURN_SECONDS or self.used_bytes < self.limit_bytes:
                 self._turn = None
         elif is_overdue and (has_spare or not holder.is_receiving):
             self._release(holder)
@@ -191,6 +204,18 @@ class RequestMemory:
             stalled.append(holder)
         for receiver in stalled:
             self._evict(receiver)
+
+    def _release_trickling(self, now: float) -> None:
+        for receiver, reserved_bytes in list(self._reservations.items()):
+            size = self._sizes[receiver]
+            sampled_at, sampled_size = self._samples.setdefault(receiver, (receiver.last_active, size))
+            if now - sampled_at >= STALLED_SECONDS:
+                del self._samples[receiver]
+                rate = (size - sampled_size) / (now - sampled_at)
+                # Above the limit only completed requests free memory, so any sender that makes progress continues.
+                if not rate or (rate * MAX_RESERVED_SECONDS < reserved_bytes and self.used_bytes <= self.limit_bytes):
+                    self._release(receiver)
+                    self._trickling.add(receiver)
 
     def _silent_since(self, time: float) -> list[Receiver]:
         return [
