@@ -23,7 +23,8 @@ next event-loop iteration, because the code that completed it may be halfway thr
 | `_is_finishing` | Shutdown, or an error after pending requests | Never | Yes |
 | `_is_closed` | Either side closes the connection | Never | No |
 
-"Yes" means until more than `HELD_BYTES` are buffered; reading on is how the session notices a disconnect.
+"Yes" means until more than `HELD_BYTES` are buffered; reading on is how the session notices a disconnect. A socket
+that an earlier reason has paused may stay paused, and `RequestMemory` pauses sockets independently of this table.
 
 `_held_bytes` is the memory that this connection's pending responses keep. Up to `ResponseMemory.exempt_bytes` it is no
 reason to wait, so a client with small requests is served even while others have filled the budget.
