@@ -46,10 +46,12 @@ THRESHOLDS = {
 }
 """Those in compiled modules must not be `Final`, which compilation would inline."""
 IMPLIED = {
+    "broker.runtime.shards.RECORDS_PER_STEP": ("broker.groups.modern.targets.MAX_INLINE_SIZE", 0),
+    "broker.runtime.waiting.TASKS_PER_STEP": ("broker.groups.modern.targets.START_DELAY_MS", 3_000),
     "storage.log.resume_points.INTERVAL_BYTES": ("storage.log.resume_points._INTERVAL_BYTES_PER_PRODUCER", 100),
     "storage.partitions.moves.CHUNK_BYTES": ("storage.partitions.moves.MIN_CHUNK_BYTES", 1),
 }
-"""Lower bounds that must shrink too."""
+"""What changes together with a threshold: its lower bound, or other work that is then done in steps too."""
 
 
 def shrink_thresholds(random):

@@ -12,6 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ottla.broker.groups.assignors import ASSIGNORS, AssignableMember, Assignment, TopicIdPartition, assign_uniform
+from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.model import TopicId
 from tests.storage.harness import GOLDEN
 
@@ -46,7 +47,7 @@ def test_results_are_kafkas(assignor: str) -> None:
         topics = {topic_id(int(topic)): size for topic, size in case["topics"].items()}
         expected = {member_id: partitions(assigned) for member_id, assigned in case["assigned"].items()}
 
-        assert ASSIGNORS[assignor](members, topics) == expected, case
+        assert run_to_completion(ASSIGNORS[assignor](members, topics)) == expected, case
         count += 1
     assert count > 100
 
@@ -76,7 +77,7 @@ def test_every_wanted_partition_has_one_owner_that_wants_it(
 ) -> None:
     members, topics = group
 
-    assigned = ASSIGNORS[assignor](members, topics)
+    assigned = run_to_completion(ASSIGNORS[assignor](members, topics))
 
     given_out = [partition for mine in assigned.values() for partition in mine]
     wanted = {topic for member in members.values() for topic in member.topics}
@@ -92,7 +93,7 @@ def test_uniform_is_balanced_among_the_subscribers_of_each_topic(
 ) -> None:
     members, topics = group
 
-    assigned = assign_uniform(members, topics)
+    assigned = run_to_completion(assign_uniform(members, topics))
 
     for mine in assigned.values():
         for partition in mine:
@@ -106,10 +107,12 @@ def test_uniform_keeps_the_assignment_of_an_unchanged_group(
     group: tuple[dict[str, AssignableMember], dict[TopicId, int]],
 ) -> None:
     members, topics = group
-    once = assign_uniform(members, topics)
+    once = run_to_completion(assign_uniform(members, topics))
 
-    again = assign_uniform(
-        {member_id: member._replace(assigned=once[member_id]) for member_id, member in members.items()}, topics
+    again = run_to_completion(
+        assign_uniform(
+            {member_id: member._replace(assigned=once[member_id]) for member_id, member in members.items()}, topics
+        )
     )
 
     assert again == once

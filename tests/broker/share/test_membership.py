@@ -6,13 +6,16 @@ from hypothesis import strategies as st
 
 from ottla.broker.groups.assignors import AssignableMember, TopicIdPartition
 from ottla.broker.groups.share.assignor import assign
+from ottla.broker.runtime.time_slices import run_to_completion
 from tests.support.share import Queue, error_name, on_manual_clock
 
 
 @given(st.lists(st.tuples(st.sets(st.sampled_from("abcdefghijkl"), min_size=1), st.integers(1, 9)), max_size=5))
 def test_assignments_are_complete_balanced_and_stable(generations):
     def after(targets):
-        return assign({name: AssignableMember(None, {b"t"}, targets.get(name, ())) for name in sorted(names)}, pool)
+        return run_to_completion(
+            assign({name: AssignableMember(None, {b"t"}, targets.get(name, ())) for name in sorted(names)}, pool)
+        )
 
     targets = {}
     for names, count in generations:
@@ -29,7 +32,7 @@ def test_assignments_are_complete_balanced_and_stable(generations):
 def test_members_get_only_their_topics():
     x, y = TopicIdPartition(b"x", 0), TopicIdPartition(b"y", 0)
     members = {"a": AssignableMember(None, {b"x"}, {y}), "b": AssignableMember(None, {b"x", b"y"}, set())}
-    assert assign(members, frozenset({x, y, TopicIdPartition(b"z", 0)})) == {"a": {x}, "b": {x, y}}
+    assert run_to_completion(assign(members, frozenset({x, y, TopicIdPartition(b"z", 0)}))) == {"a": {x}, "b": {x, y}}
 
 
 @on_manual_clock({"group.share.max.size": "1"})

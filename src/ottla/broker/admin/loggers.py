@@ -25,6 +25,7 @@ MODULES: Final = (
     "ottla.broker.groups.consumer.service",
     "ottla.broker.groups.member_log",
     "ottla.broker.groups.offset_commits",
+    "ottla.broker.groups.modern.targets",
     "ottla.broker.groups.shard",
     "ottla.broker.groups.share.offsets",
     "ottla.broker.groups.streams.service",

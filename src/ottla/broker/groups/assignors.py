@@ -1,4 +1,4 @@
-"""Server-side partition assignors (KIP-848), as pure functions.
+"""Server-side partition assignors (KIP-848), as steps without side effects.
 
 * `uniform` balances the number of partitions per member and moves as few as possible.
 * `range` gives each member the same contiguous range of every topic, so that topics can be joined.
@@ -15,6 +15,7 @@ from heapq import heapify, heappop, heappush, heapreplace
 from itertools import islice, repeat
 from typing import Final, NamedTuple
 
+from ottla.broker.runtime.time_slices import Steps
 from ottla.model import TopicId
 
 
@@ -48,10 +49,10 @@ class AssignableMember(NamedTuple):
 Members = Mapping[str, AssignableMember]
 PartitionCounts = Mapping[TopicId, int]
 """The partition count of each subscribed topic."""
-Assignor = Callable[[Members, PartitionCounts], dict[str, Assignment]]
+Assignor = Callable[[Members, PartitionCounts], Steps[dict[str, Assignment]]]
 
 
-def assign_range(members: Members, topics: PartitionCounts) -> dict[str, Assignment]:
+def assign_range(members: Members, topics: PartitionCounts) -> Steps[dict[str, Assignment]]:
     """Assign each member a range of every subscribed topic. Static members sort first, to keep their ranges."""
     ordered = sorted(members.items(), key=lambda item: _range_order(*item))
     assigned: dict[str, list[TopicIdPartition]] = {member_id: [] for member_id in members}
@@ -60,6 +61,7 @@ def assign_range(members: Members, topics: PartitionCounts) -> dict[str, Assignm
         partitions = partitions_of_topic(topic_id, range(count))
         for member_id, size in zip(subscribers, _even_shares(count, len(subscribers)), strict=True):
             assigned[member_id] += islice(partitions, size)
+        yield
     return {member_id: frozenset(partitions) for member_id, partitions in assigned.items()}
 
 
@@ -75,12 +77,13 @@ def _even_shares(count: int, shares: int) -> list[int]:
     return [size + (i < larger) for i in range(shares)]
 
 
-def assign_uniform(members: Members, topics: PartitionCounts) -> dict[str, Assignment]:
+def assign_uniform(members: Members, topics: PartitionCounts) -> Steps[dict[str, Assignment]]:
     """Balance partition counts across members with as few moves as possible."""
     subscriptions = {frozenset(member.topics) for member in members.values()}
     if len(subscriptions) <= 1:
-        return _assign_homogeneous(members, _all_partitions(topics, next(iter(subscriptions), frozenset())))
-    return _HeterogeneousAssignment(members, topics).assign()
+        partitions = _all_partitions(topics, next(iter(subscriptions), frozenset()))
+        return (yield from _assign_homogeneous(members, partitions))
+    return (yield from _HeterogeneousAssignment(members).assign(topics))
 
 
 def _all_partitions(topics: PartitionCounts, wanted: Collection[TopicId]) -> list[TopicIdPartition]:
@@ -92,7 +95,7 @@ def _all_partitions(topics: PartitionCounts, wanted: Collection[TopicId]) -> lis
     ]
 
 
-def _assign_homogeneous(members: Members, partitions: Sequence[TopicIdPartition]) -> dict[str, Assignment]:
+def _assign_homogeneous(members: Members, partitions: Sequence[TopicIdPartition]) -> Steps[dict[str, Assignment]]:
     """Assign partitions when all members have the same subscription.
 
     Each member keeps partitions up to its quota. The remainder goes first to members that already hold an extra
@@ -114,12 +117,14 @@ def _assign_homogeneous(members: Members, partitions: Sequence[TopicIdPartition]
             larger_shares -= 1
         else:
             lacking.append(member_id)
+        yield
     had = {partition for member in members.values() for partition in member.assigned}
     free = iter([*(partition for partition in partitions if partition not in had), *revoked])
     for position, member_id in enumerate(lacking):
         is_larger = len(lacking) - position <= larger_shares
         need = share + is_larger - len(kept[member_id])
         kept[member_id].extend(partition for _, partition in zip(range(need), free, strict=False))
+        yield
     return {member_id: frozenset(mine) for member_id, mine in kept.items()}
 
 
@@ -130,29 +135,35 @@ class _HeterogeneousAssignment:
     move while that improves the balance. Members are identified by their position, which also breaks ties.
     """
 
-    def __init__(self, members: Members, topics: PartitionCounts) -> None:
+    def __init__(self, members: Members) -> None:
         self._members = members
-        self._subscribers = {
-            topic_id: subscribers
-            for topic_id in topics
-            if (subscribers := [index for index, member in enumerate(members.values()) if topic_id in member.topics])
-        }
-        self._owners = {topic_id: [_NOBODY] * topics[topic_id] for topic_id in self._subscribers}
+        self._subscribers: dict[TopicId, list[int]] = {}
+        self._owners: dict[TopicId, list[int]] = {}
         """By topic and partition number."""
         self._loads = [0] * len(members)
 
-    def assign(self) -> dict[str, Assignment]:
+    def assign(self, topics: PartitionCounts) -> Steps[dict[str, Assignment]]:
+        for topic_id, count in topics.items():
+            if subscribers := [index for index, one in enumerate(self._members.values()) if topic_id in one.topics]:
+                self._subscribers[topic_id], self._owners[topic_id] = subscribers, [_NOBODY] * count
+            yield
         self._keep()
         # Topics with the fewest subscribers come first.
         ordered = sorted(self._owners, key=lambda topic_id: len(self._subscribers[topic_id]))
         for topic_id in ordered:
             self._fill(topic_id)
-        while any([self._rebalance_topic(topic_id) for topic_id in ordered]):
-            pass
+            yield
+        has_moved = True
+        while has_moved:
+            has_moved = False
+            for topic_id in ordered:
+                has_moved |= self._rebalance_topic(topic_id)
+                yield
         assigned: list[list[TopicIdPartition]] = [[] for _ in self._members]
         for topic_id, owners in self._owners.items():
             for owner, partition in zip(owners, partitions_of_topic(topic_id, range(len(owners))), strict=True):
                 assigned[owner].append(partition)
+            yield
         return dict(zip(self._members, map(frozenset, assigned), strict=True))
 
     def _keep(self) -> None:

@@ -7,6 +7,7 @@ from dataclasses import replace
 from ottla.broker.groups.streams.assignor import assign
 from ottla.broker.groups.streams.member import StreamsMember
 from ottla.broker.groups.streams.tasks import Role, Task
+from ottla.broker.runtime.time_slices import run_to_completion
 
 
 def member(name, *tasks):
@@ -25,7 +26,7 @@ def test_random_groups_are_complete_balanced_and_sticky():
         members = []
         for number in range(8):
             members = [one for one in members if rng.random() < 0.85] + [member(f"{rng.choice('abcd')}{number}")]
-            targets = assign(members, counts, replicas, {})
+            targets = run_to_completion(assign(members, counts, replicas, {}))
 
             copies = min(replicas["1"], len({one.process_id for one in members}) - 1)
             expected = [Task(key, partition) for key in counts for partition in range(counts[key])]
@@ -44,20 +45,22 @@ def test_an_orphaned_task_follows_its_state():
     task = Task("0", 0)
     offsets = {"b": {task: 5}, "c": {task: 9}}
     members = [member("a"), member("b"), member("c")]
-    assert assign(members, {"0": 1}, {}, offsets)["c"] == {task}
-    assert assign([*members, member("d", task.as_role(Role.STANDBY))], {"0": 1}, {}, offsets)["d"] == {task}
+    assert run_to_completion(assign(members, {"0": 1}, {}, offsets))["c"] == {task}
+    assert run_to_completion(assign([*members, member("d", task.as_role(Role.STANDBY))], {"0": 1}, {}, offsets))[
+        "d"
+    ] == {task}
 
 
 def test_a_task_that_must_move_prefers_a_thread_of_the_same_process():
     members = [member("a"), member("b1", Task("0", 0), Task("0", 1)), member("b2")]
-    assert assign(members, {"0": 2}, {}, {})["b2"] == {Task("0", 1)}
+    assert run_to_completion(assign(members, {"0": 2}, {}, {}))["b2"] == {Task("0", 1)}
 
 
 def test_tasks_are_spread_over_processes_and_subtopologies_over_members():
-    targets = assign([member(name) for name in ("a1", "a2", "b1", "b2")], {"0": 2}, {}, {})
+    targets = run_to_completion(assign([member(name) for name in ("a1", "a2", "b1", "b2")], {"0": 2}, {}, {}))
     assert {name[0] for name, tasks in targets.items() if tasks} == {"a", "b"}
     everything = [Task(key, partition) for key in "01" for partition in range(2)]
-    assert assign([member("a", *everything), member("b")], {"0": 2, "1": 2}, {}, {})["b"] == {
+    assert run_to_completion(assign([member("a", *everything), member("b")], {"0": 2, "1": 2}, {}, {}))["b"] == {
         Task("0", 1),
         Task("1", 1),
     }

@@ -5,7 +5,7 @@ A `Draft` replays each record as it is added, so later steps see earlier ones. A
 1. Find and validate the member (`modern.membership`).
 2. Update its metadata and subscription.
 3. Bump the group epoch if subscriptions or topics changed.
-4. Compute a new target assignment if needed, at most once per assignment interval.
+4. Compute a new target assignment if needed, at most once per assignment interval (`modern.targets`).
 5. Reconcile the member one step towards its target (`reconciliation`).
 """
 
@@ -22,10 +22,12 @@ from ottla.broker.groups.consumer.reconciliation import ReconcileContext, Target
 from ottla.broker.groups.consumer.requests import Heartbeat
 from ottla.broker.groups.consumer.topic_patterns import MatchedTopics, check_pattern, match_topics, pattern_key
 from ottla.broker.groups.group_topics import GroupTopics
-from ottla.broker.groups.modern.draft import Draft, check_size, is_assignment_due, maybe_raise_epoch, set_targets
+from ottla.broker.groups.modern.draft import Draft, Targets, check_size, maybe_raise_epoch
 from ottla.broker.groups.modern.group import UNKNOWN_VERSION
 from ottla.broker.groups.modern.membership import admit, newer
+from ottla.broker.groups.modern.targets import decide_targets, is_assignment_due
 from ottla.broker.groups.shard import tombstone
+from ottla.broker.runtime.time_slices import Steps
 from ottla.errors import InvalidRegularExpression
 from ottla.model import TopicId
 
@@ -132,18 +134,20 @@ def decide_patterns(
 
 
 def _maybe_assign(draft: Draft[ConsumerGroup], context: HeartbeatContext) -> None:
-    group = draft.group
-    if not is_assignment_due(group, context.assignment_interval_ms, context.now_ms):
+    if not is_assignment_due(draft.group, context.assignment_interval_ms, context.now_ms):
         return
-    names = group.subscribed_topics()
+    names = draft.group.subscribed_topics()
     ids_of = context.topics.id_lookup(names)
-    members = {
-        member_id: AssignableMember(member.instance_id, ids_of(group.topics_of(member)), group.target_of(member_id))
-        for member_id, member in sorted(group.members.items())
-    }
-    assignor = ASSIGNORS[group.choose_assignor(context.assignors[0])]
-    targets = assignor(members, {topic.topic_id: len(topic.partitions) for topic in context.topics.find(names)})
-    set_targets(draft, targets, context.now_ms)
+    counts = {topic.topic_id: len(topic.partitions) for topic in context.topics.find(names)}
+
+    def compute(group: ConsumerGroup) -> Steps[Targets]:
+        members = {}
+        for key, member in sorted(group.members.items()):
+            members[key] = AssignableMember(member.instance_id, ids_of(group.topics_of(member)), group.target_of(key))
+            yield
+        return (yield from ASSIGNORS[group.choose_assignor(context.assignors[0])](members, counts))
+
+    decide_targets(draft, compute, counts.values(), context.now_ms)
 
 
 def _subscribed_ids(group: ConsumerGroup, member: ConsumerMember, topics: GroupTopics) -> frozenset[TopicId]:

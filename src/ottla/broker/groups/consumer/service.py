@@ -57,8 +57,7 @@ class ConsumerProtocol(ModernProtocol[ConsumerGroup, ConsumerMember]):
         classic: ClassicProtocol,
     ) -> None:
         """`classic` takes over downgraded groups."""
-        super().__init__(ConsumerGroup, shard, settings, topics)
-        self._services = services
+        super().__init__(ConsumerGroup, shard, services, settings, topics)
         self._classic = classic
         self._matching: set[str] = set()
         self._matched_versions: dict[str, int] = {}

@@ -2,27 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from itertools import starmap
+from collections.abc import Callable, Iterable
 from typing import Any, Generic, TypeVar
 
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.modern.group import NEVER, ModernGroup
+from ottla.broker.runtime.time_slices import Steps
 from ottla.errors import GroupMaxSizeReached
 from ottla.protocol.internal.framing import CoordinatorRecord
 
 GroupT = TypeVar("GroupT", bound=ModernGroup[Any, Any])
+Targets = dict[str, frozenset[Any]]
+"""The partitions or tasks of a target assignment, by member id."""
+ComputeTargets = Callable[[GroupT], Steps[Targets]]
 
 
 class Draft(Generic[GroupT]):
     """A copy-on-write view of a group as it will be once `records` are committed."""
 
-    __slots__ = ("_is_copy", "group", "records")
+    __slots__ = ("_is_copy", "deferred_assignment", "group", "records")
 
     def __init__(self, group: GroupT, records: Iterable[CoordinatorRecord] = ()) -> None:
         """`group` must already reflect `records`."""
         self.group = group
         self.records: list[CoordinatorRecord] = list(records)
+        self.deferred_assignment: ComputeTargets[GroupT] | None = None
+        """Starts in the background once the draft is committed; see `targets`."""
         self._is_copy = False
 
     def apply(self, *records: CoordinatorRecord) -> None:
@@ -57,18 +62,3 @@ def decide_after_removal(draft: Draft[GroupT], topics: GroupTopics) -> None:
     group = draft.group
     if group.is_empty:
         draft.apply(group.assignment_epoch_record(group.group_epoch, NEVER))
-
-
-def is_assignment_due(group: ModernGroup[Any, Any], interval_ms: int, now_ms: int) -> bool:
-    """Return whether the target assignment is outdated and old enough to be replaced."""
-    age_ms = now_ms - group.assignment_timestamp_ms  # negative if the clock was set back
-    return group.group_epoch != group.assignment_epoch and not 0 <= age_ms < interval_ms
-
-
-def set_targets(draft: Draft[GroupT], targets: Mapping[str, object], now_ms: int) -> None:
-    """Store the target assignment of the current group epoch."""
-    group = draft.group
-    changed = {member_id: target for member_id, target in targets.items() if target != group.targets.get(member_id)}
-    draft.records += starmap(group.target_record, changed.items())
-    draft.apply(group.assignment_epoch_record(group.group_epoch, now_ms))
-    draft.group.targets.update(changed)  # on the copy; replaying a large group's records would take much longer

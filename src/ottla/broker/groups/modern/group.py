@@ -58,6 +58,8 @@ class ModernGroup(ABC, Generic[MemberT, TargetT]):
     """Target assignments by member id."""
     hashed_version: int = UNKNOWN_VERSION
     """The version of the metadata that `metadata_hash` was last compared with. Not stored."""
+    is_being_assigned: bool = False
+    """True while a target assignment is computed in the background. Not stored."""
 
     @property
     def group_type(self) -> GroupType:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Generic, cast
 
+from ottla.broker.groups.classic.rebalance import GroupServices
 from ottla.broker.groups.group import Group
 from ottla.broker.groups.group_settings import LiveGroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
@@ -14,6 +15,7 @@ from ottla.broker.groups.member_log import TIMEOUTS, log_leave
 from ottla.broker.groups.modern.draft import Draft, GroupT, decide_after_removal
 from ottla.broker.groups.modern.group import MemberT
 from ottla.broker.groups.modern.member import MemberState
+from ottla.broker.groups.modern.targets import assign_in_background
 from ottla.broker.groups.shard import GroupShard
 from ottla.broker.runtime.deadlines import Deadline
 from ottla.errors import GroupIdNotFound
@@ -38,12 +40,18 @@ class MemberTimers:
 
 class ModernProtocol(Generic[GroupT, MemberT]):
     def __init__(
-        self, group_class: type[GroupT], shard: GroupShard, settings: LiveGroupSettings, topics: GroupTopics
+        self,
+        group_class: type[GroupT],
+        shard: GroupShard,
+        services: GroupServices,
+        settings: LiveGroupSettings,
+        topics: GroupTopics,
     ) -> None:
         self.settings = settings
         self.topics = topics
         self._class = group_class
         self._shard = shard
+        self._services = services
         self._timers: dict[tuple[str, str], MemberTimers] = {}
         for key in group_class.KEYS:
             shard.on_replay(key, self._replay)
@@ -67,6 +75,8 @@ class ModernProtocol(Generic[GroupT, MemberT]):
         group = self.find(draft.group.group_id)
         if group is not None:
             group.hashed_version = draft.group.hashed_version
+            if (compute := draft.deferred_assignment) is not None:
+                self._shard.log.spawn(assign_in_background(self._shard, group, compute, self._services.clock))
 
     def remove(self, group: GroupT, member_id: str, reason: str) -> None:
         member = group.members[member_id]

@@ -12,6 +12,7 @@ from typing import Final
 
 from ottla.broker.groups.assignors import Assignment, Members, TopicIdPartition, partitions_of_topic
 from ottla.broker.groups.consumer.member import by_topic
+from ottla.broker.runtime.time_slices import Steps
 from ottla.model import TopicId
 
 NAME: Final = "simple"
@@ -20,7 +21,7 @@ _Shares = dict[str, list[TopicIdPartition]]
 """Partitions by member id."""
 
 
-def assign(members: Members, partitions: Assignment) -> dict[str, Assignment]:
+def assign(members: Members, partitions: Assignment) -> Steps[dict[str, Assignment]]:
     pools: defaultdict[tuple[str, ...], list[TopicIdPartition]] = defaultdict(list)
     held_by_pool: dict[tuple[str, ...], _Shares] = {}
     held_by_topic: dict[TopicId, _Shares] = {}
@@ -28,18 +29,24 @@ def assign(members: Members, partitions: Assignment) -> dict[str, Assignment]:
         if subscribers := tuple([member_id for member_id, member in members.items() if topic_id in member.topics]):
             pools[subscribers] += partitions_of_topic(topic_id, numbers)
             held_by_topic[topic_id] = held_by_pool.setdefault(subscribers, defaultdict(list))
+        yield
     for member_id, member in members.items():
         for partition in sorted(partitions.intersection(member.assigned)):
             if partition.topic_id in member.topics:
                 held_by_topic[partition.topic_id][member_id].append(partition)
+        yield
     targets: _Shares = {member_id: [] for member_id in members}
     for subscribers, pool in pools.items():
-        for member_id, share in _balance(subscribers, pool, held_by_pool[subscribers]).items():
+        for member_id, share in (yield from _balance(subscribers, pool, held_by_pool[subscribers])).items():
             targets[member_id] += share
-    return {member_id: frozenset(target) for member_id, target in targets.items()}
+    assignments = {}
+    for member_id, target in targets.items():
+        assignments[member_id] = frozenset(target)
+        yield
+    return assignments
 
 
-def _balance(subscribers: Sequence[str], pool: Sequence[TopicIdPartition], held: _Shares) -> _Shares:
+def _balance(subscribers: Sequence[str], pool: Sequence[TopicIdPartition], held: _Shares) -> Steps[_Shares]:
     """Share the pool evenly. `held` has the partitions of it that each subscriber had before."""
     copies = -(-len(subscribers) // len(pool))
     quota, extras = divmod(copies * len(pool), len(subscribers))
@@ -64,6 +71,7 @@ def _balance(subscribers: Sequence[str], pool: Sequence[TopicIdPartition], held:
                 vacancies[partition] -= 1
         for member_id in visited:
             heappush(loads, (len(shares[member_id]), member_id))
+        yield
     if not all(quota <= load <= quota + 1 for load, _ in loads):  # the idle members already had the vacant partitions
-        return _balance(subscribers, pool, {})
+        return (yield from _balance(subscribers, pool, {}))
     return shares

@@ -6,12 +6,14 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import NamedTuple
 
-from ottla.broker.groups.assignors import NO_PARTITIONS, AssignableMember, Members
+from ottla.broker.groups.assignors import NO_PARTITIONS, AssignableMember
 from ottla.broker.groups.group_topics import GroupTopics
-from ottla.broker.groups.modern.draft import Draft, is_assignment_due, maybe_raise_epoch, set_targets
+from ottla.broker.groups.modern.draft import Draft, Targets, maybe_raise_epoch
 from ottla.broker.groups.modern.member import JOIN_EPOCH, LEAVE_EPOCH
+from ottla.broker.groups.modern.targets import decide_targets, is_assignment_due
 from ottla.broker.groups.share.assignor import assign
 from ottla.broker.groups.share.group import ShareGroup, ShareMember, partitions_of
+from ottla.broker.runtime.time_slices import Steps
 from ottla.errors import FencedMemberEpoch, InvalidRequest
 
 
@@ -69,7 +71,7 @@ def decide_heartbeat(
     has_new_topics = names != before.subscribed_topics
     maybe_raise_epoch(draft, topics, is_due=has_new_topics or _has_unassigned_partitions(draft.group, topics))
     if is_assignment_due(draft.group, interval_ms, now_ms):
-        set_targets(draft, assign(_assignable(draft.group, topics), draft.group.partitions.initialized), now_ms)
+        _assign(draft, topics, now_ms)
     epoch = draft.group.assignment_epoch
     if member.member_epoch != epoch:
         member = replace(member, member_epoch=epoch, previous_member_epoch=member.member_epoch)
@@ -92,9 +94,15 @@ def _has_unassigned_partitions(group: ShareGroup, topics: GroupTopics) -> bool:
     return not unassigned.isdisjoint(group.partitions.initialized)
 
 
-def _assignable(group: ShareGroup, topics: GroupTopics) -> Members:
-    ids_of = topics.id_lookup(group.subscribed_topics())
-    return {
-        member_id: AssignableMember(None, ids_of(member.subscribed_topics), group.targets.get(member_id, NO_PARTITIONS))
-        for member_id, member in sorted(group.members.items())
-    }
+def _assign(draft: Draft[ShareGroup], topics: GroupTopics, now_ms: int) -> None:
+    names = draft.group.subscribed_topics()
+    ids_of = topics.id_lookup(names)
+
+    def compute(group: ShareGroup) -> Steps[Targets]:
+        members = {}
+        for key, one in sorted(group.members.items()):
+            members[key] = AssignableMember(None, ids_of(one.subscribed_topics), group.targets.get(key, NO_PARTITIONS))
+            yield
+        return (yield from assign(members, group.partitions.initialized))
+
+    decide_targets(draft, compute, [len(topic.partitions) for topic in topics.find(names)], now_ms)

@@ -34,8 +34,7 @@ class ShareProtocol(ModernProtocol[ShareGroup, ShareMember]):
         topics: GroupTopics,
         create_calls: CreateCalls,
     ) -> None:
-        super().__init__(ShareGroup, shard, settings, topics)
-        self._services = services
+        super().__init__(ShareGroup, shard, services, settings, topics)
         self._offsets = ShareOffsets(shard, topics, create_calls)
         self._frozen: set[str] = set()
 

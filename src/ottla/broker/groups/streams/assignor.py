@@ -18,6 +18,7 @@ from typing import Final
 
 from ottla.broker.groups.streams.member import StreamsMember
 from ottla.broker.groups.streams.tasks import Role, Task, TaskOffsets, tasks_of
+from ottla.broker.runtime.time_slices import Steps
 
 _ACTIVE: Final = Role.ACTIVE
 """Looking up a member of an enum is slow, and happens several times for each task."""
@@ -28,7 +29,7 @@ def assign(
     task_counts: Mapping[str, int],
     standby_replicas: Mapping[str, int],
     offsets: Mapping[str, TaskOffsets],
-) -> dict[str, frozenset[Task]]:
+) -> Steps[dict[str, frozenset[Task]]]:
     """Return the target assignment by member id.
 
     Args:
@@ -39,9 +40,9 @@ def assign(
     """
     placement = _Placement(members)
     owners = {task: [member] for member in members for task in member.assigned if task.role is _ACTIVE}
-    replicas = _members_with_state(members, offsets)
+    replicas = yield from _members_with_state(members, offsets)
     active = [task for key, count in task_counts.items() for task in tasks_of(key, range(count))]
-    placement.place(active, owners, replicas)
+    yield from placement.place(active, owners, replicas)
     other_processes = len({member.process_id for member in members}) - 1
     standby = [
         task.as_role(Role.STANDBY)
@@ -49,7 +50,7 @@ def assign(
         if task.subtopology_id in standby_replicas
         for _ in range(min(standby_replicas[task.subtopology_id], other_processes))
     ]
-    placement.place(standby, owners, replicas)
+    yield from placement.place(standby, owners, replicas)
     return {member_id: frozenset(tasks) for member_id, tasks in placement.tasks.items()}
 
 
@@ -57,7 +58,7 @@ _Candidates = Mapping[Task, Sequence[StreamsMember]]
 """Members by active task, best first."""
 
 
-def _members_with_state(members: Iterable[StreamsMember], offsets: Mapping[str, TaskOffsets]) -> _Candidates:
+def _members_with_state(members: Iterable[StreamsMember], offsets: Mapping[str, TaskOffsets]) -> Steps[_Candidates]:
     """Rank the members that have a task's state: running copies first, then by how much they have restored."""
     ranked = []
     for member in members:
@@ -65,9 +66,11 @@ def _members_with_state(members: Iterable[StreamsMember], offsets: Mapping[str, 
         running = {task.as_role(_ACTIVE) for task in member.owned}
         for task in running.union(restored):
             ranked.append(((task not in running, -restored.get(task, 0), member.member_id), task, member))
+            yield
     candidates = defaultdict(list)
     for _, task, member in sorted(ranked, key=itemgetter(0)):
         candidates[task].append(member)
+        yield
     return candidates
 
 
@@ -86,7 +89,7 @@ class _Placement:
             self.tasks[member.member_id] = []
             heapq.heappush(self._threads[member.process_id], (0, member.member_id))
 
-    def place(self, tasks: list[Task], owners: _Candidates, replicas: _Candidates) -> None:
+    def place(self, tasks: list[Task], owners: _Candidates, replicas: _Candidates) -> Steps[None]:
         loads = [len(assigned) for assigned in self.tasks.values()]
         self._quota, self._spare = divmod(sum(loads) + len(tasks), len(loads))
         self._spare -= sum(load > self._quota for load in loads)
@@ -94,8 +97,12 @@ class _Placement:
             tasks = sorted(tasks, key=attrgetter("partition", "subtopology_id"))
         for candidates, any_thread in ((owners, False), (replicas, False), (replicas, True)):
             if candidates:
-                tasks = [task for task in tasks if not self._stick(task, candidates, any_thread=any_thread)]
-        self._spread(sorted(tasks))
+                offered, tasks = tasks, []
+                for task in offered:
+                    if not self._stick(task, candidates, any_thread=any_thread):
+                        tasks.append(task)
+                    yield
+        yield from self._spread(sorted(tasks))
 
     def _stick(self, task: Task, candidates: _Candidates, *, any_thread: bool) -> bool:
         """Give the task to the best candidate below its quota, or with `any_thread` to a member of its process."""
@@ -110,7 +117,7 @@ class _Placement:
                 return True
         return False
 
-    def _spread(self, tasks: list[Task]) -> None:
+    def _spread(self, tasks: list[Task]) -> Steps[None]:
         heap = sorted(map(self._rank, self._threads))
         for task in tasks:
             key, skipped = task.as_role(_ACTIVE), []
@@ -122,6 +129,7 @@ class _Placement:
             heapq.heapreplace(heap, self._rank(process_id))
             for rank in skipped:
                 heapq.heappush(heap, rank)
+            yield
 
     def _rank(self, process_id: str) -> tuple[int, float, str, str]:
         """Return the process's place in the order of loads. It ends with the process and its idlest member."""

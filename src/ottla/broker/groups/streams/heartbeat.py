@@ -7,8 +7,9 @@ from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 from ottla.broker.groups.group_topics import GroupTopics
-from ottla.broker.groups.modern.draft import Draft, check_size, is_assignment_due, set_targets
+from ottla.broker.groups.modern.draft import Draft, check_size
 from ottla.broker.groups.modern.membership import admit, newer
+from ottla.broker.groups.modern.targets import decide_targets, is_assignment_due
 from ottla.broker.groups.streams.assignor import assign
 from ottla.broker.groups.streams.group import NO_TOPOLOGY, StreamsGroup
 from ottla.broker.groups.streams.layout import Layout, plan_layout
@@ -139,8 +140,10 @@ def maybe_assign(
         return
     stateful = [key for key, one in group.topology.subtopologies.items() if one.state_changelog_topics]
     standbys = dict.fromkeys(stateful, context.standby_replicas)
-    targets = assign(group.members.values(), layout.task_counts, standbys, {**group.task_offsets, **new_offsets})
-    set_targets(draft, targets, context.now_ms)
+    counts, offsets = layout.task_counts, {**group.task_offsets, **new_offsets}
+    decide_targets(
+        draft, lambda one: assign(one.members.values(), counts, standbys, offsets), counts.values(), context.now_ms
+    )
 
 
 def statuses(
@@ -151,7 +154,9 @@ def statuses(
     if member.topology_epoch < group.topology.epoch:
         detail = f"The member has topology epoch {member.topology_epoch}, but the group has {group.topology.epoch}."
         yield StreamsStatus(StatusCode.STALE_TOPOLOGY, detail)
-    if group.group_epoch > group.assignment_epoch:
+    if group.is_being_assigned:
+        yield StreamsStatus(StatusCode.ASSIGNMENT_DELAYED, "The next assignment is being computed.")
+    elif group.group_epoch > group.assignment_epoch:
         setting = "initial.rebalance.delay.ms" if context.is_in_initial_delay else "assignment.interval.ms"
         yield StreamsStatus(StatusCode.ASSIGNMENT_DELAYED, f"The next assignment waits for streams.{setting}.")
     if decision.layout.problem is not None:

@@ -39,8 +39,7 @@ class StreamsProtocol(ModernProtocol[StreamsGroup, StreamsMember]):
     def __init__(
         self, shard: GroupShard, services: GroupServices, settings: LiveGroupSettings, topics: GroupTopics
     ) -> None:
-        super().__init__(StreamsGroup, shard, settings, topics)
-        self._services = services
+        super().__init__(StreamsGroup, shard, services, settings, topics)
         self._initial_delays: dict[str, Deadline] = {}
 
     def heartbeat(self, beat: StreamsHeartbeat) -> Steps[StreamsOutcome]:
