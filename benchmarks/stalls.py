@@ -48,6 +48,8 @@ SEGMENTS: Final = 2_000
 SHARE_GROUPS: Final = 1_000
 MEMBERS: Final = 1_000
 """In a large group."""
+REDEPLOYED: Final = 10
+"""Its members that add a topic to their subscription or, in a streams group, move to a new process."""
 SCRAPE_ATTEMPTS: Final = 10
 COMPACTION: Final = "Compaction of such a batch"
 PIPELINED: Final = 250
@@ -73,8 +75,7 @@ GROUP_SETTINGS: Final = (
     "group.streams.num.standby.replicas=1",
     "group.initial.rebalance.delay.ms=1000",
 )
-ASSIGNMENT_SECONDS: Final = 1.1
-"""Longer than the default interval between assignments."""
+POLL_SECONDS: Final = 0.5
 BACKGROUND_SECONDS: Final = 21.0
 VERSIONS: Final = {"PRODUCE": 12, "FETCH": 12, "OFFSET_COMMIT": 9, "OFFSET_FETCH": 9, "INIT_PRODUCER_ID": 5}
 """Where the latest version is unstable or needs topic ids."""
@@ -269,10 +270,10 @@ class _Audit:
 
 
 class _LargeGroups(_Audit):
-    """Groups that form and then lose a member. Their first member is at first assigned everything."""
+    """Groups that form, begin a rolling deployment and lose a member. Their first member at first owns everything."""
 
     def all(self) -> Iterator[tuple[str, Work]]:
-        for name in (*TOPICS, *(f"{it}-changelog" for it in TOPICS[:10])):
+        for name in (*TOPICS, "added", *(f"{it}-changelog" for it in TOPICS[:10])):
             self._target.create_topic(name, WIDTH)
         self._find_coordinator(0)
         for kind, form, describe, unit, counts in (
@@ -333,9 +334,31 @@ class _LargeGroups(_Audit):
         heartbeat = partial(_frame, f"{kind}_GROUP_HEARTBEAT", group_id=group, rebalance_timeout_ms=TIMEOUT_S * 1000)
         joins = [heartbeat(member_id=f"m{number}", **fields) for number, fields in enumerate(members)]
         leave = heartbeat(member_id=f"m{MEMBERS // 2}", member_epoch=-1)
-        for frames in (joins[:1], joins[:1], joins, joins[:1], [leave], joins[1:2]):
+        redeployed = [heartbeat(member_id=f"m{it}", **_redeployed(members[it])) for it in range(1, 1 + REDEPLOYED)]
+        epoch = self._await_epoch(joins[0], 1)
+        for frames, changes in ((joins, MEMBERS - 1), (joins, 0), (redeployed, REDEPLOYED), ([leave], 1)):
             self.send(frames)
-            time.sleep(ASSIGNMENT_SECONDS)
+            epoch = self._await_epoch(joins[0], epoch + changes)
+
+    def _await_epoch(self, join: Frame, epoch: int) -> int:
+        """Repeat a member's join until it has reached `epoch`, and return its epoch. For 1, await its first work."""
+        deadline = time.monotonic() + TIMEOUT_S
+        while time.monotonic() < deadline:
+            self._connection.send(join)
+            response = join.decode(self._connection.receive())
+            if response.error_code:
+                raise LoadFailed(f"a heartbeat failed: {response}")
+            work = response.active_tasks if hasattr(response, "active_tasks") else response.assignment.topic_partitions
+            if response.member_epoch >= epoch and (work or epoch > 1):
+                return int(response.member_epoch)
+            time.sleep(POLL_SECONDS)
+        raise LoadFailed(f"no assignment of epoch {epoch} after {TIMEOUT_S} s")
+
+
+def _redeployed(member: dict[str, Any]) -> dict[str, Any]:
+    if "process_id" in member:
+        return member | {"process_id": "new"}
+    return member | {"subscribed_topic_names": [*member["subscribed_topic_names"], "added"]}
 
 
 def _subscription(member: int, variants: int) -> list[str]:
