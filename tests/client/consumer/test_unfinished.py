@@ -197,10 +197,10 @@ def test_an_asyncio_program(start, program, offset):
 @pytest.mark.parametrize(
     ("program", "warning"),
     [
-        *((program, None) for program in (closes, awaits_its_worker, partial(searches_a_batch, when="before"))),
+        *((program, None) for program in (closes, awaits_its_worker)),
         (commits_before_gather, None),
         *((program, "t-0 will be read again from offset 2") for program in (closes_with_gather, exits, leaves_a_batch)),
-        (partial(searches_a_batch, when="after"), "is committed because a loop reached its end"),
+        *((partial(searches_a_batch, when=when), "is committed because a loop") for when in ("before", "after")),
     ],
 )
 def test_an_unclear_ending_draws_one_warning_that_names_the_remedy(caplog, program, warning):

@@ -52,7 +52,7 @@ class WatchedRecords(list[Record]):
 
 
 def warn_if_unclear(partition: TopicPartition, offset: int, unreached: list[int], *, is_finished: bool) -> None:
-    """Warn if the result that starts at `offset` stays uncommitted, or is committed although its last loop was left."""
+    """Warn if the result that starts at `offset` stays uncommitted, or is committed although one loop was left."""
     if not is_finished:
         _log.warning(
             "%s will be read again from offset %d, because the consumer was closed or reassigned during an exception, "
@@ -69,9 +69,9 @@ def warn_if_unclear(partition: TopicPartition, offset: int, unreached: list[int]
             offset,
             early,
         )
-    elif unreached and unreached[-1]:
+    elif any(unreached):
         _log.warning(
-            "the last batch of %s, from offset %d, is committed because a loop reached its end, although a later "
+            "the last batch of %s, from offset %d, is committed because a loop reached its end, although another "
             "loop ended early; call commit() first to confirm that, or seek() to the first unprocessed record",
             partition,
             offset,
