@@ -1,16 +1,18 @@
 """One broker that is frozen, offline or stale delays the client no longer than necessary."""
 
 import asyncio
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from ottla.client import Consumer, GroupSettings, Producer
+from ottla.client import Consumer, GroupSettings, Producer, ProducerSettings
 from ottla.client.cluster import Cluster
 from ottla.client.list_offsets import available_offsets
 from ottla.errors import UnknownLeaderEpoch
 from ottla.model import LATEST_TIMESTAMP
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.fetch import FetchRequest
+from ottla.protocol.messages.heartbeat import HeartbeatRequest
 from ottla.protocol.messages.metadata import MetadataRequest
 from tests.client.scripted import BOOTSTRAP, T0, T1, TOPIC, ScriptedCluster, refuse, settings
 from tests.client.scripted_consumer import a_consumer, filled, values
@@ -63,6 +65,56 @@ def test_a_frozen_leader_costs_a_consumer_one_request_timeout():
             cluster.logs[0].move(leader=2)
             cluster.fill(0, b"c")
             assert (await consumer.next_record(33_000)).value == b"c"
+
+    cluster.run(work)
+
+
+def test_a_frozen_leader_does_not_delay_the_positions_of_other_partitions():
+    cluster = ScriptedCluster(brokers=2, partitions=2)
+    cluster.fill(0, b"a")
+    freeze(cluster, 2)
+
+    async def work():
+        async with a_consumer() as consumer:
+            await consumer.assign([T0, T1])
+            assert await consumer.next_record(1000) is not None
+
+    cluster.run(work)
+
+
+def test_a_producer_without_acknowledgements_follows_the_leader():
+    cluster = ScriptedCluster(brokers=2)
+
+    def disconnect(request):
+        asyncio.get_running_loop().call_later(0.1, cluster.brokers[1].wires[-1].close)
+
+    async def work():
+        unacknowledged = ProducerSettings(acks=0, enable_idempotence=False)
+        async with Producer(BOOTSTRAP, settings=unacknowledged, cluster=settings()) as producer:
+            await producer.partitions_of(TOPIC)
+            cluster.logs[0].move(leader=2)
+            cluster.brokers[1]._produce = disconnect
+            for value in (b"lost", b"a", b"b"):
+                await producer.send(TOPIC, value)
+                await asyncio.sleep(1)
+
+    cluster.run(work)
+    assert cluster.logs[0].values[-2:] == [b"a", b"b"]
+
+
+def test_a_member_leaves_a_frozen_coordinator_after_one_session_timeout():
+    cluster = GroupCluster(brokers=2)
+    cluster.coordinator = 2
+
+    async def work():
+        group = GroupSettings(group_id="g", session_timeout_ms=10_000)
+        async with Consumer(BOOTSTRAP, group=group, cluster=settings()) as consumer:
+            await consumer.subscribe(TOPIC)
+            await consumer.next_record(5000)
+            freeze(cluster, 2)
+            cluster.coordinator = 1
+            await asyncio.sleep(14)
+            assert cluster.sent(HeartbeatRequest)[-1][0] == 1
 
     cluster.run(work)
 
@@ -136,6 +188,24 @@ def test_available_offsets_do_not_wait_for_an_offline_partition(is_known):
         await cluster.close()
 
     scripted.run(work)
+
+
+def test_a_group_is_not_settled_while_an_offline_partition_has_no_owner(monkeypatch):
+    """As between two cooperative rounds. A read until the end must not stop there."""
+    cluster = GroupCluster(brokers=2, partitions=2)
+    cluster.logs[1].move(leader=-1)
+
+    async def work():
+        async with Consumer(BOOTSTRAP, group="g", cluster=settings()) as consumer:
+            await consumer.subscribe(TOPIC)
+            await consumer.next_record(1000)
+            await consumer._group.revoke([T1])
+            group = Mock(state="Stable", members=[Mock(member_id=cluster.group.member_id, assignment=[T0])])
+            monkeypatch.setattr("ottla.client.admin.groups.Groups.describe", AsyncMock(return_value={"g": group}))
+            assert await consumer._group.is_settled([T0])
+            assert not await consumer._group.is_settled([T0, T1])
+
+    cluster.run(work)
 
 
 def test_stale_metadata_does_not_remove_partitions():

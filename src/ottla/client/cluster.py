@@ -53,6 +53,8 @@ SHORT_BACKOFF_MS: Final = 2
 """The first retry delay for conditions that normally pass within milliseconds, such as a topic being created."""
 MIN_REFRESH_MS: Final = 100
 """If a refresh is still running when the next periodic one is due, that one is postponed by at least this long."""
+NEW_TOPIC_MS: Final = 1_000
+"""How long a topic that must exist is looked for among several brokers. A new one does not reach them all at once."""
 USUAL_REPEATS: Final = 3
 """Starting and joining a group take this many refreshes in quick succession."""
 METADATA_SOURCES: Final = 3
@@ -129,6 +131,8 @@ class Cluster:
         """Takes the loop time and returns the topics that are no longer used. Refreshes omit them until a lookup."""
         self.on_replaced: Callable[[], None] = lambda: None
         """Called when the bootstrap address turns out to lead to a new cluster."""
+        self.on_disconnected: Callable[[], None] = lambda: None
+        """Called when a connection to a known broker is lost."""
         self.api_timeout_ms = self.settings.api_timeout_ms
         addresses = bootstrap.split(",") if isinstance(bootstrap, str) else list(bootstrap)
         _check_security(addresses, self.settings.connection)
@@ -314,6 +318,7 @@ class Cluster:
     def _forget(self, key: tuple[int, str], lost: Connection) -> None:
         if self._connections.get(key) is lost:
             del self._connections[key]
+            self.on_disconnected()
         self._avoid_if_silent(lost)
 
     def _avoid_if_silent(self, lost: Connection) -> None:
@@ -504,6 +509,8 @@ class Cluster:
         """Like `topic` for several topics, with one request for all that are not cached."""
         unique = dict.fromkeys(names)
         await self.load_topics(unique)
+        if patience_ms == 0 and len(self.brokers) > 1:
+            patience_ms = NEW_TOPIC_MS
         return [await self.topic(name, patience_ms) for name in unique]
 
     async def require_partitions(self, partitions: Sequence[TopicPartition]) -> None:
@@ -658,14 +665,22 @@ class Cluster:
             self.api_timeout_ms = max(self.api_timeout_ms, self.settings.failover_timeout_ms)
 
     def learn_leader(
-        self, partition: TopicPartition, leader: int, leader_epoch: int, addresses: Iterable[BrokerAddress]
+        self,
+        partition: TopicPartition,
+        leader: int,
+        leader_epoch: int,
+        addresses: Iterable[BrokerAddress],
+        topic_id: TopicId | None = None,
     ) -> bool:
-        """Apply the leader hint of an error response (KIP-951). Return False if it is stale or has no address."""
+        """Apply the leader hint of an error response (KIP-951). Return False if it is stale or has no address.
+
+        `topic_id` is that of the request. A deleted topic's epoch would make its successor's metadata look stale.
+        """
         topic = self.topics.get(partition.topic)
         if topic is None or leader < 0 or partition.partition >= len(topic.partitions):
             return False
         known = topic.partitions[partition.partition]
-        if leader_epoch <= known.leader_epoch:
+        if leader_epoch <= known.leader_epoch or topic_id not in (None, topic.topic_id):
             return False
         hinted = {address.node_id: address for address in addresses}
         if leader not in self.brokers and leader not in hinted:

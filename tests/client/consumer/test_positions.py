@@ -161,12 +161,13 @@ def test_a_validated_position_has_no_failures_left(cluster):
             await consumer.assign([T0])
             await values(consumer, 10)
             state = consumer._subscription.states[T0]
+            assert await consumer.next_record(0) is None
             consumer.pause(T0)  # a fetch would reset the count too
             await asyncio.sleep(1)
             cluster.logs[0].move(2)
             await consumer._cluster.refresh()
             state.failures = 2
-            await consumer._fetcher._offsets.find_positions()
+            await consumer._fetcher._offsets.find_positions(cluster.logs[0].leader)
             assert (state.leader_epoch, state.failures) == (1, 0)
 
     cluster.run(work)

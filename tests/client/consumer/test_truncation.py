@@ -8,7 +8,6 @@ from ottla.client import Consumer, OffsetAndMetadata
 from ottla.client.consumer.epochs import EpochEnd, EpochHistory
 from ottla.client.errors import LogTruncated
 from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.offset_for_leader_epoch import OffsetForLeaderEpochRequest
 from ottla.records.batch import stamp
 from tests.client.scripted import BOOTSTRAP, T0, settings, silence
 from tests.client.scripted_consumer import a_consumer, values
@@ -68,14 +67,29 @@ def test_a_truncation_is_noticed_by_a_consumer_that_has_only_waited_at_the_end(c
     cluster.run(work)
 
 
-def test_a_seek_to_retry_a_record_does_not_hide_a_truncation(cluster):
+@pytest.mark.parametrize("work_seconds", [0, 5])
+def test_a_seek_to_retry_a_record_does_not_hide_a_truncation(cluster, work_seconds):
     async def work():
         async with a_consumer() as consumer:
             await consumer.assign([T0])
             await values(consumer, 4)
             elect_unclean(cluster, b"a", b"BCDE")
+            await asyncio.sleep(work_seconds)
             consumer.seek(T0, 3)
             assert await values(consumer, 1) == [b"B"]
+
+    cluster.run(work)
+
+
+def test_the_offset_of_a_record_in_hand_is_committed_with_its_own_epoch_after_a_truncation(cluster):
+    async def work():
+        async with group_consumer() as consumer:
+            await consumer.assign([T0])
+            await values(consumer, 4)
+            elect_unclean(cluster, b"a", b"BCDE")
+            await asyncio.sleep(5)
+            await consumer.commit({T0: 4})
+            assert cluster.committed == {0: (4, 0)}
 
     cluster.run(work)
 
@@ -131,7 +145,6 @@ def test_a_truncation_does_not_finish_the_batch_in_hand(cluster):
                 raise ZeroDivisionError
 
     cluster.run(work)
-    assert cluster.sent(OffsetForLeaderEpochRequest)
     assert cluster.committed[0] == (0, 0)
 
 

@@ -10,6 +10,7 @@ from ottla.client.group import offsets
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.errors import (
     CoordinatorLoadInProgress,
+    OffsetMetadataTooLarge,
     TopicAuthorizationFailed,
     UnknownTopicOrPartition,
     UnstableOffsetCommit,
@@ -135,8 +136,8 @@ def test_only_an_offset_among_the_fetched_records_gets_their_epoch(cluster, offs
     assert cluster.committed[0] == (offset, leader_epoch)
 
 
-@pytest.mark.parametrize(("error", "attempts"), [(CoordinatorLoadInProgress, 2), (UnknownTopicOrPartition, 1)])
-def test_a_commit_is_retried_unless_its_topic_is_missing(cluster, error, attempts):
+@pytest.mark.parametrize(("error", "attempts"), [(CoordinatorLoadInProgress, 2), (OffsetMetadataTooLarge, 1)])
+def test_a_commit_is_retried_only_after_a_retriable_error(cluster, error, attempts):
     async def work():
         async with a_member(enable_auto_commit=False) as consumer:
             cluster.reply(ApiKey.OFFSET_COMMIT, failing_with(error))

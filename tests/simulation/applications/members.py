@@ -212,7 +212,7 @@ class Member(Application, RebalanceListener):
             self.maybe_fail(0.02)
             tenure = self.tenures[partition]
             is_doomed = record.key == DOOMED
-            if self.misbehaves(0.1 if is_doomed else 0.02) and not self._has_warned(tenure, "new leader"):  # try again
+            if self.misbehaves(0.1 if is_doomed else 0.02):  # try again
                 self.trace("retries", partition, record.offset)
                 self.consumer.seek(partition, record.offset)
                 tenure.reached, tenure.in_hand = tenure.in_hand[0], []
@@ -523,7 +523,7 @@ class Member(Application, RebalanceListener):
             require(is_same, "commit of an earlier tenure", self, partition, offset)
         if is_owned and not is_gone:  # otherwise the coordinator must reject it, or the topic is unheard of
             tenure = self._advance(partition, log, offset)
-            unfinished = [one for one in tenure.in_hand if self._reset_past(partition, tenure) <= one < offset]
+            unfinished = [one for one in tenure.in_hand if one < offset]
             is_finished = not unfinished or offset <= tenure.rewound_from
             require(is_finished, "commit past unfinished work", self, partition, offset, unfinished)
             is_rewound = tenure.is_rewound
@@ -531,13 +531,6 @@ class Member(Application, RebalanceListener):
             self.group.rewinds.setdefault(log, []).append(offset)
         self.group.requested[log] = max(offset, self.group.requested.get(log, 0))
         return log, offset, is_rewound
-
-    def _reset_past(self, partition, tenure):
-        """If a reset was logged during the work, return the log start: nobody can read the records below it again."""
-        if not self._has_warned(tenure, f"{partition}: offset", "out of range"):
-            return 0
-        topic_id, index = tenure.log
-        return next(one for one in self.stage.topics if one.topic_id == topic_id).partitions[index].trimmed_to
 
     def _observe_commits(self, commits, response):
         accepted = {

@@ -187,8 +187,8 @@ class Consumer:
         Args:
             partitions: The partitions to read.
             resume: Whether to use the group's offsets in that way. With False, new partitions start at
-                `auto_offset_reset`, and assigned partitions are no longer auto-committed. None acts as True, but
-                warns once if that makes a difference, since releases before 0.4.0 acted as False.
+                `auto_offset_reset`, and this consumer never again auto-commits assigned partitions. None acts as
+                True, but warns once if that makes a difference, since releases before 0.4.0 acted as False.
 
         Raises:
             UnknownTopicOrPartition: A partition does not exist.
@@ -245,7 +245,7 @@ class Consumer:
         Raises:
             UnknownTopicOrPartition: The topic does not exist.
         """
-        info = await self._cluster.topic(topic, patience_ms=0)
+        (info,) = await self._cluster.require_topics([topic])
         return [TopicPartition(topic, row.partition) for row in info.partitions]
 
     @property

@@ -210,7 +210,7 @@ class FetchCollector:
                     state.partition, records, fetched.next_offset, fetched.leader_epoch, state.high_watermark
                 )
                 return OpenBatch(state, batch)
-            state.position = fetched.next_offset
+            state.position = state.drained_offset = fetched.next_offset
             self._fetched = None
             self._kick()
         return None

@@ -47,6 +47,8 @@ from ottla.records.reading import Aborted, Batches, split_readable
 FETCH_CHANNEL: Final = "fetch"
 TOPIC_IDS_FROM: Final = 13
 """The first version that names topics by id (KIP-516)."""
+OTHER_TOPIC_SECONDS: Final = 1.0
+"""How often the metadata is refreshed while it has another topic id than the group's assignment."""
 WITHOUT_RACK_SECONDS: Final = 15.0
 """After a follower fails, fetches name no rack for this long. The leader would otherwise name that follower again."""
 
@@ -130,7 +132,8 @@ class Fetcher:
             lambda: (None, FetchSessionHandler())
         )
         self._fetching: dict[int, asyncio.Task[None]] = {}
-        self._finding_positions: asyncio.Task[None] | None = None
+        self._finding_positions: dict[int, asyncio.Task[None]] = {}
+        """By leader, so that a frozen broker delays only its own partitions."""
         self._wake_timer: asyncio.TimerHandle | None = None
         self._is_kicked = False
         self._is_closed = False
@@ -142,9 +145,7 @@ class Fetcher:
         self._is_closed = True
         if self._wake_timer is not None:
             self._wake_timer.cancel()
-        tasks = list(self._fetching.values())
-        if self._finding_positions is not None:
-            tasks.append(self._finding_positions)
+        tasks = [*self._fetching.values(), *self._finding_positions.values()]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -174,7 +175,8 @@ class Fetcher:
         due: defaultdict[int, dict[TopicPartition, FetchPosition]] = defaultdict(dict)
         full: set[int] = set()
         next_retry: float | None = None
-        must_find = must_drain = False
+        to_find: set[int] = set()
+        must_drain = False
         buffered_bytes = 0
         for state in self._subscription.states.values():
             buffered_bytes += 0 if state.is_paused else state.buffered_bytes
@@ -182,20 +184,21 @@ class Fetcher:
                 next_retry = state.retry_at if next_retry is None else min(next_retry, state.retry_at)
                 continue
             source = self._source_of(state, now)
-            if source is not None and not self._follow_topic(state):
+            if source is not None and not self._follow_topic(state, now):
                 must_drain = True
             elif state.reset_timestamp_ms is not None or source is None:
-                must_find = True
+                to_find.add(self._offsets.leader_of(state))
             elif self._offsets.must_validate(state):
-                must_find = must_find or state.is_drained
+                if state.is_drained:
+                    to_find.add(self._offsets.leader_of(state))
                 must_drain = True
             elif source not in self._fetching and not state.is_paused and state.has_position:
                 if state.buffered_bytes >= (self._settings.max_partition_fetch_bytes or 1):
                     full.add(source)
                 else:
                     due[source][state.partition] = self._fetch_position(state)
-        if must_find and self._finding_positions is None:
-            self._finding_positions = self._start(self._find_positions())
+        for leader in to_find - self._finding_positions.keys():
+            self._finding_positions[leader] = self._start(self._find_positions(leader))
         if next_retry is not None:
             self._wake_at(next_retry)
         has_space = buffered_bytes < self._settings.max_buffered_bytes
@@ -203,12 +206,16 @@ class Fetcher:
         for node_id in due.keys() - full if has_space else ():
             self._start_fetch(node_id, due[node_id])
 
-    def _follow_topic(self, state: PartitionState) -> bool:
-        """Restart in a recreated topic. Return False while records of the deleted one are still buffered."""
+    def _follow_topic(self, state: PartitionState, now: float) -> bool:
+        """Restart in a recreated topic. Return False while the position belongs to another topic of that name."""
         topic_id = self._cluster.topics[state.partition.topic].topic_id
         if topic_id in (state.topic_id, ZERO_TOPIC_ID):
             return True
         if state.is_pinned:
+            if state.has_position:  # either the group will revoke the partition, or the metadata is stale
+                state.retry_at = now + OTHER_TOPIC_SECONDS
+                self._cluster.refresh_soon()
+                self.kick_soon()
             return not state.has_position
         if state.topic_id == ZERO_TOPIC_ID or not state.has_position:
             state.topic_id = topic_id
@@ -252,11 +259,11 @@ class Fetcher:
         topic_id = self._cluster.topics[state.partition.topic].topic_id
         return FetchPosition(topic_id, state.fetch_offset, leader_epoch, self._settings.max_partition_fetch_bytes)
 
-    async def _find_positions(self) -> None:
+    async def _find_positions(self, leader: int) -> None:
         try:
-            await self._offsets.find_positions()
+            await self._offsets.find_positions(leader)
         finally:
-            self._finding_positions = None
+            del self._finding_positions[leader]
             self.kick()
 
     # ---- fetching
@@ -355,7 +362,7 @@ class Fetcher:
         if error is not None:
             if attempt.is_at_follower or is_replica_unknown:
                 self._leave_follower(state)
-            if not self._learn_leader(state, row, response):  # a new leader is tried at once
+            if not self._learn_leader(attempt, row, response):  # a new leader is tried at once
                 self._errors.take(state, error, is_from_follower=attempt.is_at_follower)
             return
         if replica >= 0:
@@ -394,11 +401,13 @@ class Fetcher:
         _advance_fetch_offset(state, batches)
         self._buffer.add(fetched)
 
-    def _learn_leader(self, state: PartitionState, row: PartitionData, response: FetchResponse) -> bool:
+    def _learn_leader(self, attempt: PartitionFetch, row: PartitionData, response: FetchResponse) -> bool:
         """Apply the response's leader hint (KIP-951). Return whether the leader changed."""
         addresses = [BrokerAddress(one.node_id, one.host, one.port, one.rack) for one in response.node_endpoints]
         leader = row.current_leader
-        return self._cluster.learn_leader(state.partition, leader.leader_id, leader.leader_epoch, addresses)
+        return self._cluster.learn_leader(
+            attempt.state.partition, leader.leader_id, leader.leader_epoch, addresses, attempt.position.topic_id
+        )
 
 
 def _advance_fetch_offset(state: PartitionState, batches: Batches) -> None:

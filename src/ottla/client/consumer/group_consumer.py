@@ -351,7 +351,7 @@ class GroupConsumer:
         return (
             group.state == "Stable"
             and assignments.get(member_id) == set(self._subscription.states)
-            and not any(self._cluster.leader_of(partition) is not None for partition in unowned)
+            and not any(self._cluster.partition_info(partition) is not None for partition in unowned)
         )
 
     # ---- the listener

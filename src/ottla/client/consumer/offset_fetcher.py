@@ -2,7 +2,7 @@
 
 Validation asks the new leader where the last fetched leader epoch ends (KIP-320). An end before the position means that
 the log was truncated: the consumer resumes at the divergent offset or raises `LogTruncated`. A partition is validated
-once the application has read its buffered records, and nothing is fetched for it until then.
+once the application polls after its last buffered record, and nothing is fetched for it until then.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ from ottla.protocol.messages.offset_for_leader_epoch import (
 
 _log = client_logger(__name__)
 
+NO_LEADER: Final = -1
 NO_RETRY: Final = 0.0
 """A deadline in the past. `FetchErrors` retries each partition separately, so one cannot delay the others."""
 
@@ -99,28 +100,41 @@ class OffsetFetcher:
         """Return whether the position has not been validated with the current leader."""
         return state.has_position and state.must_validate(self._cluster.leader_epoch_of(state.partition))
 
-    async def find_positions(self) -> None:
-        """Find leaders, ask for the offsets of partitions that have no position, and validate those that have one."""
-        states = self._subscription.without_position()
+    def leader_of(self, state: PartitionState) -> int:
+        """Return the partition's leader, or `NO_LEADER`."""
+        leader = self._cluster.leader_of(state.partition)
+        return NO_LEADER if leader is None else leader
+
+    def _led_by(self, leader: int) -> list[PartitionState]:
+        return [state for state in self._subscription.states.values() if self.leader_of(state) == leader]
+
+    async def find_positions(self, leader: int) -> None:
+        """Look up and validate the positions of one leader's partitions. For `NO_LEADER`, look for their leaders."""
+        try:
+            if leader == NO_LEADER:
+                await self._find_leaders()
+            else:
+                await self._look_up(leader)
+                await self._validate(leader)
+        except KafkaError as error:
+            for state in self._led_by(leader):
+                self._errors.fail(state, error)
+
+    async def _find_leaders(self) -> None:
+        self._cluster.want(partition.topic for partition in self._subscription.states)
+        await self._cluster.refresh()
+        for state in self._led_by(NO_LEADER):
+            self._errors.fail(state, no_leader_error(self._cluster, state.partition))
+
+    async def _look_up(self, leader: int) -> None:
+        states = [state for state in self._subscription.without_position() if self.leader_of(state) == leader]
         requested = {state.partition: state.discard_count for state in states}
         timestamps = {state.partition: state.reset_timestamp_ms or 0 for state in states}
-        try:
-            topics = {state.partition.topic for state in self._subscription.states.values()}
-            if any(self._cluster.leader_of(partition) is None for partition in self._subscription.states):
-                self._cluster.want(topics)
-                await self._cluster.refresh()
-            epochs = {partition: self._cluster.leader_epoch_of(partition) for partition in timestamps}
-            results = await list_offsets(self._cluster, timestamps, self._isolation_level, NO_RETRY, checks_epoch=True)
-            for state in states:
-                if state.discard_count == requested[key := state.partition]:
-                    self._apply_position(state, results[key], timestamps[key], epochs[key])
-            await self._validate()
-            for state in self._subscription.states.values():
-                if self._cluster.leader_of(state.partition) is None:
-                    self._errors.fail(state, no_leader_error(self._cluster, state.partition))
-        except KafkaError as error:
-            for state in self._subscription.states.values():
-                self._errors.fail(state, error)
+        epochs = {partition: self._cluster.leader_epoch_of(partition) for partition in timestamps}
+        results = await list_offsets(self._cluster, timestamps, self._isolation_level, NO_RETRY, checks_epoch=True)
+        for state in states:
+            if state.discard_count == requested[key := state.partition]:
+                self._apply_position(state, results[key], timestamps[key], epochs[key])
 
     def _apply_position(
         self, state: PartitionState, result: OffsetAndTimestamp | KafkaError, requested_ms: int, leader_epoch: int
@@ -136,22 +150,18 @@ class OffsetFetcher:
             state.leader_epoch = leader_epoch
             self._buffer.wake()
 
-    async def _validate(self) -> None:
+    async def _validate(self, leader: int) -> None:
         """Check the positions of partitions with a new leader for truncation."""
-        states = [
-            state
-            for state in self._subscription.states.values()
-            if self._cluster.leader_of(state.partition) is not None and state.is_drained and self.must_validate(state)
-        ]
-        requested = [
-            (state, state.discard_count, state.fetch_offset, self._cluster.leader_epoch_of(state.partition))
-            for state in states
-        ]
-        ends = await find_epoch_ends(self._cluster, {state.partition: state.epochs.latest for state in states})
-        for state, discard_count, fetch_offset, leader_epoch in requested:
-            # The response to an earlier fetch may have brought further records of the old leader meanwhile.
-            if (state.discard_count, state.fetch_offset) == (discard_count, fetch_offset):
-                self._apply_epoch_end(state, ends[state.partition], leader_epoch)
+
+        def facts(state: PartitionState) -> tuple[int, int, int]:
+            return state.discard_count, state.fetch_offset, self._cluster.leader_epoch_of(state.partition)
+
+        requested = {one: facts(one) for one in self._led_by(leader) if one.is_drained and self.must_validate(one)}
+        ends = await find_epoch_ends(self._cluster, {state.partition: state.epochs.latest for state in requested})
+        for state, before in requested.items():
+            # Meanwhile an earlier fetch may have brought further records, or this leader may have been replaced too.
+            if facts(state) == before:
+                self._apply_epoch_end(state, ends[state.partition], self._cluster.leader_epoch_of(state.partition))
 
     def _apply_epoch_end(self, state: PartitionState, end: EpochEnd | KafkaError, leader_epoch: int) -> None:
         """Accept the position, or move it back to where the leader's log diverges."""

@@ -22,6 +22,7 @@ class PartitionState:
         "bare_offset",
         "buffered_bytes",
         "discard_count",
+        "drained_offset",
         "epochs",
         "failing_since",
         "failures",
@@ -52,6 +53,8 @@ class PartitionState:
         """Whether a group has assigned this topic id. If the topic is created again, the group decides who reads it."""
         self.position = NO_OFFSET
         self.fetch_offset = NO_OFFSET
+        self.drained_offset = NO_OFFSET
+        """The end of the last Fetch response in which a poll has found no further record."""
         self.reset_timestamp_ms: int | None = None
         """The time to look up at the leader, while the partition waits for a position."""
         self.initial_offset: int | None = None
@@ -98,7 +101,7 @@ class PartitionState:
 
     def rewind(self, offset: int) -> None:
         """Discard fetched data and continue at `offset`. Unlike after a seek, a record in hand stays unfinished."""
-        self.position = self.fetch_offset = offset
+        self.position = self.fetch_offset = self.drained_offset = offset
         self.epochs.cut(offset)
         self.discard_count += 1
         self.buffered_bytes = 0
@@ -116,8 +119,12 @@ class PartitionState:
 
     @property
     def is_drained(self) -> bool:
-        """True when the application has everything that was fetched."""
-        return self.position == self.fetch_offset
+        """True when the application has read everything that was fetched, and has polled again.
+
+        Only then may a truncation, a reset or a recreated topic move the position. Until then the application may
+        commit or seek to the offset of a record in hand, which would be taken for an offset in the new log.
+        """
+        return self.drained_offset == self.fetch_offset
 
     def must_validate(self, leader_epoch: int) -> bool:
         """Return whether the position must be validated with the current leader (KIP-320)."""

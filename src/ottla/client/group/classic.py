@@ -163,7 +163,9 @@ class ClassicMembership(GroupMembership):
                 member_id=identity.member_id,
                 group_instance_id=identity.instance_id,
             )
-            raise_error((await connection.call(ApiKey.HEARTBEAT, request, HeartbeatResponse)).error_code)
+            # The successor of a frozen coordinator waits for the member for only one session.
+            timeout_ms = min(connection.request_timeout_ms, self._settings.session_timeout_ms)
+            raise_error((await connection.call(ApiKey.HEARTBEAT, request, HeartbeatResponse, timeout_ms)).error_code)
 
     def _watch_topics(self) -> None:
         """Rebalance when a topic changes. The leader looks for missing topics with every heartbeat."""

@@ -31,6 +31,8 @@ from ottla.protocol.messages.offset_fetch import (
 REQUIRE_STABLE_FROM: Final = 7
 BATCHED_GROUPS_FROM: Final = 8
 TOPIC_IDS_FROM: Final = 10
+_UNKNOWN: Final = (UnknownTopicOrPartition, UnknownTopicId)
+"""Either the topic has been deleted, or the coordinator's metadata is stale. A metadata refresh shows which."""
 
 
 class OffsetAndMetadata(NamedTuple):
@@ -95,15 +97,10 @@ async def commit_offsets(
     attempt = 0
     while True:
         try:
-            results = await _commit_once(link, offsets, identity, topic_ids, deadline)
-            failed = next((result for result in results.values() if result is not None and result.retriable), None)
-            if failed is None or isinstance(failed, UnknownTopicOrPartition | UnknownTopicId):
-                return results
-            error: KafkaError = failed
-        except KafkaError as raised:
-            error = raised
-        attempt += 1
-        await link.pause_after(error, attempt, deadline)
+            return await _commit_once(link, offsets, identity, topic_ids, deadline)
+        except KafkaError as error:
+            attempt += 1
+            await link.pause_after(error, attempt, deadline)
 
 
 async def _commit_once(
@@ -113,6 +110,7 @@ async def _commit_once(
     topic_ids: Mapping[TopicPartition, TopicId],
     deadline: float,
 ) -> CommitResults:
+    """Return the partitions' results, or raise the first that calls for a retry."""
     connection = await link.connection(deadline=deadline)
     version = connection.version_for(ApiKey.OFFSET_COMMIT)
     ids = await _topic_ids(link.cluster, {partition.topic for partition in offsets}, version)
@@ -145,11 +143,20 @@ async def _commit_once(
     response = await connection.send(ApiKey.OFFSET_COMMIT, request, _usable(version, ids, topics), None)
     assert isinstance(response, OffsetCommitResponse)
     names: dict[bytes, str] = {topic_id: name for name, topic_id in ids.items()}
-    return deleted | {
+    results = {
         TopicPartition(names.get(topic.topic_id, topic.name), row.partition_index): error_for_code(row.error_code)
         for topic in response.topics
         for row in topic.partitions
     }
+    if unknown := [partition.topic for partition, error in results.items() if isinstance(error, _UNKNOWN)]:
+        link.cluster.want(unknown)
+        await link.cluster.refresh()
+    for partition, error in results.items():
+        current = topic_id_of(link.cluster, partition.topic)
+        exists = link.cluster.partition_info(partition) is not None and ids.get(partition.topic, current) == current
+        if error is not None and error.retriable and (exists or not isinstance(error, _UNKNOWN)):
+            raise error
+    return deleted | results
 
 
 async def fetch_committed(
@@ -172,6 +179,8 @@ async def fetch_committed(
         except StaleMemberEpoch:
             raise
         except KafkaError as error:
+            if isinstance(error, UnknownTopicId):  # a topic that the refresh does not find is then requested by name
+                link.cluster.refresh_soon()
             attempt += 1
             await link.pause_after(error, attempt, deadline)
 
@@ -236,7 +245,7 @@ def _take(
     committed: OffsetAndMetadata,
 ) -> None:
     error = error_for_code(error_code)
-    if error is not None and not isinstance(error, UnknownTopicOrPartition | UnknownTopicId):
+    if error is not None and not isinstance(error, UnknownTopicOrPartition):
         raise error
     if error is None and committed.offset >= 0:
         found[partition] = committed

@@ -226,6 +226,7 @@ class Sender:
             cluster, accumulator, self._sequencing, refresh=self._readiness.refresh, on_failure=on_failure
         )
         cluster.on_replaced = self._forget_cluster
+        cluster.on_disconnected = self._on_disconnected
 
     def wake(self) -> None:
         """Schedule a send pass."""
@@ -255,6 +256,11 @@ class Sender:
         self._sequencing.forget_cluster()
         if self._transactions is not None:
             self._transactions.forget_cluster()
+
+    def _on_disconnected(self) -> None:
+        """With acks=0, closing the connection is a broker's only way to say that it no longer leads a partition."""
+        if self._settings.acks == 0 and not self._is_closed:
+            self._readiness.refresh()
 
     def _on_refusal(self, error: KafkaError, node_id: int | None) -> None:
         self._completion.fail_blocked(error, node_id, LOGIN_PATIENCE_SECONDS if isinstance(error, REFUSED_LOGIN) else 0)
@@ -409,12 +415,18 @@ class Sender:
                 for topic in response.responses
                 for row in topic.partition_responses
             }
+            ids = {name: topic_id for topic_id, name in names.items()}
             for batch in batches:
-                self._complete_batch(batch, rows.get(batch.queue.partition), response.node_endpoints)
+                partition = batch.queue.partition
+                self._complete_batch(batch, ids.get(partition.topic), rows.get(partition), response.node_endpoints)
         self.wake()
 
     def _complete_batch(
-        self, batch: ProducerBatch, row: PartitionProduceResponse | None, endpoints: Sequence[NodeEndpoint]
+        self,
+        batch: ProducerBatch,
+        topic_id: TopicId | None,
+        row: PartitionProduceResponse | None,
+        endpoints: Sequence[NodeEndpoint],
     ) -> None:
         if row is None:
             self._completion.fail(
@@ -436,7 +448,7 @@ class Sender:
             leader = row.current_leader
             addresses = [BrokerAddress(one.node_id, one.host, one.port, one.rack) for one in endpoints]
             has_moved = self._cluster.learn_leader(
-                batch.queue.partition, leader.leader_id, leader.leader_epoch, addresses
+                batch.queue.partition, leader.leader_id, leader.leader_epoch, addresses, topic_id
             )
             self._completion.fail(batch, error, has_moved=has_moved)
 
