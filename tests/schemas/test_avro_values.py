@@ -179,7 +179,7 @@ def test_surplus_decimals_of_a_second_are_dropped_with_one_warning(caplog):
 @pytest.mark.parametrize("name", ["timestamp-millis", "timestamp-micros", "local-timestamp-millis"])
 @pytest.mark.parametrize("number", [86_400_000, 1772619300, 20260304])
 def test_a_timestamp_in_1970_is_stored_as_given_with_one_warning(caplog, name, number):
-    schema = avro([logical("long", name), "double"])
+    schema = avro([logical("long", name), "string"])
     for _ in range(2):
         assert schema.encode(number, from_json=True) == b"\0" + avro("long").encode(number)
     (warning,) = caplog.messages
@@ -268,6 +268,24 @@ def test_a_doubtful_value_is_stored_as_in_0_3_0_with_one_warning(caplog, field, 
     assert re.search(message, warning)
     with pytest.raises(InvalidValue, match=message):
         schema.refuse_doubts({"a": value})
+
+
+@pytest.mark.parametrize(
+    ("union", "value", "first"),
+    [
+        ([MOMENT, "double"], 86_400_000, "long"),
+        ([MOMENT, PRICE | {"precision": 10}], 20_260_304, "long"),
+        ([logical("int", "time-millis"), PRICE | {"precision": 10}], "1230", "int"),
+        ([record("A", x=MOMENT), record("B", x="long")], {"x": 86_400_000}, "A"),
+    ],
+)
+def test_a_doubtful_branch_yields_to_a_later_one_as_in_0_4_0_unless_it_is_named(caplog, union, value, first):
+    schema = avro(union)
+    schema.refuse_doubts(value)
+    assert schema.encode(value, from_json=True)[0] == 2
+    (warning,) = caplog.messages
+    assert f'as in {{"{first}": ...}}' in warning
+    assert schema.encode({first: value}, from_json=True)[0] == 0
 
 
 def test_a_doubt_in_a_branch_that_does_not_fit_draws_no_warning(caplog):

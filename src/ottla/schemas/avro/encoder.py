@@ -8,9 +8,8 @@ from typing import Any, Final
 
 from avro.schema import make_avsc_object
 
-from ottla.schemas.avro.logical import TRUNCATED
 from ottla.schemas.avro.scalars import Output, ValueForm, Writer, expected, scalar_writer, write_long
-from ottla.schemas.avro.unions import RECORDS, Union
+from ottla.schemas.avro.unions import MINOR_DOUBTS, RECORDS, Union
 from ottla.schemas.json_text import shortened, shown
 from ottla.schemas.limits import MAX_EXPANSION, MAX_VALUE_BYTES, MAX_VALUE_DEPTH
 from ottla.schemas.mismatch import Mismatch
@@ -43,7 +42,7 @@ class AvroEncoder:
         except RecursionError:
             raise InvalidValue("the value is nested too deeply for this schema's unions") from None
         for kind, problem in out.doubts.items() if out.doubts else ():
-            if refuses_doubts and kind != TRUNCATED:
+            if refuses_doubts and kind not in MINOR_DOUBTS:
                 raise InvalidValue(problem)
             if kind not in self._warned:
                 self._warned.add(kind)

@@ -1,7 +1,8 @@
 """Decides which branch of a union a value belongs to. The decoder asks the same code whether it must name a branch.
 
 A plain value takes the first branch that holds it, among those that would change it least. JSON may instead name the
-branch, as in `{"Deleted": {"id": 7}}`, and gets a warning where a plain value could mean two things.
+branch, as in `{"Deleted": {"id": 7}}`, and gets a warning where a plain value could mean two things. A branch
+that has to guess at a value, as a timestamp does with 86400000, takes it only if no other branch holds it.
 """
 
 from __future__ import annotations
@@ -10,11 +11,16 @@ from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
+from ottla.schemas.avro.logical import TRUNCATED
 from ottla.schemas.avro.scalars import Output, ValueForm, Writer, WrongType, expected, label, long_bytes
 from ottla.schemas.json_text import Number, exact, shortened
 from ottla.schemas.mismatch import Mismatch
 
 RECORDS: Final = ("record", "error")
+_AMBIGUOUS: Final = "ambiguous values"
+_PASSED_OVER: Final = "values that an earlier branch might hold"
+MINOR_DOUBTS: Final = (TRUNCATED, _PASSED_OVER)
+"""The kinds of doubt for which a value is never refused."""
 _CONTAINERS: Final = (Mapping, list, tuple)
 # The types that hold a value without converting it.
 _EXACT: Final[dict[type, tuple[str, ...]]] = {
@@ -51,6 +57,11 @@ class _Interpretation(NamedTuple):
     encoding: bytes
     doubts: dict[str, str] | None
     is_ambiguous: bool = False
+
+    @property
+    def is_guess(self) -> bool:
+        """Whether a time or a decimal in the value fits only with a doubt about its meaning."""
+        return self.doubts is not None and not self.doubts.keys() <= {_AMBIGUOUS, *MINOR_DOUBTS}
 
 
 class Union:
@@ -152,17 +163,23 @@ class Union:
         errors: list[Mismatch] = []
         plain: list[_Interpretation] = []
         named: list[_Interpretation] = []
+        guesses: list[_Interpretation] = []
         branches, content = self._named(value)
         for branch in branches:
-            named += _attempt(out, branch, True, content, depth, errors)
+            if reading := _attempt(out, branch, True, content, depth, errors):
+                (guesses if reading.is_guess else named).append(reading)
         if named and self._form is not ValueForm.JSON:
             return named[0]
         for branch in self._candidates(value):
-            if not plain or (self._form is ValueForm.JSON and _is_rival(plain[0].branch, branch, value)):
-                plain += _attempt(out, branch, False, value, depth, errors)
+            is_open = not plain or (self._form is ValueForm.JSON and _is_rival(plain[0].branch, branch, value))
+            if is_open and (reading := _attempt(out, branch, False, value, depth, errors)):
+                if reading.is_guess:
+                    guesses.append(reading)
+                else:
+                    plain.append(_instead_of(guesses[0], reading) if guesses else reading)
         if plain and len(named) == 1 and not self.selects(out, content, named[0].branch.type, depth):
             return named[0]  # there is no other way to write that, whereas the plain reading can be named
-        if len(readings := plain + named) > 1:
+        if len(readings := plain + named or guesses) > 1:
             return _first_of(readings)
         if readings:
             return readings[0]
@@ -190,22 +207,28 @@ def _is_rival(first: _Branch, later: _Branch, value: Any) -> bool:
 
 def _attempt(
     out: Output, branch: _Branch, is_named: bool, value: Any, depth: int, errors: list[Mismatch]
-) -> list[_Interpretation]:
+) -> _Interpretation | None:
     """Return the reading if the value fits, and otherwise add to `errors`. Either way, nothing stays written."""
     start, doubts, out.doubts = len(out), out.doubts, None
     try:
         branch.write(out, value, depth)
-        return [_Interpretation(branch, is_named, branch.prefix + out[start:], out.doubts)]
+        return _Interpretation(branch, is_named, branch.prefix + out[start:], out.doubts)
     except Mismatch as error:
         errors.append(error)
-        return []
+        return None
     finally:
         del out[start:]
         out.doubts = doubts
+
+
+def _instead_of(guess: _Interpretation, reading: _Interpretation) -> _Interpretation:
+    passed, taken = (shortened(label(each.branch.type)) for each in (guess, reading))
+    problem = f'a value is doubtful as {passed}, and counts as {taken}; name the branch, as in {{"{passed}": ...}}'
+    return reading._replace(doubts={_PASSED_OVER: problem, **(reading.doubts or {})})
 
 
 def _first_of(readings: Sequence[_Interpretation]) -> _Interpretation:
     names = [shortened(label(reading.branch.type)) for reading in readings[:5]]
     remedy = f'name the branch, as in {{"{names[0]}": ...}}'
     problem = f"a value could be {' or '.join(names)}, and counts as the first; {remedy}"
-    return readings[0]._replace(doubts={"ambiguous values": problem, **(readings[0].doubts or {})}, is_ambiguous=True)
+    return readings[0]._replace(doubts={_AMBIGUOUS: problem, **(readings[0].doubts or {})}, is_ambiguous=True)
