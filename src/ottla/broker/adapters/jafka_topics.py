@@ -196,15 +196,15 @@ class JafkaTopics:
             log_change(topic_grown(topic, count), ANONYMOUS)
         return max(count, current)
 
-    def delete(self, topic: str) -> int:
-        """Delete a topic with its files; returns how many partitions it had."""
+    def delete(self, topic: str, host: str) -> int:
+        """Delete a topic with its files for the client at `host`; returns how many partitions it had."""
         found = self.broker.find_topic(topic)
         if found is None:
             return 0
         self._track(self.broker.metadata.delete_topics([TopicReference(name=topic)]))
         if self.broker.find_topic(topic) is not None:
             return 0
-        log_change(topic_deleted(topic), ANONYMOUS)
+        log_change(topic_deleted(topic), ANONYMOUS, host)
         return len(found.partitions)
 
     def _track(self, committed: Committed[ResultT]) -> ResultT:

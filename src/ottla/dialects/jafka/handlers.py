@@ -86,7 +86,7 @@ class JafkaHandlers:
             return encode_count(self._create(request))
         else:
             self._require(host, Operation.DELETE, request.topic)
-            return encode_count(self._delete(request))
+            return encode_count(self._delete(request, host))
         return None
 
     def produce(self, request: JafkaProduce, host: str, *, is_acknowledged: bool = False) -> Steps[Ticket | None]:
@@ -179,11 +179,11 @@ class JafkaHandlers:
             raise Malformed(f"invalid partition count {request.partitions}")
         return self.topics.create(request.topic, request.partitions)
 
-    def _delete(self, request: Delete) -> int:
+    def _delete(self, request: Delete, host: str) -> int:
         if not self._is_password(request.password):
             return REFUSED
         check_not_internal(request.topic)
-        return self.topics.delete(request.topic)
+        return self.topics.delete(request.topic, host)
 
 
 def _check_name(topic: str) -> None:
