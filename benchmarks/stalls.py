@@ -214,8 +214,6 @@ class _Audit:
     def other_groups(self) -> Iterator[tuple[str, Work]]:
         yield self.call("SHARE_GROUP_HEARTBEAT", group_id="shared", member_id="m", subscribed_topic_names=TOPICS)
         yield "Initializing its share state", partial(time.sleep, 5)
-        _, work = self.call("SHARE_GROUP_HEARTBEAT", group_id="shared", member_id="m", subscribed_topic_names=TOPICS)
-        yield "ShareGroupHeartbeat that assigns the partitions", work
         yield self.call("DESCRIBE_SHARE_GROUP_OFFSETS", groups=[{"group_id": "shared", "topics": None}])
         self._connection.send(metadata := _frame("METADATA", topics=[{"name": name} for name in TOPICS]))
         rows = [{"partition_index": it} for it in range(WIDTH)]

@@ -9,7 +9,7 @@ from tests.broker.groups.consumer_harness import ConsumerHarness, owners
 
 @pytest.fixture
 def harness(monkeypatch):
-    monkeypatch.setattr(targets, "MAX_INLINE_SIZE", 6)
+    monkeypatch.setattr(targets, "MAX_INLINE_SIZE", 7)  # one member is small, and two are large
     harness = ConsumerHarness()
     harness.topic("t", 6)
     return harness

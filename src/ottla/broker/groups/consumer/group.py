@@ -77,7 +77,8 @@ class ConsumerGroup(OwnerGroup[ConsumerMember, TopicIdPartition]):
 
     def subscribed_topics(self) -> frozenset[str]:
         """Return the topics that any member subscribes to."""
-        return frozenset().union(*map(self.topics_of, self.members.values()))
+        matches = (self.patterns[pattern].topics for pattern in self.subscribed_patterns() if pattern in self.patterns)
+        return frozenset(self.subscriber_counts).union(*matches)
 
     def pattern_subscribers(self, pattern: str) -> int:
         return sum(member.subscribed_pattern == pattern for member in self.members.values())

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import repeat
 
-from ottla.broker.groups.assignors import Assignment, TopicIdPartition
+from ottla.broker.groups.assignors import Assignment, TopicIdPartition, partitions_of_topic
 from ottla.broker.groups.classic.requests import AssignmentProtocol
 from ottla.broker.groups.modern.member import VALUE_VERSION, MemberState
 from ottla.broker.groups.modern.ownership import Owner
@@ -39,7 +39,6 @@ Epochs = Mapping[TopicIdPartition, int]
 class ConsumerMember(Owner[TopicIdPartition]):
     """A member and its subscription."""
 
-    subscribed_topics: frozenset[str] = frozenset()
     subscribed_pattern: str = ""
     server_assignor: str | None = None
     classic: ClassicMetadata | None = None
@@ -141,7 +140,7 @@ def _topic_partitions(epochs: Epochs) -> list[TopicPartitions]:
         TopicPartitions(
             topic_id=topic_id,
             partitions=numbers,
-            assignment_epochs=[epochs[TopicIdPartition(topic_id, number)] for number in numbers],
+            assignment_epochs=[epochs[partition] for partition in partitions_of_topic(topic_id, numbers)],
         )
         for topic_id, numbers in by_topic(epochs).items()
     ]
@@ -152,6 +151,5 @@ def _epochs(topics: Sequence[TopicPartitions], member_epoch: int) -> dict[TopicI
     epochs: dict[TopicIdPartition, int] = {}
     for topic in topics:
         given = topic.assignment_epochs or [member_epoch] * len(topic.partitions)
-        for number, epoch in zip(topic.partitions, given, strict=False):
-            epochs[TopicIdPartition(TopicId(topic.topic_id), number)] = epoch
+        epochs.update(zip(partitions_of_topic(topic.topic_id, topic.partitions), given, strict=False))
     return epochs

@@ -56,6 +56,8 @@ class ModernGroup(ABC, Generic[MemberT, TargetT]):
     """Member ids by group instance id."""
     targets: dict[str, TargetT] = field(default_factory=dict)
     """Target assignments by member id."""
+    subscriber_counts: dict[str, int] = field(default_factory=dict)
+    """How many members subscribe to each topic by name, so that a heartbeat need not visit them all."""
     hashed_version: int = UNKNOWN_VERSION
     """The version of the metadata that `metadata_hash` was last compared with. Not stored."""
     is_being_assigned: bool = False
@@ -188,14 +190,21 @@ class ModernGroup(ABC, Generic[MemberT, TargetT]):
     def on_reassigned(self, old: MemberT, new: MemberT | None) -> None:
         """Update any index of owners, after a member's assignment has changed or the member was removed."""
 
+    def _count_subscriber(self, member: MemberT, change: int) -> None:
+        for topic in member.subscribed_topics:
+            if count := self.subscriber_counts.pop(topic, 0) + change:
+                self.subscriber_counts[topic] = count
+
     def _replay_subscription(self, member_id: str, value: Any) -> None:
         old = self.member_or_new(member_id)
         if old.instance_id is not None and self.static_members.get(old.instance_id) == member_id:
             del self.static_members[old.instance_id]
+        self._count_subscriber(old, -1)
         if value is None:
             self.members.pop(member_id, None)
             self.on_reassigned(old, None)
             return
         member = self.members[member_id] = old.with_subscription(value)
+        self._count_subscriber(member, 1)
         if member.instance_id is not None:
             self.static_members[member.instance_id] = member_id

@@ -39,6 +39,8 @@ class MemberState(IntEnum):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ModernMember(ABC):
     member_id: str
+    subscribed_topics: frozenset[str] = frozenset()
+    """Empty in a streams group, whose topology names the topics."""
     instance_id: str | None = None
     rack_id: str | None = None
     client_id: str = ""

@@ -82,11 +82,13 @@ class OwnerGroup(ModernGroup[OwnerT, frozenset[UnitT]]):
         return self.targets.get(member_id, frozenset())
 
     def on_reassigned(self, old: OwnerT, new: OwnerT | None) -> None:
+        alone = (old.member_id,)
         for unit in old.owned:
-            if others := tuple(holder for holder in self.holders.pop(unit, ()) if holder != old.member_id):
+            holders = self.holders.pop(unit, ())
+            if holders != alone and (others := tuple(holder for holder in holders if holder != old.member_id)):
                 self.holders[unit] = others
         for unit in () if new is None else new.owned:
-            self.holders[unit] = (*self.holders.get(unit, ()), old.member_id)
+            self.holders[unit] = self.holders.get(unit, ()) + alone
 
     # -- offsets --------------------------------------------------------------------------------------------------
 

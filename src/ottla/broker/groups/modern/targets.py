@@ -20,7 +20,7 @@ from ottla.clock import Clock
 from ottla.engine import StateRecord
 from ottla.errors import KafkaError
 
-MAX_INLINE_SIZE: Final = 2_000
+MAX_INLINE_SIZE: Final = 3_000
 """The largest group that is assigned within a heartbeat, as its partitions plus its members times its topics."""
 START_DELAY_MS: Final = 0
 """Background work starts in the next event-loop iteration. The simulation waits longer, so that groups change."""
@@ -41,7 +41,7 @@ def decide_targets(
     group = draft.group
     is_large = sum(partition_counts) + len(group.members) * len(partition_counts) > MAX_INLINE_SIZE
     has_epoch = group.assignment_epoch >= FIRST_EPOCH  # a classic group that is upgraded in generation 0 has none
-    if is_large and has_epoch and len(group.members) > 1:  # a lone member would be idle until its next heartbeat
+    if is_large and has_epoch:
         draft.deferred_assignment = compute
         return
     targets = run_to_completion(compute(group))

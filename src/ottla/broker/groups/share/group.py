@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
+from itertools import repeat
 from typing import Any, NamedTuple, NoReturn
 
 from ottla.broker.groups.assignors import NO_PARTITIONS, Assignment
@@ -24,7 +25,6 @@ from ottla.protocol.internal.framing import CoordinatorRecord
 class ShareMember(ModernMember):
     """A member. It shares its partitions with others, so it never has to revoke any."""
 
-    subscribed_topics: frozenset[str] = frozenset()
     assigned: Assignment = NO_PARTITIONS
 
     def subscription_record(self, group_id: str) -> CoordinatorRecord:
@@ -143,7 +143,7 @@ class ShareGroup(ModernGroup[ShareMember, Assignment]):
         return ShareMember(member_id=member_id)
 
     def subscribed_topics(self) -> frozenset[str]:
-        return frozenset().union(*(member.subscribed_topics for member in self.members.values()))
+        return frozenset(self.subscriber_counts)
 
     def epoch_record(self, epoch: int, metadata_hash: int) -> CoordinatorRecord:
         value = stored.ShareGroupMetadataValue(epoch=epoch, metadata_hash=metadata_hash)
@@ -175,9 +175,10 @@ class ShareGroup(ModernGroup[ShareMember, Assignment]):
         )
 
 
-def partitions_of(names: Iterable[str], topics: GroupTopics) -> Assignment:
-    """Return all partitions of the named topics that exist."""
-    return of_topics((topic.topic_id, range(len(topic.partitions))) for topic in topics.find(names))
+def partitions_of(names: Iterable[str], topics: GroupTopics, *, without: Assignment = NO_PARTITIONS) -> Assignment:
+    """Return the partitions of the named topics that exist. This is cheap for topics that are wholly in `without`."""
+    rows = ((topic.topic_id, range(len(topic.partitions))) for topic in topics.find(names))
+    return of_topics(row for row in rows if not without.issuperset(zip(repeat(row[0]), row[1]))) - without
 
 
 def _rows(row_type: type[Any], partitions: Assignment) -> list[Any]:

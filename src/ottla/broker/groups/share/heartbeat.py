@@ -88,7 +88,7 @@ def _has_unassigned_partitions(group: ShareGroup, topics: GroupTopics) -> bool:
     """Return whether partitions were initialized after the target assignment was computed."""
     if group.group_epoch == group.complete_epoch or group.assignment_epoch < group.group_epoch:
         return False
-    unassigned = partitions_of(group.subscribed_topics(), topics).difference(*group.targets.values())
+    unassigned = partitions_of(group.subscribed_topics(), topics, without=NO_PARTITIONS.union(*group.targets.values()))
     if not unassigned:
         group.complete_epoch = group.group_epoch
     return not unassigned.isdisjoint(group.partitions.initialized)

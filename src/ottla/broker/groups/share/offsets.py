@@ -73,7 +73,7 @@ class ShareOffsets:
         if group.complete_epoch == group.group_epoch or group.group_id in self._queues:
             return
         initialized = group.partitions.initialized
-        if missing := partitions_of(group.subscribed_topics(), self._topics) - initialized:
+        if missing := partitions_of(group.subscribed_topics(), self._topics, without=initialized):
             known = {topic_id for topic_id, _ in initialized}  # partitions added to these must not skip records
             offsets = {partition: 0 if partition.topic_id in known else UNSET for partition in missing}
             self._shard.log.spawn(self.exclusively(group.group_id, self._try_initialize(group, offsets)))
