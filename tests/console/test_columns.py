@@ -9,8 +9,11 @@ import msgpack
 import pytest
 
 from ottla.console.formats import Part
-from ottla.console.queries.fields import Fields, field_names
-from ottla.console.queries.wrappers import connect_payload, message_pack_as_json
+from ottla.console.problems import Rejected
+from ottla.console.queries.fields import MAX_PARSED_VALUES, Fields, field_names
+from ottla.console.queries.wrappers import message_pack_as_json, split_envelope
+from ottla.schemas.model import SchemaType, Source
+from ottla.schemas.parsing import parse
 from tests.console.support import rows, values, visiting
 from tests.support.memory import allocated_by
 
@@ -33,7 +36,7 @@ def envelope(payload):
     ids=range(7),
 )
 def test_only_a_whole_envelope_is_unwrapped_and_its_digits_stay(data, payload):
-    assert connect_payload(data.encode()) == (payload and payload.encode())
+    assert (split_envelope(data.encode()) or (None, None))[1] == payload
 
 
 def test_message_pack_becomes_json():
@@ -109,3 +112,16 @@ def test_binary_headers_are_shown_as_numbers_or_hex(ottla_broker):
             assert ",ff 00 01," in (await client.get("/topics/t/export", params=query | {"format": "csv"})).text
 
     asyncio.run(check())
+
+
+def test_only_the_command_line_parses_millions_of_values():
+    value = Part(b"[" + b"null," * MAX_PARSED_VALUES + b"null]")
+    with pytest.raises(Rejected, match="ottla consume --where"):
+        list(field_names(Fields(Part(None), value, ())))
+    assert Fields(Part(None), value, (), is_bounded=False).parsed_value
+
+
+def test_decoded_protobuf_messages_share_their_names():
+    text = 'syntax = "proto3"; message A { repeated B all = 1; } message B { E state = 1; } enum E { OPEN = 0; }'
+    decoded = parse(Source(SchemaType.PROTOBUF, text)).decode(b"\0" + b"\n\0" * 100, as_json=True)
+    assert len({id(name) for item in decoded["all"] for name in (*item, *item.values())}) == 2

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from ottla.console.queries.connect_types import readable_payload
+from ottla.console.queries.connect_types import MAX_VALUES, readable_payload
 from ottla.console.queries.decoding import Decoder
 from ottla.console.queries.fields import FieldPath, Fields
 from ottla.console.queries.filtering import RecordFilter
@@ -44,7 +44,7 @@ def envelope(schema, payload):
     ],
 )
 def test_logical_types_are_converted(schema, payload, shown):
-    assert readable_payload(envelope(schema, payload)) == shown.encode()
+    assert readable_payload(json.dumps(schema), json.dumps(payload)) == shown.encode()
 
 
 @pytest.mark.parametrize(
@@ -53,11 +53,12 @@ def test_logical_types_are_converted(schema, payload, shown):
         *((decimal(2), value) for value in (19.9, None, "", "not base64", "AAAA" * 1000, [1])),
         *((DATE, value) for value in (2**31 - 1, 1.5, "1", None, True)),
         *((decimal(10**9), "AQ=="), (decimal("x"), "AQ=="), (VARIABLE, {}), (struct(day=DATE), [1])),
+        (decimal(" " * 1000 + "2"), "AQ=="),
     ],
-    ids=range(15),
+    ids=range(16),
 )
 def test_a_value_that_does_not_fit_its_type_stays_as_written(schema, payload):
-    assert json.loads(readable_payload(envelope(schema, payload))) == payload
+    assert json.loads(readable_payload(json.dumps(schema), json.dumps(payload))) == payload
 
 
 @pytest.fixture
@@ -79,3 +80,10 @@ def test_a_filter_matches_the_shown_and_the_stored_spelling(change):
 def test_a_column_has_the_shown_spelling(change):
     cells = [FieldPath(path, "").cell(change) for path in ("balance", "payload.born", "rate.scale")]
     assert cells == ["19.90", "2022-01-08", "1"]
+
+
+def test_a_payload_with_too_many_values_stays_as_written_and_says_so():
+    decoder, days = Decoder(), [0] * (MAX_VALUES + 1)
+    _, value = asyncio.run(decoder.decode(Record(0, 0, None, envelope({"type": "array", "items": DATE}, days), ())))
+    assert json.loads(value.data) == days
+    assert "shown as stored" in value.problem == decoder.problem

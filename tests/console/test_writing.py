@@ -222,5 +222,7 @@ def test_a_small_record_is_not_decoded_to_huge_json(ottla_broker, registry):
         ottla_broker.produce("t", frame(schema_id, b"\xd0\x0f" + bytes(1001)))  # 1,000 items
         async with visiting(ottla_broker.address, registry=with_registry(registry.url)) as client:
             assert "its JSON is larger than" in (await values(client, "/topics/t"))[0]
+            exported = (await client.get("/topics/t/export?format=decoded")).json()
+            assert "its JSON is larger than" in exported["value_error"]
 
     asyncio.run(check())

@@ -157,6 +157,11 @@ def as_text(data: bytes, limit: int) -> str | None:
     return None if _CONTROL.search(text) else text
 
 
+def has_more_values(text: str, limit: int) -> bool:
+    """Estimate from its punctuation whether JSON has more than `limit` values, since parsing it may take gigabytes."""
+    return len(text) > limit and text.lstrip().startswith(("{", "[")) and sum(map(text.count, ",[{")) > limit
+
+
 def _unescaped(text: str) -> str:
     """Replace JSON's escapes of visible characters beyond ASCII, which many serializers write."""
 

@@ -24,7 +24,7 @@ from ottla.console.formats import as_text
 from ottla.console.pages import selection
 from ottla.console.problems import EXPECTED, Rejected, explain
 from ottla.console.queries.browsing import Search, examine_all
-from ottla.console.queries.decoding import Decoder
+from ottla.console.queries.decoding import BoundedDecoder, Decoder
 from ottla.console.queries.fetching import Ranges
 from ottla.console.queries.fields import Fields, spelled
 from ottla.console.visit import Visit
@@ -104,7 +104,7 @@ def _output(visit: Visit, search: Search) -> _JsonLines | _Csv:
     if name == "decoded":
         if (registry := selection.registry_of(visit)) is None:
             raise Rejected("Decoding needs a schema registry. The Schemas page says how to get one.")
-        return _JsonLines(RecordDecoder(registry))
+        return _JsonLines(BoundedDecoder(registry))
     if name not in ("jsonl", "csv"):
         raise Rejected(f"format: expected jsonl, decoded or csv, got {name[:40]!r}")
     return _Csv(search) if name == "csv" else _JsonLines(None)

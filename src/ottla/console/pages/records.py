@@ -125,7 +125,8 @@ async def _marks_raw(visit: Visit, rows: Sequence[RecordRow]) -> bool:
 
 async def _offered_columns(visit: Visit, rows: Sequence[RecordRow], search: Search, decoder: Decoder) -> list[str]:
     """Return the fields of the largest record, which is likely to have the most, that are not columns yet."""
-    row = max((row for row in rows if row.size <= TEXT_BYTES), key=attrgetter("value.size"), default=None)
+    small = (row for row in rows if max(row.size, row.value.size) <= TEXT_BYTES)  # as stored, and as decoded
+    row = max(small, key=attrgetter("value.size"), default=None)
     if row is None or visit.is_refresh or len(search.columns) == MAX_COLUMNS:
         return []
     if (run := await selection.read_one(visit, TopicPartition(visit.text("topic"), row.partition), row.offset)) is None:

@@ -8,13 +8,17 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Final
 
+from ottla.console.formats import has_more_values
 from ottla.schemas.json_text import Number, compact, load_value
 
 MAX_DIGITS: Final = 100
 """For a decimal's scale and its base64. A few bytes could otherwise stand for a number with billions of digits."""
+
+MAX_VALUES: Final = 100_000
+"""In one payload. Converting takes about 300 bytes for each."""
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _Converter = Callable[[Any], Any]
@@ -36,8 +40,8 @@ def _time(digits: int, count: Number) -> str:
 
 
 def _decimal(scale: str | Number, encoded: str) -> Number:
-    places = int(scale)
-    if not encoded or max(abs(places), len(encoded)) > MAX_DIGITS:
+    text = scale.text if isinstance(scale, Number) else scale
+    if not encoded or max(len(text), len(encoded)) > MAX_DIGITS or abs(places := int(text)) > MAX_DIGITS:
         raise ValueError("the decimal is empty or too long")
     unscaled = int.from_bytes(base64.b64decode(encoded, validate=True), signed=True)
     return Number(f"{Decimal(f'{unscaled}e{-places}'):f}")
@@ -57,17 +61,29 @@ _BY_NAME: Final[dict[str, _Converter]] = {
     "io.debezium.time.MicroTimestamp": partial(_timestamp, 6, ""),
     "io.debezium.time.NanoTimestamp": partial(_timestamp, 9, ""),
 }
-_ANY_NAME: Final = re.compile("|".join(map(re.escape, [_DECIMAL, *_BY_NAME])).encode())
+_ANY_NAME: Final = re.compile("|".join(map(re.escape, [_DECIMAL, *_BY_NAME])))
 
 
-def readable_payload(envelope: bytes) -> bytes | None:
-    """Return a valid envelope's payload with such values converted, or None if its schema has none."""
-    if _ANY_NAME.search(envelope):
-        with suppress(ValueError, RecursionError):
-            members = load_value(envelope.decode(), verbatim=True)
-            if convert := _converter(members["schema"]):
-                return compact(convert(members["payload"])).encode(errors="backslashreplace")
+def readable_payload(schema: str, payload: str) -> bytes | None:
+    """Return an envelope's payload with such values converted, or None if its schema has none.
+
+    Raises `OverflowError` if the schema or the payload is too large.
+    """
+    with suppress(ValueError, RecursionError):
+        if convert := _converter_for(schema):
+            return compact(convert(_load(payload))).encode(errors="backslashreplace")
     return None
+
+
+@lru_cache(maxsize=8)  # each record repeats its schema, which is most of its size
+def _converter_for(schema: str) -> _Converter | None:
+    return _converter(_load(schema)) if _ANY_NAME.search(schema) else None
+
+
+def _load(text: str) -> Any:
+    if has_more_values(text, MAX_VALUES):
+        raise OverflowError(f"it has more than {MAX_VALUES:,} values, so its decimals and dates are shown as stored")
+    return load_value(text, verbatim=True)
 
 
 def _converter(schema: Any) -> _Converter | None:

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final
 
 from ottla.client.registry.client import RegistryClient
-from ottla.client.registry.decoder import Decoded, RecordDecoder, json_text, named_schema
+from ottla.client.registry.decoder import Decoded, RecordDecoder, Undecoded, json_text, named_schema
 from ottla.console.formats import ENVELOPE, INTERNAL, MESSAGE_PACK, Part, schema_format, size
 from ottla.console.queries.connect_types import readable_payload
-from ottla.console.queries.wrappers import connect_payload, message_pack_as_json
+from ottla.console.queries.wrappers import message_pack_as_json, split_envelope
 from ottla.errors import UnsupportedVersion
 from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment, ConsumerProtocolSubscription
 from ottla.protocol.internal.framing import RawCoordinatorRecord, decode_versioned
@@ -43,21 +44,28 @@ class Decoder:
 
     async def decode(self, record: Record) -> tuple[Part, Part]:
         """Return the key and the value. What cannot be decoded stays raw and carries the reason."""
-        return _unwrap(record.key), _unwrap(record.value)
+        return self._unwrap(record.key), self._unwrap(record.value)
 
     def _raw(self, data: bytes | None, problem: str, schema_id: int | str | None = None) -> Part:
         self.problem = problem
         return Part(data, None, schema_id, problem)
 
+    def _unwrap(self, data: bytes | None) -> Part:
+        if data and len(data) <= MAX_DECODED_BYTES:
+            if (envelope := split_envelope(data)) is not None:
+                return self._payload(data, *envelope)
+            if (text := message_pack_as_json(data)) is not None:
+                return Part(text, data, format=MESSAGE_PACK)
+        return Part(data)
 
-def _unwrap(data: bytes | None) -> Part:
-    if data and len(data) <= MAX_DECODED_BYTES:
-        if (payload := connect_payload(data)) is not None:
-            readable = readable_payload(data)
-            return Part(readable or payload, data, format=ENVELOPE, unconverted=readable and payload)
-        if (text := message_pack_as_json(data)) is not None:
-            return Part(text, data, format=MESSAGE_PACK)
-    return Part(data)
+    def _payload(self, data: bytes, schema: str, payload: str) -> Part:
+        part = Part(payload.encode(), data, format=ENVELOPE)
+        try:
+            if readable := readable_payload(schema, payload):
+                part.data, part.unconverted = readable, part.data
+        except OverflowError as error:
+            self.problem = part.problem = str(error)
+        return part
 
 
 def decoder_for(topic: str, registry: RegistryClient | None) -> Decoder:
@@ -88,7 +96,7 @@ def _schema_id(data: bytes | None, headers: Headers, is_key: bool) -> int | str 
 
 class _RegistryDecoder(Decoder):
     def __init__(self, registry: RegistryClient) -> None:
-        self._decoder = RecordDecoder(registry)
+        self._decoder = BoundedDecoder(registry)
         self._tried: set[int | str] = set()
         self._failed = 0
 
@@ -97,7 +105,7 @@ class _RegistryDecoder(Decoder):
 
     async def _part(self, data: bytes | None, headers: Headers, is_key: bool) -> Part:
         if data is None or (schema_id := _schema_id(data, headers, is_key)) is None:
-            return _unwrap(data)
+            return self._unwrap(data)
         if len(data) > MAX_DECODED_BYTES:
             return self._raw(data, f"it is larger than {size(MAX_DECODED_BYTES)}; use ottla consume", schema_id)
         is_new = schema_id not in self._tried
@@ -114,17 +122,25 @@ class _RegistryDecoder(Decoder):
     async def _decode(self, data: bytes, headers: Headers, is_key: bool) -> Part:
         result = await self._decoder.decode(data, headers, is_key=is_key)
         if isinstance(result, Decoded):
-            if _is_longer(result.value, MAX_JSON_CHARACTERS):
-                problem = f"its JSON is larger than {size(MAX_JSON_CHARACTERS)}; use ottla consume"
-                return self._raw(data, problem, result.schema_id)
             text = json_text(result, data, headers, is_key=is_key, space=" ")
             return Part(text, data, result.schema_id, format=schema_format(result.schema_type))
         self.outage = self._decoder.outage or ""
         return self._raw(data, result.reason, result.schema_id)
 
 
+class BoundedDecoder(RecordDecoder):
+    """Leaves a key or value undecoded if its JSON would be huge, which a small record with long names can cause."""
+
+    async def _read(self, data: bytes | None, headers: Iterable[tuple[str, bytes | None]], is_key: bool) -> Any:
+        found = await super()._read(data, headers, is_key)
+        if isinstance(found, Undecoded) or not _is_longer(found.decoded.value, MAX_JSON_CHARACTERS):
+            return found
+        problem = f"its JSON is larger than {size(MAX_JSON_CHARACTERS)}; use ottla consume"
+        return Undecoded(problem, found.decoded.schema_id)
+
+
 def _is_longer(value: object, limit: int) -> bool:
-    """Add up the names and strings before printing them. Each element of an array repeats its schema's names."""
+    """Estimate the length before printing. Each element of an array repeats its schema's names."""
     pending = [value]
     while pending and limit >= 0:
         node = pending.pop()

@@ -6,17 +6,19 @@ import json
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from decimal import Decimal, InvalidOperation
 from functools import cached_property
 from typing import Any, Final
 
-from ottla.console.formats import ENVELOPE, Part, as_text
+from ottla.console.formats import ENVELOPE, Part, as_text, has_more_values
 from ottla.console.problems import Rejected
 from ottla.records.record import Headers
 
 MAX_COLUMNS: Final = 12
 MAX_OFFERED_NAME: Final = 200
+MAX_PARSED_VALUES: Final = 1_000_000
+"""In one key, value or header. A compressed record of a few KB can hold many more, and each takes about 200 bytes."""
 QUOTED: Final = r'"(?:[^"\\]|\\.)*+"'
 _STEP: Final = re.compile(rf'\[(\d{{1,9}})\]|\.({QUOTED})|\.([^."\[\]]+)')
 _COLUMN: Final = re.compile(rf"(?:{QUOTED}|[^,])++")
@@ -24,21 +26,40 @@ _PARTS: Final = ("key", "value", "headers")
 _JSON: Final = json.JSONDecoder(parse_float=Decimal, parse_int=Decimal, parse_constant=str)  # nothing is rounded
 
 
+@dataclass
 class Fields:
-    """A record as it is displayed. Its key and value are parsed when a field is first needed."""
+    """A record as it is displayed. Its JSON is parsed only if a path needs it.
 
-    def __init__(self, key: Part, value: Part, headers: Headers) -> None:
-        self.key = key
-        self.value = value
-        self.headers = headers
+    With `is_bounded`, as in a server, that raises `Rejected` for more than `MAX_PARSED_VALUES`.
+    """
+
+    key: Part
+    value: Part
+    headers: Headers
+    is_bounded: bool = True
+
+    def parse(self, data: bytes | None) -> list[Any]:
+        """Return the JSON value or else the text of `data`, or nothing if it is binary."""
+        if data is None:
+            return [None]
+        with suppress(ValueError, RecursionError, InvalidOperation):
+            document = data.decode()
+            if self.is_bounded and has_more_values(document, MAX_PARSED_VALUES):
+                raise Rejected(
+                    f"A record has more than {MAX_PARSED_VALUES:,} values, which are too many for fields and columns. "
+                    "Search for text, or use ottla consume --where."
+                )
+            return [_JSON.decode(document)]
+        text = as_text(data, len(data))
+        return [] if text is None else [text]
 
     @cached_property
     def parsed_key(self) -> list[Any]:
-        return _parse(self.key.data)
+        return self.parse(self.key.data)
 
     @cached_property
     def parsed_value(self) -> list[Any]:
-        return _parse(self.value.data)
+        return self.parse(self.value.data)
 
     @cached_property
     def unconverted(self) -> Fields | None:
@@ -48,7 +69,7 @@ class Fields:
         key, value = (
             replace(part, data=part.unconverted or part.data, unconverted=None) for part in (self.key, self.value)
         )
-        return Fields(key, value, self.headers)
+        return replace(self, key=key, value=value)
 
 
 class FieldPath:
@@ -72,7 +93,7 @@ class FieldPath:
         steps = self._steps
         if self._part == "headers":  # names such as `trace.id` need no quotes
             wanted = ".".join(map(str, steps))
-            roots = [root for name, data in record.headers if name == wanted for root in _parse(data) or [data]]
+            roots = [root for name, data in record.headers if name == wanted for root in record.parse(data) or [data]]
             return _select(roots, (), flatten)
         is_key = self._part == "key"
         part, roots = (record.key, record.parsed_key) if is_key else (record.value, record.parsed_value)
@@ -80,7 +101,7 @@ class FieldPath:
         if not found and part.format == ENVELOPE and steps[:1] == ["payload"]:
             return _select(roots, steps[1:], flatten)
         if not found and part.format == ENVELOPE and steps[:1] == ["schema"]:
-            return _select(_parse(part.stored), steps, flatten)
+            return _select(record.parse(part.stored), steps, flatten)
         return found
 
     def cell(self, record: Fields) -> str | bytes | None:
@@ -146,16 +167,6 @@ def _as_json(field: object) -> str:
     if isinstance(field, list):
         return "[" + ", ".join([_as_json(item) for item in field]) + "]"
     return str(field) if isinstance(field, Decimal) else json.dumps(field, ensure_ascii=False, default=spelled)
-
-
-def _parse(data: bytes | None) -> list[Any]:
-    """Return the JSON value or else the text of `data`, or nothing if it is binary."""
-    if data is None:
-        return [None]
-    with suppress(ValueError, RecursionError, InvalidOperation):
-        return [_JSON.decode(data.decode())]
-    text = as_text(data, len(data))
-    return [] if text is None else [text]
 
 
 def _select(roots: Sequence[object], path: Sequence[str | int], flatten: bool) -> list[object]:

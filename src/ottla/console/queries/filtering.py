@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ottla.console.queries.conditions import FieldFilter
-from ottla.console.queries.decoding import decoder_for
+from ottla.console.queries.decoding import Decoder
 from ottla.console.queries.fields import Fields
 from ottla.console.queries.matching import TextFilter
 from ottla.records.record import Record
@@ -31,9 +31,9 @@ class RecordFilter:
             return False
         return all(one.matches(record) for one in self._fields)
 
-    async def matches_record(self, topic: str, record: Record) -> bool:
-        """Like `matches`, after decoding what needs no registry."""
-        return self.matches(Fields(*await decoder_for(topic, None).decode(record), record.headers))
+    async def matches_record(self, decoder: Decoder, record: Record) -> bool:
+        """Like `matches`, after decoding. It serves the command line, so it parses records of any size."""
+        return self.matches(Fields(*await decoder.decode(record), record.headers, is_bounded=False))
 
     def _has_text(self, text: TextFilter, record: Fields) -> bool:
         for name, part in (("value", record.value), ("key", record.key)):

@@ -16,8 +16,8 @@ _CONTAINERS: Final = frozenset([*range(0x81, 0x90), *range(0x91, 0xA0), *range(0
 """The first bytes of MessagePack's maps and arrays, except for the empty ones."""
 
 
-def connect_payload(data: bytes) -> bytes | None:
-    """Return the payload as it was written, if `data` is an object of just a Connect schema and a payload."""
+def split_envelope(data: bytes) -> tuple[str, str] | None:
+    """Return the schema and the payload as they were written, if `data` is an object of just those of Connect."""
     if not _ENVELOPE_START.match(data):
         return None
     members, end = {}, 0
@@ -32,7 +32,7 @@ def connect_payload(data: bytes) -> bytes | None:
         return None
     schema = members["schema"][0]
     is_connect_schema = schema is None or (isinstance(schema, dict) and "type" in schema)
-    return members["payload"][1].encode() if is_connect_schema else None
+    return (members["schema"][1], members["payload"][1]) if is_connect_schema else None
 
 
 def message_pack_as_json(data: bytes) -> bytes | None:

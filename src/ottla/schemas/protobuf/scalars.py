@@ -7,6 +7,7 @@ import contextlib
 import logging
 import math
 import reprlib
+import sys
 from collections.abc import Callable
 from decimal import Decimal, InvalidOperation
 from functools import partial
@@ -40,7 +41,7 @@ def read_scalar(field: FieldDescriptor, value: Any, as_json: bool) -> Any:
         if as_json and field.enum_type.full_name == "google.protobuf.NullValue":
             return None
         known = field.enum_type.values_by_number.get(value)
-        return value if known is None else known.name
+        return value if known is None else sys.intern(known.name)
     if field.type == FieldDescriptor.TYPE_FLOAT:
         value = shortest_float(value)
     if field.type == FieldDescriptor.TYPE_STRING and isinstance(value, bytes):  # proto2 does not validate strings

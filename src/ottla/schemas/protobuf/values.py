@@ -6,6 +6,7 @@ The library's `json_format` handles only the well-known types here. It has no fo
 
 from __future__ import annotations
 
+import sys
 from datetime import UTC
 from typing import Any, Final
 
@@ -53,15 +54,15 @@ class _Reader:
         self._fields += len(descriptor.fields)
         if self._fields > MAX_FIELDS:
             raise InvalidValue(f"it has more than {MAX_FIELDS} fields, counting unset ones")
-        result = {
-            field.name: self._field(field, getattr(message, field.name))
+        result = {  # the library makes a new string for each use of a name
+            sys.intern(field.name): self._field(field, getattr(message, field.name))
             for field in descriptor.fields
             if not field.has_presence or kind.HasField(message, field.name)
         }
         if descriptor.extension_ranges:
             for field, content in kind.ListFields(message):
                 if field.is_extension:
-                    result[f"[{field.full_name}]"] = self._field(field, content)
+                    result[sys.intern(f"[{field.full_name}]")] = self._field(field, content)
         return result
 
     def _well_known(self, message: Any) -> Any:

@@ -35,6 +35,7 @@ class RecordSelector:
         self.skipped = 0
         self._decoder = decoder
         self._filter = wanted
+        self._has_warned = False
         self._suggests_decoding = suggests_decoding
 
     @property
@@ -49,16 +50,22 @@ class RecordSelector:
         if self._decoder is None and self._filter is None:
             first = records[:limit]
             return SelectedRecords(first, len(first))
+        from ottla.console.queries.decoding import decoder_for
+
+        unwrapper = decoder_for(partition.topic, None)
         selected: list[Record] = []
         examined = 0
         while examined < len(records) and len(selected) != limit:
             record = records[examined]
             shown = record if self._decoder is None else await self._decoder.decode(partition, record)
-            if self._filter is None or await self._filter.matches_record(partition.topic, shown):
+            if self._filter is None or await self._filter.matches_record(unwrapper, shown):
                 selected.append(shown)
             examined += 1
             if examined % RECORDS_PER_YIELD == 0:
                 await asyncio.sleep(0)  # for heartbeats and signals
+        if unwrapper.problem and not self._has_warned:
+            self._has_warned = True
+            warn(f"{partition} has a record that was searched as stored: {unwrapper.problem}")
         self.skipped += examined - len(selected)
         return SelectedRecords(selected, examined)
 
