@@ -15,6 +15,10 @@ VALUE = (
     rb' "day": "2026-05-04", "note": "x = y", "count": 1}'
 )
 HEADERS = (("trace.id", b"abc"), ("retries", b"2"), ("none", None), ("offset", (42).to_bytes(8)))
+STRAY_SYNTAX = (
+    *("deleted and a = 1", "and a = 1", "where a = 1", "not(a = 1)", "a = 1)", "a = 1&&", "1 < a < 5"),
+    *('a = "x', 'a = "x" y', "a = \u201cx\u201d", "'a' = 1"),
+)
 
 
 def matches(text, value=VALUE):
@@ -102,7 +106,7 @@ def test_names_and_values_need_no_quotes(name, operator, value):
     assert not matches(f"{name} {operator} {value}", json.dumps({name: value[:-1]}).encode())
 
 
-@pytest.mark.parametrize("text", ["a = 1, b = 2", "a = 1 b = 2", "a = 1 or 2", "a = 1 and", "not a = 1"])
+@pytest.mark.parametrize("text", ["a = 1, b = 2", "a = 1 b = 2", "a = 1 or 2", "a = 1 and", "not a = 1", *STRAY_SYNTAX])
 def test_a_likely_mistake_gets_a_warning(text):
     assert "is taken as" in FieldFilter(text).doubt
 
@@ -118,3 +122,10 @@ def test_a_likely_mistake_gets_a_warning(text):
 def test_malformed_conditions_are_refused(text):
     with pytest.raises(Rejected, match="Field: "):
         FieldFilter(text)
+
+
+@pytest.mark.parametrize(
+    "text", ["First Name = Ann Lee", "state = OR", '"a and b".c = f(x)', "n = B8Y=", "s = not paid"]
+)
+def test_ordinary_names_and_values_get_no_warning(text):
+    assert not FieldFilter(text).doubt

@@ -45,7 +45,10 @@ def test_a_group_commits_up_to_the_last_record_that_it_examined(ottla, address, 
 
 @pytest.mark.parametrize(
     "options",
-    [("--where", "op = d and id ="), ("--where", ""), ("--filter-in", "key"), ("--filter", "x", "--share-group", "s")],
+    [
+        *(("--where", text) for text in ("op = d and id =", "op = d, id = 1", "")),
+        *(("--filter-in", "key"), ("--filter", "x", "--share-group", "s")),
+    ],
 )
 def test_an_unusable_filter_is_a_usage_error(ottla, options):
     assert ottla("consume", "absent", *options).code == 2

@@ -15,7 +15,10 @@ from ottla.console.queries.matching import TextFilter
 
 OPERATOR: Final = r"(?:==|!=|<=|>=|[=<>~])"
 _COMPARISON: Final = re.compile(rf'((?:{QUOTED}|[^"=!<>~])++)({OPERATOR})(.*)', re.DOTALL)
-_LIKE_A_CONDITION: Final = re.compile(rf"[\s,;&|][\w.-]++\s*+{OPERATOR}|\s(?i:and|or|&&|\|\|)(?!\S)")
+_LIKE_A_CONDITION: Final = re.compile(rf"[\s,;&|][\w.-]*+\s?{OPERATOR}")
+_KEYWORD: Final = re.compile(r"(?<![^\s)])(?i:and|or)(?![^\s(])|&&|\|\|")
+_PREFIX: Final = re.compile(r"(?i:not|where)\s")
+_QUOTES: Final = tuple("\"'`\u201c\u201e\u2018")
 _NUMBER: Final = re.compile(r"-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]{1,9})?")
 _ORDERS: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 _USAGE: Final = "expected a field, one of = != < <= > >= ~ and a value, as in customer.age >= 30"
@@ -28,7 +31,7 @@ class FieldCondition:
     with that number, which is how Protobuf's 64-bit integers and Avro's decimals are displayed.
 
     Attributes:
-        doubt: A warning if the value has no quotes and looks as if it contained a further condition.
+        doubt: A warning if a name or value has no quotes, and seems to hold syntax that was not understood.
     """
 
     def __init__(self, text: str) -> None:
@@ -37,7 +40,7 @@ class FieldCondition:
         if found is None or not (literal := found[3].strip()) or literal[0] in "=<>~":
             raise Rejected(f"Field: {_USAGE}, got {text[:80]!r}")
         self.operator = found[2]
-        self._path = FieldPath(found[1].strip(), "Field")
+        self._path = FieldPath(name := found[1].strip(), "Field")
         self._is_quoted = len(literal) > 1 and literal[0] == literal[-1] and literal[0] in "\"'"
         if self._is_quoted:
             literal = unquote(literal, "Field") if literal[0] == '"' else literal[1:-1]
@@ -45,13 +48,16 @@ class FieldCondition:
         self._number = None if self._is_quoted else _as_number(literal)
         self._contained = TextFilter(literal)
         self.doubt = ""
-        if not self._is_quoted and _LIKE_A_CONDITION.search(literal):
+        if not self._is_quoted and _holds_syntax(literal):
             self.doubt = (
                 f"{literal[:80]!r} is taken as one value. Put it in double quotes if it is one, "
                 "or write whole conditions, as in a = 1 and (b = 2 or b = 3)."
             )
-        elif found[1].lower().startswith("not "):
-            self.doubt = f"{found[1].strip()[:80]!r} is taken as the name of a field. Negate a condition with !=."
+        elif _PREFIX.match(name) or _holds_syntax(re.sub(QUOTED, "name", name)):
+            self.doubt = (
+                f"{name[:80]!r} is taken as the name of a field. Put it in double quotes if it is one, "
+                "or write whole conditions, as in a = 1 and b != 2."
+            )
 
     def matches(self, record: Fields) -> bool:
         fields = self._path.select(record)
@@ -76,6 +82,12 @@ class FieldCondition:
         if self._number is not None:
             return _as_number(field) == self._number
         return (isinstance(field, str) or not self._is_quoted) and _spelled(field) == self._text
+
+
+def _holds_syntax(text: str) -> bool:
+    """Return whether a bare name or value has a joining word, an operator, or an unmatched quote or parenthesis."""
+    is_unmatched = text.startswith(_QUOTES) or text.count("(") != text.count(")")
+    return is_unmatched or (not text.isalpha() and bool(_KEYWORD.search(text) or _LIKE_A_CONDITION.search(text)))
 
 
 def _as_number(field: object) -> Decimal | None:

@@ -32,7 +32,7 @@ class FieldFilter:
     """One or more conditions. `and` binds more tightly than `or`.
 
     Attributes:
-        doubt: A warning if a value looks as if it contained a further condition.
+        doubt: The first warning about a name or value that may be a mistyped condition.
     """
 
     def __init__(self, text: str) -> None:

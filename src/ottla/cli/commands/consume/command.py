@@ -238,8 +238,8 @@ def _filter(text: str | None, part: str | None, where: tuple[str, ...]) -> Recor
         matching = RecordFilter(text or "", part or "", *where)
     except Rejected as error:
         raise click.BadParameter(str(error).removeprefix("Field: "), param_hint="--where") from None
-    if matching.doubt:
-        warn(matching.doubt)
+    if matching.doubt:  # it would probably match nothing, and a group would commit every record unread
+        raise click.BadParameter(matching.doubt, param_hint="--where")
     return matching
 
 
