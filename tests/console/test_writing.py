@@ -5,6 +5,7 @@ import html
 import json
 import re
 from collections import Counter
+from uuid import UUID
 
 import msgpack
 import pytest
@@ -203,8 +204,8 @@ def test_a_record_that_keeps_its_topic_and_key_keeps_its_partition(ottla_broker)
             await submit(client, (await submit(client, "/topics/t/resend", target="t")).url)
             await submit(client, path, tombstone="on")
             await submit(client, path, value="chosen", partition=str(chosen))
-            await submit(client, path, value="renamed", key="bob")
-            await submit(client, path, target="copy")
+            assert "in another partition" in (await submit(client, path, value="renamed", key="bob")).text
+            assert "in another partition" not in (await submit(client, path, target="copy")).text
 
     asyncio.run(check())
     assert Counter((record.value, record.partition) for record in ottla_broker.records("t")) == {
@@ -224,5 +225,33 @@ def test_a_small_record_is_not_decoded_to_huge_json(ottla_broker, registry):
             assert "its JSON is larger than" in (await values(client, "/topics/t"))[0]
             exported = (await client.get("/topics/t/export?format=decoded")).json()
             assert "its JSON is larger than" in exported["value_error"]
+
+    asyncio.run(check())
+
+
+def test_a_tombstone_has_the_schema_id_of_the_stored_keys(ottla_broker, registry):
+    async def check():
+        key = frame(await registry.register("t-key", Schema('"int"')), b"\2")
+        ottla_broker.produce("t", "v", key=key)
+        await registry.register("t-key", Schema('"long"'))
+        async with visiting(ottla_broker.address, registry=with_registry(registry.url)) as client:
+            await submit(client, "/topics/t/produce", key="1", tombstone="on")
+        assert [row[:2] for row in stored(ottla_broker)] == [(key, b"v"), (key, None)]
+
+    asyncio.run(check())
+
+
+def test_the_form_names_a_format_that_it_displays_but_does_not_write(ottla_broker, registry):
+    async def check():
+        await registry.register("other", Schema('"int"'))
+        guid = (await registry.version("other")).guid
+        async with visiting(ottla_broker.address, registry=with_registry(registry.url)) as client:
+            for value, headers, note in (
+                (b'{"schema": null, "payload": 1}', [], "in Connect's envelope"),
+                (msgpack.packb({"n": 1}), [], "as MessagePack"),
+                (b"\2", [("__value_schema_id", b"\1" + UUID(guid).bytes)], "schema in a header"),
+            ):
+                ottla_broker.produce("t", value, headers=headers)
+                assert note in text_of((await client.get("/topics/t/produce")).text)
 
     asyncio.run(check())

@@ -1,5 +1,6 @@
 """`ottla produce` reports what was probably not meant, and a dry run what would be refused."""
 
+import asyncio
 import json
 
 import httpx
@@ -18,7 +19,7 @@ PROTO = 'syntax = "proto3"; message A { int32 n = 1; } message B { int32 n = 1; 
 @pytest.fixture
 def ottla(ottla_broker, capsys, monkeypatch, tmp_path):
     monkeypatch.setenv("OTTLA_BOOTSTRAP", ottla_broker.address)
-    monkeypatch.setattr(doubts, "REGISTRY_SECONDS", 60)
+    monkeypatch.setattr(doubts, "LOOKUP_SECONDS", 60)
     monkeypatch.setattr("ottla.console.queries.sampling.MAX_SECONDS", 60)
     monkeypatch.chdir(tmp_path)
     (tmp_path / "two.proto").write_text(PROTO)
@@ -59,6 +60,35 @@ def test_a_copy_that_moves_a_key_within_its_topic_is_reported(ottla, ottla_broke
     assert [record.partition for record in ottla_broker.records("t")] == [ours]
     for words, line in (("t --keep-partition", moved), ("copy", moved), ("t", staying)):
         assert ottla(f"produce {words} -q --input json", line) == (0, "", "")
+
+
+def test_a_key_is_reported_if_the_topics_producers_hash_in_another_way(ottla, ottla_broker):
+    ottla_broker.create_topic("t", partitions=6)
+    ottla_broker.produce("t", "v", key="ann", partition=5 - partition_for_key(b"ann", 6))
+    assert ottla("produce t -q --key ann --null -", "-\n-\n").err.count("see --partition") == 1
+    assert ottla("produce t -q --key ann --partition 0", "v\n") == ottla("produce t -q", "v\n") == (0, "", "")
+
+
+def test_json_lines_that_are_sent_as_values_are_reported(ottla, ottla_broker):
+    ottla_broker.produce("t", "v")
+    assert "see --input json" in ottla("produce copy -q", ottla("consume t -u end --json").out).err
+
+
+def test_a_lookup_that_fails_or_never_ends_does_not_prevent_producing(ottla, ottla_broker, monkeypatch):
+    ottla_broker.create_topic("t")
+    monkeypatch.setattr(doubts, "LOOKUP_SECONDS", 0.05)
+    for lookup in (lambda *_: 1 / 0, lambda *_: asyncio.Event().wait()):
+        monkeypatch.setattr(doubts, "sample_topic", lookup)
+        assert ottla("produce t -q", "v\n") == (0, "", "")
+    assert len(ottla_broker.records("t")) == 2
+
+
+@pytest.mark.ottla({"authorizer.class.name": AUTHORIZER, "allow.everyone.if.no.acl.found": True})
+def test_a_user_who_may_only_write_sends_no_fetch(ottla, ottla_broker):
+    ottla_broker.produce("t", "v")
+    ottla("acls add ANONYMOUS write --topic t")
+    assert ottla("produce t -q", "v\n") == (0, "", "")
+    assert not ottla_broker.requests("Fetch")
 
 
 def assert_predicted(ottla, command, problem):

@@ -13,10 +13,12 @@ from ottla.client.metadata import TopicInfo
 from ottla.client.producer.producer import Producer
 from ottla.client.registry.errors import RegistryError
 from ottla.console.editing import ENCODINGS, parse_bytes
+from ottla.console.formats import ENVELOPE, MESSAGE_PACK
 from ottla.console.forms import Form, FormField, encode_fields, parse_pairs, run_form
 from ottla.console.pages import selection
 from ottla.console.pages.topics import check_not_mirror
-from ottla.console.queries.sampling import sample_topic
+from ottla.console.queries.decoding import Decoder
+from ottla.console.queries.sampling import Sample, sample_topic
 from ottla.console.queries.writing import ChosenSchema, stored_schema, subject_schema
 from ottla.console.resending import PRODUCER
 from ottla.console.visit import Visit, parse_integer, url
@@ -30,6 +32,11 @@ _OTHER_PARTITIONER: Final = (
     "Leave empty to choose by key, with Java's hash. This topic has keys that were placed in another way, so enter the "
     "key's partition if this record is to replace or delete an earlier one."
 )
+_MAY_MISS_KEY: Final = (
+    " This topic has keys that were not placed with Java's hash, so this key's earlier records may be in another "
+    "partition, where it does not replace or delete them."
+)
+_WRAPPERS: Final = {ENVELOPE: "in Connect's envelope", MESSAGE_PACK: "as MessagePack"}
 PARTITION: Final = FormField("partition", "Partition", "number", hint="Leave empty to choose by key.")
 TOMBSTONE: Final = FormField(
     "tombstone", "Send a tombstone instead", "checkbox", hint="In a compacted topic, this deletes the key."
@@ -84,8 +91,20 @@ async def produce(visit: Visit) -> Response:
         FormField("headers", "Headers", "textarea", hint="One NAME=VALUE per line."),
         PARTITION._replace(hint=_OTHER_PARTITIONER) if sample.has_other_partitioner else PARTITION,
     ]
-    form = Form("Produce record", url(f"/topics/{topic.name}"), fields, topic.name, note=schemas["value"].doubt)
+    note = schemas["value"].doubt or await _wrapper_note(sample)
+    form = Form("Produce record", url(f"/topics/{topic.name}"), fields, topic.name, note=note)
     return await run_form(visit, form, submit)
+
+
+async def _wrapper_note(sample: Sample) -> str:
+    """Wrapped records are displayed as plain JSON, which invites typing plain JSON."""
+    for part in await Decoder().decode(sample.latest) if sample.latest else ():
+        if wrapper := _WRAPPERS.get(part.format):
+            return (
+                f"This topic's latest record is stored {wrapper}, but this form stores only what you type. "
+                "To keep the format, open a record and choose Resend or edit."
+            )
+    return ""
 
 
 async def send(
@@ -102,6 +121,9 @@ async def send(
     async with Producer(visit.session.bootstrap, settings=PRODUCER, cluster=visit.admin.cluster.settings) as producer:
         written = await producer.send_and_wait(topic.name, value, key=key, partition=partition, headers=headers)
     notice = f"Produced to partition {written.partition} at offset {written.offset}."
+    is_hashed = key is not None and partition is None and len(topic.partitions) > 1
+    if is_hashed and (await sample_topic(visit.admin, topic)).has_other_partitioner:
+        notice += _MAY_MISS_KEY
     return visit.redirect(url(f"/topics/{topic.name}"), notice)
 
 
@@ -120,9 +142,13 @@ async def _schemas_for(visit: Visit, topic: TopicInfo, part: str, sample: Record
     schemas = _Schemas(stored_message=stored.message if stored else None)
     messages = latest.parsed.message_names() if latest else []
     lacks_message = bool(messages) and schemas.stored_message not in (None, *messages)
-    for schema in (stored, latest) if lacks_message else (latest, stored):
+    # A schema's id is part of a key's bytes, so with a newer id the same key would replace or delete nothing.
+    has_older_keys = part == "key" and stored and latest and stored.id != latest.id
+    for schema in (stored, latest) if lacks_message or has_older_keys else (latest, stored):
         if schema is not None and isinstance(schema.id, int):
             schemas.by_id.setdefault(str(schema.id), schema)
+    if stored and not schemas.by_id:
+        schemas.doubt = "This topic's records name their schema in a header. Use Resend or edit to write another."
     return schemas
 
 

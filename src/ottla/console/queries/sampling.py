@@ -9,7 +9,7 @@ from typing import Final
 
 from ottla.client.admin.admin import Admin
 from ottla.client.metadata import TopicInfo
-from ottla.console.queries.decoding import may_name_schema
+from ottla.console.queries.decoding import MAX_DECODED_BYTES, may_name_schema
 from ottla.console.queries.fetching import RESPONSE_BYTES, RecordRun, log_ranges, read_ranges
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
@@ -30,13 +30,19 @@ class Sample:
     Attributes:
         with_schema: For "key" and "value", the latest record in which that part seems to name a schema.
         has_other_partitioner: Whether a key is in another partition than the one to which our producer sends it.
+        latest: The latest record that has a value.
     """
 
     with_schema: dict[str, Record] = field(default_factory=dict)
     has_other_partitioner: bool = False
+    latest: Record | None = None
 
     def add(self, run: RecordRun, partition_count: int) -> None:
         for record in run.records:
+            if len(record.key or b"") + len(record.value or b"") > MAX_DECODED_BYTES:
+                continue
+            if record.value and record.timestamp >= (self.latest or record).timestamp:
+                self.latest = record
             for part, data in (("key", record.key), ("value", record.value)):
                 is_latest = record.timestamp >= self.with_schema.get(part, record).timestamp
                 if is_latest and may_name_schema(data, record.headers, is_key=part == "key"):
