@@ -129,6 +129,8 @@ def test_a_dry_run_predicts_missing_permissions(ottla, ottla_broker):
     for group in ("free", "bound"):
         ottla(f"groups reset {group} --to start --topic open --topic closed")
     resources = {Resource.TOPIC: "closed", Resource.GROUP: "bound", Resource.CLUSTER: CLUSTER_NAME}
+    ottla("acls add ANONYMOUS describe --group new")
+    assert_predicted(ottla, "groups reset new --to end --topic open", "GROUP_AUTHORIZATION_FAILED")
     with sync.Admin(ottla_broker.address) as admin:
         admin.create_acls([Acl("User:ANONYMOUS", Operation.DESCRIBE, kind, name) for kind, name in resources.items()])
     assert_predicted(ottla, "topics trim closed --before end", "Delete permission")
@@ -137,3 +139,15 @@ def test_a_dry_run_predicts_missing_permissions(ottla, ottla_broker):
         assert_predicted(ottla, f"groups {verb} bound --topic open", "GROUP_AUTHORIZATION_FAILED")
         assert ottla(f"groups {verb} free --topic open --dry-run").code == 0
     assert_predicted(ottla, "acls delete ANONYMOUS", "CLUSTER_AUTHORIZATION_FAILED")
+
+
+@pytest.mark.ottla(
+    {"authorizer.class.name": AUTHORIZER, "super.users": "User:ANONYMOUS"},
+    max_versions=dict.fromkeys(("DeleteRecords", "OffsetDelete", "DeleteAcls")),
+)
+def test_a_dry_run_predicts_a_missing_api(ottla, ottla_broker):
+    ottla_broker.create_topic("t")
+    ottla("groups reset g --to start --topic t")
+    ottla("acls add ann read --topic t")
+    for command in ("topics trim t --before end", "groups forget g --topic t", "acls delete ann"):
+        assert_predicted(ottla, command, "does not support it")

@@ -22,7 +22,7 @@ from ottla.acls import (
     deciding_acl,
     parse_super_users,
 )
-from ottla.cli.common.dry_runs import cluster_denial
+from ottla.cli.common.dry_runs import cluster_denial, require_api
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option
 from ottla.cli.common.output import (
     DONE,
@@ -41,6 +41,7 @@ from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.controller import only
 from ottla.client.admin.rules import check_acls, parse_principal
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled
+from ottla.protocol.apis import ApiKey
 from ottla.security.acl_checks import acl_problems, host_problem, name_problem, principal_problem
 
 SUPER_USERS: Final = "super.users"
@@ -228,6 +229,7 @@ def delete(filters: Sequence[AclFilter], deletes_all: bool, dry_run: bool, as_js
             raise Refused("no ACL matches; see `ottla acls list`")
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             if dry_run:
+                await require_api(admin, ApiKey.DELETE_ACLS)
                 denial = await cluster_denial(admin, Operation.ALTER)
                 return _report(dict.fromkeys(found, denial), "would delete", as_json=as_json)
             results = await admin.acls.delete(AclFilter(*acl) for acl in found)

@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping, Sequence
 import click
 
 from ottla.acls import Operation
-from ottla.cli.common.dry_runs import group_denial, topic_denials
+from ottla.cli.common.dry_runs import group_denial, require_api, topic_denials
 from ottla.cli.common.options import (
     bootstrap_option,
     cluster_settings,
@@ -33,6 +33,7 @@ from ottla.client.admin.offset_reset import (
 from ottla.clock import SystemClock
 from ottla.errors import GroupSubscribedToTopic, KafkaError, NonEmptyGroup
 from ottla.model import TopicPartition
+from ottla.protocol.apis import ApiKey
 
 topic_option = click.option(
     "-t", "--topic", "topics", multiple=True, help="Only this topic, even if the group has no offsets for it."
@@ -187,6 +188,7 @@ def forget(
                 raise Refused(f"group {name!r} has no committed offsets{' for these partitions' if committed else ''}")
             results: Mapping[TopicPartition, KafkaError | None]
             if dry_run:
+                await require_api(admin, ApiKey.DELETE_SHARE_GROUP_OFFSETS if is_share else ApiKey.OFFSET_DELETE)
                 results = await _predict(admin, name, chosen, Operation.DELETE)
                 in_use = _topics_in_use(group) if isinstance(group, GroupDescription) else set()
                 results = {

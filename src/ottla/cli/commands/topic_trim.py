@@ -8,7 +8,7 @@ from typing import Final
 import click
 
 from ottla.acls import Operation
-from ottla.cli.common.dry_runs import topic_denials
+from ottla.cli.common.dry_runs import require_api, topic_denials
 from ottla.cli.common.options import (
     bootstrap_option,
     cluster_settings,
@@ -27,6 +27,7 @@ from ottla.console.queries.mirrors import source_in
 from ottla.console.queries.settings import topic_settings
 from ottla.errors import InvalidTopicException, KafkaError, PolicyViolation
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
+from ottla.protocol.apis import ApiKey
 from ottla.times import format_time
 
 MAX_AHEAD_MS: Final = 86_400_000
@@ -107,6 +108,8 @@ async def _trim(
     admin: Admin, topic: TopicInfo, targets: Mapping[TopicPartition, int], *, dry_run: bool
 ) -> Mapping[TopicPartition, int | KafkaError]:
     """Return the new beginnings or the errors. A DeleteRecords response has no messages, so they are added here."""
+    if dry_run:
+        await require_api(admin, ApiKey.DELETE_RECORDS)
     results = targets if dry_run else await admin.delete_records(targets)
     has_failed = any(isinstance(result, KafkaError) for result in results.values())
     if (dry_run or has_failed) and (refusal := await _refusal(admin, topic)):

@@ -16,6 +16,11 @@ from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTop
 from ottla.protocol.primitives import EncodeError
 
 
+async def require_api(admin: Admin, api_key: ApiKey) -> None:
+    """Raise `UnsupportedVersion` if the cluster lacks the request that would make the change."""
+    (await admin.cluster.any_connection()).version_for(api_key)
+
+
 async def topic_denials(admin: Admin, topics: Collection[str], operation: Operation) -> dict[str, KafkaError]:
     """Return an error for each topic on which the user lacks the permission."""
     request = MetadataRequest(
@@ -33,11 +38,14 @@ async def topic_denials(admin: Admin, topics: Collection[str], operation: Operat
 
 
 async def group_denial(admin: Admin, group_id: str, operation: Operation) -> KafkaError | None:
-    """Return an error if the user lacks the permission. DescribeGroups reveals that for classic groups."""
+    """Return an error if the user lacks the permission.
+
+    Up to version 5, DescribeGroups also reveals that for a new group or one of another type, which it reports as dead.
+    """
     request = DescribeGroupsRequest(groups=[group_id], include_authorized_operations=True)
     with suppress(KafkaError, EncodeError):
         response = await CoordinatorLink(admin.cluster, group_id).call(
-            ApiKey.DESCRIBE_GROUPS, request, DescribeGroupsResponse, lambda it: it.groups[0].error_code
+            ApiKey.DESCRIBE_GROUPS, request, DescribeGroupsResponse, lambda it: it.groups[0].error_code, at_most=5
         )
         if _denies(response.groups[0].authorized_operations, operation):
             return GroupAuthorizationFailed(_lacking(operation, f"group {group_id!r}"))
@@ -55,8 +63,8 @@ async def cluster_denial(admin: Admin, operation: Operation) -> KafkaError | Non
 
 
 def _denies(authorized_operations: int, operation: Operation) -> bool:
-    """The operations are a bit field, which is negative if the broker does not report them."""
-    return authorized_operations >= 0 and not authorized_operations >> operation & 1
+    """The operations are a bit field, which includes Describe unless the broker does not report them."""
+    return authorized_operations > 0 and not authorized_operations >> operation & 1
 
 
 def _lacking(operation: Operation, resource: str) -> str:
