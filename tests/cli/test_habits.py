@@ -27,6 +27,11 @@ def test_other_names_for_the_ends_are_accepted(ottla):
     [
         ("topic list", "did you mean 'topics'?"),
         ("consumer-groups", "did you mean 'groups'?"),
+        ("topics --bootstrap-server host:1 --create --topic t", "did you mean 'create'?"),
+        ("groups --reset-offsets", "did you mean 'reset'?"),
+        ("-C -t t", "did you mean 'consume'?"),
+        ("groups reset g --to-earliest", "use --to WHERE"),
+        ("topics create t --dry-run", "use --validate-only"),
         ("topics ls", "did you mean 'list'?"),
         ("topics desribe t", "did you mean 'describe'?"),
         ("topics list --bootstrap-server host:1", "use --bootstrap HOST:PORT"),

@@ -8,19 +8,31 @@ from typing import Final
 
 SPELLINGS: Final = {
     # Commands
-    "consume": ("consumer", "console-consumer", "tail", "read"),
-    "produce": ("producer", "console-producer", "send", "write"),
+    "consume": ("consumer", "console-consumer", "tail", "read", "-C"),
+    "produce": ("producer", "console-producer", "send", "write", "-P"),
     "groups": ("consumer-groups", "consumer-group"),
+    "cluster": ("broker", "brokers", "-L"),
+    "reset": ("reset-offsets",),
+    "forget": ("delete-offsets",),
     "list": ("ls",),
     "delete": ("rm", "remove"),
     # Options
     "--bootstrap HOST:PORT": ("--bootstrap-server", "--bootstrap-servers", "--broker-list", "--brokers", "--broker"),
     "--from start": ("--from-beginning",),
     "--from WHERE": ("--offset", "-o"),
+    "--from -N": ("--tail",),
+    "--to WHERE": ("--to-earliest", "--to-latest", "--to-offset", "--to-datetime", "--shift-by"),
     "--until end": ("-e", "--exit"),
     "--count N": ("--max-messages", "-c"),
     "--filter TEXT": ("--grep",),
     "--proto FILE": ("--proto-file",),
+    "--message NAME": ("--proto-type",),
+    "--committed": ("--isolation-level",),
+    "--group GROUP": ("-G",),
+    "--json": ("-J",),
+    "--key-separator TEXT": ("-K",),
+    "--validate-only": ("--dry-run",),
+    "-X KEY=VALUE": ("--consumer-property", "--producer-property", "--command-property"),
     "--config FILE": ("--consumer.config", "--producer.config"),
 }
 """Each of our spellings, and those that it replaces. They are named in an error, since only one is to be learnt."""
@@ -40,7 +52,10 @@ def our_spelling(word: str, known: Collection[str]) -> str | None:
 
 
 def similar_command(word: str, known: Collection[str]) -> str | None:
-    """Return the command that an unknown word probably means."""
+    """Return the command that an unknown word probably means. Kafka's tools spell commands as in --list."""
+    if word.startswith("-"):
+        name = word.removeprefix("--")
+        return name if name in known else our_spelling(name, known)
     return our_spelling(word, known) or next(iter(get_close_matches(word, known, n=1, cutoff=0.7)), None)
 
 

@@ -154,7 +154,7 @@ def _find_command(words: Sequence[str]) -> tuple[click.Context, list[str]]:
         elif (command := group.get_command(context, rest[0])) is not None:
             names.append(rest.pop(0))
             context = click.Context(command, context, names[-1])
-        elif not rest[0].startswith("-") and (meant := similar_command(rest[0], group.list_commands(context))):
+        elif meant := similar_command(rest[0], group.list_commands(context)):
             raise click.UsageError(f"no such command {rest[0]!r}; did you mean {meant!r}?", context)
         else:
             break
