@@ -129,3 +129,7 @@ def test_malformed_conditions_are_refused(text):
 )
 def test_ordinary_names_and_values_get_no_warning(text):
     assert not FieldFilter(text).doubt
+
+
+def test_an_escaped_quote_starts_no_field():
+    assert "taken as one value" in FieldFilter(r'a = x and \"b" = 1').doubt
