@@ -70,4 +70,5 @@ async def ending_stalled_sessions(database: Database) -> AsyncIterator[None]:
     finally:
         ended.set_result(None)
         with suppress(TimeoutError):  # asyncpg may log an error if it is cancelled while it connects
-            await asyncio.wait_for(watching, POLL_SECONDS)
+            async with asyncio.timeout(POLL_SECONDS):
+                await watching
