@@ -81,6 +81,8 @@ class Scene(Nodes):
         self.victim.control._monitor._store_fault = lambda: asyncio.sleep(0)
         await self.victim.wire.create(TOPIC, configs=configs)
         self.survivor = await self.start(2, SETTINGS, proxy=self.links[1])
+        # Or the victim would catch up during the operation, in some runs but not in others.
+        await until(lambda: self.victim.broker.image.broker(2))
         await self.write()
 
     async def start_victim(self):
