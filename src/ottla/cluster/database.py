@@ -174,7 +174,7 @@ class DatabaseSession:
             was_closed = connection.is_closed()
             self._disconnect()
             if isinstance(error, asyncpg.DiskFullError):
-                remedy = "add space, or lower the topics' retention"
+                remedy = "add space, which PostgreSQL needs even to reuse that of expired records"
                 raise DatabaseFull(f"{self.database.name} is full ({describe_error(error)}); {remedy}") from None
             if isinstance(error, DRIVER_ERRORS):
                 self._raise_problem(describe_error(error))

@@ -23,7 +23,7 @@ FILL_DISK = """create function refuse() returns trigger language plpgsql as 'beg
 
 @pytest.mark.parametrize("value", [b"small", LARGE], ids=["inline", "uploaded"])
 @clustered
-async def test_a_full_database_is_an_outage_that_retention_can_end(nodes, monkeypatch, value):
+async def test_a_full_database_is_an_outage_in_which_retention_continues(nodes, monkeypatch, value):
     monkeypatch.setattr(Maintenance, "start", lambda *_: None)
     monkeypatch.setattr("ottla.cluster.data.uploader.TIMEOUT_SECONDS", 0)
     node = await nodes.start(1)
