@@ -7,6 +7,8 @@ recordings' own objects (hex, and decoded batches in responses).
 from __future__ import annotations
 
 import base64
+import re
+from functools import cache
 from typing import Any
 
 from ottla.errors import KafkaError
@@ -20,6 +22,7 @@ from tests.behaviour.scenario import Json, Variables, record_bytes
 LONGEST_TEXT = 200
 
 
+@cache
 def camel_case(name: str) -> str:
     first, *rest = name.split("_")
     return first + "".join(word.capitalize() for word in rest)
@@ -82,13 +85,17 @@ def body_to_json(cls: type[Message], version: int, buffer: memoryview) -> dict[s
     return body
 
 
+@cache
+def _fields_in(cls: StructType, version: int) -> list[tuple[Field, bool]]:
+    """Return the fields of a version, and whether each is tagged."""
+    return [(field, version in field.tagged) for field in cls.SCHEMA.fields if version in field.versions]
+
+
 def _struct_to_json(struct: Struct, version: int) -> dict[str, Json]:
     shown = {}
-    for field in type(struct).SCHEMA.fields:
+    for field, is_tagged in _fields_in(type(struct), version):
         value = getattr(struct, field.name)
-        if version not in field.versions:
-            continue
-        if version in field.tagged and value == field.new_default():
+        if is_tagged and value == field.new_default():
             continue
         shown[camel_case(field.name)] = _value_to_json(field, value, version)
     return shown
@@ -164,6 +171,6 @@ def _text_or_hex(data: bytes | memoryview | None) -> str | None:
     if data is None:
         return None
     data = bytes(data)
-    if any(not 32 <= byte <= 126 for byte in data):
+    if re.search(rb"[^ -~]", data):
         return f"hex:{data.hex()}"
     return data.decode() if len(data) <= LONGEST_TEXT else f"len:{len(data)}"
