@@ -48,6 +48,8 @@ def select(release, public, later):
     unchanged_pages = [
         page for page, code in release.pages.items() if any(suite.pages.get(page) == code for suite in later)
     ]
+    for statement in internal:  # it is not run, so it cannot stand in for the same test of an earlier release
+        release.fingerprints.pop(statement, None)
     release.rewrite(without=internal | set(release.tests) - set(tests))
     return sorted({release.name_of(test).partition("::")[0] for test in tests}) + [
         f"--deselect={release.name_of(test)}[{page}]"

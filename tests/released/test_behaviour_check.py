@@ -98,6 +98,13 @@ def test_a_test_is_left_out_only_if_a_later_tree_has_it_unchanged(tmp_path, repl
     assert selected(release, later) == ["test_old_name"] * is_run
 
 
+def test_a_test_is_run_if_a_later_release_has_it_only_with_an_internal_helper(tmp_path):
+    files = {"tests/test_it.py": "from tests.helpers import public_helper\ndef test_it(): public_helper()"}
+    later = tree(tmp_path / "new", files | {"tests/helpers.py": "from ottla.gone import public_helper"})
+    assert selected(later) == []
+    assert selected(tree(tmp_path / "old", files | {"tests/helpers.py": HELPERS}), later) == ["test_it"]
+
+
 def test_only_pages_whose_code_has_changed_are_followed(tmp_path):
     files = {"tests/test_docs.py": "def test_what_a_page_shows_works(ottla_broker, page): ...", "same.md": PAGE}
     release = tree(tmp_path / "old", files | {"changed.md": PAGE, "removed.md": PAGE})
