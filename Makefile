@@ -22,6 +22,11 @@ WHEELS := build/wheels
 SOURCES := $(shell find src/ottla -type f -not -path '*/__pycache__/*')
 WORKERS ?= 2
 PYTEST := $(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal --durations=10
+# `make test` leaves these out, and CI runs them. They replay long histories, sweep faults or start many processes.
+SLOW_TESTS := behaviour bugs codecrafters fuzz released simulation broker/transactions/test_history.py cli/commands/test_faults.py \
+	cli/common/test_supervision.py client/test_sync_interruption.py \
+	project/test_docs.py storage/test_crashes.py storage/test_real_power_cuts.py test_system.py \
+	testing/test_environment.py testing/test_isolation.py testing/test_plugin.py
 FRANZ := .cache/interop/franz
 FRANZ_SHARE := .cache/interop/franz-share
 FRANZ_TRANSACTIONS := .cache/interop/franz-transactions
@@ -62,7 +67,7 @@ REGISTRY ?= 127.0.0.1:8081
 UPGRADE ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve cluster build test test-compiled test-pure test-install test-released test-cluster windows test-windows clients interop suites fuzz simulate simulate-client lint docs bench groups gate crash soak lock clean
+.PHONY: help serve cluster build test test-all test-compiled test-pure test-install test-released test-cluster windows test-windows clients interop suites fuzz simulate simulate-client lint docs bench groups gate crash soak lock clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -96,14 +101,18 @@ serve: $(BUILT) ## start a broker on localhost:9092, with its console on port 90
 cluster: $(INSTALLED) $(if $(filter s3,$(STORE)),$(SEAWEEDFS)) ## start PostgreSQL and three brokers from localhost:9092 (PORT), with temporary data; STORE=s3 adds SeaweedFS
 	@$(BIN)/python -m tests.cluster.local --port $(PORT) --store $(STORE)
 
-test: $(INSTALLED) ## run the unit tests on the installed build; needs only Python
+test: $(DEPENDENCIES) ## run the unit tests on the source, except the slowest; needs only Python
+	@echo "ottla: leaving out the slowest tests; make test-all runs them too"
+	@PYTHONPATH=$(CURDIR)/src $(PYTEST) $(addprefix --ignore=tests/,$(SLOW_TESTS))
+
+test-all: $(INSTALLED) ## build, and run all unit tests on the installed build
 	@$(PYTEST)
 
 test-compiled: $(INSTALLED) ## the same, but fail if that build is not compiled
 	@$(BIN)/ottla --version | grep 'compiled build' || { echo "ottla: the build is not compiled; see build/log" >&2; exit 1; }
 	@$(PYTEST)
 
-test-pure: $(DEPENDENCIES) ## run the unit tests on the source, without building; TESTS selects some
+test-pure: $(DEPENDENCIES) ## run all unit tests on the source, without building; TESTS selects some
 	@PYTHONPATH=$(CURDIR)/src $(PYTEST) $(TESTS)
 
 .PRECIOUS: .cache/python-%/bin/python
@@ -116,7 +125,7 @@ dependencies-python-%: .cache/python-%/bin/python
 	@$(ON_PYTHON) .venv-$*/.dependencies
 
 test-python-%: .cache/python-%/bin/python
-	@$(ON_PYTHON) test
+	@$(ON_PYTHON) test-all
 
 test-install: $(INSTALLED) ## install as users do (sdist, wheel, image, unit) and use each result; needs Python 3.15
 	@$(PYTEST) --timeout 900 tests/install
