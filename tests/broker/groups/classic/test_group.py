@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
 
 from ottla.broker.groups.classic.group import (
@@ -10,7 +12,6 @@ from ottla.broker.groups.classic.group import (
     ClassicGroup,
     ClassicMember,
     ClassicState,
-    subscribed_topics,
 )
 from ottla.broker.groups.classic.requests import AssignmentProtocol
 from ottla.broker.groups.group import MemberClaim
@@ -139,6 +140,17 @@ def test_replay_keeps_pending_syncs_and_fails_those_of_removed_members() -> None
     assert list(group.members.values()) == [stays]
     assert (stays.assignment, stays.sync_reply) == (b"x", responses.append)
     assert len(responses) == 1
+
+
+def subscribed_topics(subscriptions):
+    """Return those of a new generation, which must not have to decode any subscription."""
+    group = ClassicGroup("g", state_timestamp_ms=0)
+    for number, metadata in enumerate(subscriptions):
+        group.add(ClassicMember(str(number), None, "", "", 1, 1, [AssignmentProtocol("range", metadata)]), "consumer")
+    group.step(ClassicEvent.REBALANCE, 0)
+    with patch("ottla.broker.groups.classic.group.decode_versioned", side_effect=AssertionError):
+        group.begin_generation(0)
+    return group.subscribed_topics
 
 
 def test_subscribed_topics_are_those_of_all_members() -> None:

@@ -109,6 +109,8 @@ class ClassicMember:
     join_reply: JoinReply | None = None
     sync_reply: SyncReply | None = None
     session: Deadline | None = None
+    _decoded: tuple[bytes, frozenset[str] | None] = (b"", None)
+    """The subscription that was decoded last, and its topics."""
 
     @property
     def instance_id(self) -> str | None:
@@ -126,6 +128,13 @@ class ClassicMember:
     def metadata(self, protocol_name: str | None) -> bytes:
         """Return its metadata for a protocol, empty if it does not support it."""
         return next((protocol.metadata for protocol in self.protocols if protocol.name == protocol_name), b"")
+
+    def topics(self, protocol_name: str) -> frozenset[str] | None:
+        """Return the topics of a consumer's subscription for a protocol; None when it cannot be read."""
+        subscription = self.metadata(protocol_name)
+        if subscription != self._decoded[0]:
+            self._decoded = subscription, _subscribed_topics(subscription)
+        return self._decoded[1]
 
     def vote(self, candidates: frozenset[str]) -> str:
         """Return its preferred protocol among `candidates`."""
@@ -308,6 +317,12 @@ class ClassicGroup:
         if self.leader is None:
             self.leader = member.member_id
         self._enter(member)
+        self.decode_subscription(member)
+
+    def decode_subscription(self, member: ClassicMember) -> None:
+        """Decode it as the member joins. Decoding all of a large group's for its generation would stall clients."""
+        if self.uses_consumer_protocol and member.protocols:
+            member.topics(self.protocol_name or member.protocols[0].name)
 
     def remove(self, member_id: str) -> ClassicMember | None:
         """Remove a member or a pending member id, choosing a new leader if needed."""
@@ -416,7 +431,8 @@ class ClassicGroup:
             return frozenset()
         if self.protocol_name is None:
             return None
-        return subscribed_topics(member.metadata(self.protocol_name) for member in self.members.values())
+        subscriptions = [member.topics(self.protocol_name) for member in self.members.values()]
+        return None if None in subscriptions else frozenset().union(*filter(None, subscriptions))
 
     # -- the log --------------------------------------------------------------------------------------------------
 
@@ -481,12 +497,8 @@ def _stored_member(stored: MemberMetadata, protocol_name: str | None) -> Classic
     )
 
 
-def subscribed_topics(subscriptions: Iterable[bytes]) -> frozenset[str] | None:
-    """Return the topics in the subscriptions of consumers; None when one of them cannot be read."""
-    topics: set[str] = set()
-    for subscription in set(subscriptions):
-        try:
-            topics.update(decode_versioned(ConsumerProtocolSubscription, subscription).topics)
-        except (DecodeError, KafkaError):
-            return None
-    return frozenset(topics)
+def _subscribed_topics(subscription: bytes) -> frozenset[str] | None:
+    try:
+        return frozenset(decode_versioned(ConsumerProtocolSubscription, subscription).topics)
+    except (DecodeError, KafkaError):
+        return None

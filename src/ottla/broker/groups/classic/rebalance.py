@@ -202,7 +202,7 @@ class ClassicProtocol:
             if group.can_rebalance():  # otherwise it only follows a rebalance that has begun
                 reason = "the leader asked for a rebalance" if is_unchanged else "its metadata changed"
                 log_join(group.group_id, group.group_type, member, reason, request.reason)
-            self._update_member(member, request, reply)
+            self._update_member(group, member, request, reply)
             self._maybe_prepare_rebalance(group, f"member {member.member_id} rejoined")
 
     def _add_member(self, group: ClassicGroup, member_id: str, request: JoinRequest, reply: JoinReply) -> None:
@@ -224,10 +224,13 @@ class ClassicProtocol:
         self._start_session(group, member, NEW_MEMBER_JOIN_TIMEOUT_MS)
         self._maybe_prepare_rebalance(group, f"member {member_id} joined")
 
-    def _update_member(self, member: ClassicMember, request: JoinRequest, reply: JoinReply) -> None:
+    def _update_member(
+        self, group: ClassicGroup, member: ClassicMember, request: JoinRequest, reply: JoinReply
+    ) -> None:
         """Update a member from its request, and fail its earlier JoinGroup if one is waiting."""
         member.complete_join(JoinOutcome(member_id=member.member_id, error=RebalanceInProgress()))
         member.protocols = request.protocols
+        group.decode_subscription(member)
         member.rebalance_timeout_ms = request.rebalance_timeout_ms
         member.session_timeout_ms = request.session_timeout_ms
         member.join_reply = reply
@@ -241,7 +244,7 @@ class ClassicProtocol:
         member = group.replace_static_member(request.group_instance_id, member_id)
         restarted = replace(member, client_id=request.client_id, client_host=request.client_host)
         log_join(group.group_id, group.group_type, restarted, replacing(old_id), request.reason)
-        self._update_member(member, request, reply)
+        self._update_member(group, member, request, reply)
         self._start_session(group, member, member.session_timeout_ms)
         if group.state is not ClassicState.STABLE:
             # The leader is assigning to the old member id, so the new one would get nothing.
