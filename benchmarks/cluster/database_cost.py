@@ -1,47 +1,79 @@
 """What records cost PostgreSQL when it is the store, from their commit until they have been deleted and vacuumed.
 
-python -m benchmarks.cluster.database_cost [--megabytes 625] [--seconds 120] [small] [large]
+python -m benchmarks.cluster.database_cost [--megabytes 625] [KILOBYTES ...]
 
-One broker gets small batches at an even rate, or large ones as fast as it takes them. Each partition fills two
-segments. PostgreSQL has its default settings; OTTLA_TEST_POSTGRES selects another installation.
+One broker gets batches of each given size: those of 1,000 KB as fast as it takes them, and smaller ones at 5 MB/s. All
+records are sealed. They are then vacuumed and checkpointed before they expire, as happens with any usual retention.
+
+PostgreSQL has its default settings; OTTLA_TEST_POSTGRES selects another installation. For the latency, see `defaults`.
 """
 
 from __future__ import annotations
 
 import argparse
+import asyncio
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final
+from typing import Final, NamedTuple
+
+import asyncpg
 
 from benchmarks.cluster import loads
 from benchmarks.cluster.brokers import Brokers
+from benchmarks.loads import touch_memory
 from benchmarks.processes import cpu_seconds
 from benchmarks.target import LoadFailed
+from benchmarks.wire import check_produced, produce_request
 from tests.cluster.services import Postgres
 
 PARTITIONS: Final = 6
-SEGMENTS: Final = 2 * PARTITIONS
-LOG_TARGET: Final = 2.5
-CPU_TARGET: Final = 5
-_STORED_BYTES: Final = """(select coalesce(sum(length(inline_bytes)), 0) from ottla.wal)
-    + (select sum(length(data)) from ottla.chunk)"""
+BULK_KILOBYTES: Final = 1000
+PACED_MEGABYTES_PER_SECOND: Final = 5
+_ROLL_MS: Final = 3_000_000
+_IDLE_SECONDS: Final = 20
 _WAIT_SECONDS: Final = 600
-_POLL_SECONDS: Final = 3
-"""Each poll starts a server process, whose CPU time is counted."""
+_HEADING: Final = """\
+| Batches | Log bytes per byte | Of those, for expiry | Broker, CPU s/GB | Database, CPU s/GB | Both ÷ a single broker |
+|---|--:|--:|--:|--:|--:|"""
 
-Load = Callable[[Brokers, loads.Leaders], object]
+
+class Usage(NamedTuple):
+    seconds: float
+    logged_bytes: float
+    broker_cpu: float
+    database_cpu: float
+
+    def since(self, earlier: Usage) -> Usage:
+        return Usage(*(now - then for now, then in zip(self, earlier, strict=True)))
+
+    def above(self, idle: Usage) -> Usage:
+        """Leave out what an idle cluster would have used meanwhile. Most of a run is spent waiting for collections."""
+        return self.since(Usage(*(value * self.seconds / idle.seconds for value in idle)))
 
 
 @contextmanager
-def one_broker(settings: dict[str, str], megabytes: int) -> Iterator[tuple[Brokers, loads.Leaders]]:
-    segments = {"log.segment.bytes": str(int(0.98e6 * megabytes / SEGMENTS))}
-    with TemporaryDirectory() as folder, Brokers(Path(folder), settings | segments, count=1) as brokers:
+def one_broker(settings: dict[str, str]) -> Iterator[Brokers]:
+    settings = settings | {"log.roll.ms": str(_ROLL_MS)}
+    with TemporaryDirectory() as folder, Brokers(Path(folder), settings, count=1) as brokers:
         brokers.start(1)
-        yield brokers, brokers.create_topic("load", PARTITIONS)
+        brokers.create_topic("load", PARTITIONS)
+        yield brokers
+
+
+def produce(brokers: Brokers, kilobytes: int, megabytes: int) -> None:
+    """Write the records, and then one for each partition whose timestamp rolls the segment."""
+    leaders, rate = brokers.leaders("load"), PACED_MEGABYTES_PER_SECOND
+    if kilobytes == BULK_KILOBYTES:
+        touch_memory()
+        loads.bulk_produce(brokers, "load", leaders, megabytes)
+    else:
+        loads.paced_produce(brokers, "load", leaders, rate * 1e6, megabytes / rate, kilobytes=kilobytes)
+    with brokers.connect(1) as connection:
+        check_produced(connection.call(produce_request("load", range(PARTITIONS), ahead_ms=_ROLL_MS), 7))
 
 
 def cpu_with_ended_children(process_id: int) -> float:
@@ -50,69 +82,66 @@ def cpu_with_ended_children(process_id: int) -> float:
     return cpu_seconds(process_id) + (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
 
 
-def cluster_cost(load: Load, megabytes: int) -> tuple[float, float]:
-    """Return the bytes in PostgreSQL's log per byte, and the CPU seconds of the broker and the database."""
+async def measure(postgres: Postgres, kilobytes: int, megabytes: int) -> str:
+    """Return a row of the table."""
 
-    def wait_for(condition: str) -> None:
-        deadline = time.monotonic() + _WAIT_SECONDS
-        while postgres.sql(f"select {condition}", url) != "t":
-            if time.monotonic() > deadline:
-                raise LoadFailed(f"timed out waiting for {condition}")
-            time.sleep(_POLL_SECONDS)
+    async def wait_for(condition: str) -> None:
+        for _ in range(_WAIT_SECONDS):
+            if await database.fetchval(f"select {condition}"):
+                return
+            await asyncio.sleep(1)
+        raise LoadFailed(f"timed out waiting for {condition}")
 
-    def counters() -> tuple[float, float]:
-        logged = float(postgres.sql("select pg_current_wal_lsn() - '0/0'"))
-        return logged, brokers.cpu_seconds() + cpu_with_ended_children(postgres.process.pid)
+    async def usage() -> Usage:
+        logged = float(await database.fetchval("select pg_current_wal_insert_lsn() - '0/0'"))
+        return Usage(time.monotonic(), logged, brokers.cpu_seconds(), cpu_with_ended_children(postgres.process.pid))
 
-    with Postgres(fsync=True) as postgres:
-        url = postgres.create_database()
-        settings = {
-            "ottla.cluster.database": url,
-            "ottla.cluster.store": "database",
-            "ottla.cluster.delete.delay.ms": "0",
-        }
-        with one_broker(settings, megabytes) as (brokers, leaders):
-            logged_before, cpu_before = counters()
-            load(brokers, leaders)
-            wait_for(f"count(*) >= {SEGMENTS} from ottla.segment")
-            _, cpu = counters()  # without the idle minutes until the next collections
-            wait_for(f"({_STORED_BYTES}) < {megabytes * 1.1e6}")  # the copies in the WAL have been deleted
-            postgres.sql("vacuum", url)
-            postgres.sql("checkpoint")  # retention is longer than the interval between two
-            brokers.delete_topic("load")
-            wait_for("count(*) <= 2 from ottla.chunk")  # the marker and the claim
-            postgres.sql("vacuum", url)
-            return (counters()[0] - logged_before) / (megabytes * 1e6), cpu - cpu_before
+    url = postgres.create_database()
+    database = await asyncpg.connect(url, server_settings={"search_path": "ottla"})
+    settings = {"ottla.cluster.database": url, "ottla.cluster.store": "database", "ottla.cluster.delete.delay.ms": "0"}
+    with one_broker(settings) as brokers:
+        start = await usage()
+        produce(brokers, kilobytes, megabytes)
+        await wait_for("(select count(*) from wal) <= 2 and not exists (select from garbage)")  # the last records
+        stored_bytes = float(await database.fetchval("select sum(log_bytes) from segment"))
+        await database.execute("vacuum wal, chunk")
+        await database.execute("checkpoint")
+        retained = await usage()
+        brokers.delete_topic("load")
+        await wait_for("count(*) <= 2 from chunk")  # the marker and the claim
+        await database.execute("vacuum wal, chunk")
+        await database.execute("checkpoint")
+        end = await usage()
+        await asyncio.sleep(_IDLE_SECONDS)
+        used = end.since(start).above((await usage()).since(end))
+    await database.close()
+    logged = [one.logged_bytes / stored_bytes for one in (end.since(start), end.since(retained))]
+    cpu = [seconds * 1e9 / stored_bytes for seconds in (used.broker_cpu, used.database_cpu)]
+    ratio = "–"
+    if kilobytes == BULK_KILOBYTES:
+        ratio = f"{(used.broker_cpu + used.database_cpu) / single_broker_cpu(megabytes):.1f}"
+    return f"| {kilobytes:,} KB | {logged[0]:.2f} | {logged[1]:.2f} | {cpu[0]:.1f} | {cpu[1]:.1f} | {ratio} |"
 
 
-def single_broker_cpu(load: Load, megabytes: int) -> float:
-    with one_broker({}, megabytes) as (brokers, leaders):
+def single_broker_cpu(megabytes: int) -> float:
+    with one_broker({"log.segment.delete.delay.ms": "0"}) as brokers:
         before = brokers.cpu_seconds()
-        load(brokers, leaders)
+        produce(brokers, BULK_KILOBYTES, megabytes)
+        brokers.delete_topic("load")
+        time.sleep(3)  # for the removal of its files
         return brokers.cpu_seconds() - before
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("batches", nargs="*", metavar="small|large", help="by default both")
+    parser.add_argument("kilobytes", nargs="*", type=int, default=(2, 16, BULK_KILOBYTES), help="the sizes of batches")
     parser.add_argument("--megabytes", type=int, default=625)
-    parser.add_argument("--seconds", type=float, default=120, help="the length of the load of small batches")
     arguments = parser.parse_args()
-    megabytes, seconds, batches = arguments.megabytes, arguments.seconds, arguments.batches or ("small", "large")
-
-    def small(brokers: Brokers, leaders: loads.Leaders) -> None:
-        loads.paced_produce(brokers, "load", leaders, megabytes * 1e6 / seconds, seconds)
-
-    def large(brokers: Brokers, leaders: loads.Leaders) -> None:
-        loads.bulk_produce(brokers, "load", leaders, megabytes)
-
-    print("| | Measured | Target |\n|---|--:|--:|")
-    if "small" in batches:
-        print(f"| Log bytes per byte, batches of 16 KB | {cluster_cost(small, megabytes)[0]:.2f} | {LOG_TARGET} |")
-    if "large" in batches:
-        logged, cpu = cluster_cost(large, megabytes)
-        print(f"| Log bytes per byte, batches of 1 MB | {logged:.2f} | {LOG_TARGET} |")
-        print(f"| CPU for those ÷ a single broker | {cpu / single_broker_cpu(large, megabytes):.1f} | {CPU_TARGET} |")
+    print(_HEADING)
+    for kilobytes in arguments.kilobytes:
+        with Postgres(fsync=True) as postgres:
+            print(asyncio.run(measure(postgres, kilobytes, arguments.megabytes)), flush=True)
+    print("\nThe targets are 2.5 log bytes per byte, and 5 times a single broker's CPU time.")
 
 
 if __name__ == "__main__":

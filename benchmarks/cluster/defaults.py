@@ -2,7 +2,8 @@
 
 python -m benchmarks.cluster.defaults [--rounds 3] [--store s3|database] [--write docs/performance.md]
 
-The database responds after 1 ms and the store after 30 ms.
+The database responds after 1 ms and the store after 30 ms. The paced loads follow the unlimited ones at once, so their
+latency includes the sealing and packing of that burst.
 """
 
 from __future__ import annotations
@@ -50,9 +51,10 @@ def produce(java: JavaProgram, target: Target, partitions: int, megabytes_per_se
     os.sync()
     if not megabytes_per_second:
         touch_memory()
-    records, seconds, median_ms, _ = java.call(target.address, topic, megabytes_per_second * 1000, SAMPLE_SECONDS)
+    records, seconds, median_ms, p99_ms = java.call(target.address, topic, megabytes_per_second * 1000, SAMPLE_SECONDS)
     if megabytes_per_second:
-        return {f"{megabytes_per_second} MB/s to {name}, p50 ms": median_ms}
+        load = f"{megabytes_per_second} MB/s to {name}"
+        return {f"{load}, p50 ms": median_ms, f"{load}, p99 ms": p99_ms}
     return {f"unlimited to {name}, MB/s": records / 1000 / seconds}
 
 

@@ -43,9 +43,11 @@ def inline_produce(brokers: Brokers, topic: str) -> int:
     return count * len(frame.data)
 
 
-def paced_produce(brokers: Brokers, topic: str, leaders: Leaders, bytes_per_second: float, seconds: float) -> float:
-    """Send batches of 16 KB on two connections per broker, at most at this rate, and return the bytes per second."""
-    streams = 2 * [(node, _frame(topic, led, 16)) for node, led in leaders.items()]
+def paced_produce(
+    brokers: Brokers, topic: str, leaders: Leaders, bytes_per_second: float, seconds: float, *, kilobytes: int = 16
+) -> float:
+    """Send small batches on two connections per broker, at most at this rate, and return the bytes per second."""
+    streams = 2 * [(node, _frame(topic, led, kilobytes)) for node, led in leaders.items()]
     round_bytes, started = sum(len(frame.data) for _, frame in streams), time.perf_counter()
     count = round(bytes_per_second * seconds / round_bytes)
     _run_streams(brokers, streams, count, seconds / count)
