@@ -18,7 +18,9 @@ CLIENT = {"log_level": 0, "reconnect.backoff.max.ms": 500}
 class Numbers:
     """Writes 0, 1, 2 and so on to every partition, so that each record's value must equal its offset."""
 
-    def __init__(self):
+    def __init__(self, bulk_value_bytes=200):
+        """`bulk_value_bytes` is the size of the values in partition 0."""
+        self._value_bytes = [bulk_value_bytes] + [200] * (NUMBERED_PARTITIONS - 1)
         self._sent = PROCESSES.RawValue("q")
         self.should_stop, self.is_complete = PROCESSES.Event(), PROCESSES.Event()
 
@@ -33,9 +35,9 @@ class Numbers:
         try:
             while not self.should_stop.wait(0.3):
                 if len(producer) < 10 * BURST * NUMBERED_PARTITIONS:
-                    for partition in range(NUMBERED_PARTITIONS):
+                    for partition, size_bytes in enumerate(self._value_bytes):
                         for number in range(self.sent, self.sent + BURST):
-                            producer.produce(TOPIC, b"%200d" % number, partition=partition)
+                            producer.produce(TOPIC, b"%*d" % (size_bytes, number), partition=partition)
                     self._sent.value += BURST
                 producer.poll(0)
             assert (producer.flush(WAIT_SECONDS), failures[:3]) == (0, [])

@@ -20,8 +20,11 @@ from tests.support.process import command, refused
 from tests.support.web import serve_with_http
 
 CLUSTER_RELEASES = [release for release in RELEASES if "cluster" in facts_of(release)["stored"]]
-PREVIOUS_RELEASES = [
-    pytest.param(release.name, marks=() if release.name == LATEST else pytest.mark.soak) for release in CLUSTER_RELEASES
+UPGRADES = [
+    pytest.param(release.name, store, marks=() if (release.name, store) == (LATEST, "s3") else pytest.mark.soak)
+    for release in CLUSTER_RELEASES
+    for store in ("s3", "database")
+    if store == "s3" or "database" in facts_of(release)["stored"]
 ]
 COLLECT_AT_ONCE = {"ottla.cluster.delete.delay.ms": "0", "log.initial.task.delay.ms": "1000"}
 
@@ -123,8 +126,8 @@ def test_a_release_without_the_database_store_serves_the_objects_once_they_are_m
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("version", PREVIOUS_RELEASES)
-def test_a_rolling_upgrade_under_load_loses_nothing(postgres, seaweedfs, cluster_settings, previous_source, tmp_path):
+@pytest.mark.parametrize(("version", "store"), UPGRADES)
+def test_a_rolling_upgrade_under_load_loses_nothing(request, postgres, database_url, store, previous_source, tmp_path):
     def wait_for_writes():
         """Wait until all brokers lead partitions, and have sealed a segment of each."""
         sealed = """select count(distinct lease), count(distinct number)
@@ -138,11 +141,12 @@ def test_a_rolling_upgrade_under_load_loses_nothing(postgres, seaweedfs, cluster
         node.start()
         wait_for_writes()
 
-    database_url, store_url = cluster_settings.values()
+    store_url = request.getfixturevalue("seaweedfs").create_store() if store == "s3" else store
+    cluster_settings = {"ottla.cluster.database": database_url, "ottla.cluster.store": store_url}
     cluster = Cluster(tmp_path, cluster_settings | COLLECT_AT_ONCE, "offsets.topic.num.partitions=3")
     for node in cluster.nodes:
         node.source = previous_source
-    first, numbers = cluster.nodes[0], Numbers()
+    first, numbers = cluster.nodes[0], Numbers(200 if store == "s3" else 1000)  # enough to be sealed directly
     with cluster, ExitStack() as cleanup:
         with sync.Admin(cluster.address) as admin:
             admin.create_topic(TOPIC, partitions=NUMBERED_PARTITIONS, configs={"segment.bytes": str(1 << 20)})

@@ -40,7 +40,7 @@ _SETTINGS: Final = {
 }
 _SET_UP: Final = "".join(f"set {name} = '{value}';" for name, value in _SETTINGS.items())
 """Statements, because a pooler rejects or silently drops startup parameters."""
-_UNAVAILABLE_FUNCTION: Final = (
+UNAVAILABLE_FUNCTION: Final = (
     asyncpg.FeatureNotSupportedError,
     asyncpg.SyntaxOrAccessError,
     asyncpg.ObjectNotInPrerequisiteStateError,
@@ -181,7 +181,7 @@ class Connector:
         if await _holds(connection, _IS_READ_ONLY):
             raise DatabaseError("the server is read-only")
         system_id, timeline = 0, ""
-        with suppress(*_UNAVAILABLE_FUNCTION):  # some managed services hide their WAL
+        with suppress(*UNAVAILABLE_FUNCTION):  # some managed services hide their WAL
             ((system_id, timeline),) = await connection.fetch(
                 "select system_identifier, left(pg_walfile_name(pg_current_wal_lsn()), 8) from pg_control_system()"
             )
@@ -191,7 +191,7 @@ class Connector:
 
 async def is_standby_missing(connection: Connection) -> bool:
     """Return whether commits wait for a synchronous standby that is not connected or does not respond."""
-    with suppress(*_UNAVAILABLE_FUNCTION):
+    with suppress(*UNAVAILABLE_FUNCTION):
         return await _holds(connection, _LACKS_STANDBY)
     return False
 

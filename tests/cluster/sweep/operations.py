@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 from functools import partial
 
+from ottla.cluster.data.sealer import DIRECT_SEAL_BYTES
 from ottla.cluster.errors import ClusterError
 from ottla.model import TopicPartition
 from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
@@ -27,7 +28,17 @@ async def commit(scene):
     """One inline commit, and then an upload with a small record behind it."""
     yield
     await scene.try_write(scene.victim)
-    uploaded = asyncio.create_task(scene.try_write(scene.victim, size_bytes=len(LARGE)))
+    await _upload(scene, len(LARGE))
+
+
+async def direct(scene):
+    """A commit by sealing, with a small record behind it."""
+    yield
+    await _upload(scene, DIRECT_SEAL_BYTES)
+
+
+async def _upload(scene, size_bytes):
+    uploaded = asyncio.create_task(scene.try_write(scene.victim, size_bytes=size_bytes))
     committer = getattr(scene.victim.control.leadership.log.leadership, "committer", None)
     await scene.wait(lambda: uploaded.done() or committer is None or committer._last_object, "the upload")
     await asyncio.gather(uploaded, scene.try_write(scene.victim))
@@ -133,5 +144,18 @@ async def startup(scene):
 
 OPERATIONS = {
     one.__name__: one
-    for one in (commit, pack, seal, compact, retention, collection, metadata, renewal, handover, takeover, startup)
+    for one in (
+        commit,
+        direct,
+        pack,
+        seal,
+        compact,
+        retention,
+        collection,
+        metadata,
+        renewal,
+        handover,
+        takeover,
+        startup,
+    )
 }

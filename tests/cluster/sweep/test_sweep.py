@@ -47,6 +47,8 @@ def test_the_cluster_survives_a_fault_at_each_message(sweep, operation, fault):
     [
         ("commit", "pause", APPEND, "Sync"),
         ("commit", "synchronous standby", APPEND, "Sync"),
+        ("direct", "cut after", "commit", "Query"),
+        ("direct", "refuse", UPLOAD, "Bind"),
         ("pack", "cut after", "commit", "Query"),
         ("seal", "pause", "insert into segment", "Bind"),
         ("seal", "lagging standby", "begin", "Query"),
@@ -109,6 +111,13 @@ def trust_uploads(patch):
     patch.setattr(writer.LeaseWriter, "_check_upload", lambda *_: asyncio.sleep(0))
 
 
+def acknowledge_a_failed_seal(patch):
+    async def complete(self, flush, _, committed):
+        self._complete_upload(flush, committed)
+
+    patch.setattr(Committer, "_flush_object", complete)
+
+
 def forget_earlier_leases(patch):
     assign = metadata_log.assign_partitions
 
@@ -142,6 +151,7 @@ PLANTED = {
     overtake_uploads: ("commit", "pause", Point(UPLOAD, "Execute", 1), {"before_pause": 8}, DATA_LOSS),
     resend_under_a_new_number: ("commit", "cut after", Point(APPEND, "Sync", 1), {}, DATA_LOSS),
     trust_uploads: ("seal", "lagging standby", Point("begin", "Query", 1), {}, DATA_LOSS),
+    acknowledge_a_failed_seal: ("direct", "refuse", Point(UPLOAD, "Bind", 1), {}, DATA_LOSS),
     forget_earlier_leases: ("commit", "cut before", Point(APPEND, "Sync", 1), {}, DATA_LOSS),
     collect_live_rows: (*COLLECTION, {}, DATA_LOSS),
     collect_live_segments: (*COLLECTION, {}, DATA_LOSS),

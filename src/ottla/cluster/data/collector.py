@@ -5,12 +5,15 @@ An object is deleted only by way of the table `garbage`, after a delay that prot
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Final
 from uuid import UUID
 
 from ottla.cluster.data.orphans import find_unreferenced, mark_orphans
 from ottla.cluster.data.wal import delete_rows, read_live_runs
 from ottla.cluster.database import DatabaseSession
+from ottla.cluster.errors import DatabaseError
 from ottla.cluster.schema import ACTIVE
 from ottla.cluster.services import Services
 from ottla.cluster.store import Store
@@ -21,6 +24,7 @@ DELETE_DELAY: Final = "ottla.cluster.delete.delay.ms"
 DATABASE_DELAY_MS: Final = 60_000
 """The default for objects in the database. Its backups contain them, so the delay only protects readers."""
 _PAGE: Final = 1000
+_OBJECTS_PER_VACUUM: Final = 4
 _MAX_DELAY_MS: Final = 1000 * 365 * 86_400_000
 """Keeps dates within the range of PostgreSQL."""
 
@@ -34,21 +38,29 @@ def delete_delay_ms(config: BrokerConfig, store: Store) -> int:
 class Collector:
     """Each broker collects its own WAL. The one with the lowest lease id also does the shared work."""
 
-    def __init__(self, services: Services, session: DatabaseSession, lease: UUID, delete_delay_ms: int) -> None:
+    def __init__(
+        self,
+        services: Services,
+        session: DatabaseSession,
+        lease: UUID,
+        delete_delay_ms: int,
+        vacuum: Callable[[], Awaitable[None]],
+    ) -> None:
         self._services = services
         self._session = session
         self._lease = lease
+        self._vacuum = vacuum
         self._delete_delay_ms = min(delete_delay_ms, _MAX_DELAY_MS)
 
     async def collect(self) -> None:
         """Remove dead WAL rows, finished leases, the segments of deleted topics and expired garbage."""
-        await self._collect_wal(self._lease)
+        await self.collect_wal(self._lease)
         if not await self._has_shared_work():
             return
         async with self._session.use() as connection:
             fenced = await connection.fetch("select id from lease where fenced")
         for (lease,) in fenced:
-            await self._collect_wal(lease)
+            await self.collect_wal(lease)
             await self._collect_lease(lease)
         await self._collect_segments()
         await self._delete_garbage()
@@ -64,7 +76,7 @@ class Collector:
             first = "select lease.id from lease, cluster where not fenced and state = $1 order by 1 limit 1"
             return bool(await connection.fetchval(first, ACTIVE) == self._lease)
 
-    async def _collect_wal(self, lease: UUID) -> None:
+    async def collect_wal(self, lease: UUID) -> None:
         async with self._session.use() as connection:
             end_seq = await connection.fetchval("select coalesce(max(seq), 0) from wal where lease = $1", lease)
         seq = 0
@@ -134,6 +146,15 @@ class Collector:
                 keys = [key for (key,) in rows]
                 unreferenced = await find_unreferenced(connection, keys)  # an operator may have restored their rows
             await verify_owner(self._services, self._session)
-            await self._services.store.delete(unreferenced)
+            await self._delete_objects(unreferenced)
             async with self._session.use() as connection:
                 await connection.execute("delete from garbage where object_key = any($1::text[])", keys)
+
+    async def _delete_objects(self, keys: Sequence[str]) -> None:
+        store = self._services.store
+        if not store.is_in_database:
+            return await store.delete(keys)
+        for start in range(0, len(keys), _OBJECTS_PER_VACUUM):  # deletion would outrun the periodic vacuum
+            await store.delete(keys[start : start + _OBJECTS_PER_VACUUM])
+            with suppress(DatabaseError):  # that must not keep a full database from being freed
+                await self._vacuum()

@@ -3,6 +3,8 @@
 Records go into the row itself while the inline budget lasts, the smallest partitions first. The others are uploaded as
 an object before their row is committed. Flushes overlap, but one that shares a partition with an earlier flush commits
 after it, so each partition's runs commit in offset order.
+
+If the database is the store, a large flush of one partition gets no row. It is committed by sealing its segment.
 """
 
 from __future__ import annotations
@@ -15,10 +17,12 @@ from typing import Final
 from ottla.cluster.data.inline_budget import InlineBudget
 from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.resources import Resources
+from ottla.cluster.data.sealer import Sealer
 from ottla.cluster.data.tasks import Tasks, new_ticket
 from ottla.cluster.data.uploader import Uploader
 from ottla.cluster.data.wal import Run, encode_directory
 from ottla.cluster.data.writer import LeaseWriter
+from ottla.cluster.errors import StoreError
 from ottla.cluster.store import StoredObject
 from ottla.engine import Ticket
 
@@ -77,10 +81,11 @@ class _Flush:
 class Committer:
     """Flushes the partitions of one lease. Its tasks fail if the lease is lost or the cache cannot be read."""
 
-    def __init__(self, resources: Resources, writer: LeaseWriter, tasks: Tasks) -> None:
+    def __init__(self, resources: Resources, writer: LeaseWriter, sealer: Sealer, tasks: Tasks) -> None:
         self._loop = asyncio.get_running_loop()
         self.uncommitted_bytes = 0
         self.budget = InlineBudget(resources.inline_bytes_per_second, self._loop.time)
+        self.sealer = sealer
         self._writer = writer
         self._uploader = Uploader(resources.services)
         self._tasks = tasks
@@ -202,6 +207,7 @@ class Committer:
     def _send_to_store(self, partition: LedPartition, size_bytes: int) -> None:
         if not self._for_store.sizes:
             self._upload_wanted_at = self._loop.time()
+        if partition not in self._for_store.sizes:  # those before it may all be waiting for their own uploads
             self._upload_wanted.set()
         self._for_store.add(partition, size_bytes)
         if self._for_store.total_bytes >= OBJECT_BYTES:
@@ -215,33 +221,67 @@ class Committer:
                 if self._for_store.total_bytes < OBJECT_BYTES and self._loop.time() < due_at:
                     self._loop.call_at(due_at, self._upload_wanted.set)
                     break
-                self._start_upload()
+                chosen, is_direct = self._choose_upload()
+                if not chosen:
+                    break
+                self._start_upload(chosen, is_direct=is_direct)
 
-    def _start_upload(self) -> None:
-        chosen: list[LedPartition] = []
-        total_bytes = 0
-        for partition, size_bytes in list(self._for_store.sizes.items()):
-            if chosen and total_bytes + size_bytes > 2 * OBJECT_BYTES:
-                break
-            chosen.append(partition)
-            total_bytes += self._for_store.pop(partition)
+    def _start_upload(self, chosen: list[LedPartition], *, is_direct: bool) -> None:
+        for partition in chosen:
+            self._for_store.pop(partition)
         earlier = {self._last_object[partition] for partition in chosen if partition in self._last_object}
         flush, committed = self._take(chosen), asyncio.Event()
         self._last_object.update(dict.fromkeys(flush.ends, committed))
         self._uploads += 1
-        self._tasks.spawn(self._flush_object(flush, earlier, committed))
+        if is_direct:
+            chosen[0].log.roll()
+            self._tasks.spawn(self._flush_segment(flush, committed))
+        else:
+            self._tasks.spawn(self._flush_object(flush, earlier, committed))
+
+    def _choose_upload(self) -> tuple[list[LedPartition], bool]:
+        """Return the partitions of the next upload, and whether that is a single one which is sealed directly."""
+        chosen: list[LedPartition] = []
+        total_bytes, is_busy = 0, len(self._for_store.sizes) > 2 * MAX_UPLOADS
+        for partition, size_bytes in self._for_store.sizes.items():
+            if self.sealer.should_seal_directly(partition, size_bytes, is_busy=is_busy):
+                if not chosen and partition not in self._last_object:  # otherwise it waits, and its segment grows
+                    return [partition], True
+            elif chosen and total_bytes + size_bytes > 2 * OBJECT_BYTES:
+                break
+            else:
+                chosen.append(partition)
+                total_bytes += size_bytes
+        return chosen, False
+
+    async def _flush_segment(self, flush: _Flush, committed: asyncio.Event) -> None:
+        ((partition, end_offset),) = flush.ends.items()
+        with suppress(StoreError):
+            await self.sealer.seal_up_to(partition, end_offset)
+        if partition.sealed_end < end_offset:  # the ordinary path retries, and continues during a handover
+            await self._flush_object(flush, (), committed)
+        else:
+            self._end_upload()
+            self._complete_upload(flush, committed)
 
     async def _flush_object(self, flush: _Flush, earlier: Iterable[asyncio.Event], committed: asyncio.Event) -> None:
         with ExitStack() as keys:
             key = await self._uploader.upload(flush.payload, lambda: keys.enter_context(self._writer.new_object()))
             flush.payload = b""
-            self._uploads -= 1
-            self._upload_wanted.set()
+            self._end_upload()
             for commit in earlier:
                 await commit.wait()
             # An earlier inline flush is ahead of this one in the writer's queue.
             await self._writer.append(flush.directory, StoredObject(key, flush.size_bytes))
+        self._complete_upload(flush, committed)
+
+    def _end_upload(self) -> None:
+        self._uploads -= 1
+        self._upload_wanted.set()
+
+    def _complete_upload(self, flush: _Flush, committed: asyncio.Event) -> None:
         committed.set()
+        self._upload_wanted.set()
         for partition in flush.ends:
             if self._last_object[partition] is committed:
                 del self._last_object[partition]

@@ -12,6 +12,7 @@ from ottla.cluster.data.pager import Pager
 from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.resources import Resources
 from ottla.cluster.data.retention import advance_log_start
+from ottla.cluster.data.sealer import Sealer
 from ottla.cluster.data.tasks import Tasks, new_ticket
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.errors import ClusterError, CommitsLost, LeaseLost
@@ -35,7 +36,8 @@ class PartitionLeadership:
         self.is_closed = False
         self.tasks = Tasks(self.fail)
         self.writer = LeaseWriter(resources.services, lease)
-        self.committer = Committer(resources, self.writer, self.tasks)
+        sealer = Sealer(self.writer, resources.services.store, resources.context.clock, resources.cache_share_bytes)
+        self.committer = Committer(resources, self.writer, sealer, self.tasks)
         self.pager = Pager(self.writer, resources.services.database.session(), self.tasks, self._offload)
         self.maintenance = Maintenance(resources, self.writer, self.committer, self.pager, self.serving.values())
         self._loader = Loader(resources, self.writer, self.tasks, self.serving)

@@ -14,8 +14,9 @@ from ottla.cluster.data.pager import Pager
 from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.resources import Resources
 from ottla.cluster.data.retention import apply_retention
-from ottla.cluster.data.sealer import MAX_TAIL_BYTES, Sealer
+from ottla.cluster.data.sealer import EARLY_SEAL_BYTES, MAX_TAIL_BYTES
 from ottla.cluster.data.tasks import LoggedBackoff, Tasks
+from ottla.cluster.data.vacuum import PromptVacuum
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.errors import ServiceError
 from ottla.health import Problem, ProblemKind
@@ -54,10 +55,13 @@ class Maintenance:
         self._failures: dict[str, tuple[float, str]] = {}
         """Since when each failing job has been failing, and its last error."""
         self._session = services.database.session(is_background=True)
-        self.sealer = Sealer(writer, services.store, self._clock, resources.cache_share_bytes)
+        self.sealer = committer.sealer
+        self._collected_bytes = 0
         self._packer = Packer(writer, services.store, self._session)
         self._compactor = Compactor(writer, services.store, pager, resources.context, resources.cache)
-        self.collector = Collector(services, self._session, writer.lease, delete_delay_ms(settings, services.store))
+        self._vacuums = [PromptVacuum(self._session, self._clock, table) for table in ("wal", "chunk")]
+        delay_ms = delete_delay_ms(settings, services.store)
+        self.collector = Collector(services, self._session, writer.lease, delay_ms, self.vacuum)
 
     def start(self, tasks: Tasks) -> None:
         resources = self._resources
@@ -75,6 +79,9 @@ class Maintenance:
             "collection": (self.collector.collect, lambda: COLLECT_INTERVAL_MS),
             "the search for orphans": (self._find_orphans, lambda: self._orphan_interval_ms),
         }
+        if resources.services.store.is_in_database:
+            jobs["collecting sealed records"] = self.collect_sealed, lambda: 0
+            jobs["vacuuming"] = self.vacuum, lambda: 0
         for name, (job, interval_ms) in jobs.items():
             tasks.spawn(self._repeat(name, job, interval_ms))
 
@@ -92,8 +99,19 @@ class Maintenance:
     async def seal(self) -> None:
         await self.sealer.seal(self._partitions)
 
+    async def collect_sealed(self) -> None:
+        """Delete WAL rows soon after their sealing. That reads all rows, so it waits until a third may be dead."""
+        new_bytes = self.sealer.sealed_bytes - self._collected_bytes
+        if new_bytes >= EARLY_SEAL_BYTES and 2 * new_bytes >= sum(one.tail_bytes for one in self._partitions):
+            await self.collector.collect_wal(self._writer.lease)
+            self._collected_bytes += new_bytes
+
+    async def vacuum(self) -> None:
+        for table in self._vacuums:
+            await table.run_if_due()
+
     async def _limit_backlog(self) -> None:
-        self._committer.hold_producers(self.sealer.is_behind(self._partitions))
+        self._committer.hold_producers(self.sealer.check_backlog(self._partitions))
 
     async def adjust_budget(self) -> None:
         async with self._session.use() as connection:

@@ -21,6 +21,8 @@ from ottla.records.crc32c import crc32c
 from ottla.storage.remote import log_path
 
 PACK_BYTES: Final = 16 << 20
+DATABASE_PACK_BYTES: Final = 2 << 20
+"""Commits wait while a pack's rows are deleted. In the database store, where a PUT has no price, packs are smaller."""
 PACK_ROWS: Final = 10_000
 PACK_RUNS: Final = 50_000
 """This many new rows or runs are packed early, because a restore holds all runs in memory."""
@@ -34,8 +36,9 @@ LARGE_INLINE_RUN_BYTES: Final = 8 << 10
 class _Pack:
     """The rows to replace and their live runs, in groups that adjoin within a segment."""
 
-    def __init__(self, last_seq: int) -> None:
+    def __init__(self, last_seq: int, min_bytes: int) -> None:
         self.last_seq = last_seq
+        self._min_bytes = min_bytes
         self.seqs: list[int] = []
         self._groups: dict[PartitionKey, list[list[Run]]] = {}
         self._size_bytes = 0
@@ -44,7 +47,8 @@ class _Pack:
     @property
     def is_full(self) -> bool:
         """The counts leave space for what was committed after the pack became due."""
-        return self._size_bytes >= PACK_BYTES or len(self.seqs) >= 2 * PACK_ROWS or self._run_count >= 2 * PACK_RUNS
+        full_bytes = min(max(self._min_bytes, len(self._groups) * LARGE_INLINE_RUN_BYTES), PACK_BYTES)
+        return self._size_bytes >= full_bytes or len(self.seqs) >= 2 * PACK_ROWS or self._run_count >= 2 * PACK_RUNS
 
     def add(self, seq: int, runs: Sequence[Run]) -> None:
         self.seqs.append(seq)
@@ -111,7 +115,8 @@ class Packer:
                     directory, payload = await asyncio.to_thread(pack.read, directories)
                 except FileNotFoundError:  # sealed and evicted, moved or deleted meanwhile; the next pass sees that
                     return
-                await self._replace(pack.seqs, directory, payload)
+                async with self._writer.giving_way(unless=lambda: self._writer.appended_runs - end_runs >= PACK_RUNS):
+                    await self._replace(pack.seqs, directory, payload)
             self._visited_seq = pack.last_seq
             self._pack_seqs = {seq for seq in self._pack_seqs if seq > pack.last_seq}
         self._visited_runs, self._visited_inline_bytes = end_runs, end_bytes
@@ -129,7 +134,7 @@ class Packer:
         return page, inline_seqs
 
     async def _choose(self, directories: Mapping[PartitionKey, str], end_seq: int) -> _Pack:
-        pack = _Pack(self._visited_seq)
+        pack = _Pack(self._visited_seq, DATABASE_PACK_BYTES if self._store.is_in_database else PACK_BYTES)
         while pack.last_seq < end_seq:
             page, inline_seqs = await self._read_page(pack.last_seq)
             if not page:

@@ -54,6 +54,7 @@ class LedPartition:
         self.cleaned_to = manifest.cleaned_to
         self.delete_horizon_ms = manifest.delete_horizon_ms
         self.rolled = rolled
+        self.seal_lock = asyncio.Lock()
         self.is_internal = log.partition.topic in INTERNAL_TOPICS
         """Internal topics are cached whole, because coordinators load them synchronously."""
         self.is_serving = True
@@ -85,10 +86,13 @@ class LedPartition:
         return [*(one.segment for one in self.rolled), self.log.active]
 
     @property
+    def tail_bytes(self) -> int:
+        return sum(one.size_bytes for one in self.unsealed)
+
+    @property
     def size_bytes(self) -> int:
         """Excludes the history until it has been summarised, shortly after the restore."""
-        sealed_bytes = self.history.log_bytes + sum(one.log_bytes for one in self.sealed)
-        return sealed_bytes + sum(one.size_bytes for one in self.unsealed)
+        return self.history.log_bytes + sum(one.log_bytes for one in self.sealed) + self.tail_bytes
 
     def note_append(self, now_ms: int) -> None:
         self.last_append_ms = now_ms

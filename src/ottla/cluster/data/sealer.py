@@ -1,4 +1,8 @@
-"""Moves complete segments from the WAL into objects of their own, which keeps the tails short enough to restore."""
+"""Moves complete segments from the WAL into objects of their own, which keeps the tails short enough to restore.
+
+If the database is the store, the copy in the WAL costs as much as the segment, and as much again if it is deleted after
+PostgreSQL's next checkpoint. So busy partitions are sealed early, and large flushes are sealed without a WAL row.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ from typing import Final
 from weakref import ref
 
 from ottla.clock import Clock
-from ottla.cluster.data.partition import LedPartition
+from ottla.cluster.data.partition import SEAL_BYTES, LedPartition
 from ottla.cluster.data.segments import corrupt_cache, file_checksum, insert_segment, upload_segment
 from ottla.cluster.data.tasks import for_each
 from ottla.cluster.data.writer import LeaseWriter
@@ -24,6 +28,13 @@ MAX_BACKLOG_BYTES: Final = 1 << 30
 """For all rolled segments. Without it, fast producers could outrun sealing until the disk is full."""
 MAX_RECENT_SEGMENTS: Final = 10_000
 CONCURRENT_SEALS: Final = 2
+EARLY_SEAL_BYTES: Final = 4 << 20
+DIRECT_SEAL_BYTES: Final = 768 << 10
+"""A little less than the largest batch that clients send by default."""
+BUSY_DIRECT_SEAL_BYTES: Final = 2 << 20
+"""Each seal is a commit of its own, whereas a WAL row covers many partitions and so shortens a queue faster."""
+BYTES_PER_PRODUCER: Final = 4 << 10
+"""Each seal stores the state of all the partition's producers, which must stay small beside the segment."""
 
 
 class Sealer:
@@ -31,6 +42,7 @@ class Sealer:
 
     def __init__(self, writer: LeaseWriter, store: Store, clock: Clock, recent_capacity_bytes: int) -> None:
         self.recent_capacity_bytes = recent_capacity_bytes
+        self.sealed_bytes = 0
         self._writer = writer
         self._store = store
         self._clock = clock
@@ -38,17 +50,59 @@ class Sealer:
         """The partition, end offset and size of cached sealed segments, oldest first."""
         self._recent_bytes = 0
         self._is_failing = False
+        self._is_urgent = False
+        """Whether the backlog was too large, at its last check, for sealing to give way to commits."""
 
-    def is_behind(self, partitions: Collection[LedPartition]) -> bool:
+    def check_backlog(self, partitions: Collection[LedPartition]) -> bool:
         """Return whether producers must wait. In an outage they need not: their failing uploads end the lease."""
         backlog_bytes = sum(rolled.segment.size_bytes for partition in partitions for rolled in partition.rolled)
+        self._is_urgent = backlog_bytes > MAX_BACKLOG_BYTES // 2
         return backlog_bytes > MAX_BACKLOG_BYTES and not self._is_failing
 
     async def seal(self, partitions: Collection[LedPartition]) -> None:
         """Roll the segments that are due, and seal all rolled ones that are committed."""
+
+        async def seal_committed(partition: LedPartition) -> None:
+            for end_offset in [rolled.segment.next_offset for rolled in partition.rolled]:
+                if end_offset <= partition.log.high_watermark:
+                    async with self._writer.giving_way(unless=lambda: self._is_urgent):
+                        await self.seal_up_to(partition, end_offset)
+
         self._roll(partitions)
         if waiting := [partition for partition in partitions if partition.rolled]:
-            await for_each(waiting, self._seal_partition, CONCURRENT_SEALS)
+            concurrency = 1 if self._store.is_in_database and not self._is_urgent else CONCURRENT_SEALS
+            await for_each(waiting, seal_committed, concurrency)
+
+    def should_seal_directly(self, partition: LedPartition, size_bytes: int, *, is_busy: bool) -> bool:
+        """Return whether to commit so many new bytes by sealing them. That seals the rest of the tail too."""
+        return (
+            size_bytes >= (BUSY_DIRECT_SEAL_BYTES if is_busy else DIRECT_SEAL_BYTES)
+            and self._may_roll_early(partition)
+            and partition.tail_bytes - size_bytes <= SEAL_BYTES
+        )
+
+    async def seal_up_to(self, partition: LedPartition, end_offset: int) -> None:
+        """Seal rolled segments, which commits their records. Stops if the partition moves. Raises `StoreError`."""
+        async with partition.seal_lock:
+            while partition.is_serving and partition.rolled and partition.rolled[0].segment.next_offset <= end_offset:
+                try:
+                    await self._seal_oldest(partition)
+                    self._is_failing = False
+                except StoreError:
+                    self._is_failing = True
+                    raise
+                except OSError:
+                    if partition.is_serving:  # otherwise its files were removed during the upload
+                        raise
+
+    def _may_roll_early(self, partition: LedPartition) -> bool:
+        """Compaction is left with whole segments, because each new one can start a pass."""
+        log = partition.log
+        return (
+            self._store.is_in_database
+            and not log.config.is_compacted
+            and len(log.producers) * BYTES_PER_PRODUCER <= log.active.size_bytes
+        )
 
     def _roll(self, partitions: Collection[LedPartition]) -> None:
         oldest_ms = self._clock.wall_ms() - MAX_TAIL_MS
@@ -61,20 +115,10 @@ class Sealer:
             while excess_bytes > 0:
                 excess_bytes -= by_size[-1].active.size_bytes
                 by_size.pop().roll()
-
-    async def _seal_partition(self, partition: LedPartition) -> None:
-        for rolled in list(partition.rolled):
-            if not partition.is_serving or rolled.segment.next_offset > partition.log.high_watermark:
-                return
-            try:
-                await self._seal_oldest(partition)
-                self._is_failing = False
-            except StoreError:
-                self._is_failing = True
-                raise
-            except OSError:
-                if partition.is_serving:  # otherwise its files were removed during the upload
-                    raise
+        if not any(partition.rolled for partition in partitions):  # one at a time, so that this causes no backlog
+            large = (one for one in partitions if one.log.active.size_bytes >= EARLY_SEAL_BYTES)
+            if logs := [partition.log for partition in large if self._may_roll_early(partition)]:
+                max(logs, key=lambda log: log.active.size_bytes).roll()
 
     async def _seal_oldest(self, partition: LedPartition) -> None:
         segment, checkpoint, modified_ms = partition.rolled[0]
@@ -97,6 +141,8 @@ class Sealer:
             upload = None if sealed is None else StoredObject(key, sealed.object_bytes)
             if not await self._writer.change(statements, lambda: partition.is_serving, upload=upload):
                 return
+        partition.mark_committed(end_offset)
+        self.sealed_bytes += segment.size_bytes
         del partition.rolled[0], partition.checksums[segment.base_offset]
         partition.sealed_end = end_offset
         if sealed is None:

@@ -10,8 +10,8 @@ every later commit must visit while a backup holds its snapshot. A trigger bring
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from time import perf_counter
 from typing import Final
 from uuid import UUID
@@ -23,6 +23,10 @@ from ottla.cluster.database_store import has_object
 from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, DatabaseFull, LeaseLost
 from ottla.cluster.services import Services
 from ottla.cluster.store import StoredObject
+
+PAUSE_FACTOR: Final = 3
+"""Work that gives way to commits pauses this many times as long as it ran."""
+MAX_PAUSE_SECONDS: Final = 2.0
 
 _IS_NEXT: Final = "id = $1 and not fenced and last_commit(id, seq) = $2::bigint - 1"
 _ADVANCE: Final = f"update lease set seq = $2, object_floor = $3 where {_IS_NEXT} returning id"
@@ -105,6 +109,14 @@ class LeaseWriter:
             return True
 
         return await self._commit_in_turn(attempt, is_valid)
+
+    @asynccontextmanager
+    async def giving_way(self, *, unless: Callable[[], bool]) -> AsyncIterator[None]:
+        """Surround a step of background work, and pause afterwards if its upload competed with commits of records."""
+        runs, started_at = self.appended_runs, perf_counter()
+        yield
+        if self._services.store.is_in_database and self.appended_runs != runs and not unless():
+            await asyncio.sleep(min((perf_counter() - started_at) * PAUSE_FACTOR, MAX_PAUSE_SECONDS))
 
     async def wait_for_earlier_commits(self) -> None:
         async with self._lock:

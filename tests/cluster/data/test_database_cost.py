@@ -1,0 +1,205 @@
+"""What spares PostgreSQL work when it is the store: direct and early seals, giving way, and prompt vacuuming."""
+
+import asyncio
+
+import pytest
+
+from ottla.cluster.data import packer, sealer, vacuum, writer
+from ottla.cluster.errors import DatabaseFull, StoreError
+from ottla.config.log_config import LogConfig
+from tests.cluster.data.harness import LARGE, OTHER, TP, durable, on_loop, transactional
+from tests.support.polling import until
+
+pytestmark = pytest.mark.usefixtures("database_store")
+
+BULK = LARGE * 2
+
+
+@pytest.fixture(autouse=True)
+def small_thresholds(monkeypatch):
+    monkeypatch.setattr(sealer, "DIRECT_SEAL_BYTES", len(BULK))
+    for module in ("sealer", "maintenance"):
+        monkeypatch.setattr(f"ottla.cluster.data.{module}.EARLY_SEAL_BYTES", len(LARGE))
+
+
+@on_loop
+async def test_a_large_flush_is_written_once_and_takes_the_tail_with_it(cluster):
+    node = await cluster.start(TP, OTHER)
+    node.jobs.sealer.recent_capacity_bytes = 0
+    await node.write(b"tail")
+    await asyncio.gather(durable(node.append(LARGE, OTHER)), durable(node.append(BULK)))
+    assert (await cluster.count("segment"), await cluster.count("wal"), node.store.requests["put"]) == (1, 2, 2)
+    assert await node.values() == [b"tail", BULK]
+    successor = await cluster.fail_over(node, TP, OTHER)
+    assert (await successor.values(), await successor.values(OTHER)) == ([b"tail", BULK], [LARGE])
+
+
+@on_loop
+async def test_a_direct_seal_keeps_sequences_and_open_transactions(cluster):
+    node = await cluster.start(TP)
+    await node.write(BULK, **transactional(7))
+    assert not await cluster.count("wal")
+    successor = await cluster.fail_over(node)
+    assert successor.append(BULK, **transactional(7)).is_duplicate
+    await durable(successor.end_transaction(7, is_commit=False))
+    await successor.write(b"later")
+    assert await successor.values() == [b"later"]
+
+
+@pytest.mark.parametrize("is_handed_over", [False, True])
+@on_loop
+async def test_later_records_and_a_handover_wait_for_a_direct_seal(cluster, is_handed_over):
+    node = await cluster.start(TP, OTHER)
+    stored, release = node.hold_next_upload()
+    tickets = [node.append(BULK)]
+    await stored.wait()
+    tickets.append(node.append(b"later"))
+    await node.write(b"unrelated", partition=OTHER)
+    await node.jobs.seal()
+    assert node.log.log(TP).high_watermark == 0
+    if is_handed_over:
+        tickets.append(node.log.resign(TP))
+    release.set()
+    await asyncio.gather(*map(durable, tickets))
+    assert await cluster.count("segment") == (not is_handed_over)
+    assert await (await cluster.fail_over(node)).values() == [BULK, b"later"]
+
+
+@on_loop
+async def test_large_flushes_behind_an_upload_share_one_segment(cluster):
+    node = await cluster.start(TP, OTHER)
+    stored, release = node.hold_next_upload()
+    tickets = [node.append(LARGE)]
+    await stored.wait()
+    for _ in range(2):
+        tickets.append(node.append(BULK))
+        await node.write(LARGE, partition=OTHER)
+    release.set()
+    await asyncio.gather(*map(durable, tickets))
+    assert await cluster.count("segment") == 1
+    assert await (await cluster.fail_over(node)).values() == [LARGE, BULK, BULK]
+
+
+@on_loop
+async def test_a_direct_seal_waits_for_a_periodic_one_of_its_partition(cluster):
+    node = await cluster.start(TP)
+    await node.write(b"first")
+    stored, release = node.hold_next_upload()
+    periodic = asyncio.create_task(node.seal())
+    await stored.wait()
+    ticket = node.append(BULK)
+    await until(lambda: len(node.log.led(TP).rolled) == 2)
+    release.set()
+    await asyncio.gather(periodic, durable(ticket))
+    assert await cluster.count("segment") == node.store.requests["put"] == 2
+    assert await (await cluster.fail_over(node)).values() == [b"first", BULK]
+
+
+@on_loop
+async def test_a_flush_goes_to_the_wal_if_the_second_of_its_segments_cannot_be_sealed(cluster):
+    async def fail_the_second(key, data):
+        if key.endswith("/1"):
+            raise StoreError("refused")
+        await put(key, data)
+
+    cluster.config = LogConfig(segment_bytes=1 << 20)
+    node = await cluster.start(TP)
+    put, node.store.put = node.store.put, fail_the_second
+    await asyncio.gather(durable(node.append(BULK)), durable(node.append(BULK + b"2")))
+    assert (await cluster.count("segment"), await cluster.count("wal")) == (1, 1)
+    assert await (await cluster.fail_over(node)).values() == [BULK, BULK + b"2"]
+
+
+@pytest.mark.parametrize("reason", ["compaction", "producers"])
+@on_loop
+async def test_segments_stay_whole_where_more_of_them_would_be_costly(cluster, monkeypatch, reason):
+    if reason == "compaction":
+        cluster.config = LogConfig(cleanup_policy=frozenset({"compact"}))
+    else:
+        monkeypatch.setattr(sealer, "BYTES_PER_PRODUCER", 2 * len(BULK))
+    node = await cluster.start(TP)
+    await node.write(BULK, key=b"k", **transactional(7))
+    await node.jobs.seal()
+    assert not await cluster.count("segment")
+
+
+@on_loop
+async def test_a_busy_partition_is_sealed_early_and_its_rows_are_deleted_at_once(cluster):
+    node = await cluster.start(TP, OTHER)
+    await node.write(LARGE)
+    await node.write(b"quiet", partition=OTHER)
+    node.log.start_maintenance()
+    await cluster.until_exists("garbage")
+    assert (await cluster.count("segment"), await cluster.count("wal")) == (1, 1)
+
+
+@pytest.mark.parametrize("situation", ["commits", "idle", "backlog"])
+@pytest.mark.parametrize("job", ["seal", "pack"])
+@on_loop
+async def test_sealing_and_packing_pause_for_commits_unless_they_are_far_behind(cluster, monkeypatch, job, situation):
+    monkeypatch.setattr(writer, "PAUSE_FACTOR", 1e9)
+    monkeypatch.setattr(writer, "MAX_PAUSE_SECONDS", 3600)
+    monkeypatch.setattr(packer, "DATABASE_PACK_BYTES", 1)
+    monkeypatch.setattr(packer, "LARGE_INLINE_RUN_BYTES", 1000)
+    if situation == "backlog":
+        monkeypatch.setattr(sealer, "MAX_BACKLOG_BYTES", 0)
+        monkeypatch.setattr(packer, "PACK_RUNS", 1)
+    node = await cluster.start(TP)
+    for _ in range(2):
+        await node.write(bytes(500), bytes(500))
+        node.log.log(TP).roll()
+    node.jobs.sealer.check_backlog([node.log.led(TP)])
+    stored, release = node.hold_next_upload()
+    running = node.log.leadership.tasks.spawn(getattr(node.jobs, job)())
+    await stored.wait()
+    if situation != "idle":
+        await node.write(b"meanwhile")
+    release.set()
+    if situation == "commits":
+        await node.write(*[b"in the pause"] * 20)
+        assert node.store.requests["put"] == 1
+    else:
+        await until(running.done)
+        assert node.store.requests["put"] == 2
+
+
+@on_loop
+async def test_garbage_is_deleted_although_the_vacuums_in_between_fail(cluster, monkeypatch):
+    async def fail(_):
+        remaining.append(len(await cluster.objects()))
+        raise DatabaseFull("full")
+
+    monkeypatch.setattr(vacuum.PromptVacuum, "run_if_due", fail)
+    node, remaining = await cluster.start(TP), []
+    await node.write(*[LARGE] * 5)
+    await node.seal()
+    await node.jobs.collector.collect()
+    assert remaining == [2, 1]
+
+
+@on_loop
+async def test_a_prompt_vacuum_runs_only_where_it_helps_and_restores_the_settings(cluster, monkeypatch):
+    async def vacuums():
+        cluster.clock.advance(vacuum.PAUSE_SECONDS)
+        await job.run_if_due()
+        return await cluster.sql("select pg_stat_get_vacuum_count('wal'::regclass)")
+
+    await cluster.start(TP)
+    job, other = vacuum.PromptVacuum(cluster.session, cluster.clock, "wal"), cluster.services.database.session()
+    settings = "select array_agg(setting order by name) from pg_settings"
+    before = await cluster.sql(settings)
+    monkeypatch.setattr(vacuum, "_LOGS_HINTS", f"({vacuum._LOGS_HINTS}) is null")
+    assert await vacuums() == 0
+    monkeypatch.setattr(vacuum, "_LOGS_HINTS", f"not {vacuum._LOGS_HINTS}")
+    assert (await vacuums(), await vacuums()) == (1, 1)
+    for name in ("MIN_LOG_BYTES", "INDEX_SHARE"):
+        monkeypatch.setattr(vacuum, name, 0)
+    async with other.transaction() as autovacuum:
+        await autovacuum.execute("lock wal in share update exclusive mode")
+        assert await vacuums() == 1
+    async with other.transaction(is_snapshot=True) as backup:
+        await backup.execute("select from wal")
+        await cluster.sql("do $$ begin for _ in 0..2000 loop perform txid_current(); commit; end loop; end $$")
+        assert await vacuums() == 1
+    assert await vacuums() == 2
+    assert await cluster.sql(settings) == before
