@@ -7,10 +7,11 @@ SHELL := bash
 unexport PYTHONDONTWRITEBYTECODE
 
 PYTHON ?= python3
-OTTLA_COMPILE ?= auto
 # .ci/run tests the oldest and the newest supported Python, and `make soak` these.
 PYTHONS_BETWEEN := 3.12 3.13 3.14
 VENV := .venv
+# `make test` does not wait for a compiler, unless another target has already installed the compiled build.
+OTTLA_COMPILE ?= $(if $(filter-out test,$(MAKECMDGOALS))$(wildcard $(VENV)/.built-auto-* $(VENV)/.built-1-*),auto,0)
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check
 RUNTIME := $(VENV)/.runtime
@@ -101,11 +102,11 @@ serve: $(BUILT) ## start a broker on localhost:9092, with its console on port 90
 cluster: $(INSTALLED) $(if $(filter s3,$(STORE)),$(SEAWEEDFS)) ## start PostgreSQL and three brokers from localhost:9092 (PORT), with temporary data; STORE=s3 adds SeaweedFS
 	@$(BIN)/python -m tests.cluster.local --port $(PORT) --store $(STORE)
 
-test: $(DEPENDENCIES) ## run the unit tests on the source, except the slowest; needs only Python
-	@echo "ottla: leaving out the slowest tests; make test-all runs them too"
-	@PYTHONPATH=$(CURDIR)/src $(PYTEST) $(addprefix --ignore=tests/,$(SLOW_TESTS))
+test: $(INSTALLED) ## run the unit tests on the installed build, except the slowest; needs only Python
+	@$(if $(SLOW_TESTS),echo "ottla: leaving out the slowest tests; make test-all runs them too")
+	@$(PYTEST) $(addprefix --ignore=tests/,$(SLOW_TESTS))
 
-test-all: $(INSTALLED) ## build, and run all unit tests on the installed build
+test-all: $(INSTALLED) ## compile, and run all unit tests
 	@$(PYTEST)
 
 test-compiled: $(INSTALLED) ## the same, but fail if that build is not compiled
