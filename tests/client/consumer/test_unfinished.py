@@ -157,6 +157,20 @@ async def searches_a_batch(consumer, when):
     search("after")
 
 
+async def measures_and_then_leaves_a_batch(consumer):
+    await consumer.next_batch(max_records=2)
+    records = (await consumer.next_batch()).records
+    assert sum(len(record.value) for record in records) == 3
+    for _ in enumerate(records):
+        break
+
+
+async def searches_around_a_generator_expression(consumer):
+    records = (await consumer.next_batch(max_records=3)).records
+    for consume in (any, list, any):
+        assert consume(record.value for record in records)
+
+
 async def pickles_a_batch(consumer):
     batch = await consumer.next_batch(max_records=3)
     assert pickle.loads(pickle.dumps(batch)) == batch
@@ -187,6 +201,8 @@ async def pickles_a_batch(consumer):
         (polls_after_leaving_a_batch, FINISHED),
         (pickles_a_batch, FINISHED),
         (closes_with_gather, UNFINISHED),
+        (measures_and_then_leaves_a_batch, UNFINISHED),
+        (searches_around_a_generator_expression, FINISHED),
         *((partial(searches_a_batch, when=when), FINISHED) for when in ("before", "within", "after")),
     ],
 )
@@ -197,10 +213,10 @@ def test_an_asyncio_program(start, program, offset):
 @pytest.mark.parametrize(
     ("program", "warning"),
     [
-        *((program, None) for program in (closes, awaits_its_worker)),
+        *((program, None) for program in (closes, awaits_its_worker, partial(searches_a_batch, when="before"))),
         (commits_before_gather, None),
         *((program, "t-0 will be read again from offset 2") for program in (closes_with_gather, exits, leaves_a_batch)),
-        *((partial(searches_a_batch, when=when), "is committed because a loop") for when in ("before", "after")),
+        (partial(searches_a_batch, when="after"), "is committed because a loop"),
     ],
 )
 def test_an_unclear_ending_draws_one_warning_that_names_the_remedy(caplog, program, warning):

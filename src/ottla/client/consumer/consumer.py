@@ -127,7 +127,7 @@ class Consumer:
         """Auto-commit if enabled, leave the group and disconnect.
 
         The last record or batch is committed only if the task that read it closes the consumer, is not handling
-        an exception, and has not left every loop over the batch early. Otherwise it is read again, with a warning.
+        an exception, and has not left its last loop over the batch early. Otherwise it is read again, with a warning.
 
         Iteration ends in all tasks, and other pending calls raise `ClientClosed`. An exception from the rebalance
         listener is raised after the consumer has closed. Later offset lookups and commits reconnect.

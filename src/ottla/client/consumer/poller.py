@@ -209,8 +209,8 @@ class Poller:
     def settle_last(self, *, is_finished: bool, kept: Collection[TopicPartition] = ()) -> None:
         """Decide whether the next commit covers the last record or batch that was returned.
 
-        It does if `is_finished`, unless every loop over the batch was left early. Otherwise the position moves back to
-        its start. Nothing is decided if its partition is in `kept`, which are those that stay assigned.
+        It does if `is_finished`, unless the last loop over the batch was left early. Otherwise the position moves back
+        to its start. Nothing is decided if its partition is in `kept`, which are those that stay assigned.
         """
         collector = self._collector
         collector.recall()

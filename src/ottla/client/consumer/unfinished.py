@@ -1,7 +1,7 @@
 """Decides whether the application has finished with its last record or batch when it closes a consumer.
 
 A poll or a commit confirms all earlier records. For the last result there is one rule: closing commits it only if the
-code that polled also closes, in its normal flow, and has not left every loop over the batch early.
+code that polled also closes, in its normal flow, and has not left its last loop over the batch early.
 
 Any other case is unclear and takes the safe side, since repeating a record is better than losing it. A warning then
 tells the application to call `commit`, which settles the question. Add no further clue here.
@@ -12,11 +12,12 @@ from __future__ import annotations
 import asyncio
 import inspect
 import signal
+import sys
 import threading
 from collections.abc import Iterator
+from itertools import chain
 from operator import length_hint
 from types import FrameType
-from typing import Final
 
 from ottla.client.logs import client_logger
 from ottla.model import TopicPartition
@@ -24,31 +25,43 @@ from ottla.records.record import Record
 
 _log = client_logger(__name__)
 
-_MAX_LOOPS: Final = 100
-"""Bounds the memory of a batch that is kept and searched again and again. The latest loop is always remembered."""
-
 
 class WatchedRecords(list[Record]):
-    """A batch's records, as a list that remembers its iterators.
+    """A batch's records, as a list that remembers its last loop.
 
     An iterator that has not reached the end shows that the application left its loop early, by `break` or by an
-    exception that it caught before closing the consumer.
+    exception that it caught before closing the consumer. A later generator expression that ends early, as in
+    `any(... for record in records)`, is a search and does not count as the last loop.
     """
 
-    _loops: tuple[Iterator[Record], ...] = ()
+    _loop: Iterator[Record] | None = None
+    _search: Iterator[Record] | None = None
 
     def __iter__(self) -> Iterator[Record]:
         iterator = super().__iter__()  # the list's own, so a loop costs nothing extra
-        self._loops = (*self._loops[:_MAX_LOOPS], iterator)
-        return iterator
+        if self._loop is None:
+            self._loop = iterator
+            return iterator
+        return chain(self._note_start(iterator), iterator)
+
+    def _note_start(self, iterator: Iterator[Record]) -> Iterator[Record]:
+        """Yield nothing. This runs when the first record is requested, so its caller is the code that loops."""
+        caller = sys._getframe().f_back
+        if caller is not None and caller.f_code.co_name == "<genexpr>":
+            if self._search is not None and not length_hint(self._search):  # it was a whole loop after all
+                self._loop = self._search
+            self._search = iterator
+        else:
+            self._loop, self._search = iterator, None
+        yield from ()
 
     def __reduce__(self) -> tuple[type[list[Record]], tuple[list[Record]]]:
         return list, (self[:],)
 
     @property
     def unreached(self) -> list[int]:
-        """For each loop, in the order in which they began, the number of records that it has not reached."""
-        return [length_hint(iterator) for iterator in self._loops]
+        """The number of records that the last loop has not reached, and then the same for a search after it."""
+        return [length_hint(iterator) for iterator in (self._loop, self._search) if iterator is not None]
 
 
 def warn_if_unclear(partition: TopicPartition, offset: int, unreached: list[int], *, is_finished: bool) -> None:
