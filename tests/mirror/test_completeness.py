@@ -243,6 +243,25 @@ def test_status_fails_for_group_offsets_that_were_never_copied(orders):
     assert (result.code, "offsets of billing are older" in result.err) == (0, True)
 
 
+@pytest.mark.parametrize("options", [("--skip", "groups"), ("--exclude-group", "billing")])
+def test_status_needs_no_option_for_groups_that_were_left_out(orders, options):
+    """In 0.4.0 it had none."""
+    orders.copy()
+    commit(orders.source, "billing", 1)
+    orders.copy(*options)
+    result = run_status(orders)
+    assert (result.code, "no offset for the group billing" in result.err) == (0, True)
+    assert run_status(orders, "--exclude-group", "").code == 1
+
+
+def test_status_needs_no_permission_for_groups(orders):
+    commit(orders.source, "billing", 1)
+    orders.copy()
+    orders.source.faults.error("OffsetFetch", "GROUP_AUTHORIZATION_FAILED", times=None)
+    result = run_status(orders)
+    assert (result.code, "group offsets were not checked" in result.err) == (0, True)
+
+
 def test_groups_that_a_running_copier_leaves_out_only_draw_a_warning(orders):
     commit(orders.source, "billing", 1)
     with orders.following(excluded_groups=["billing"]):

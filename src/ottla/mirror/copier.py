@@ -30,7 +30,7 @@ from ottla.mirror.first_pass import end_open_transactions
 from ottla.mirror.groups import GroupCopier
 from ottla.mirror.holes import find_losses
 from ottla.mirror.lane import Lane, PartitionCopy
-from ottla.mirror.model import Messages, MirrorError, Selection, SourceUnreachable, some, wall_ms
+from ottla.mirror.model import GROUPS, Messages, MirrorError, Selection, SourceUnreachable, some, wall_ms
 from ottla.mirror.producer_ids import TargetInUse, highest_id, separate_producer_ids
 from ottla.mirror.resume import (
     DIVERGED,
@@ -516,7 +516,8 @@ class Copier:
         text = failures[0][:MAX_PROBLEM_CHARS] if failures else ""
         if len(failures) > 1:
             text += f"; the copier's log has {len(failures) - 1:,} more"
-        report = CopiedPartition(metadata_problem=text)
+        has_all_groups = GROUPS not in self._selection.skipped and not self._selection.excluded_groups
+        report = CopiedPartition(metadata_problem=text, copies_all_groups=has_all_groups)
         with suppress(KafkaError):  # the next pass reports again
             await self._target.send(
                 {key: Copy(copy.pair.target_id, report) for key, copy in self._copies.items() if not key.partition}

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Set
 from typing import Final, NamedTuple
 
 from ottla.config.mirror_mark import COPYING, PROMOTING
-from ottla.errors import KafkaError
+from ottla.errors import GroupAuthorizationFailed, KafkaError
 from ottla.mirror.comparison import RETRY_SECONDS, MirrorComparison, compare, describe
 from ottla.mirror.groups import GroupCopier
 from ottla.mirror.holes import find_losses
@@ -144,38 +144,52 @@ async def check_status(
     copying = {key: topic_id for one in survey.copying.values() for key, topic_id in one.partitions.items()}
     partitions = {key: copying[key] for key in copying.keys() & complete}
     groups = GroupCopier(source, target, selection, messages)
-    problems = await _check_groups(groups, partitions, attended, deadline, messages) | problems
+    expected = set(survey.copying) if selection.excluded_groups else await _topics_with_all_groups(target, copying)
+    gaps = await _check_groups(groups, partitions, messages, expected=expected, attended=attended, deadline=deadline)
+    problems = gaps | problems
     rows = [row._replace(problem=problems.get(TopicPartition(row.topic, row.partition), row.problem)) for row in rows]
     return rows, list(survey.unmatched.values())
+
+
+async def _topics_with_all_groups(target: Side, partitions: Mapping[TopicPartition, TopicId]) -> set[str]:
+    """Return the topics whose last copier left out no group. A leader forgets that when it restarts."""
+    states = await target.describe({key: topic_id for key, topic_id in partitions.items() if not key.partition})
+    return {key.topic for key, one in states.items() if not isinstance(one, KafkaError) and one.copies_all_groups}
 
 
 async def _check_groups(
     groups: GroupCopier,
     partitions: Mapping[TopicPartition, TopicId],
-    attended: Collection[str],
-    deadline: float,
     messages: Messages,
+    *,
+    expected: Set[str],
+    attended: Set[str],
+    deadline: float,
 ) -> dict[TopicPartition, str]:
-    """Describe the partitions without a copier that lack a group's offset.
+    """Describe the partitions that lack a group's offset, in the topics that are `expected` to have all selected ones.
 
-    A running copier reports its own failures, so what it has not copied by the deadline only draws a warning: it may
-    have been told to leave that out.
+    The others only draw a warning, because their copier may have been told to leave that group out. So do those with a
+    running copier, which reports its own failures.
     """
     while True:
         try:
             gaps = await groups.compare(partitions)
+        except GroupAuthorizationFailed as error:  # a user for monitoring needs no access to groups
+            messages.warn(f"the group offsets were not checked: {error}")
+            return {}
         except KafkaError as error:
             problems = dict.fromkeys(partitions, f"the group offsets cannot be checked: {error}")
             break
         problems = {key: _NO_OFFSETS.format(some(sorted(names))) for key, names in gaps.missing.items()}
         if gaps.behind and not attended:
             messages.warn(f"the copied offsets of {some(sorted(gaps.behind))} are older than those on the source")
-        if not any(key.topic in attended for key in problems) or time.monotonic() >= deadline:
+        if not {key.topic for key in problems} & attended & expected or time.monotonic() >= deadline:
             break
         await asyncio.sleep(GROUP_RETRY_SECONDS)
-    for line in describe({key: text for key, text in problems.items() if key.topic in attended}):
+    required = expected - attended
+    for line in describe({key: text for key, text in problems.items() if key.topic not in required}):
         messages.warn(line)
-    return {key: text for key, text in problems.items() if key.topic not in attended}
+    return {key: text for key, text in problems.items() if key.topic in required}
 
 
 def _judge_rows(

@@ -27,7 +27,7 @@ class CopiedPartition(Struct):
 
     A copy is refused unless the log ends at `expected_end`. `fill_to` is where the log must end if that is past the
     batches. `probe_offset` requests `is_blank`. An empty `metadata_problem` clears the last one. `is_leaving` says
-    that the copier is about to exit.
+    that the copier is about to exit. `copies_all_groups` accompanies a `metadata_problem`, even an empty one.
     """
 
     expected_end: int = int64(default=-1)
@@ -38,6 +38,7 @@ class CopiedPartition(Struct):
     problem: str | None = string(nullable="0+", default=None)
     metadata_problem: str | None = string(nullable="0+", default=None)
     is_leaving: bool = boolean(tag=0)
+    copies_all_groups: bool = boolean(tag=1)
 
 
 class ChangedTopic(Struct):
@@ -61,7 +62,7 @@ class MirrorPartitionState(Struct):
     """A partition as its leader sees it. `source_end` is -1 until a copier has reported to this leader.
 
     `is_blank` means that no batch lies between `probe_offset` and the high watermark. `is_unattended` means that no
-    copier has reported lately.
+    copier has reported lately. `copies_all_groups` is from the last report, and false without one.
     """
 
     is_mirror: bool = boolean()
@@ -75,6 +76,7 @@ class MirrorPartitionState(Struct):
     problem: str | None = string(nullable="0+", default=None)
     metadata_problem: str | None = string(nullable="0+", default=None)
     is_unattended: bool = boolean(tag=0)
+    copies_all_groups: bool = boolean(tag=1)
 
 
 class MirrorResponse(Message, versions="0", flexible="0+"):

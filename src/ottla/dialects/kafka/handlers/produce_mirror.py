@@ -164,6 +164,7 @@ class _MirrorEntry:
                 copying_state(self._partition()).reported_at = None if copied.is_leaving else now
             if copied.metadata_problem is not None:
                 copying_state(self._partition()).metadata_problem = copied.metadata_problem or None
+                copying_state(self._partition()).copies_all_groups = copied.copies_all_groups
             if copied.problem is not None:
                 copying_state(self._partition()).problem = copied.problem
             elif copied.expected_end >= 0:
@@ -190,5 +191,6 @@ class _MirrorEntry:
             state.is_mirror, state.is_copying = True, mirror.is_copying
             state.source_end, state.problem = mirror.source_end, mirror.problem
             state.metadata_problem = mirror.metadata_problem if mirror.is_copying else None
+            state.copies_all_groups = mirror.copies_all_groups
             state.is_unattended = mirror.is_unattended(broker.clock.monotonic())
             state.lag_ms = int(mirror.lag_seconds(broker.clock.monotonic()) * 1000)
