@@ -35,10 +35,16 @@ STALL_LOGGER = logging.getLogger("ottla.broker.runtime.stalls")
 STALL_LOGGER.disabled = True
 
 
-def pytest_collection_finish():
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
     """Exclude the collected tests from garbage collection, where they cost half a second in each full pass."""
-    gc.collect()
-    gc.freeze()
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.fixture

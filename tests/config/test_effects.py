@@ -28,6 +28,7 @@ from ottla.config.java_classes import BUILT_IN_CLASSES
 from ottla.config.reference import SECTIONS
 from ottla.config.setting import Scope, inheritors
 from ottla.config.topic_settings import TOPIC_SETTINGS
+from tests.support.collector import without_full_collections
 
 SOURCE = Path(__file__).parents[2] / "src" / "ottla"
 ONLY_CHECKS = SOURCE / "config" / "broker_changes.py"
@@ -46,9 +47,10 @@ GROUP_READERS = frozenset(name for name in vars(LiveGroupSettings) if not name.s
 
 @pytest.fixture(scope="module", autouse=True)
 def released_syntax_trees():
-    """They would slow down every full garbage collection of the later tests."""
-    yield
-    modules.cache_clear()
+    """They would slow down every full garbage collection, in these tests and in later ones."""
+    with without_full_collections():
+        yield
+        modules.cache_clear()
 
 
 @pytest.mark.parametrize("scope", list(Scope))
