@@ -4,7 +4,9 @@ import asyncio
 
 import pytest
 
-from ottla.client import Consumer, OffsetAndMetadata
+from ottla.cli.commands.consume.selecting import RecordSelector
+from ottla.cli.commands.consume.standalone import ReadRange, StandaloneReader
+from ottla.client import Consumer, FetchSettings, OffsetAndMetadata
 from ottla.client.consumer.epochs import EpochEnd, EpochHistory
 from ottla.client.errors import LogTruncated
 from ottla.protocol.apis import ApiKey
@@ -221,6 +223,25 @@ def test_until_end_stops_at_the_end_of_a_truncated_log(cluster):
             assert await read_to_end(consumer) == b"aB"
 
     cluster.run(work)
+
+
+def test_consume_without_a_group_stops_at_the_end_of_a_truncated_log(cluster, capsys):
+    def truncate(broker, request):
+        elect_unclean(cluster, b"a", b"B")
+        return broker.usual(request)
+
+    def write(partition, records):
+        return [record.value for record in records]
+
+    async def work():
+        wanted = ReadRange("start", start_ms=None, until_end=True, until_ms=None, count=None)
+        selector = RecordSelector(None, None, suggests_decoding=False)
+        cluster.reply(ApiKey.FETCH, truncate)
+        async with asyncio.timeout(60):
+            await StandaloneReader(BOOTSTRAP, FetchSettings(), wanted, write, selector, is_quiet=True).run(["t"], [0])
+
+    cluster.run(work)
+    assert capsys.readouterr().out == "aB"
 
 
 def test_until_end_validates_a_committed_offset_that_equals_the_end(cluster):

@@ -93,6 +93,11 @@ class Backlog:
         """Poll once, for callers that check `is_finished` between polls."""
         return await self._poll(partial(self._take, self._collector.take_batch), min(timeout_ms, CHECK_MS))
 
+    async def ends(self) -> Mapping[TopicPartition, int]:
+        """Return the offsets at which reading stops. A change of leader may lower them later."""
+        await self._update_ends()
+        return dict(self._ends)
+
     async def is_finished(self) -> bool:
         """Return whether every partition is at its end or paused by the application, and no other will be assigned."""
         await self._update_ends()

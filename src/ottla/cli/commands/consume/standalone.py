@@ -15,15 +15,15 @@ from ottla.cli.commands.consume.selecting import RecordSelector
 from ottla.cli.common.formats import Writer
 from ottla.cli.common.output import DONE, count_text, no_topic, say
 from ottla.cli.common.progress import Progress, no_progress, progress_bar
-from ottla.client.consumer.consumer import Consumer, partitions_of_topics
+from ottla.client.consumer.backlog import Backlog
+from ottla.client.consumer.consumer import Consumer, partitions_of_topics, poller_of
 from ottla.client.consumer.fetcher import FetchSettings
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
-from ottla.records.record import Record
 
 POLL_MS: Final = 100
-"""Poll timeout. The last offsets may be transaction markers, in which case no record arrives."""
+"""Poll timeout. Between polls, the command checks whether its output is still being read."""
 
 GROWTH_CHECK_SECONDS: Final = 0.5
 """How often the cached metadata is checked for added partitions."""
@@ -70,7 +70,6 @@ class StandaloneReader:
         self._is_quiet = is_quiet
         self._printer = Printer()
         self._positions: dict[TopicPartition, int] = {}
-        self._stops: dict[TopicPartition, int] = {}
         self._progress: Progress = no_progress()
 
     async def run(self, topics: Sequence[str], partitions: Sequence[int]) -> int:
@@ -80,9 +79,10 @@ class StandaloneReader:
             assigned = await self._assign(topics, partitions)
             starts = await self._seek(assigned)
             self._positions.update(starts)
-            await self._find_stops(assigned, starts)
-            if self._stops or not self._range.is_bounded:
-                await self._read(() if partitions or self._range.is_bounded else topics)
+            if self._range.is_bounded:
+                await self._read_backlog(await self._open_backlog(starts))
+            else:
+                await self._follow(() if partitions else topics)
             if not self._is_quiet:
                 seconds = time.monotonic() - started
                 rate = self._printer.count / max(seconds, 1e-9)
@@ -128,37 +128,48 @@ class StandaloneReader:
             self._consumer.seek(tp, offset)
         return starts
 
-    async def _find_stops(self, assigned: Sequence[TopicPartition], starts: Mapping[TopicPartition, int]) -> None:
-        """Find each partition's stop offset for a bounded read, and pause those with nothing to read."""
-        if not self._range.is_bounded:
-            return
-        stops = dict(await self._consumer.end_offsets(assigned))
-        if self._range.until_ms is not None:
-            found = await self._consumer.offsets_for_times(dict.fromkeys(assigned, self._range.until_ms))
-            stops.update({tp: result.offset for tp, result in found.items() if result is not None})
-        self._stops = {tp: stop for tp, stop in stops.items() if stop > starts[tp]}
-        for tp in assigned:
-            if tp not in self._stops:
+    async def _open_backlog(self, starts: Mapping[TopicPartition, int]) -> Backlog:
+        """Find where a bounded read stops, and pause the partitions with nothing to read."""
+        backlog = poller_of(self._consumer).open_backlog(self._consumer, self._range.until_ms)
+        total = 0
+        for tp, stop in (await backlog.ends()).items():
+            if stop > starts[tp]:
+                total += stop - starts[tp]
+            else:
                 self._consumer.pause(tp)
-        total = sum(stop - starts[tp] for tp, stop in self._stops.items())
         if total >= LONG_READ_RECORDS and not self._is_quiet and sys.stderr.isatty() and not sys.stdout.isatty():
             self._progress = progress_bar(total)
+        return backlog
 
-    async def _read(self, followed: Sequence[str]) -> None:
-        checked_at = time.monotonic()
-        while not self._is_finished():
-            if followed and time.monotonic() - checked_at >= GROWTH_CHECK_SECONDS:
-                await self._add_new_partitions(followed)
-                checked_at = time.monotonic()
-            batch = await self._outages.next_batch(self._consumer, POLL_MS)
-            if batch is None:
+    async def _read_backlog(self, backlog: Backlog) -> None:
+        timeout_ms = 0
+        while self._printer.left_of(self._range.count) != 0:
+            if (batch := await self._outages.next_batch(backlog, timeout_ms)) is not None:
+                await self._show(batch)
+                timeout_ms = 0  # that may have been the last batch
+            elif await self._outages.attempt(backlog.is_finished()):
+                return
+            else:
                 self._printer.check_reader()
-                self._drop_reached_stops()
-            elif records := self._cut(batch):
-                limit = self._printer.left_of(self._range.count)
-                shown, examined = await self._selector.select(batch.partition, records, limit)
-                await self._print(PendingBatch(batch.partition, shown, records[examined - 1].offset + 1, self._write))
-                self._progress.advance(examined)
+                timeout_ms = POLL_MS
+
+    async def _follow(self, topics: Sequence[str]) -> None:
+        """Read without an end, including the partitions that are added to `topics`."""
+        checked_at = time.monotonic()
+        while self._printer.left_of(self._range.count) != 0:
+            if topics and time.monotonic() - checked_at >= GROWTH_CHECK_SECONDS:
+                await self._add_new_partitions(topics)
+                checked_at = time.monotonic()
+            if (batch := await self._outages.next_batch(self._consumer, POLL_MS)) is not None:
+                await self._show(batch)
+            else:
+                self._printer.check_reader()
+
+    async def _show(self, batch: ConsumerBatch) -> None:
+        limit = self._printer.left_of(self._range.count)
+        shown, examined = await self._selector.select(batch.partition, batch.records, limit)
+        await self._print(PendingBatch(batch.partition, shown, batch.records[examined - 1].offset + 1, self._write))
+        self._progress.advance(examined)
 
     async def _add_new_partitions(self, topics: Sequence[str]) -> None:
         """Read added partitions from their beginning, since all their records are new."""
@@ -181,25 +192,3 @@ class StandaloneReader:
                 await self._printer.write_some(batch)
         finally:
             self._positions[batch.partition] = batch.position
-
-    def _is_finished(self) -> bool:
-        if self._range.count is not None and self._printer.count >= self._range.count:
-            return True
-        return self._range.is_bounded and not self._stops
-
-    def _cut(self, batch: ConsumerBatch) -> Sequence[Record]:
-        """Drop the records beyond the partition's stop offset."""
-        records = batch.records
-        stop = self._stops.get(batch.partition)
-        if stop is not None and batch.next_offset >= stop:
-            records = [record for record in records if record.offset < stop]
-            del self._stops[batch.partition]
-            self._consumer.pause(batch.partition)
-        return records
-
-    def _drop_reached_stops(self) -> None:
-        """Finish the partitions whose position reached the stop offset without another record."""
-        for tp, stop in list(self._stops.items()):
-            if (self._consumer.known_position(tp) or 0) >= stop:
-                del self._stops[tp]
-                self._consumer.pause(tp)
