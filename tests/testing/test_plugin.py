@@ -103,3 +103,10 @@ def test_mistakes_in_the_ini_file_are_named(run_pytest):
     output = run_pytest("def test_it(ottla_broker): ...", ini=ini)
     for expected in ("'Ottla_Brokers' is ignored", "ottla_secure: invalid truth value", "broker.rack includes what"):
         assert expected in output, output
+
+
+def test_a_doubtful_ini_value_fails_no_suite_that_treats_warnings_as_errors(run_pytest):
+    ini = "[pytest]\nfilterwarnings = error\nottla_settings = broker.rack=a ; b"
+    output = run_pytest("def test_it(ottla_broker): ...", ini=ini)
+    assert "1 passed" in output, output
+    assert "broker.rack includes what" in output, output
