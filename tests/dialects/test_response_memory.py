@@ -87,18 +87,20 @@ async def test_a_waiting_fetch_is_counted_and_ends_early_for_other_work(broker):
     await broker.create("t")
     memory, first, second = broker.running.broker.responses, await broker.connect(), await broker.connect()
     request = everything(MIB // ENTRY_BYTES + 200, max_wait_ms=600_000)
+    sent_at = broker.running.broker.clock.monotonic()
     first.send(request, 12)
     await until(lambda: memory.is_full)
     second.send(request, 12)
     await until(lambda: memory._patience)
     broker.running.advance(2 * FETCH_PATIENCE_SECONDS)
     await until(lambda: memory.evictions)
+    assert not second.has_received  # later it may have to give way to the first in turn
     async with asyncio.timeout(SECONDS):
         while not first.has_received:
             broker.running.advance(0.01)
             await asyncio.sleep(0)
     await first.receive()
-    assert not second.has_received
+    assert broker.running.broker.clock.monotonic() - sent_at < 600
 
 
 @on_broker(SETTINGS)
