@@ -362,11 +362,19 @@ def test_a_doubtful_number_in_a_time_column_is_stored_with_a_warning(ottla):
     for column, cell in (("at", "46085.5"), ("day", "46085")):
         refused = ottla("produce t -i csv --encode", f"{column}\n{cell}")
         assert (refused.code, "ISO 8601" in refused.err) == (1, True), cell
-    for cell in ("1772619300", "20260304", "46085", "202603041015", "1772619300000000", "260304101500"):
+    for cell in ("1772619300", "20260304", "46085", "202603041015", "1772619300000000", "260304101500", "86 400"):
         warned = ottla("produce t -i csv --encode", f"at\n{cell}\n{cell}")
         assert (warned.code, warned.err.count("does not look like milliseconds")) == (0, 1), cell
     assert "write a time as 12:30:00" in ottla("produce t -i csv --encode", "at,time\n86400000,36000000").err
     assert decoded(ottla)[-1]["value"] == {"at": "1970-01-02T00:00:00.000Z", "day": None, "time": "10:00:00.000"}
+
+
+def test_a_number_in_a_column_of_timestamps_or_strings_stays_text_with_a_warning(ottla):
+    Path("either.avsc").write_text(avro(at=[{"type": "long", "logicalType": "timestamp-millis"}, "string"]))
+    assert '{"long": 1772619300000}' in ottla("produce t -i csv --schema either.avsc", "at\n1772619300000").err
+    assert "warning" not in ottla("produce t -i csv --encode", 'at\n"{""long"": 1772619300000}"').err
+    text, time = (str(each["value"]["at"]) for each in decoded(ottla))
+    assert (text, "2026-03-04T10:15" in time) == ("1772619300000", True)
 
 
 def test_doubtful_nanoseconds_in_a_cell_draw_a_warning(ottla):

@@ -48,11 +48,11 @@ class Numbers(NamedTuple):
 
 
 class DoubtfulTime(Exception):
-    """A cell is a time's stored `number`, but may be in another unit or the digits of a date."""
+    """A number in a column of times is stored as `value`, but may have been meant in another way."""
 
-    def __init__(self, problem: str, number: int) -> None:
+    def __init__(self, problem: str, value: int | str) -> None:
         super().__init__(problem)
-        self.number = number
+        self.value = value
 
 
 def convert(text: str, shape: Shape, numbers: Numbers) -> Any:
@@ -72,6 +72,8 @@ def convert(text: str, shape: Shape, numbers: Numbers) -> Any:
         return _BOOLEANS[bare.lower()]
     if kinds & _TIMESTAMPS and is_numeral(bare):
         return _stored_timestamp(bare, kinds)
+    if kinds & _TIMESTAMPS and (grouped := _number(bare, Kind.INTEGER, numbers)) is not None:
+        return _stored_timestamp(str(grouped), kinds)
     if Kind.TIME_OF_DAY in kinds and (whole := _INTEGER.fullmatch(bare)):
         problem = f"{shown(bare)} is stored as a count of the field's units since midnight; write a time as 12:30:00"
         raise DoubtfulTime(problem, int(whole[1]))
@@ -107,6 +109,8 @@ def _unless_text(text: str, kinds: Kind) -> Any:
         return text
     if isinstance(value, bool):
         return value if Kind.BOOLEAN in kinds else text
+    if isinstance(value, int) and kinds & _TIMESTAMPS and not kinds & (Kind.INTEGER | Kind.NUMBER):
+        raise DoubtfulTime(f'{shown(text)} is stored as text; write a timestamp as {{"long": {shown(value)}}}', text)
     if isinstance(value, int | float):
         wanted = Kind.NUMBER | (Kind.INTEGER if isinstance(value, int) else Kind(0))
         return value if kinds & wanted and json.dumps(value) == text and text[-1].isdigit() else text

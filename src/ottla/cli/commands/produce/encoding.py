@@ -97,7 +97,7 @@ class SchemaEncoder:
             return convert(text, shape, numbers)
         except DoubtfulTime as doubt:
             self._warn_once(column, str(doubt))
-            return doubt.number
+            return doubt.value
 
     def _encode(self, value: Any) -> bytes:
         if self._doubt:
