@@ -9,6 +9,7 @@ import threading
 import uuid
 from contextlib import aclosing, closing, suppress
 from functools import partial
+from itertools import islice
 
 import pytest
 
@@ -157,12 +158,12 @@ async def searches_a_batch(consumer, when):
     search("after")
 
 
-async def measures_and_then_leaves_a_batch(consumer):
+async def measures_and_then_leaves_a_batch(consumer, limit):
     await consumer.next_batch(max_records=2)
     records = (await consumer.next_batch()).records
     assert sum(len(record.value) for record in records) == 3
-    for _ in enumerate(records):
-        break
+    for _ in islice(records, limit):
+        pass
 
 
 async def searches_around_a_generator_expression(consumer):
@@ -201,7 +202,7 @@ async def pickles_a_batch(consumer):
         (polls_after_leaving_a_batch, FINISHED),
         (pickles_a_batch, FINISHED),
         (closes_with_gather, UNFINISHED),
-        (measures_and_then_leaves_a_batch, UNFINISHED),
+        *((partial(measures_and_then_leaves_a_batch, limit=limit), UNFINISHED) for limit in (0, 1)),
         (searches_around_a_generator_expression, FINISHED),
         *((partial(searches_a_batch, when=when), FINISHED) for when in ("before", "within", "after")),
     ],

@@ -36,16 +36,20 @@ class WatchedRecords(list[Record]):
 
     _loop: Iterator[Record] | None = None
     _search: Iterator[Record] | None = None
+    _has_started = True
+    """False while the latest of several loops has requested no record, so that it is not known to be a search."""
 
     def __iter__(self) -> Iterator[Record]:
         iterator = super().__iter__()  # the list's own, so a loop costs nothing extra
         if self._loop is None:
             self._loop = iterator
             return iterator
+        self._has_started = False
         return chain(self._note_start(iterator), iterator)
 
     def _note_start(self, iterator: Iterator[Record]) -> Iterator[Record]:
         """Yield nothing. This runs when the first record is requested, so its caller is the code that loops."""
+        self._has_started = True
         caller = sys._getframe().f_back
         if caller is not None and caller.f_code.co_name == "<genexpr>":
             if self._search is not None and not length_hint(self._search):  # it was a whole loop after all
@@ -61,6 +65,8 @@ class WatchedRecords(list[Record]):
     @property
     def unreached(self) -> list[int]:
         """The number of records that the last loop has not reached, and then the same for a search after it."""
+        if not self._has_started:
+            return [len(self)]
         return [length_hint(iterator) for iterator in (self._loop, self._search) if iterator is not None]
 
 
