@@ -110,3 +110,10 @@ def test_a_doubtful_ini_value_fails_no_suite_that_treats_warnings_as_errors(run_
     output = run_pytest("def test_it(ottla_broker): ...", ini=ini)
     assert "1 passed" in output, output
     assert "broker.rack includes what" in output, output
+
+
+def test_the_warning_about_a_doubtful_ini_value_can_be_ignored(run_pytest):
+    ini = "[pytest]\nfilterwarnings = ignore::pytest.PytestWarning\nottla_settings = broker.rack=a ; b"
+    output = run_pytest("def test_it(ottla_broker): ...", ini=ini)
+    assert "1 passed" in output, output
+    assert "broker.rack includes what" not in output, output

@@ -182,8 +182,11 @@ def _check_ini_names(config: pytest.Config) -> None:
 
 def _warn(message: str) -> None:
     """Warn without failing a suite that has `filterwarnings = error`, since the option may be as intended."""
-    with warnings.catch_warnings(action="always"):
+    try:
         warnings.warn(pytest.PytestWarning(message), stacklevel=1)
+    except pytest.PytestWarning as warning:
+        with warnings.catch_warnings(action="always"):
+            warnings.warn(warning, stacklevel=1)
 
 
 def _ini_value(config: pytest.Config, name: str) -> Any:
