@@ -1,7 +1,6 @@
 """Two brokers, the records that they have acknowledged, and what must hold after any fault."""
 
 import asyncio
-import math
 from contextlib import suppress
 from typing import NamedTuple
 from uuid import UUID
@@ -20,9 +19,10 @@ from tests.support.polling import until
 from tests.support.wire import batches_of, broker_at
 
 TOPIC = "t"
+LEASE_SECONDS = 20
 STALL_SECONDS = 0.3
 SETTINGS = {
-    "ottla.cluster.lease.ms": "20000",
+    "ottla.cluster.lease.ms": str(LEASE_SECONDS * 1000),
     "ottla.cluster.delete.delay.ms": "0",
     "auto.leader.rebalance.enable": "false",
     "log.cleaner.dedupe.buffer.size": str(1 << 20),
@@ -111,7 +111,7 @@ class Scene(Nodes):
             await connection.close()
 
     async def wait(self, condition, what):
-        """Wait while the time of abandoned leases passes at once."""
+        """Wait while abandoned leases are held at the moment of expiry, so that a failover that needs longer fails."""
 
         def check():
             held = {node.control._keeper._lease_id for node in self.running if node is not self.paused}
@@ -121,7 +121,7 @@ class Scene(Nodes):
                     assert partition.load_error is None, f"the log is corrupt: {partition.load_error}"
                 for lease_id, watched in node.control._keeper.watched.items():
                     if lease_id not in held and not is_starting:
-                        watched.silent_seconds = math.inf
+                        watched.silent_seconds = LEASE_SECONDS
             return condition()
 
         return await until(check, what, seconds=self.timing.patience)

@@ -10,7 +10,7 @@ from ottla.cluster.data.committer import Committer
 from tests.cluster.sweep.faults import KINDS_OF_FAULT, Sweep
 from tests.cluster.sweep.link import Point
 from tests.cluster.sweep.operations import OPERATIONS
-from tests.cluster.sweep.scene import hurry
+from tests.cluster.sweep.scene import LEASE_SECONDS, hurry
 
 APPEND, UPLOAD = "with held as", "with turn as"
 ATTEMPTS = 3
@@ -76,6 +76,16 @@ def commit_although_fenced(patch):
 
 def keep_stalled_sessions(patch):
     patch.setattr(leases, "end_stalled_sessions", lambda _: asyncio.sleep(0))
+
+
+def fence_late(patch):
+    acquire = leases.LeaseKeeper.acquire
+
+    async def acquire_for_longer(self, *arguments):
+        self._timeout_ms = LEASE_SECONDS * 1500
+        await acquire(self, *arguments)
+
+    patch.setattr(leases.LeaseKeeper, "acquire", acquire_for_longer)
 
 
 def overtake_uploads(patch):
@@ -148,6 +158,7 @@ COLLECTION = "collection", "cut after", Point("select object_key from garbage", 
 PLANTED = {
     commit_although_fenced: ("seal", "pause", Point("begin", "Query", 1), {"after_pause": 60}, ZOMBIE),
     keep_stalled_sessions: ("seal", "pause", Point("insert into segment", "Bind", 1), {"patience": 6}, "took over"),
+    fence_late: ("seal", "pause", Point("begin", "Query", 1), {"patience": 6}, "took over"),
     overtake_uploads: ("commit", "pause", Point(UPLOAD, "Execute", 1), {"before_pause": 8}, DATA_LOSS),
     resend_under_a_new_number: ("commit", "cut after", Point(APPEND, "Sync", 1), {}, DATA_LOSS),
     trust_uploads: ("seal", "lagging standby", Point("begin", "Query", 1), {}, DATA_LOSS),
