@@ -60,7 +60,11 @@ def test_only_an_unsupported_full_sync_falls_back(full_sync):
 
 @pytest.mark.parametrize(
     ("limits", "raised"),
-    [((256, 4096), (4096, 4096)), ((4096, 4096), None), ((1024, resource.RLIM_INFINITY), (1 << 20, -1))],
+    [
+        ((256, 4096), (4096, 4096)),
+        ((4096, 4096), None),
+        ((1024, resource.RLIM_INFINITY), (1 << 20, resource.RLIM_INFINITY)),
+    ],
 )
 def test_the_limit_of_open_files_is_raised_as_far_as_it_may(
     limits: tuple[int, int], raised: tuple[int, int] | None, monkeypatch: pytest.MonkeyPatch

@@ -7,8 +7,9 @@ from typing import Any
 import pytest
 from aiokafka.record.default_records import DefaultRecordBatch as AiokafkaBatch
 from aiokafka.record.default_records import DefaultRecordBatchBuilder as AiokafkaBuilder
-from hypothesis import given, settings
+from hypothesis import assume, given, settings
 from hypothesis import strategies as st
+from kafka.codec import has_lz4
 from kafka.record.default_records import DefaultRecordBatch as KafkaPythonBatch
 from kafka.record.default_records import DefaultRecordBatchBuilder as KafkaPythonBuilder
 
@@ -33,6 +34,11 @@ def built(records: list[Produced], codec: Codec = Codec.NONE, **options: Any) ->
     return builder.build()
 
 
+def supports(client_class: Any, codec: Codec) -> bool:
+    """kafka-python needs the lz4 package, which has no wheel for Python 3.15."""
+    return codec is not Codec.LZ4 or client_class in (AiokafkaBatch, AiokafkaBuilder) or has_lz4()
+
+
 def numbered(records: list[Produced]) -> list[tuple[object, ...]]:
     return [(offset, *record[:3], list(record[3])) for offset, record in enumerate(records)]
 
@@ -41,6 +47,7 @@ def numbered(records: list[Produced]) -> list[tuple[object, ...]]:
 @settings(max_examples=60, deadline=None)
 @pytest.mark.parametrize("reader", [AiokafkaBatch, KafkaPythonBatch])
 def test_other_clients_read_what_we_build(reader: Any, records: list[Produced], codec: Codec) -> None:
+    assume(supports(reader, codec))
     batch = reader(built(records, codec))
 
     assert batch.validate_crc()
@@ -51,6 +58,7 @@ def test_other_clients_read_what_we_build(reader: Any, records: list[Produced], 
 @settings(max_examples=60, deadline=None)
 @pytest.mark.parametrize("builder_class", [AiokafkaBuilder, KafkaPythonBuilder])
 def test_we_read_what_other_clients_build(builder_class: Any, records: list[Produced], codec: Codec) -> None:
+    assume(supports(builder_class, codec))
     builder = builder_class(
         magic=2,
         compression_type=int(codec),
