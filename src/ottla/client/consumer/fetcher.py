@@ -109,6 +109,11 @@ class PartitionFetch(NamedTuple):
             and state.leader_epoch == position.leader_epoch
         )
 
+    @property
+    def lacks_high_watermark(self) -> bool:
+        """True if the known high watermark is missing or below the fetched offset, and thus outdated."""
+        return self.is_current and self.state.high_watermark < self.position.offset
+
 
 class Fetcher:
     """The fetch loop of one consumer, driven by `kick`."""
@@ -281,6 +286,9 @@ class Fetcher:
             response, names = await self._send_fetch(connection, session.plan(wanted), wanted)
             if not self._is_session_rejected(session, response):
                 self._handle_response(response, names, attempts)
+                # A session reports each high watermark only once, and a seek or a rebalance may have discarded it.
+                if not response.responses and any(one.lacks_high_watermark for one in attempts.values()):
+                    session.reset()
         except KafkaError as error:
             self._cluster.refresh_soon()
             for attempt in attempts.values():
