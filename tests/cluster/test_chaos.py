@@ -73,7 +73,7 @@ class Chaos:
         }
         self.cluster = self._enter(Cluster(folder, self._services, *SETTINGS, settings_of=self._own_store))
         self._schedule, self.connections = [], []
-        self.broker = self.connect()
+        self.wire = self.connect()
 
     def _own_store(self, node_id):
         return [f"{STORE}={self._stores[node_id - 1].route(self._services[STORE])}"] if self._stores else []
