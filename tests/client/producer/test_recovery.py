@@ -247,7 +247,8 @@ def test_too_few_replicas_are_retried_until_the_delivery_timeout(ottla_broker, o
     patient, impatient = opened(), opened(delivery_timeout_ms=50)
     with ottla_broker.faults.error("Produce", "NOT_ENOUGH_REPLICAS"):
         patient.add("t", b"1")
-        with pytest.raises((NotEnoughReplicas, DeliveryExpired)):
+        with pytest.raises((NotEnoughReplicas, DeliveryExpired)) as failure:
             impatient.deliver("t", b"2")
     patient.flush()
-    assert numbers(ottla_broker) == [1]
+    may_be_written = failure.errisinstance(DeliveryExpired)  # its last attempt can arrive after the fault has ended
+    assert sorted(numbers(ottla_broker)) in ([[1], [1, 2]] if may_be_written else [[1]])
