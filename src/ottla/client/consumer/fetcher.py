@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -112,7 +112,7 @@ class PartitionFetch(NamedTuple):
     @property
     def lacks_high_watermark(self) -> bool:
         """True if the known high watermark is missing or below the fetched offset, and thus outdated."""
-        return self.is_current and self.state.high_watermark < self.position.offset
+        return self.state.high_watermark < self.position.offset and self.is_current
 
 
 class Fetcher:
@@ -285,9 +285,9 @@ class Fetcher:
             session = self._session(node_id, connection)
             response, names = await self._send_fetch(connection, session.plan(wanted), wanted)
             if not self._is_session_rejected(session, response):
-                self._handle_response(response, names, attempts)
+                omitted = self._handle_response(response, names, attempts)
                 # A session reports each high watermark only once, and a seek or a rebalance may have discarded it.
-                if not response.responses and any(one.lacks_high_watermark for one in attempts.values()):
+                if any(one.lacks_high_watermark for one in omitted):
                     session.reset()
         except KafkaError as error:
             self._cluster.refresh_soon()
@@ -346,12 +346,14 @@ class Fetcher:
 
     def _handle_response(
         self, response: FetchResponse, names: Mapping[TopicId, str], attempts: Mapping[TopicPartition, PartitionFetch]
-    ) -> None:
+    ) -> Iterable[PartitionFetch]:
+        """Apply the response, and return the attempts for which it has no row."""
+        omitted = dict(attempts)
         without_epoch = {key: attempt for key, attempt in attempts.items() if attempt.state.epochs.latest < 0}
         for topic in response.responses:
             name = topic.topic or names.get(TopicId(topic.topic_id), "")
             for row in topic.partitions:
-                attempt = attempts.get(TopicPartition(name, row.partition_index))
+                attempt = omitted.pop(TopicPartition(name, row.partition_index), None)
                 if attempt is not None and attempt.is_current:
                     if row.error_code or row.preferred_read_replica >= 0:
                         without_epoch.pop(attempt.state.partition, None)
@@ -360,6 +362,7 @@ class Fetcher:
             if attempt.is_current and attempt.position.offset == attempt.state.bare_offset:
                 # No record has come since the seek, but the broker has accepted the offset in this epoch.
                 attempt.state.epochs.add(attempt.position.offset, attempt.position.leader_epoch)
+        return omitted.values()
 
     def _handle_partition(self, attempt: PartitionFetch, row: PartitionData, response: FetchResponse) -> None:
         state, error = attempt.state, error_for_code(row.error_code)
