@@ -75,6 +75,9 @@ def test_both_engines_accept_and_match_the_same(monkeypatch, count):
         r"[^\p{Cc}\p{Cf}\p{Co}\p{Zl}\p{Zp}<>]{0,400}",
         r"[\p{Han}\p{Hiragana}\p{Katakana}a]{1,255}",
         r"\p{Nd}{1,500}",
+        r"[\p{Lu}\p{Ll}]{1,100}",
+        r"(?i)\p{Ll}{1,150}",
+        r"[^\p{Cc}]{1,1000}@[^\p{Cc}]{1,1000}/[^\p{Cc}]{0,1000}",
         r"[a-zA-ZàáâãäåæçèéêëìíîïðñòóôõöøùúûüýÿÀÁÂÃÄÅÆÇÈÉÊË]{1,1000}",
     ],
 )

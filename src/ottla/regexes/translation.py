@@ -13,11 +13,12 @@ _MAX_REPEAT: Final = 1000
 """RE2's limit for a count, and for the product of nested counts."""
 _ANY_SIZE: Final = 8
 _UNICODE_SIZES: Final = {
-    **{"L": 1200, "Lo": 930, "Ll": 820, "Lu": 790, "Mn": 570, "M": 550, "S": 440, "So": 360, "Common": 350},
-    **{"P": 330, "Po": 310, "Mc": 310, "N": 230, "No": 150, "Lm": 130, "Ps": 120, "Pe": 110, "Sm": 110, "Nd": 85},
+    **{"L": 1200, "Lo": 930, "Mn": 570, "M": 550, "S": 440, "So": 360, "Common": 350},
+    **{"P": 330, "Po": 310, "Mc": 310, "N": 230, "No": 150, "Lm": 130, "Sm": 110, "Nd": 85},
+    **{"Ll": 210, "Lu": 210, "Ps": 50, "Pe": 50},  # these pairs alternate, so their unions are smaller than each part
 }
-_OTHER_UNICODE_SIZE: Final = 40
-"""The instructions that RE2 needs for `.`, for the large Unicode classes, and for a typical other one.
+_OTHER_UNICODE_SIZE: Final = 12
+"""The instructions that RE2 needs for `.`, for the large Unicode classes, and for a small one.
 
 An estimate that is too high refuses a valid pattern, so these err on the low side. The crate has its own limit.
 """
