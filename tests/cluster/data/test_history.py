@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.cluster.data import block_cache, compactor, maintenance, pager
+from ottla.cluster.data import block_cache, compactor, maintenance, pager, retention
 from ottla.config.log_config import LogConfig
 from ottla.engine import ReadLimit
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower
@@ -109,8 +109,18 @@ async def test_retention_is_exact_across_pages(cluster, page_out):
 async def test_records_are_deleted_from_a_page_that_was_never_loaded(cluster, page_out):
     node = await page_out(await write_hourly(cluster))
     await completed(node.log.delete_records, TP, 4)
+    assert node.log.led(TP).history.pages is not None, "the whole history must be summarised again"
     await assert_holds(cluster, node, VALUES[4:])
     assert await cluster.count("segment") == 8
+
+
+@on_loop
+async def test_many_segments_are_deleted_in_several_commits(cluster, page_out, monkeypatch):
+    monkeypatch.setattr(retention, "STEP_PAGES", 1)
+    node = await page_out(await write_hourly(cluster))
+    assert await completed(node.log.delete_records, TP, 10) == 10
+    await assert_holds(cluster, node, VALUES[10:])
+    assert await cluster.sql("select count(distinct xmin::text) from garbage") == 4
 
 
 @on_loop

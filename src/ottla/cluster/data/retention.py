@@ -4,13 +4,21 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
 
+from ottla.cluster.data.history import Page
 from ottla.cluster.data.pager import Pager
 from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.segments import delete_segments_before
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database import Connection
+from ottla.cluster.errors import DatabaseError
 from ottla.storage.remote import SealedSegment, SegmentInfo, find_expired
+
+STEP_PAGES: Final = 32
+"""Limits the rows that one commit deletes, because the broker's other commits and its lease renewal wait for it."""
 
 _log = logging.getLogger(__name__)
 
@@ -77,13 +85,25 @@ def _find_expired(
 async def advance_log_start(writer: LeaseWriter, pager: Pager, partition: LedPartition, offset: int) -> None:
     """Raise the log start offset, at most to the high watermark, and delete the sealed segments below it."""
 
-    async def statements(connection: Connection) -> None:
+    async def statements(start: int, connection: Connection) -> None:
         update = "update partition set log_start = greatest(log_start, $3) where topic_id = $1 and number = $2"
-        await connection.execute(update, *partition.key, offset)
-        await delete_segments_before(connection, partition.key, offset)
+        await connection.execute(update, *partition.key, start)
+        await delete_segments_before(connection, partition.key, start)
 
     async with partition.history.lock:
-        if await writer.change(statements, lambda: partition.is_serving):
-            pager.drop_before(partition, offset)
-            partition.log.delete_records(offset)
-            partition.evict(offset)
+        for start in await _steps_to(pager, partition, offset):
+            if not await writer.change(partial(statements, start), lambda: partition.is_serving):
+                return
+            pager.drop_before(partition, start)
+            partition.log.delete_records(start)
+            partition.evict(start)
+
+
+async def _steps_to(pager: Pager, partition: LedPartition, offset: int) -> list[int]:
+    """Return the log start offsets to commit in turn. The last is `offset`."""
+    pages: Sequence[Page] = ()
+    with suppress(DatabaseError):  # unlike these reads, the commit is retried until the database responds
+        pages = await pager.load_pages(partition)
+        for page in [one for one in pages if one.base_offset < offset < one.end_offset]:
+            await pager.load_rows(partition, page)  # or the whole history would have to be summarised again
+    return [*(page.base_offset for page in pages[STEP_PAGES::STEP_PAGES] if page.base_offset < offset), offset]
