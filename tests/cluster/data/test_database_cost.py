@@ -1,6 +1,7 @@
 """What spares PostgreSQL work when it is the store: direct and early seals, giving way, and prompt vacuuming."""
 
 import asyncio
+from contextlib import asynccontextmanager
 
 import pytest
 
@@ -20,6 +21,14 @@ def small_thresholds(monkeypatch):
     monkeypatch.setattr(sealer, "DIRECT_SEAL_BYTES", len(BULK))
     for module in ("sealer", "maintenance"):
         monkeypatch.setattr(f"ottla.cluster.data.{module}.EARLY_SEAL_BYTES", len(LARGE))
+
+
+@asynccontextmanager
+async def old_snapshot(cluster):
+    async with cluster.services.database.session().transaction(is_snapshot=True) as backup:
+        await backup.execute("select from wal")
+        await cluster.sql("do $$ begin for _ in 0..2000 loop perform txid_current(); commit; end loop; end $$")
+        yield
 
 
 @on_loop
@@ -124,6 +133,51 @@ async def test_segments_stay_whole_where_more_of_them_would_be_costly(cluster, m
 
 
 @on_loop
+async def test_segments_stay_whole_while_a_backup_holds_its_snapshot(cluster):
+    async def segments_after_a_write():
+        await node.jobs.check_snapshots()
+        await node.write(BULK)
+        await node.jobs.seal()
+        return await cluster.count("segment")
+
+    node = await cluster.start(TP)
+    async with old_snapshot(cluster):
+        assert await segments_after_a_write() == 0
+    assert await segments_after_a_write() == 1
+
+
+@on_loop
+async def test_a_producer_does_not_wait_for_the_seals_of_many_small_segments(cluster):
+    node = await cluster.start(TP)
+    for _ in range(sealer.MAX_DIRECT_SEGMENTS + 1):
+        await node.write(b"small")
+        node.log.log(TP).roll()
+    await node.write(BULK)
+    assert node.store.requests["put"] == 1
+
+
+@on_loop
+async def test_direct_seals_start_no_search_for_dead_rows(cluster):
+    node = await cluster.start(TP)
+    await node.write(b"tail", BULK)
+    await node.jobs.collect_sealed()
+    assert await cluster.count("wal") == 1
+
+
+@on_loop
+async def test_a_direct_seal_does_not_delay_the_early_seal_of_another_partition(cluster):
+    node = await cluster.start(TP, OTHER)
+    await node.write(LARGE, partition=OTHER)
+    stored, release = node.hold_next_upload()
+    ticket = node.append(BULK)
+    await stored.wait()
+    await node.jobs.seal()
+    assert node.log.led(OTHER).sealed_end == 1
+    release.set()
+    await durable(ticket)
+
+
+@on_loop
 async def test_a_busy_partition_is_sealed_early_and_its_rows_are_deleted_at_once(cluster):
     node = await cluster.start(TP, OTHER)
     await node.write(LARGE)
@@ -133,7 +187,7 @@ async def test_a_busy_partition_is_sealed_early_and_its_rows_are_deleted_at_once
     assert (await cluster.count("segment"), await cluster.count("wal")) == (1, 1)
 
 
-@pytest.mark.parametrize("situation", ["commits", "idle", "backlog"])
+@pytest.mark.parametrize("situation", ["commits", "direct seals", "idle", "backlog"])
 @pytest.mark.parametrize("job", ["seal", "pack"])
 @on_loop
 async def test_sealing_and_packing_pause_for_commits_unless_they_are_far_behind(cluster, monkeypatch, job, situation):
@@ -144,7 +198,7 @@ async def test_sealing_and_packing_pause_for_commits_unless_they_are_far_behind(
     if situation == "backlog":
         monkeypatch.setattr(sealer, "MAX_BACKLOG_BYTES", 0)
         monkeypatch.setattr(packer, "PACK_RUNS", 1)
-    node = await cluster.start(TP)
+    node = await cluster.start(TP, OTHER)
     for _ in range(2):
         await node.write(bytes(500), bytes(500))
         node.log.log(TP).roll()
@@ -152,10 +206,15 @@ async def test_sealing_and_packing_pause_for_commits_unless_they_are_far_behind(
     stored, release = node.hold_next_upload()
     running = node.log.leadership.tasks.spawn(getattr(node.jobs, job)())
     await stored.wait()
-    if situation != "idle":
+    if situation == "direct seals":
+        await node.write(BULK, partition=OTHER)
+    elif situation != "idle":
         await node.write(b"meanwhile")
     release.set()
-    if situation == "commits":
+    if situation == "direct seals":
+        await node.write(*[BULK] * 10, partition=OTHER)
+        assert node.store.requests["put"] == 1 + 11
+    elif situation == "commits":
         await node.write(*[b"in the pause"] * 20)
         assert node.store.requests["put"] == 1
     else:
@@ -197,9 +256,7 @@ async def test_a_prompt_vacuum_runs_only_where_it_helps_and_restores_the_setting
     async with other.transaction() as autovacuum:
         await autovacuum.execute("lock wal in share update exclusive mode")
         assert await vacuums() == 1
-    async with other.transaction(is_snapshot=True) as backup:
-        await backup.execute("select from wal")
-        await cluster.sql("do $$ begin for _ in 0..2000 loop perform txid_current(); commit; end loop; end $$")
+    async with old_snapshot(cluster):
         assert await vacuums() == 1
     assert await vacuums() == 2
     assert await cluster.sql(settings) == before

@@ -261,6 +261,7 @@ class Committer:
         if partition.sealed_end < end_offset:  # the ordinary path retries, and continues during a handover
             await self._flush_object(flush, (), committed)
         else:
+            self._writer.direct_bytes += flush.size_bytes
             self._end_upload()
             self._complete_upload(flush, committed)
 

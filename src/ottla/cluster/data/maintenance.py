@@ -16,7 +16,7 @@ from ottla.cluster.data.resources import Resources
 from ottla.cluster.data.retention import apply_retention
 from ottla.cluster.data.sealer import EARLY_SEAL_BYTES, MAX_TAIL_BYTES
 from ottla.cluster.data.tasks import LoggedBackoff, Tasks
-from ottla.cluster.data.vacuum import PromptVacuum
+from ottla.cluster.data.vacuum import PromptVacuum, has_old_snapshot
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.errors import ServiceError
 from ottla.health import Problem, ProblemKind
@@ -24,6 +24,7 @@ from ottla.health import Problem, ProblemKind
 TICK_SECONDS: Final = 0.5
 BUDGET_INTERVAL_MS: Final = 1000
 SUMMARY_INTERVAL_MS: Final = 1000
+SNAPSHOT_INTERVAL_MS: Final = 10_000
 PACK_INTERVAL_MS: Final = 60_000
 COLLECT_INTERVAL_MS: Final = 60_000
 ORPHAN_INTERVAL_MS: Final = 3_600_000
@@ -82,6 +83,7 @@ class Maintenance:
         if resources.services.store.is_in_database:
             jobs["collecting sealed records"] = self.collect_sealed, lambda: 0
             jobs["vacuuming"] = self.vacuum, lambda: 0
+            jobs["the snapshot check"] = self.check_snapshots, lambda: SNAPSHOT_INTERVAL_MS
         for name, (job, interval_ms) in jobs.items():
             tasks.spawn(self._repeat(name, job, interval_ms))
 
@@ -101,7 +103,7 @@ class Maintenance:
 
     async def collect_sealed(self) -> None:
         """Delete WAL rows soon after their sealing. That reads all rows, so it waits until a third may be dead."""
-        new_bytes = self.sealer.sealed_bytes - self._collected_bytes
+        new_bytes = self.sealer.sealed_bytes - self._writer.direct_bytes - self._collected_bytes
         if new_bytes >= EARLY_SEAL_BYTES and 2 * new_bytes >= sum(one.tail_bytes for one in self._partitions):
             await self.collector.collect_wal(self._writer.lease)
             self._collected_bytes += new_bytes
@@ -109,6 +111,10 @@ class Maintenance:
     async def vacuum(self) -> None:
         for table in self._vacuums:
             await table.run_if_due()
+
+    async def check_snapshots(self) -> None:
+        async with self._session.use() as connection:
+            self.sealer.has_old_snapshot = await has_old_snapshot(connection)
 
     async def _limit_backlog(self) -> None:
         self._committer.hold_producers(self.sealer.check_backlog(self._partitions))

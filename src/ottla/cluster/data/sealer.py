@@ -33,6 +33,8 @@ DIRECT_SEAL_BYTES: Final = 768 << 10
 """A little less than the largest batch that clients send by default."""
 BUSY_DIRECT_SEAL_BYTES: Final = 2 << 20
 """Each seal is a commit of its own, whereas a WAL row covers many partitions and so shortens a queue faster."""
+MAX_DIRECT_SEGMENTS: Final = 4
+"""The producer waits for one upload and one commit for each rolled segment of its partition."""
 BYTES_PER_PRODUCER: Final = 4 << 10
 """Each seal stores the state of all the partition's producers, which must stay small beside the segment."""
 
@@ -43,6 +45,8 @@ class Sealer:
     def __init__(self, writer: LeaseWriter, store: Store, clock: Clock, recent_capacity_bytes: int) -> None:
         self.recent_capacity_bytes = recent_capacity_bytes
         self.sealed_bytes = 0
+        self.has_old_snapshot = False
+        """If so, each seal leaves a version of the lease row that every later commit must visit."""
         self._writer = writer
         self._store = store
         self._clock = clock
@@ -79,6 +83,7 @@ class Sealer:
             size_bytes >= (BUSY_DIRECT_SEAL_BYTES if is_busy else DIRECT_SEAL_BYTES)
             and self._may_roll_early(partition)
             and partition.tail_bytes - size_bytes <= SEAL_BYTES
+            and len(partition.rolled) <= MAX_DIRECT_SEGMENTS
         )
 
     async def seal_up_to(self, partition: LedPartition, end_offset: int) -> None:
@@ -100,6 +105,7 @@ class Sealer:
         log = partition.log
         return (
             self._store.is_in_database
+            and not self.has_old_snapshot
             and not log.config.is_compacted
             and len(log.producers) * BYTES_PER_PRODUCER <= log.active.size_bytes
         )
@@ -115,8 +121,9 @@ class Sealer:
             while excess_bytes > 0:
                 excess_bytes -= by_size[-1].active.size_bytes
                 by_size.pop().roll()
-        if not any(partition.rolled for partition in partitions):  # one at a time, so that this causes no backlog
-            large = (one for one in partitions if one.log.active.size_bytes >= EARLY_SEAL_BYTES)
+        # One at a time, so that this causes no backlog. A direct seal in progress is not committed, and does not count.
+        if not any(one.rolled and one.rolled[0].segment.next_offset <= one.log.high_watermark for one in partitions):
+            large = (one for one in partitions if one.log.active.size_bytes >= EARLY_SEAL_BYTES and not one.rolled)
             if logs := [partition.log for partition in large if self._may_roll_early(partition)]:
                 max(logs, key=lambda log: log.active.size_bytes).roll()
 

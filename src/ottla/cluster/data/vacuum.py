@@ -34,6 +34,14 @@ _HAS_OLD_SNAPSHOT: Final = """exists (
 """Each vacuum would visit all pages that have changed since a backup began. Autovacuum's sessions have no user."""
 
 
+async def has_old_snapshot(connection: Connection) -> bool:
+    """Return whether a backup or a long transaction is known to keep old rows from being vacuumed."""
+    try:
+        return bool(await connection.fetchval(f"select {_HAS_OLD_SNAPSHOT}"))
+    except UNAVAILABLE_FUNCTION:
+        return False
+
+
 class PromptVacuum:
     """Leaves its table to autovacuum if that is locked, belongs to another role, or takes more than `MAX_SECONDS`."""
 

@@ -51,6 +51,8 @@ class LeaseWriter:
         self.confirmed_seq = 0
         self.appended_runs = 0
         self.inline_bytes = 0
+        self.direct_bytes = 0
+        """Of the records that were committed by sealing them, without a WAL row."""
         self._services = services
         self._session = services.database.session()
         self._lock = asyncio.Lock()
@@ -113,9 +115,9 @@ class LeaseWriter:
     @asynccontextmanager
     async def giving_way(self, *, unless: Callable[[], bool]) -> AsyncIterator[None]:
         """Surround a step of background work, and pause afterwards if its upload competed with commits of records."""
-        runs, started_at = self.appended_runs, perf_counter()
+        before, started_at = (self.appended_runs, self.direct_bytes), perf_counter()
         yield
-        if self._services.store.is_in_database and self.appended_runs != runs and not unless():
+        if self._services.store.is_in_database and (self.appended_runs, self.direct_bytes) != before and not unless():
             await asyncio.sleep(min((perf_counter() - started_at) * PAUSE_FACTOR, MAX_PAUSE_SECONDS))
 
     async def wait_for_earlier_commits(self) -> None:
