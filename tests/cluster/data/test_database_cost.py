@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from ottla.cluster.data import packer, sealer, vacuum, writer
+from ottla.cluster.data import collector, packer, sealer, vacuum, wal, writer
 from ottla.cluster.errors import DatabaseFull, StoreError
 from ottla.config.log_config import LogConfig
 from tests.cluster.data.harness import LARGE, OTHER, TP, durable, on_loop, transactional
@@ -220,6 +220,29 @@ async def test_sealing_and_packing_pause_for_commits_unless_they_are_far_behind(
     else:
         await until(running.done)
         assert node.store.requests["put"] == 2
+
+
+@on_loop
+async def test_deleting_sealed_rows_pauses_for_commits_until_the_regular_collection(cluster, monkeypatch):
+    async def delete_beside_a_commit(*arguments):
+        await wal.delete_rows(*arguments)
+        await node.write(b"meanwhile")
+        has_deleted.set()
+
+    monkeypatch.setattr(writer, "PAUSE_FACTOR", 1e9)
+    monkeypatch.setattr(writer, "MAX_PAUSE_SECONDS", 3600)
+    monkeypatch.setattr(wal, "PAGE_INLINE_BYTES", 200_000)
+    monkeypatch.setattr(collector, "delete_rows", delete_beside_a_commit)
+    node, has_deleted = await cluster.start(TP), asyncio.Event()
+    await node.write(*[bytes(100_000)] * 6)
+    await node.seal()
+    node.log.leadership.tasks.spawn(node.jobs.collect_sealed())
+    await has_deleted.wait()
+    await node.write(*[b"in the pause"] * 20)
+    large_rows = "select count(*) from wal where length(inline_bytes) > 1000"
+    assert await cluster.sql(large_rows) == 4
+    await node.jobs.collector.collect()
+    assert await cluster.sql(large_rows) == 0
 
 
 @on_loop

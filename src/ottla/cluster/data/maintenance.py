@@ -102,10 +102,13 @@ class Maintenance:
         await self.sealer.seal(self._partitions)
 
     async def collect_sealed(self) -> None:
-        """Delete WAL rows soon after their sealing. That reads all rows, so it waits until a third may be dead."""
+        """Delete WAL rows soon after their sealing. That reads all rows, so it waits until a third may be dead.
+
+        This gives way to commits. If it falls behind, the regular collection deletes the rest at full speed.
+        """
         new_bytes = self.sealer.sealed_bytes - self._writer.direct_bytes - self._collected_bytes
         if new_bytes >= EARLY_SEAL_BYTES and 2 * new_bytes >= sum(one.tail_bytes for one in self._partitions):
-            await self.collector.collect_wal(self._writer.lease)
+            await self.collector.collect_wal(self._writer.lease, self._writer.giving_way)
             self._collected_bytes += new_bytes
 
     async def vacuum(self) -> None:

@@ -18,6 +18,8 @@ _RUN: Final = struct.Struct(">16siqiiqqqI")
 RUN_BYTES: Final = _RUN.size
 _PAGE_BYTES: Final = 2000 * RUN_BYTES
 """Keeps the decoding of one page from stalling the event loop."""
+PAGE_INLINE_BYTES: Final = 2 << 20
+"""A page's dead rows are deleted together. That can log as many bytes as they hold, and commits wait for the log."""
 
 
 class Run(NamedTuple):
@@ -54,13 +56,16 @@ async def read_live_runs(connection: Connection, lease: UUID, after_seq: int) ->
     """Return the next page of a lease's rows by `seq`, without the runs that are sealed or of deleted topics."""
     rows = await connection.fetch(
         """select seq, directory from (
-               select seq, directory, sum(length(directory)) over (order by seq) - length(directory) as earlier_bytes
-               from wal where lease = $1 and seq > $2 order by seq limit $3) as page
-           where earlier_bytes < $4 order by seq""",
+               select seq, directory, sum(length(directory)) over (order by seq) - length(directory) as earlier_bytes,
+                      sum(inline_size) over (order by seq) - inline_size as earlier_inline_bytes
+               from wal, lateral (select coalesce(length(inline_bytes), 0)) as sizes (inline_size)
+               where lease = $1 and seq > $2 order by seq limit $3) as page
+           where earlier_bytes < $4 and earlier_inline_bytes < $5 order by seq""",
         lease,
         after_seq,
         PAGE_ROWS,
         _PAGE_BYTES,
+        PAGE_INLINE_BYTES,
     )
     page = {seq: list(decode_directory(directory)) for seq, directory in rows}
     keys = {run.key for runs in page.values() for run in runs}

@@ -113,8 +113,8 @@ class LeaseWriter:
         return await self._commit_in_turn(attempt, is_valid)
 
     @asynccontextmanager
-    async def giving_way(self, *, unless: Callable[[], bool]) -> AsyncIterator[None]:
-        """Surround a step of background work, and pause afterwards if its upload competed with commits of records."""
+    async def giving_way(self, *, unless: Callable[[], bool] = lambda: False) -> AsyncIterator[None]:
+        """Surround a step of background work, and pause afterwards if it competed with commits of records."""
         before, started_at = (self.appended_runs, self.direct_bytes), perf_counter()
         yield
         if self._services.store.is_in_database and (self.appended_runs, self.direct_bytes) != before and not unless():
