@@ -130,6 +130,14 @@ C_FLAGS: Final = (
     "-Wno-all",  # analysing generated code for warnings is slow
     "-w",  # mypyc passes -Werror, so a new compiler's warning would fail the build
 )
+GCC_FLAGS: Final = (
+    "-fvisibility=hidden",  # addresses a library's variables directly
+    "-ftrack-macro-expansion=0",
+    "--param=ggc-min-heapsize=500000",  # in KB; gcc collects its own garbage less often
+    # These passes are slow on generated code, and find little between its calls into Python.
+    *("-fno-tree-pta", "-fno-ipa-modref", "-fno-tree-dominator-opts", "-fno-thread-jumps", "-fno-dse", "-fno-tree-dse"),
+)
+"""Added at level 1, if the compiler accepts them."""
 
 
 def compiled_sources(patterns: Sequence[str] = COMPILED) -> list[str]:
@@ -161,8 +169,8 @@ def announce(message: str) -> None:
         print(f"ottla: {message}\n", end="", file=sys.stderr, flush=True)  # one write, because threads call this
 
 
-def has_c_compiler() -> bool:
-    """Return whether a C compiler can compile against Python's headers."""
+def has_c_compiler(flags: Sequence[str] = ()) -> bool:
+    """Return whether a C compiler can compile against Python's headers, with these flags."""
     command = (os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc").split()
     if shutil.which(command[0]) is None:
         return False
@@ -171,7 +179,7 @@ def has_c_compiler() -> bool:
         source.write_text("#include <Python.h>\nint ottla_probe(void) { return PY_MAJOR_VERSION; }\n")
         include = sysconfig.get_path("include")
         probe = subprocess.run(
-            [*command, f"-I{include}", "-c", str(source), "-o", str(source.with_suffix(".o"))],
+            [*command, *flags, f"-I{include}", "-c", str(source), "-o", str(source.with_suffix(".o"))],
             capture_output=True,
             check=False,
         )
@@ -228,13 +236,14 @@ def extensions() -> list[Extension]:
     modules: list[Extension] = mypycify(
         [*MYPY_FLAGS, *sources], opt_level=optimization_level(), debug_level="0", separate=libraries(sources)
     )
+    gcc_flags = GCC_FLAGS if has_c_compiler(GCC_FLAGS) else ()
     for module in modules:
         module.include_dirs = [path.replace(include_dir(), str(RUNTIME)) for path in module.include_dirs]
         module.extra_compile_args = [*module.extra_compile_args, *C_FLAGS]
-        if module.name == ARITHMETIC_LIBRARY and optimization_level() == "1":
-            module.extra_compile_args.append("-O2")
-    # Largest first, so that all cores stay busy until the end.
-    return sorted(modules, key=lambda module: -os.path.getsize(module.sources[0]))
+        if optimization_level() == "1":
+            module.extra_compile_args += ["-O2"] if module.name == ARITHMETIC_LIBRARY else gcc_flags
+    # Slowest first, so that all cores stay busy until the end.
+    return sorted(modules, key=lambda module: (module.name != ARITHMETIC_LIBRARY, -os.path.getsize(module.sources[0])))
 
 
 class BuildWithoutLeftovers(build):
