@@ -7,7 +7,7 @@ import pytest
 
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
-from ottla.dialects.request_memory import RequestMemory, expected_size
+from ottla.dialects.request_memory import TICK_SECONDS, RequestMemory, expected_size
 from ottla.testing.clock import ManualClock
 from tests.support.polling import until
 from tests.support.wire import Peer, WireBroker, on_broker
@@ -26,14 +26,22 @@ def memory(broker):
 
 
 @pytest.mark.parametrize("listener", [0, 1], ids=["kafka", "jafka"])
-@on_broker(SETTINGS)
+@on_broker(SETTINGS, clock=ManualClock)
 async def test_stalled_requests_are_evicted_at_the_ceiling(broker, listener, caplog):
+    async def tick_until(condition):
+        while not condition():
+            broker.running.advance(TICK_SECONDS)
+            await broker.bounds("t")  # a small request, during which the broker reads the others too
+
     await broker.create("t")
     peers = [await Peer.connect(f"127.0.0.1:{broker.running.server.listeners[listener].port}") for _ in range(40)]
     for peer in peers:
         peer.write((MIB + 1).to_bytes(4, "big") + bytes(MIB))
-    await until(lambda: caplog.text.count("incomplete request") >= 16)
-    assert await broker.append("t", bytes(MIB)) == 0
+    await tick_until(lambda: caplog.text.count("incomplete request") >= 16)
+    producer = WireBroker(broker.address, await broker.connect())
+    appending = asyncio.create_task(producer.append("t", bytes(MIB), timestamps=[broker.wall_ms()]))
+    await tick_until(appending.done)
+    assert await appending == 0
     assert memory(broker).used_bytes <= 24 * MIB
     for peer in peers:
         await peer.close()
@@ -111,11 +119,11 @@ class Sender:
 
 
 class Network:
-    """Senders that share 16 MiB, on a manual clock."""
+    """Senders that share the request memory, on a manual clock."""
 
-    def __init__(self):
+    def __init__(self, memory_bytes=16 * MIB):
         self.clock, self._timers = ManualClock(), Timers()
-        config = BrokerConfig.from_properties({"queued.max.request.bytes": str(16 * MIB)})
+        config = BrokerConfig.from_properties({"queued.max.request.bytes": str(memory_bytes)})
         self.memory = RequestMemory(config, self._timers, self.clock)
         self.senders, self.completed, self.peak_bytes = [], Counter(), 0
 
@@ -142,6 +150,13 @@ def test_slow_senders_complete_as_many_requests_as_the_memory_holds(count, reque
     assert all(network.completed[sender] for sender in senders)
     assert network.peak_bytes < 32 * MIB + request_bytes
     assert network.memory.evictions == 0
+
+
+def test_the_limit_of_0_3_0_admits_as_many_large_requests_as_it_did():
+    network = Network(268435456)  # the remedy in the changelog
+    senders = network.add(30, 8 * MIB, 8 * MIB)
+    network.run(1.1)
+    assert all(network.completed[sender] for sender in senders)
 
 
 def test_a_declared_size_reserves_little_until_its_bytes_arrive():
