@@ -6,6 +6,7 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import pairwise
 from typing import Final
 
 from ottla.cluster.data.history import Page
@@ -85,14 +86,14 @@ def _find_expired(
 async def advance_log_start(writer: LeaseWriter, pager: Pager, partition: LedPartition, offset: int) -> None:
     """Raise the log start offset, at most to the high watermark, and delete the sealed segments below it."""
 
-    async def statements(start: int, connection: Connection) -> None:
+    async def statements(previous: int, start: int, connection: Connection) -> None:
         update = "update partition set log_start = greatest(log_start, $3) where topic_id = $1 and number = $2"
         await connection.execute(update, *partition.key, start)
-        await delete_segments_before(connection, partition.key, start)
+        await delete_segments_before(connection, partition.key, start, previous)
 
     async with partition.history.lock:
-        for start in await _steps_to(pager, partition, offset):
-            if not await writer.change(partial(statements, start), lambda: partition.is_serving):
+        for previous, start in pairwise([0, *await _steps_to(pager, partition, offset)]):
+            if not await writer.change(partial(statements, previous, start), lambda: partition.is_serving):
                 return
             pager.drop_before(partition, start)
             partition.log.delete_records(start)
@@ -100,7 +101,7 @@ async def advance_log_start(writer: LeaseWriter, pager: Pager, partition: LedPar
 
 
 async def _steps_to(pager: Pager, partition: LedPartition, offset: int) -> list[int]:
-    """Return the log start offsets to commit in turn. The last is `offset`."""
+    """Return the log start offsets to commit in turn. The last is `offset`, and the others begin a segment."""
     pages: Sequence[Page] = ()
     with suppress(DatabaseError):  # unlike these reads, the commit is retried until the database responds
         pages = await pager.load_pages(partition)

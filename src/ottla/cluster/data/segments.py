@@ -110,15 +110,19 @@ async def delete_segments(connection: Connection, segments: Sequence[SealedSegme
     )
 
 
-async def delete_segments_before(connection: Connection, key: PartitionKey, offset: int) -> None:
-    """Like `delete_segments`, for those of a partition that end at or below `offset`."""
+async def delete_segments_before(connection: Connection, key: PartitionKey, offset: int, from_offset: int = 0) -> None:
+    """Like `delete_segments`, for those of a partition that end at or below `offset`.
+
+    `from_offset` skips rows that were just deleted, which stay in the index during a backup.
+    """
     await connection.execute(
         """with deleted as (
-               delete from segment where topic_id = $1 and number = $2 and base_offset <= $3 and end_offset <= $3
-               returning object_key)
+               delete from segment where topic_id = $1 and number = $2 and base_offset between $4 and $3
+               and end_offset <= $3 returning object_key)
            insert into garbage select object_key from deleted on conflict do nothing""",
         *key,
         offset,
+        from_offset,
     )
 
 
