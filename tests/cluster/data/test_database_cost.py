@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from ottla.cluster.data import collector, packer, sealer, vacuum, wal, writer
+from ottla.cluster.data import collector, old_snapshots, packer, sealer, vacuum, wal, writer
 from ottla.cluster.errors import DatabaseFull, StoreError
 from ottla.config.log_config import LogConfig
 from tests.cluster.data.harness import LARGE, OTHER, TP, durable, on_loop, transactional
@@ -134,16 +134,32 @@ async def test_segments_stay_whole_where_more_of_them_would_be_costly(cluster, m
 
 @on_loop
 async def test_segments_stay_whole_while_a_backup_holds_its_snapshot(cluster):
-    async def segments_after_a_write():
-        await node.jobs.check_snapshots()
-        await node.write(BULK)
-        await node.jobs.seal()
-        return await cluster.count("segment")
+    def has_noticed():
+        cluster.clock.advance(old_snapshots.MIN_SECONDS)
+        return node.jobs.sealer.has_old_snapshot
 
     node = await cluster.start(TP)
+    node.log.start_maintenance()
     async with old_snapshot(cluster):
-        assert await segments_after_a_write() == 0
-    assert await segments_after_a_write() == 1
+        await until(has_noticed)
+        await node.write(BULK)
+        await node.jobs.seal()
+        assert not await cluster.count("segment")
+    await until(lambda: not has_noticed())
+    await node.write(BULK)
+    assert node.log.led(TP).sealed_end == 2
+
+
+@on_loop
+async def test_a_snapshot_that_is_regularly_replaced_is_not_old(cluster):
+    """An idle standby's is, however many transactions it lags."""
+    node = await cluster.start(TP)
+    for _ in range(3):
+        async with old_snapshot(cluster):
+            for _ in range(2):
+                await node.jobs.check_snapshots()
+                assert not node.jobs.sealer.has_old_snapshot
+                cluster.clock.advance(10)
 
 
 @on_loop
@@ -263,11 +279,12 @@ async def test_garbage_is_deleted_although_the_vacuums_in_between_fail(cluster, 
 async def test_a_prompt_vacuum_runs_only_where_it_helps_and_restores_the_settings(cluster, monkeypatch):
     async def vacuums():
         cluster.clock.advance(vacuum.PAUSE_SECONDS)
-        await job.run_if_due()
+        await node.jobs.check_snapshots()
+        await node.jobs.vacuum()
         return await cluster.sql("select pg_stat_get_vacuum_count('wal'::regclass)")
 
-    await cluster.start(TP)
-    job, other = vacuum.PromptVacuum(cluster.session, cluster.clock, "wal"), cluster.services.database.session()
+    node, other = await cluster.start(TP), cluster.services.database.session()
+    node.jobs._vacuums = [vacuum.PromptVacuum(cluster.session, cluster.clock, "wal")]
     settings = "select array_agg(setting order by name) from pg_settings"
     before = await cluster.sql(settings)
     monkeypatch.setattr(vacuum, "_LOGS_HINTS", f"({vacuum._LOGS_HINTS}) is null")
@@ -280,6 +297,7 @@ async def test_a_prompt_vacuum_runs_only_where_it_helps_and_restores_the_setting
         await autovacuum.execute("lock wal in share update exclusive mode")
         assert await vacuums() == 1
     async with old_snapshot(cluster):
+        await node.jobs.check_snapshots()
         assert await vacuums() == 1
     assert await vacuums() == 2
     assert await cluster.sql(settings) == before

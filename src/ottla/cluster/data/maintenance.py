@@ -9,6 +9,7 @@ from typing import Final
 from ottla.cluster.data.collector import Collector, delete_delay_ms
 from ottla.cluster.data.committer import Committer
 from ottla.cluster.data.compactor import Compactor
+from ottla.cluster.data.old_snapshots import OldSnapshots
 from ottla.cluster.data.packer import Packer
 from ottla.cluster.data.pager import Pager
 from ottla.cluster.data.partition import LedPartition
@@ -16,7 +17,7 @@ from ottla.cluster.data.resources import Resources
 from ottla.cluster.data.retention import apply_retention
 from ottla.cluster.data.sealer import EARLY_SEAL_BYTES, MAX_TAIL_BYTES
 from ottla.cluster.data.tasks import LoggedBackoff, Tasks
-from ottla.cluster.data.vacuum import PromptVacuum, has_old_snapshot
+from ottla.cluster.data.vacuum import PromptVacuum
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.errors import ServiceError
 from ottla.health import Problem, ProblemKind
@@ -60,6 +61,7 @@ class Maintenance:
         self._collected_bytes = 0
         self._packer = Packer(writer, services.store, self._session)
         self._compactor = Compactor(writer, services.store, pager, resources.context, resources.cache)
+        self._old_snapshots = OldSnapshots(self._session, self._clock)
         self._vacuums = [PromptVacuum(self._session, self._clock, table) for table in ("wal", "chunk")]
         delay_ms = delete_delay_ms(settings, services.store)
         self.collector = Collector(services, self._session, writer.lease, delay_ms, self.vacuum)
@@ -112,12 +114,13 @@ class Maintenance:
             self._collected_bytes += new_bytes
 
     async def vacuum(self) -> None:
+        if self.sealer.has_old_snapshot:  # each run would visit all pages that have changed since a backup began
+            return
         for table in self._vacuums:
             await table.run_if_due()
 
     async def check_snapshots(self) -> None:
-        async with self._session.use() as connection:
-            self.sealer.has_old_snapshot = await has_old_snapshot(connection)
+        self.sealer.has_old_snapshot = await self._old_snapshots.exist()
 
     async def _limit_backlog(self) -> None:
         self._committer.hold_producers(self.sealer.check_backlog(self._partitions))

@@ -27,19 +27,6 @@ PAUSE_SECONDS: Final = 60
 """After a timeout, or while vacuuming would gain nothing."""
 
 _LOGS_HINTS: Final = "'on' in (current_setting('data_checksums'), current_setting('wal_log_hints'))"
-_HAS_OLD_SNAPSHOT: Final = """exists (
-    select from pg_stat_activity where age(backend_xmin) > 2000
-    and usesysid is not null and coalesce(datname = current_database(), true)
-    union all select from pg_replication_slots where age(xmin) > 2000)"""
-"""Each vacuum would visit all pages that have changed since a backup began. Autovacuum's sessions have no user."""
-
-
-async def has_old_snapshot(connection: Connection) -> bool:
-    """Return whether a backup or a long transaction is known to keep old rows from being vacuumed."""
-    try:
-        return bool(await connection.fetchval(f"select {_HAS_OLD_SNAPSHOT}"))
-    except UNAVAILABLE_FUNCTION:
-        return False
 
 
 class PromptVacuum:
@@ -62,8 +49,7 @@ class PromptVacuum:
         """Return whether it is worth trying again soon."""
         try:
             position, table_bytes, is_useful = await connection.fetchrow(
-                f"""select (pg_current_wal_lsn() - '0/0')::bigint, pg_table_size('{self._table}'),
-                           {_LOGS_HINTS} and not {_HAS_OLD_SNAPSHOT}"""
+                f"select (pg_current_wal_lsn() - '0/0')::bigint, pg_table_size('{self._table}'), {_LOGS_HINTS}"
             )
         except UNAVAILABLE_FUNCTION:
             return False
