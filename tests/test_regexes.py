@@ -2,11 +2,13 @@
 
 import random
 import sys
+from unittest.mock import Mock
 
 import pytest
 
 from ottla.regexes.engines import compile_regex
 from ottla.regexes.translation import InvalidPattern
+from ottla.schemas.json_schema import patterns
 
 PIECES = (
     *"aab1A-.é ]}{,&~#|()[^$*+?\\",
@@ -101,3 +103,12 @@ def test_a_pattern_that_only_re2_supports_names_the_extra(monkeypatch, pattern):
     monkeypatch.setitem(sys.modules, "re2", None)
     with pytest.raises(InvalidPattern, match="re2 extra"):
         compile_regex(pattern, MEMORY_BYTES, is_whole=True)
+
+
+def test_a_schemas_pattern_is_compiled_once_even_if_it_is_refused(monkeypatch):
+    monkeypatch.setitem(sys.modules, "re2", None)
+    monkeypatch.setattr(patterns, "compile_regex", Mock(wraps=compile_regex))
+    for _ in range(2):
+        with pytest.raises(patterns.UnsupportedPattern, match="re2 extra"):
+            patterns.matches(r"^\p{Ll}{1,400}$", "a", lambda _: None)
+    assert patterns.compile_regex.call_count == 1

@@ -36,7 +36,9 @@ def is_balanced(pattern: str) -> bool:
 def matches(pattern: str, text: str, spend: Callable[[int], None]) -> bool:
     """Return whether `pattern` occurs in `text`, after charging its worst case to `spend`."""
     size_bytes = len(text.encode(errors="replace"))
-    for program, wanted in _compiled(pattern):
+    if isinstance(programs := _compiled(pattern), str):
+        raise UnsupportedPattern(programs)
+    for program, wanted in programs:
         spend(1 + program.size * (size_bytes + 10) // 2000)
         if program.matches(text) != wanted:
             return False
@@ -44,7 +46,8 @@ def matches(pattern: str, text: str, spend: Callable[[int], None]) -> bool:
 
 
 @lru_cache(maxsize=128)
-def _compiled(pattern: str) -> list[tuple[CompiledPattern, bool]]:
+def _compiled(pattern: str) -> list[tuple[CompiledPattern, bool]] | str:
+    """Return the conditions, or the reason for a refusal. That is cached too, because finding it can be slow."""
     if len(pattern) > _MAX_LENGTH or pattern.lower().count(r"\p") > _MAX_UNICODE_CLASSES:
         raise UnsupportedPattern(f"the pattern {shown(pattern)} is too large")
     translated = _ESCAPE.sub(lambda it: rf"\x{{{it[1] or it[2]}}}" if it.lastindex else it[0], pattern)
@@ -53,7 +56,7 @@ def _compiled(pattern: str) -> list[tuple[CompiledPattern, bool]]:
             (compile_regex(part, _MAX_MEMORY_BYTES, is_whole=False), wanted) for part, wanted in _conditions(translated)
         ]
     except InvalidPattern as error:
-        raise UnsupportedPattern(f"RE2 cannot match the pattern {shown(pattern)}: {shortened(str(error))}") from None
+        return f"RE2 cannot match the pattern {shown(pattern)}: {shortened(str(error))}"
 
 
 def _conditions(pattern: str) -> list[tuple[str, bool]]:
