@@ -7,38 +7,34 @@ GROUP, CONSUMER = "client/consumer/group_consumer.py", "client/consumer/consumer
 PLANTED_IN_CLIENT = {
     # Membership
     "no_heartbeats_in_a_rebalance": Planted(
-        CLASSIC, "if identity is not None:", "if identity is not None and not self._must_rejoin.is_set():", 24
+        CLASSIC, "if identity is not None:", "if identity is not None and not self._must_rejoin.is_set():", 31
     ),
     "stalled_member_returns_its_buffer": Planted(
         MEMBERSHIP,
         "            if is_overdue:\n",
         "            if is_overdue:\n                self._gate.is_wanted = False\n",
+        10,
     ),
     "stalled_member_commits_as_a_non_member": Planted(
-        MEMBERSHIP, "self.removal = removal", "self._assigner.identity = MemberIdentity()"
+        MEMBERSHIP, "self.removal = removal", "self._assigner.identity = MemberIdentity()", 10
     ),
     # Positions and commits
     "exit_commits_unfinished_work": Planted(
         CONSUMER,
         "self._poller.unread_unfinished(error)",
         "self._poller.unread_unfinished(None if type(error) is SystemExit else error)",
+        12,
     ),
     "signal_handler_commits_unfinished_work": Planted(
-        "client/consumer/unfinished.py", "if task is asyncio.current_task():", "if True:"
+        "client/consumer/unfinished.py", "if task is asyncio.current_task():", "if True:", 31
     ),
     "revocation_does_not_commit": Planted(
-        GROUP, "        await self._auto_commit(partitions)\n        if partitions:", "        if partitions:"
+        GROUP, "        await self._auto_commit(partitions)\n        if partitions:", "        if partitions:", 4
     ),
-    "new_topic_starts_at_its_end": Planted(GROUP, "if is_new and default", "if False and default"),
-    "assign_ignores_committed_offsets": Planted(GROUP, "await self.committed(added) if added and", "{} if"),
+    "new_topic_starts_at_its_end": Planted(GROUP, "if is_new and default", "if False and default", 25),
+    "assign_ignores_committed_offsets": Planted(GROUP, "await self.committed(added) if added and", "{} if", 11),
     "reset_is_silent": Planted(
         "client/consumer/fetch_errors.py", '_log.warning("%s: %s; cont', '_log.debug("%s: %s; cont'
-    ),
-    "commit_is_retried_after_a_reassignment": Planted(
-        GROUP,
-        "if partition in states and states[partition] is not self._subscription.states.get(partition):",
-        "if partition in states and partition not in self._subscription.states:",
-        12,
     ),
     # Several brokers
     "seek_forgets_the_epochs": Planted(
@@ -47,10 +43,10 @@ PLANTED_IN_CLIENT = {
     "plain_commit_has_no_epoch": Planted(GROUP, "len(info.replicas) < 2", "True", 12),
     # The producer and the share consumer
     "refused_login_ends_a_producer": Planted(
-        "client/producer/sender.py", "self._on_refusal(error, node_id)", "self._give_up(error)"
+        "client/producer/sender.py", "self._on_refusal(error, node_id)", "self._give_up(error)", 146
     ),
     "failed_job_is_accepted": Planted(
-        "client/share/consumer.py", "outcome = AcknowledgeType.RELEASE", "outcome = AcknowledgeType.ACCEPT"
+        "client/share/consumer.py", "outcome = AcknowledgeType.RELEASE", "outcome = AcknowledgeType.ACCEPT", 21
     ),
-    "lock_is_not_renewed": Planted("client/share/locks.py", ">= lock.seconds / 3", ">= lock.seconds * 3", 5),
+    "lock_is_not_renewed": Planted("client/share/locks.py", ">= lock.seconds / 3", ">= lock.seconds * 3", 8),
 }
