@@ -123,7 +123,11 @@ def _has_repeated(scene, statement):
 async def handover(scene):
     yield
     await asyncio.gather(scene.try_write(scene.victim), scene.victim.control.hand_over())
-    await scene.stop(scene.victim)
+    # Once the victim has left, only the survivor's metadata can reveal lost commits.
+    await scene.wait(lambda: scene.survivor.led(TOPIC) or scene.has_struck.is_set(), "no broker took over")
+    stopping = asyncio.create_task(scene.stop(scene.victim))
+    scene.cleanup.push_async_callback(asyncio.wait, [stopping])  # a halt cancels the operation
+    await asyncio.shield(stopping)
 
 
 async def takeover(scene):

@@ -11,6 +11,7 @@ from ottla.cluster.data.maintenance import Maintenance
 from ottla.cluster.errors import ServiceError
 from ottla.cluster.tools.check import check_cluster
 from ottla.cluster.tools.health import read_health
+from ottla.errors import NotLeaderOrFollower
 from ottla.server import StartError
 from tests.cluster.control.harness import Nodes
 from tests.cluster.sweep.link import Link
@@ -118,7 +119,8 @@ class Scene(Nodes):
             is_starting = self.victim not in self.running and self.paused is None
             for node in self.running:
                 for partition in node.broker.partitions_of(TOPIC):
-                    assert partition.load_error is None, f"the log is corrupt: {partition.load_error}"
+                    error = partition.load_error  # the database may know of a new leader before the broker does
+                    assert isinstance(error, NotLeaderOrFollower | None), f"the log is corrupt: {error}"
                 for lease_id, watched in node.control._keeper.watched.items():
                     if lease_id not in held and not is_starting:
                         watched.silent_seconds = LEASE_SECONDS
