@@ -136,6 +136,24 @@ def test_only_an_offset_among_the_fetched_records_gets_their_epoch(cluster, offs
     assert cluster.committed[0] == (offset, leader_epoch)
 
 
+def test_an_offset_gets_its_epoch_while_stale_metadata_lacks_the_topic(cluster):
+    def without_the_topic(broker, request):
+        response = broker.usual(request)
+        response.topics[0].error_code, response.topics[0].partitions = UnknownTopicOrPartition.code, []
+        return response
+
+    async def work():
+        async with a_member(enable_auto_commit=False) as consumer:
+            await consumer.subscribe(TOPIC)
+            await values(consumer, 3)
+            cluster.reply(ApiKey.METADATA, without_the_topic)
+            await consumer._cluster.refresh()
+            await consumer.commit({T0: 3})
+
+    cluster.run(work)
+    assert cluster.committed[0] == (3, 0)
+
+
 @pytest.mark.parametrize(("error", "attempts"), [(CoordinatorLoadInProgress, 2), (OffsetMetadataTooLarge, 1)])
 def test_a_commit_is_retried_only_after_a_retriable_error(cluster, error, attempts):
     async def work():

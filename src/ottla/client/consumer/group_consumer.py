@@ -543,7 +543,8 @@ class GroupConsumer:
         Only a partition with several replicas can have an unclean election. Other offsets are stored as they are given.
         """
         state, info = self._subscription.states.get(partition), self._cluster.partition_info(partition)
-        if state is None or info is None or len(info.replicas) < 2 or self._is_replaced(state):
+        is_unreplicated = info is not None and len(info.replicas) < 2  # stale metadata may lack the topic
+        if state is None or is_unreplicated or self._is_replaced(state):
             return offset
         is_missing = offset.leader_epoch < 0 and 0 <= offset.offset <= state.fetch_offset
         return offset._replace(leader_epoch=state.epochs.before(offset.offset)) if is_missing else offset
