@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Final
 from uuid import uuid4
 
@@ -17,7 +18,7 @@ from ottla.client.group.coordinator import GROUP_CHANNEL, CoordinatorLink
 from ottla.client.group.gate import PollGate
 from ottla.client.group.membership import Assigner, GroupMembership, GroupSettings, Partitions, race, wait_for_event
 from ottla.client.group.offsets import MemberIdentity
-from ottla.errors import KafkaError, UnreleasedInstanceId
+from ottla.errors import GroupIdNotFound, KafkaError, UnknownMemberId, UnreleasedInstanceId
 from ottla.model import TopicId, TopicPartition, format_uuid
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.consumer_group_heartbeat import (
@@ -33,6 +34,21 @@ FIRST_INTERVAL_MS: Final = 1_000
 """The heartbeat interval until the coordinator sets one."""
 MAX_SESSION_SECONDS: Final = 60.0
 """The default of the broker's `group.consumer.max.session.timeout.ms`."""
+
+
+@contextmanager
+def ending_with_group(member_epoch: int, report: Callable[[KafkaError], None]) -> Iterator[None]:
+    """Surround a heartbeat. If the member's group is gone, report that, and raise as if the member was removed.
+
+    A group can expire or be deleted while its last member is cut off. For a join, the error means another group type.
+    """
+    try:
+        yield
+    except GroupIdNotFound as error:
+        if member_epoch <= JOIN_EPOCH:
+            raise
+        report(error)
+        raise UnknownMemberId("the group no longer exists") from error
 
 
 class ConsumerMembership(GroupMembership):
@@ -122,7 +138,8 @@ class ConsumerMembership(GroupMembership):
             request.topic_partitions = _by_topic_id(owned)
         self._may_be_member = True
         response = await connection.call(ApiKey.CONSUMER_GROUP_HEARTBEAT, request, ConsumerGroupHeartbeatResponse)
-        raise_error(response.error_code, response.error_message)
+        with ending_with_group(request.member_epoch, self._assigner.report):
+            raise_error(response.error_code, response.error_message)
         self._needs_full_request, self._reported = False, owned
         self._member_id = response.member_id or self._member_id
         self._interval_ms = response.heartbeat_interval_ms or self._interval_ms

@@ -8,7 +8,7 @@ from typing import Final
 from uuid import uuid4
 
 from ottla.client.errors import raise_error
-from ottla.client.group.consumer import JOIN_EPOCH, LEAVE_EPOCH
+from ottla.client.group.consumer import JOIN_EPOCH, LEAVE_EPOCH, ending_with_group
 from ottla.client.group.coordinator import GROUP_CHANNEL, CoordinatorLink
 from ottla.client.group.membership import wait_for_event
 from ottla.errors import FencedMemberEpoch, KafkaError, UnknownMemberId
@@ -80,5 +80,6 @@ class ShareMembership:
         )
         self._may_be_member = True
         response = await connection.call(ApiKey.SHARE_GROUP_HEARTBEAT, request, ShareGroupHeartbeatResponse)
-        raise_error(response.error_code, response.error_message)
+        with ending_with_group(epoch, self._report):
+            raise_error(response.error_code, response.error_message)
         return response
