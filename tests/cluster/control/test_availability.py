@@ -167,3 +167,12 @@ async def test_the_last_broker_can_be_removed_after_a_crash(nodes):
     await nodes.sql("update ottla.lease set timeout_ms = 1")
     assert await nodes.tool(remove_broker, 1) == []
     assert await (await nodes.start(2)).wire.append("t", b"next") == 1
+
+
+@clustered
+async def test_a_partition_that_moves_during_its_load_is_not_reported_as_lost(nodes, monkeypatch):
+    node = await nodes.start(1)
+    monkeypatch.setattr("ottla.cluster.data.loader.Loader._read_manifests", lambda *_: asyncio.sleep(0, {}))
+    await (await nodes.admin(node)).create_topic("t", partitions=1)
+    await until(lambda: node.broker.partitions_of("t")[0].load_error)
+    assert "accept-loss" not in "".join(node.server.readiness_problems())

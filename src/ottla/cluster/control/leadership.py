@@ -24,7 +24,7 @@ from ottla.broker.runtime.shards import ShardSet
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise, wait_for
 from ottla.engine import Offload, SharedLog, Ticket
-from ottla.errors import KafkaError, RequestTimedOut
+from ottla.errors import KafkaError, NotLeaderOrFollower, RequestTimedOut
 from ottla.health import Problem, ProblemKind
 
 BRIEF_WAIT_SECONDS: Final = 2.0
@@ -104,11 +104,12 @@ class ClusterLeadership:
             if tenure.phase is _Phase.SERVING:
                 continue
             name, seconds = partition.topic_partition, self._broker.clock.monotonic() - tenure.waiting_since
-            if tenure.phase is _Phase.FAILED:
+            has_moved = isinstance(partition.load_error, NotLeaderOrFollower)  # the metadata will soon show that
+            if tenure.phase is _Phase.FAILED and not has_moved:
                 remedy = "put the object back, or run `ottla cluster accept-loss`"
                 yield Problem(ProblemKind.LOAD, name, f"{partition.load_error}; {remedy}", is_outage=True)
             elif seconds >= SLOW_SECONDS:
-                activity = "loading" if tenure.phase is _Phase.LOADING else "draining"
+                activity = "draining" if tenure.phase is _Phase.LEAVING else "loading"
                 yield Problem(ProblemKind.LOAD, name, f"{name} has been {activity} for {seconds:.0f} s", is_outage=True)
 
     # -- waiting --
