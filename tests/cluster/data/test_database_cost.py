@@ -1,7 +1,7 @@
 """What spares PostgreSQL work when it is the store: direct and early seals, giving way, and prompt vacuuming."""
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
@@ -27,7 +27,7 @@ def small_thresholds(monkeypatch):
 async def old_snapshot(cluster):
     async with cluster.services.database.session().transaction(is_snapshot=True) as backup:
         await backup.execute("select from wal")
-        await cluster.sql("do $$ begin for _ in 0..2000 loop perform txid_current(); commit; end loop; end $$")
+        await cluster.sql("do $$ begin for _ in 0..2100 loop perform txid_current(); commit; end loop; end $$")
         yield
 
 
@@ -148,6 +148,18 @@ async def test_segments_stay_whole_while_a_backup_holds_its_snapshot(cluster):
     await until(lambda: not has_noticed())
     await node.write(BULK)
     assert node.log.led(TP).sealed_end == 2
+
+
+@on_loop
+async def test_the_second_of_two_overlapping_snapshots_is_old_at_once(cluster):
+    node = await cluster.start(TP)
+    async with AsyncExitStack() as second:
+        async with old_snapshot(cluster):
+            await second.enter_async_context(old_snapshot(cluster))
+            await node.jobs.check_snapshots()
+        cluster.clock.advance(old_snapshots.MIN_SECONDS + 1)
+        await node.jobs.check_snapshots()
+        assert node.jobs.sealer.has_old_snapshot
 
 
 @on_loop

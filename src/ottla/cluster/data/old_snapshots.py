@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections import deque
 from typing import Final
 
 from ottla.clock import Clock
@@ -13,31 +13,34 @@ MIN_TRANSACTIONS: Final = 2000
 MIN_SECONDS: Final = 20
 """With `hot_standby_feedback`, even an idle standby holds a snapshot, which it replaces every 10 s."""
 
-_OLDEST: Final = f"""select horizon::text from (
-        select backend_xmin from pg_stat_activity
-        where usesysid is not null and coalesce(datname = current_database(), true)
-        and pid not in (select pid from pg_stat_progress_vacuum)
-        union all select xmin from pg_replication_slots) as held (horizon)
-    where age(horizon) > {MIN_TRANSACTIONS} order by age(horizon) desc limit 1"""
+_POSITIONS: Final = """select txid_snapshot_xmax(txid_current_snapshot()), coalesce(max(age(horizon)), 0) from (
+    select backend_xmin from pg_stat_activity
+    where usesysid is not null and coalesce(datname = current_database(), true)
+    and pid not in (select pid from pg_stat_progress_vacuum)
+    union all select xmin from pg_replication_slots) as held (horizon)"""
 """A vacuum's snapshot keeps no rows. Autovacuum's sessions have no user."""
 
 
 class OldSnapshots:
-    """A snapshot is old once it is both `MIN_TRANSACTIONS` behind and has been seen for `MIN_SECONDS`."""
+    """A snapshot is old if it was already `MIN_TRANSACTIONS` behind `MIN_SECONDS` ago."""
 
     def __init__(self, session: DatabaseSession, clock: Clock) -> None:
         self._session = session
         self._clock = clock
-        self._oldest: str | None = None
-        self._first_seen_at = 0.0
+        self._recent: deque[tuple[float, int]] = deque()
+        """The time and the next transaction id of each check within `MIN_SECONDS`."""
+        self._earlier_id = 0
+        """The id of the last check before those."""
 
     async def exist(self) -> bool:
         """Call this regularly. Returns False if the server hides its sessions."""
-        oldest = None
         async with self._session.use() as connection:
-            with suppress(*UNAVAILABLE_FUNCTION):
-                oldest = await connection.fetchval(_OLDEST)
+            try:
+                next_id, oldest_age = await connection.fetchrow(_POSITIONS)
+            except UNAVAILABLE_FUNCTION:
+                return False
         now = self._clock.monotonic()
-        if oldest != self._oldest:
-            self._oldest, self._first_seen_at = oldest, now
-        return oldest is not None and now - self._first_seen_at >= MIN_SECONDS
+        self._recent.append((now, next_id))
+        while now - self._recent[0][0] >= MIN_SECONDS:
+            _, self._earlier_id = self._recent.popleft()
+        return bool(oldest_age > MIN_TRANSACTIONS + max(next_id - self._earlier_id, 0))
