@@ -27,7 +27,7 @@ async def test_a_member_is_told_once_and_recreates_its_group(script, protocol):
         await asyncio.sleep(55)
         await Script(script.stage, "operator").run(delete_group())
         network.heal()
-        with pytest.raises(GroupIdNotFound):
+        with pytest.raises(GroupIdNotFound, match="may skip or repeat records"):
             await member.next_batch(30_000)
         assert not await member.next_batch(10_000)
         await script.append("t", 1)

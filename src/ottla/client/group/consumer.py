@@ -47,7 +47,8 @@ def ending_with_group(member_epoch: int, report: Callable[[KafkaError], None]) -
     except GroupIdNotFound as error:
         if member_epoch <= JOIN_EPOCH:
             raise
-        report(error)
+        outcome = "its offsets are gone, so this member starts as in a new group and may skip or repeat records"
+        report(GroupIdNotFound(f"{str(error).rstrip('.')}; {outcome}"))
         raise UnknownMemberId("the group no longer exists") from error
 
 
