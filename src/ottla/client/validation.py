@@ -264,6 +264,8 @@ def _member(cls: type[Enum], name: str, value: object) -> Enum:
 
 def _named_tuple(cls: Any, converters: Mapping[str, Converter], name: str, value: Any) -> object:
     if type(value) is not cls:
+        if isinstance(value, cls) and type(value).__module__ == cls.__module__:
+            return value  # our own subclass carries more than its fields
         required = len(converters) - len(cls._field_defaults) or 1  # as a filter, () would select everything
         if all(hasattr(value, field) for field in converters):  # another library's type, in any field order
             value = [getattr(value, field) for field in converters]

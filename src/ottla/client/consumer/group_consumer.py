@@ -30,6 +30,7 @@ from ottla.client.group.membership import (
 from ottla.client.group.offsets import (
     NON_MEMBER,
     GroupMetadata,
+    GroupMetadataWithEpochs,
     MemberIdentity,
     OffsetAndMetadata,
     commit_offsets,
@@ -326,7 +327,9 @@ class GroupConsumer:
         if self.is_subscribed and self._settings.enable_auto_commit:
             raise ValueError("committing offsets in a transaction requires GroupSettings(enable_auto_commit=False)")
         self._keeps_own_offsets = True
-        return GroupMetadata(self._settings.group_id, self._committer)
+        metadata = GroupMetadataWithEpochs(self._settings.group_id, self._committer)
+        metadata.with_epoch = self._with_epoch
+        return metadata
 
     async def is_settled(self, partitions: Collection[TopicPartition]) -> bool:
         """Return whether the assignment is final for now, and each of `partitions` that still exists has an owner.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Final, NamedTuple
@@ -68,6 +68,18 @@ class GroupMetadata(NamedTuple):
 
     group_id: str
     member: MemberIdentity = NON_MEMBER
+
+
+class GroupMetadataWithEpochs(GroupMetadata):
+    """Lets a transaction add the leader epochs that the consumer's own commit would add.
+
+    It is a subclass so that the tuple keeps its two fields. A copy, or a pickled one, adds no epochs.
+    """
+
+    with_epoch: Callable[[TopicPartition, OffsetAndMetadata], OffsetAndMetadata] | None = None
+
+    def __reduce__(self) -> tuple[type[GroupMetadata], tuple[str, MemberIdentity]]:
+        return GroupMetadata, (self.group_id, self.member)
 
 
 def with_metadata(offsets: Mapping[TopicPartition, int | OffsetAndMetadata]) -> dict[TopicPartition, OffsetAndMetadata]:

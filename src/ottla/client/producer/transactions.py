@@ -17,7 +17,13 @@ from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
 from ottla.client.errors import ClientClosed, CommitOutcomeUnknown, TransactionAborted, raise_error
 from ottla.client.group.coordinator import TRANSACTION, CoordinatorLink
-from ottla.client.group.offsets import NON_MEMBER, GroupMetadata, OffsetAndMetadata, with_metadata
+from ottla.client.group.offsets import (
+    NON_MEMBER,
+    GroupMetadata,
+    GroupMetadataWithEpochs,
+    OffsetAndMetadata,
+    with_metadata,
+)
 from ottla.client.metadata import by_topic
 from ottla.client.producer.idempotence import Sequencing
 from ottla.client.retry import REFUSED_LOGIN
@@ -298,6 +304,8 @@ class TransactionManager:
             raise
 
     async def _send_offsets(self, offsets: Mapping[TopicPartition, OffsetAndMetadata], group: GroupMetadata) -> None:
+        if isinstance(group, GroupMetadataWithEpochs) and group.with_epoch is not None:
+            offsets = {partition: group.with_epoch(partition, offset) for partition, offset in offsets.items()}
         self._is_started = True
         try:
             if not self._uses_kip_890:
