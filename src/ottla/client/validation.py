@@ -264,7 +264,7 @@ def _member(cls: type[Enum], name: str, value: object) -> Enum:
 
 def _named_tuple(cls: Any, converters: Mapping[str, Converter], name: str, value: Any) -> object:
     if type(value) is not cls:
-        if isinstance(value, cls) and type(value).__module__ == cls.__module__:
+        if isinstance(value, cls) and type(value).__module__ == cls.__module__ and vars(value):
             return value  # our own subclass carries more than its fields
         required = len(converters) - len(cls._field_defaults) or 1  # as a filter, () would select everything
         if all(hasattr(value, field) for field in converters):  # another library's type, in any field order

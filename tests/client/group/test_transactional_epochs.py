@@ -12,11 +12,13 @@ from tests.simulation.applications.stage import STEADY
 from tests.simulation.applications.topics import Operator
 
 
-@pytest.mark.parametrize(("is_replicated", "leader_epoch"), [(True, 0), (False, -1)])
+@pytest.mark.parametrize(
+    ("case", "leader_epoch"), [("replicas", 0), ("one replica", -1), ("other cluster", -1), ("replaced fields", -1)]
+)
 @staged
-async def test_a_plain_offset_gets_the_epoch_of_its_record(script, is_replicated, leader_epoch):
+async def test_a_plain_offset_gets_the_epoch_of_its_record(script, case, leader_epoch):
     network, partition = script.stage.network, TopicPartition(STEADY, 0)
-    network.cluster = Cluster(script.stage, []) if is_replicated else None
+    network.cluster = Cluster(script.stage, []) if case != "one replica" else None
     await Operator(script.stage).add(STEADY)
     address = network.bootstrap(PLAIN_PORT)
     async with (
@@ -27,6 +29,10 @@ async def test_a_plain_offset_gets_the_epoch_of_its_record(script, is_replicated
         await producer.send_and_wait(STEADY, b"1", partition=0)
         await consumer.assign([partition], resume=False)
         record, group = await consumer.next_record(10_000), consumer.group_metadata()
+        if case == "other cluster":
+            group.cluster_id = "other"
+        elif case == "replaced fields":
+            group = group._replace(member=tuple(group.member))
         await producer.send_offsets_to_transaction({partition: record.offset + 1}, group)
         assert pickle.loads(pickle.dumps(group)) == group == ("g", group.member)
     async with Consumer(address, group="g") as successor:

@@ -36,6 +36,7 @@ class EpochHistory:
 
     def __init__(self) -> None:
         self._starts: list[EpochStart] = []
+        """Replaced instead of changed, because a producer on another thread may call `before`."""
 
     @property
     def latest(self) -> int:
@@ -44,10 +45,11 @@ class EpochHistory:
 
     def before(self, offset: int) -> int:
         """Return the epoch of the record that precedes `offset`, or -1."""
-        for start in reversed(self._starts):
+        starts = self._starts
+        for start in reversed(starts):
             if start.offset < offset:
                 return start.leader_epoch
-        return self._starts[0].leader_epoch if self._starts else NO_LEADER_EPOCH
+        return starts[0].leader_epoch if starts else NO_LEADER_EPOCH
 
     def add(self, offset: int, leader_epoch: int) -> None:
         """Note that the records from `offset` on have this epoch.
@@ -58,10 +60,11 @@ class EpochHistory:
         """
         if leader_epoch < 0:
             self.clear()
-        else:
-            while self.latest >= leader_epoch:
-                offset = self._starts.pop().offset
-            self._starts.append(EpochStart(offset, leader_epoch))
+        elif leader_epoch != self.latest:
+            starts = list(self._starts)
+            while starts and starts[-1].leader_epoch >= leader_epoch:
+                offset = starts.pop().offset
+            self._starts = [*starts, EpochStart(offset, leader_epoch)]
 
     def cut(self, offset: int) -> None:
         """Forget the records from `offset` on."""
@@ -70,7 +73,7 @@ class EpochHistory:
             self._starts = kept or [self._starts[0]._replace(offset=offset)]
 
     def clear(self) -> None:
-        self._starts.clear()
+        self._starts = []
 
     def divergence(self, end: EpochEnd) -> int:
         """Return the first offset at which a leader's log differs, given its response about the latest epoch.

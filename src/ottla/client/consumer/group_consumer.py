@@ -328,7 +328,7 @@ class GroupConsumer:
             raise ValueError("committing offsets in a transaction requires GroupSettings(enable_auto_commit=False)")
         self._keeps_own_offsets = True
         metadata = GroupMetadataWithEpochs(self._settings.group_id, self._committer)
-        metadata.with_epoch = self._with_epoch
+        metadata.with_epoch, metadata.cluster_id = self._with_epoch, self._cluster.cluster_id
         return metadata
 
     async def is_settled(self, partitions: Collection[TopicPartition]) -> bool:

@@ -76,7 +76,9 @@ class GroupMetadataWithEpochs(GroupMetadata):
     It is a subclass so that the tuple keeps its two fields. A copy, or a pickled one, adds no epochs.
     """
 
-    with_epoch: Callable[[TopicPartition, OffsetAndMetadata], OffsetAndMetadata] | None = None
+    with_epoch: Callable[[TopicPartition, OffsetAndMetadata], OffsetAndMetadata]
+    cluster_id: str | None
+    """The epochs mean nothing in another cluster."""
 
     def __reduce__(self) -> tuple[type[GroupMetadata], tuple[str, MemberIdentity]]:
         return GroupMetadata, (self.group_id, self.member)

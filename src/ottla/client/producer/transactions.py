@@ -304,7 +304,7 @@ class TransactionManager:
             raise
 
     async def _send_offsets(self, offsets: Mapping[TopicPartition, OffsetAndMetadata], group: GroupMetadata) -> None:
-        if isinstance(group, GroupMetadataWithEpochs) and group.with_epoch is not None:
+        if isinstance(group, GroupMetadataWithEpochs) and group.cluster_id == self._link.cluster.cluster_id:
             offsets = {partition: group.with_epoch(partition, offset) for partition, offset in offsets.items()}
         self._is_started = True
         try:
