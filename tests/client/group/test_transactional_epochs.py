@@ -32,7 +32,7 @@ async def test_a_plain_offset_gets_the_epoch_of_its_record(script, case, leader_
         if case == "other cluster":
             group.cluster_id = "other"
         elif case == "replaced fields":
-            group = group._replace(member=tuple(group.member))
+            group = group._replace(group_id="g")
         await producer.send_offsets_to_transaction({partition: record.offset + 1}, group)
         assert pickle.loads(pickle.dumps(group)) == group == ("g", group.member)
     async with Consumer(address, group="g") as successor:
