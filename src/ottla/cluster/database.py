@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 import asyncpg
 
+from ottla.cluster.allowance import REMEDY, Allowance
 from ottla.cluster.connector import DRIVER_ERRORS, Connection, Connector, describe_error
 from ottla.cluster.database_url import parse_database_url
 from ottla.cluster.errors import ClusterError, DatabaseError, DatabaseFull, ServiceError
@@ -46,6 +47,7 @@ class Database:
         self.sessions: set[DatabaseSession] = set()
         """Those that have been used and not closed."""
         self.connector = Connector(parsed, format_version)
+        self.allowance = Allowance()
         self._retried: dict[object, ServiceError] = {}
         self._host = self.connector.current_host
 
@@ -174,8 +176,8 @@ class DatabaseSession:
             was_closed = connection.is_closed()
             self._disconnect()
             if isinstance(error, asyncpg.DiskFullError):
-                remedy = "add space, which PostgreSQL needs even to reuse that of expired records"
-                raise DatabaseFull(f"{self.database.name} is full ({describe_error(error)}); {remedy}") from None
+                self.database.allowance.has_met_full_disk = True
+                raise DatabaseFull(f"{self.database.name} is full ({describe_error(error)}); {REMEDY}") from None
             if isinstance(error, DRIVER_ERRORS):
                 self._raise_problem(describe_error(error))
             # asyncpg raises arbitrary errors if the connection closes between two steps of a query.

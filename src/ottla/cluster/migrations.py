@@ -79,12 +79,15 @@ MIGRATIONS: Final[dict[str, str]] = {
         end $$;
         create trigger check_format before insert on lease for each row execute function check_format()
     """,
-    # Retention adds rows to `garbage` before anything is freed, so the table keeps empty pages for a full disk.
-    "reserve-space-for-garbage": """
-        alter table garbage set (vacuum_truncate = false);
-        savepoint reserve;
-        insert into garbage select lpad(number::text, 72, '0') from generate_series(1, 500) as number;
-        rollback to reserve
+    # See `data/reserve.py`. Each row of `reserve` takes a page.
+    "reserve-space": """
+        create unlogged table reserve (filler char(480)) with (fillfactor = 10, vacuum_truncate = false);
+        create table reserve_state (
+            singleton boolean primary key default true check (singleton),
+            size_bytes bigint not null default 0,
+            is_released boolean not null default false,
+            tried_at timestamptz not null default '-infinity');
+        insert into reserve_state default values
     """,
 }
 """The statements of each migration by name, in order. The table `migration` lists those that were applied."""

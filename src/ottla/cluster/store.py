@@ -9,7 +9,7 @@ import socket
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from datetime import timedelta
 from pathlib import Path
 from time import perf_counter
@@ -65,6 +65,10 @@ class Store(ABC):
         self.requests: Counter[str] = Counter()
         """The number of operations so far: `put`, `get`, `list` and `delete`."""
         self.failure_count = 0
+
+    def claiming_space(self, size_bytes: int) -> AbstractContextManager[None]:
+        """Surround the `put` of an iterator. Raises `StoreFull` rather than let it fail halfway."""
+        return nullcontext()
 
     @abstractmethod
     async def put(self, key: str, data: bytes | AsyncIterator[bytes]) -> None:

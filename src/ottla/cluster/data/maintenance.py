@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterator
+from contextlib import suppress
 from typing import Final
 
 from ottla.cluster.data.collector import Collector, delete_delay_ms
@@ -16,6 +17,7 @@ from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.resources import Resources
 from ottla.cluster.data.retention import apply_retention
 from ottla.cluster.data.sealer import EARLY_SEAL_BYTES, MAX_TAIL_BYTES
+from ottla.cluster.data.space import SpaceKeeper
 from ottla.cluster.data.tasks import LoggedBackoff, Tasks
 from ottla.cluster.data.vacuum import PromptVacuum
 from ottla.cluster.data.writer import LeaseWriter
@@ -62,6 +64,7 @@ class Maintenance:
         self._packer = Packer(writer, services.store, self._session)
         self._compactor = Compactor(writer, services.store, pager, resources.context, resources.cache)
         self._old_snapshots = OldSnapshots(self._session, self._clock)
+        self.space = SpaceKeeper(self._session, self._clock)
         self._vacuums = [PromptVacuum(self._session, self._clock, table) for table in ("wal", "chunk")]
         delay_ms = delete_delay_ms(settings, services.store)
         self.collector = Collector(services, self._session, writer.lease, delay_ms, self.vacuum)
@@ -88,11 +91,13 @@ class Maintenance:
             jobs["the snapshot check"] = self.check_snapshots, lambda: SNAPSHOT_INTERVAL_MS
         for name, (job, interval_ms) in jobs.items():
             tasks.spawn(self._repeat(name, job, interval_ms))
+        tasks.spawn(self._keep_space())
 
     def close(self) -> None:
         self._session.close()
 
     def problems(self) -> Iterator[Problem]:
+        yield from self.space.problems()
         for name, (since, error) in self._failures.items():
             if self._clock.monotonic() - since >= REPORT_AFTER_SECONDS:
                 yield Problem(ProblemKind.MAINTENANCE, name, f"{name} keeps failing: {error}")
@@ -159,6 +164,12 @@ class Maintenance:
         await self.collector.find_orphans()
         elapsed_ms = (self._clock.monotonic() - started_at) * 1000
         self._orphan_interval_ms = max(ORPHAN_INTERVAL_MS, int(elapsed_ms / ORPHAN_TIME_SHARE))
+
+    async def _keep_space(self) -> None:
+        """Start at once, because a broker that joins a full database must not write records into its reserve."""
+        with suppress(ServiceError):
+            await self.space.check()
+        await self._repeat("the space check", self.space.check, lambda: 0)
 
     async def _repeat(self, name: str, job: Callable[[], Awaitable[None]], interval_ms: Callable[[], int]) -> None:
         """Poll, because intervals change. The first run is within `log.initial.task.delay.ms`."""

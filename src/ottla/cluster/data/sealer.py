@@ -74,6 +74,8 @@ class Sealer:
 
         self._roll(partitions)
         if waiting := [partition for partition in partitions if partition.rolled]:
+            # Deleted segments come first. They need no space in a full database, where the others fail.
+            waiting.sort(key=lambda one: one.rolled[0].segment.next_offset > one.log.log_start_offset)
             concurrency = 1 if self._store.is_in_database and not self._is_urgent else CONCURRENT_SEALS
             await for_each(waiting, seal_committed, concurrency)
 

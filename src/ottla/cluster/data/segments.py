@@ -43,8 +43,11 @@ async def upload_segment(
             checksums.extend(_checksum(block))
             yield block
 
-    is_large = segment.size_bytes > PART_BYTES
-    await store.put(key, stream() if is_large else b"".join([block async for block in stream()]))
+    if segment.size_bytes > PART_BYTES:
+        with store.claiming_space(sealed.object_bytes):
+            await store.put(key, stream())
+    else:
+        await store.put(key, b"".join([block async for block in stream()]))
     return sealed._replace(object_key=key, checksums=bytes(checksums))
 
 

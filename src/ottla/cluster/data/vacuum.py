@@ -57,11 +57,17 @@ class PromptVacuum:
             return False
         if abs(position - self._position) < max(MIN_LOG_BYTES, table_bytes * INDEX_SHARE):
             return True
-        self._position, has_finished = position, False
-        # Skipping a table draws a warning. Any other error closes the connection, and these settings end with it.
-        await connection.execute(f"set client_min_messages = error; set statement_timeout = '{MAX_SECONDS}s'")
-        with suppress(asyncpg.QueryCanceledError):
-            await connection.execute(f"vacuum (skip_locked) {self._table}")
-            has_finished = True
-        await connection.execute("set client_min_messages = warning; set statement_timeout = 0")
-        return has_finished
+        self._position = position
+        return await vacuum(connection, self._table)
+
+
+async def vacuum(connection: Connection, table: str, *options: str) -> bool:
+    """Return False if it ran out of time or space. Skips a table that is locked or belongs to another role."""
+    has_finished = False
+    # Skipping a table draws a warning. Any other error closes the connection, and these settings end with it.
+    await connection.execute(f"set client_min_messages = error; set statement_timeout = '{MAX_SECONDS}s'")
+    with suppress(asyncpg.QueryCanceledError, asyncpg.DiskFullError):
+        await connection.execute(f"vacuum ({', '.join(('skip_locked', *options))}) {table}")
+        has_finished = True
+    await connection.execute("set client_min_messages = warning; set statement_timeout = 0")
+    return has_finished

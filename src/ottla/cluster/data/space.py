@@ -1,0 +1,128 @@
+"""Gets a cluster out of a full database.
+
+When the disk fills, the reserve is released for metadata changes, deletion and vacuuming. Producers would use it up
+within a second, so records may then only take the space that is free *inside* the tables. That lasts until the disk has
+room for the reserve again.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from datetime import timedelta
+from typing import Final
+
+import asyncpg
+
+from ottla.clock import Clock
+from ottla.cluster.allowance import REMEDY
+from ottla.cluster.data.reserve import Reserve, announce_release, fill, read_reserve, release, take_turn
+from ottla.cluster.data.vacuum import vacuum
+from ottla.cluster.database import Connection, DatabaseSession
+from ottla.health import Problem, ProblemKind
+
+NOTICE_SECONDS: Final = 1.0
+"""Between the announcement and the release, in which the other brokers stop writing records."""
+URGENT_RETRY: Final = timedelta(seconds=5)
+"""How often to look for added space while records are refused."""
+RETRY: Final = timedelta(minutes=5)
+PAUSE_FACTOR: Final = 3
+"""Measuring pauses this many times as long as it took."""
+TIMEOUT_SECONDS: Final = 60
+SMALL_TABLE_SHARE: Final = 0.25
+"""A table may grow to this share of the reserve, or one that was still empty could never take a record."""
+
+_TABLES: Final = {
+    "wal": ("length(directory) + coalesce(length(inline_bytes), 0)", 0.5),
+    "chunk": ("length(data)", 0.98),
+}
+"""The size of a row's values, and the share of the table that is sure to be usable. Rows of mixed sizes leave gaps."""
+_LIVE_BYTES: Final = "select coalesce(sum(({}) * 1.03 + 512), 0)::bigint from {}"
+"""With PostgreSQL's overhead, which stores long values as rows of at most 2 KiB."""
+_FILE_AND_DEAD_BYTES: Final = """select sum(pg_relation_size(part))::bigint,
+                                        sum(pg_stat_get_dead_tuples(part))::bigint * 2048
+    from pg_class, unnest(array[oid, reltoastrelid]) as part where oid = $1::text::regclass"""
+
+_log = logging.getLogger(__name__)
+
+
+class SpaceKeeper:
+    """Every broker calls `check` at least once per `NOTICE_SECONDS`."""
+
+    def __init__(self, session: DatabaseSession, clock: Clock) -> None:
+        self._session = session
+        self._clock = clock
+        self._allowance = session.database.allowance
+        self._paused_until = clock.monotonic()
+        self._is_permitted = True
+
+    def problems(self) -> Iterator[Problem]:
+        if self._allowance.is_limited:
+            message = "the database's disk has filled up, so new records only replace deleted ones; add space"
+            yield Problem(ProblemKind.MAINTENANCE, "the reserve", message)
+
+    async def check(self) -> None:
+        if not self._is_permitted:
+            return
+        async with self._session.use(TIMEOUT_SECONDS) as connection:
+            try:
+                await self._check(connection)
+            except (asyncpg.InsufficientPrivilegeError, asyncpg.FeatureNotSupportedError) as error:
+                _log.warning("cannot reserve space in the database; if it fills up, only adding space helps: %s", error)
+                self._is_permitted = False
+                self._allowance.lift()
+                if connection.is_in_transaction():
+                    await connection.execute("rollback")
+
+    async def _check(self, connection: Connection) -> None:
+        allowance = self._allowance
+        reserve = await read_reserve(connection)
+        is_full, allowance.has_met_full_disk = allowance.has_met_full_disk, False
+        if reserve.is_released and allowance.is_limited:
+            await self._recover(connection, reserve)
+        elif reserve.is_released or (is_full and reserve.size_bytes):
+            await self._stop_records(connection)
+        else:
+            if allowance.is_limited:
+                _log.info("the database has free space again")
+                allowance.lift()
+            await self._maintain(connection, reserve)
+
+    async def _maintain(self, connection: Connection, reserve: Reserve) -> None:
+        """Enlarge the reserve, or replace it after a crash, a failover or a restore of the database."""
+        if reserve.is_missing:
+            if await take_turn(connection, URGENT_RETRY) and not await fill(connection, reserve.size_bytes):
+                await self._stop_records(connection)
+        elif reserve.wanted_bytes > reserve.size_bytes and await take_turn(connection, RETRY):
+            await fill(connection, reserve.wanted_bytes)
+
+    async def _stop_records(self, connection: Connection) -> None:
+        _log.warning("the database's disk is full, so new records can only replace deleted ones; %s", REMEDY)
+        self._allowance.limit({}, 1, self._allowance.mark())
+        await announce_release(connection)
+        self._paused_until = self._clock.monotonic() + NOTICE_SECONDS
+
+    async def _recover(self, connection: Connection, reserve: Reserve) -> None:
+        allowance, started_at = self._allowance, self._clock.monotonic()
+        if started_at < self._paused_until:
+            return
+        if reserve.held_bytes:
+            await release(connection)
+        interval, allowance.has_refused = URGENT_RETRY if allowance.has_refused else RETRY, False
+        if await take_turn(connection, interval) and await fill(connection, reserve.size_bytes):
+            return
+        mark = allowance.mark()
+        free_bytes = {table: await _free_bytes(connection, table, reserve) for table in _TABLES}
+        allowance.limit(free_bytes, await connection.fetchval("select count(*) from lease where not fenced"), mark)
+        now = self._clock.monotonic()
+        self._paused_until = now + (now - started_at) * PAUSE_FACTOR
+
+
+async def _free_bytes(connection: Connection, table: str, reserve: Reserve) -> int:
+    """Estimate what the table can take without growing. A table too large for a short vacuum awaits autovacuum."""
+    row_bytes, share = _TABLES[table]
+    # In this order, so that a row that is deleted meanwhile still counts.
+    live_bytes = await connection.fetchval(_LIVE_BYTES.format(row_bytes, table))
+    await vacuum(connection, table, "index_cleanup", "truncate")
+    file_bytes, dead_bytes = await connection.fetchrow(_FILE_AND_DEAD_BYTES, table)
+    return int(max(file_bytes * share, reserve.size_bytes * SMALL_TABLE_SHARE) - live_bytes - dead_bytes)
