@@ -117,7 +117,7 @@ class ProblemKind(StrEnum):
     """Outage in a cluster: a partition has been loading or draining for 15 s, or cannot be restored. For the latter,
     put the object back or run `ottla cluster accept-loss`."""
     MAINTENANCE = "maintenance"
-    """Warning in a cluster: a background task keeps failing."""
+    """Warning in a cluster: a background task keeps failing, or the database's disk has no room for the reserve."""
 
 
 class Problem(NamedTuple):
