@@ -18,7 +18,6 @@ from tests.support.polling import until
 
 DISK_BYTES = 200 << 20
 SMALL, LARGE = 16_000, 900_000
-PARTITIONS = 2
 PROMPT = {"log.retention.check.interval.ms": "500", "ottla.cluster.delete.delay.ms": "0"}
 
 
@@ -64,11 +63,12 @@ class Application:
         self._admin = AdminClient(self._servers)
         self._counts = {"old": 0, "new": 0}
 
-    async def create_topics(self):
-        await finished(self._admin.create_topics([NewTopic(name, PARTITIONS, 1) for name in self._counts]))
+    async def create_topics(self, partitions):
+        self._partitions = partitions
+        await finished(self._admin.create_topics([NewTopic(name, partitions, 1) for name in self._counts]))
 
-    async def expire(self):
-        entry = ConfigEntry("retention.bytes", str(10 << 20), incremental_operation=AlterConfigOpType.SET)
+    async def expire(self, setting, value):
+        entry = ConfigEntry(setting, str(value), incremental_operation=AlterConfigOpType.SET)
         topic = ConfigResource("topic", "old", incremental_configs=[entry])
         await finished(self._admin.incremental_alter_configs([topic]))
 
@@ -80,7 +80,7 @@ class Application:
         for _ in range(megabytes):
             for _ in range(1_000_000 // self.size_bytes):
                 number = self._counts[topic]
-                self._producer.produce(topic, os.urandom(self.size_bytes), str(number), number % PARTITIONS)
+                self._producer.produce(topic, os.urandom(self.size_bytes), str(number), number % self._partitions)
                 self._counts[topic] += 1
             await until(lambda: not self._producer.flush(0) or unless(), "the acknowledgements")
             if len(self._producer):
@@ -96,21 +96,21 @@ class Application:
 
     async def verify(self, topic):
         consumer = Consumer(self._servers | {"group.id": "unused", "enable.auto.commit": False})
-        consumer.assign([TopicPartition(topic, number, OFFSET_BEGINNING) for number in range(PARTITIONS)])
+        consumer.assign([TopicPartition(topic, number, OFFSET_BEGINNING) for number in range(self._partitions)])
         records = await asyncio.to_thread(consumer.consume, self._counts[topic], 60)
         await asyncio.to_thread(consumer.close)
         places = {int(record.key()): (record.offset(), record.partition()) for record in records}
-        assert places == {number: divmod(number, PARTITIONS) for number in range(self._counts[topic])}
+        assert places == {number: divmod(number, self._partitions) for number in range(self._counts[topic])}
 
 
 async def finished(futures):
     await asyncio.gather(*map(asyncio.wrap_future, futures.values()))
 
 
-async def start(nodes, size_bytes):
+async def start(nodes, size_bytes, partitions=2):
     await nodes.start_all(2)
     application = Application(nodes, size_bytes)
-    await application.create_topics()
+    await application.create_topics(partitions)
     return application
 
 
@@ -128,7 +128,7 @@ async def test_retention_frees_a_full_database(nodes, before, after):
     leases = [node.lease.incarnation_id for node in nodes.running]
     await application.fill("old")
     await nodes.sql("checkpoint")  # with no space at all, this would crash the server
-    await application.expire()
+    await application.expire("retention.bytes", 10 << 20)
     application.size_bytes = after
     await application.write("new", 40)
     await application.verify("new")
@@ -146,8 +146,9 @@ async def test_brokers_and_the_server_restart_on_a_full_disk_and_notice_added_sp
     await asyncio.to_thread(nodes.postgres.start)
     await nodes.crash(first := nodes.running[0])
     await nodes.expire(first)
-    await nodes.start(first.id)
+    restarted = await nodes.start(first.id)
     await until_reported(nodes, f"{first.id}: the database's disk has filled up")
+    assert not restarted.led("new"), "a handover cannot finish while a write waits"
     await until(lambda: free_bytes(nodes) > reserve.MIN_BYTES // 2)
 
     remount = ["mount", "-o", f"remount,size={2 * DISK_BYTES}", nodes.postgres.directory / "data"]
@@ -160,6 +161,19 @@ async def test_brokers_and_the_server_restart_on_a_full_disk_and_notice_added_sp
 
     await until(is_healthy)
     assert int(await nodes.sql("select pg_relation_size('ottla.reserve')")) == reserve.MIN_BYTES
+
+
+@pytest.mark.soak
+@pytest.mark.usefixtures("database_store")
+@clustered
+async def test_retention_frees_a_database_that_is_full_of_unsealed_records(nodes, caplog):
+    application = await start(nodes, SMALL, partitions=60)
+    await application.fill("old")
+    await application.write("old", 50, unless=lambda: "waiting writes keep" in caplog.text)
+    assert "waiting writes keep" in caplog.text
+    await application.expire("retention.ms", 1000)
+    await application.write("new", 40)
+    await application.verify("new")
 
 
 @pytest.mark.soak

@@ -35,6 +35,9 @@ class Allowance:
     def limit(self, free_bytes: Mapping[str, int], brokers: int, mark: Counter[str]) -> None:
         self._free, self._brokers, self._measured = free_bytes, brokers, mark
 
+    def refuse_all(self) -> None:
+        self._free = {}
+
     def lift(self) -> None:
         self._free = None
 

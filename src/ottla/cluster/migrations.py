@@ -79,15 +79,18 @@ MIGRATIONS: Final[dict[str, str]] = {
         end $$;
         create trigger check_format before insert on lease for each row execute function check_format()
     """,
-    # See `data/reserve.py`. Each row of `reserve` takes a page.
+    # See `data/reserve.py`. Each row of `reserve` takes a page. The grant keeps a backup role working that was
+    # given the earlier tables one by one.
     "reserve-space": """
         create unlogged table reserve (filler char(480)) with (fillfactor = 10, vacuum_truncate = false);
         create table reserve_state (
             singleton boolean primary key default true check (singleton),
             size_bytes bigint not null default 0,
             is_released boolean not null default false,
+            full_at_bytes bigint not null default 0,
             tried_at timestamptz not null default '-infinity');
-        insert into reserve_state default values
+        insert into reserve_state default values;
+        grant select on reserve, reserve_state to public
     """,
 }
 """The statements of each migration by name, in order. The table `migration` lists those that were applied."""

@@ -6,7 +6,7 @@ import pytest
 
 from ottla.cluster.allowance import Allowance
 from ottla.cluster.data import reserve, space
-from ottla.cluster.errors import DatabaseFull, StoreFull
+from ottla.cluster.errors import ClusterError, DatabaseFull, StoreFull
 from tests.cluster.data.harness import LARGE, OTHER, TP, completed, durable, on_loop
 from tests.support.polling import until
 
@@ -51,6 +51,12 @@ async def fill_disk(node):
     await check(node)
 
 
+async def has_room(node):
+    """This can take several checks, because the server's statistics lag."""
+    await check(node)
+    return node.services.database.allowance.allows("chunk", len(LARGE))
+
+
 def is_limited(node):
     return any("filled up" in problem.message for problem in node.jobs.problems())
 
@@ -59,7 +65,7 @@ def is_limited(node):
 async def test_the_reserve_grows_with_the_records_and_has_no_rows_to_dump(cluster):
     node = await cluster.start(TP)
     assert await check(node) == 0
-    await node.write(LARGE)
+    await node.write(LARGE, LARGE)
     assert await check(node, node) == RESERVE_BYTES
     await node.write(*[LARGE] * 30)
     assert await check(node, node) == 2 * RESERVE_BYTES
@@ -67,12 +73,16 @@ async def test_the_reserve_grows_with_the_records_and_has_no_rows_to_dump(cluste
 
 
 @on_loop
-async def test_a_disk_without_room_for_a_larger_reserve_limits_nothing(cluster):
+async def test_a_disk_without_room_for_a_larger_reserve_limits_nothing_and_is_not_filled_again(cluster):
     node = await with_reserve(cluster)
     await execute(cluster.session, NO_ROOM)
     await node.write(*[LARGE] * 15)
     assert await check(node, node) == RESERVE_BYTES
     assert not is_limited(node)
+    await execute(cluster.session, "drop function refuse cascade; update reserve_state set tried_at = '-infinity'")
+    assert await check(node) == RESERVE_BYTES
+    await node.write(*[LARGE] * 4)
+    assert await check(node) == 2 * RESERVE_BYTES
 
 
 @pytest.mark.parametrize("has_room", [True, False])
@@ -107,21 +117,15 @@ async def test_deleted_rows_count_as_free_only_once_no_snapshot_needs_them(clust
     async with cluster.services.database.session().transaction(is_snapshot=True) as backup:
         await backup.execute("select 1")
         await node.jobs.collector.collect()
-        await check(node)
-        assert not node.services.database.allowance.allows("chunk", len(LARGE))
-
-    async def has_room():  # the server's statistics lag
-        await check(node)
-        return node.services.database.allowance.allows("chunk", len(LARGE))
-
-    await until(has_room)
+        assert not await has_room(node)
+    await until(lambda: has_room(node))
 
 
 @on_loop
 async def test_records_without_room_in_the_wal_are_uploaded_in_order(cluster):
     node = await cluster.start(TP)
     allowance = node.services.database.allowance
-    allowance.limit({}, 1, allowance.mark())
+    allowance.refuse_all()
     tickets = [node.append(b"first")]
     await until(node.services.database.lasting_failure)
     tickets += [node.append(LARGE), node.append(b"last")]
@@ -139,11 +143,57 @@ async def test_a_seal_without_room_writes_nothing_and_does_not_hold_up_deleted_s
         await node.write(b"v", partition=partition)
         node.log.log(partition).roll()
     await completed(node.log.delete_records, OTHER, 1)
-    allowance = node.services.database.allowance
-    allowance.limit({}, 1, allowance.mark())
+    node.services.database.allowance.refuse_all()
     with pytest.raises(StoreFull):
         await node.jobs.seal()
     assert (await cluster.objects(), await cluster.count("partition where sealed_end = 1")) == ([], 1)
+
+
+@on_loop
+async def test_space_that_a_vacuum_returns_to_the_disk_can_be_used_again(cluster):
+    node = await cluster.start(TP)
+    await node.store.put("deleted", LARGE * 3)
+    await check(node)
+    await fill_disk(node)
+    await node.store.delete(["deleted"])
+    await until(lambda: has_room(node))
+    assert await cluster.sql("select pg_table_size('chunk')") < len(LARGE)
+
+
+@on_loop
+async def test_a_dump_that_blocks_the_release_is_named(cluster, monkeypatch, caplog):
+    node = await with_reserve(cluster)
+    monkeypatch.setattr("ottla.cluster.data.vacuum.MAX_SECONDS", 0.1)
+    await fill_disk(node)
+    async with cluster.services.database.session().transaction(60) as dump:
+        await dump.execute("lock reserve in access share mode")
+        assert await check(node, node) == RESERVE_BYTES
+    assert "if a dump is running" in caplog.text
+
+
+@on_loop
+async def test_a_write_that_waits_for_the_space_of_its_own_segment_ends_the_lease_once(cluster):
+    async def wait_for_space(node):
+        node.append(LARGE)
+        await until(node.services.database.lasting_failure)
+        await check(node)
+        cluster.clock.advance(space.DEADLOCK_SECONDS)
+        await check(node)
+
+    node = await cluster.start(TP)
+    await node.write(*[bytes(100_000)] * 8)
+    await check(node)
+    await fill_disk(node)
+    with pytest.raises(ClusterError, match="waiting writes"):
+        await wait_for_space(node)
+    successor = await cluster.fail_over(node, OTHER)
+    await space.limit_if_full(successor.services.database.session())
+    await successor.lead(TP)
+    await wait_for_space(successor)
+    await completed(successor.log.delete_records, TP, 8)
+    await successor.jobs.seal()
+    await successor.jobs.collector.collect()
+    assert await cluster.count("wal") == 0
 
 
 def test_a_write_counts_until_a_measurement_that_began_after_it():

@@ -56,6 +56,7 @@ MODULES: Final = (
     "ottla.cluster.data.loader",
     "ottla.cluster.data.partition",
     "ottla.cluster.data.retention",
+    "ottla.cluster.data.space",
     "ottla.cluster.data.tasks",
     "ottla.cluster.migrations",
     "ottla.cluster.stalled_sessions",

@@ -35,6 +35,7 @@ from ottla.cluster.control.peer_identity import PeerIdentity
 from ottla.cluster.control.peer_network import PeerNetwork
 from ottla.cluster.control.peers import ClusterPeers
 from ottla.cluster.control.startup import rule_out_copy, rule_out_store_copy
+from ottla.cluster.data.space import limit_if_full
 from ottla.cluster.data.tasks import Tasks
 from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, ServiceError
 from ottla.cluster.ownership import LeaseListener
@@ -198,6 +199,7 @@ class ControlPlane:
     async def _join(self, *, is_startup: bool = False) -> None:
         await self._keeper.release()
         await self._monitor.claim_store()
+        await limit_if_full(self._session)
         lease_id, self._final_seq = uuid4(), 0
         await self._keeper.acquire(lease_id, self._peer)
         self.metadata.lease_id = lease_id
@@ -213,11 +215,12 @@ class ControlPlane:
         self._on_replayed(TopicChanges())
 
     def _decide_join(self, lease_id: UUID) -> Decision[None]:
+        is_full = self._session.database.allowance.is_limited  # a handover would wait for space, and stop retention
         return decide_join(
             self._view,
             self._identity._replace(incarnation_id=lease_id.bytes),
             broker_epoch=self.metadata.end_offset,
-            balances=self._config.boolean("auto.leader.rebalance.enable"),
+            balances=self._config.boolean("auto.leader.rebalance.enable") and not is_full,
         )
 
     async def _wait_for_predecessor(self, *, is_startup: bool) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterator
-from contextlib import suppress
 from typing import Final
 
 from ottla.cluster.data.collector import Collector, delete_delay_ms
@@ -64,7 +63,7 @@ class Maintenance:
         self._packer = Packer(writer, services.store, self._session)
         self._compactor = Compactor(writer, services.store, pager, resources.context, resources.cache)
         self._old_snapshots = OldSnapshots(self._session, self._clock)
-        self.space = SpaceKeeper(self._session, self._clock)
+        self.space = SpaceKeeper(self._session, self._clock, partitions)
         self._vacuums = [PromptVacuum(self._session, self._clock, table) for table in ("wal", "chunk")]
         delay_ms = delete_delay_ms(settings, services.store)
         self.collector = Collector(services, self._session, writer.lease, delay_ms, self.vacuum)
@@ -77,6 +76,7 @@ class Maintenance:
             "sealing": (self.seal, lambda: 0),
             "the backlog check": (self._limit_backlog, lambda: 0),
             "the inline budget check": (self.adjust_budget, lambda: BUDGET_INTERVAL_MS),
+            "the space check": (self.space.check, lambda: 0),
             "packing": (self.pack, lambda: 0 if self._packer.is_behind else PACK_INTERVAL_MS),
             "summarising old segments": (self.summarise, lambda: SUMMARY_INTERVAL_MS),
             "retention": (self.apply_retention, lambda: retention_ms),
@@ -91,7 +91,6 @@ class Maintenance:
             jobs["the snapshot check"] = self.check_snapshots, lambda: SNAPSHOT_INTERVAL_MS
         for name, (job, interval_ms) in jobs.items():
             tasks.spawn(self._repeat(name, job, interval_ms))
-        tasks.spawn(self._keep_space())
 
     def close(self) -> None:
         self._session.close()
@@ -164,12 +163,6 @@ class Maintenance:
         await self.collector.find_orphans()
         elapsed_ms = (self._clock.monotonic() - started_at) * 1000
         self._orphan_interval_ms = max(ORPHAN_INTERVAL_MS, int(elapsed_ms / ORPHAN_TIME_SHARE))
-
-    async def _keep_space(self) -> None:
-        """Start at once, because a broker that joins a full database must not write records into its reserve."""
-        with suppress(ServiceError):
-            await self.space.check()
-        await self._repeat("the space check", self.space.check, lambda: 0)
 
     async def _repeat(self, name: str, job: Callable[[], Awaitable[None]], interval_ms: Callable[[], int]) -> None:
         """Poll, because intervals change. The first run is within `log.initial.task.delay.ms`."""

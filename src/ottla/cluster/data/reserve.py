@@ -18,6 +18,8 @@ MIN_BYTES: Final = 16 << 20
 MAX_BYTES: Final = 128 << 20
 TABLE_BYTES_PER_BYTE: Final = 8
 
+_TABLE_BYTES: Final = "pg_table_size('wal') + pg_table_size('chunk')"
+
 
 class Reserve(NamedTuple):
     size_bytes: int
@@ -26,6 +28,8 @@ class Reserve(NamedTuple):
     is_released: bool
     table_bytes: int
     """Of the tables that hold records."""
+    full_at_bytes: int
+    """Their size when the disk last turned out to be full, or too full for a larger reserve."""
 
     @property
     def is_missing(self) -> bool:
@@ -33,23 +37,26 @@ class Reserve(NamedTuple):
 
     @property
     def wanted_bytes(self) -> int:
-        """It doubles as the tables grow. Tables that are smaller than the least reserve get none."""
-        if self.table_bytes < max(MIN_BYTES, 2 * self.size_bytes * TABLE_BYTES_PER_BYTE):
-            return self.size_bytes
-        return min(max(MIN_BYTES, 2 * self.size_bytes), MAX_BYTES)
+        """It doubles as the tables grow. After a full disk, their growth must first show that there is space again."""
+        larger = min(max(MIN_BYTES, 2 * self.size_bytes), MAX_BYTES)
+        due_at_bytes = max(2 * self.size_bytes * TABLE_BYTES_PER_BYTE, self.full_at_bytes + 2 * larger)
+        return larger if self.table_bytes >= due_at_bytes else self.size_bytes
 
 
 async def read_reserve(connection: Connection) -> Reserve:
     return Reserve._make(
         await connection.fetchrow(
-            """select coalesce(max(size_bytes), 0), pg_relation_size('reserve'), coalesce(bool_or(is_released), false),
-                      pg_table_size('wal') + pg_table_size('chunk') from reserve_state"""
+            f"""select coalesce(max(size_bytes), 0), pg_relation_size('reserve'), coalesce(bool_or(is_released), false),
+                       {_TABLE_BYTES}, coalesce(max(full_at_bytes), 0) from reserve_state"""
         )
     )
 
 
 async def announce_release(connection: Connection) -> None:
-    await connection.execute("update reserve_state set is_released = true, tried_at = now() where not is_released")
+    await connection.execute(
+        f"""update reserve_state set is_released = true, tried_at = now(), full_at_bytes = {_TABLE_BYTES}
+            where not is_released"""
+    )
 
 
 async def release(connection: Connection) -> None:
@@ -80,6 +87,7 @@ async def fill(connection: Connection, size_bytes: int) -> bool:
         )
     except asyncpg.DiskFullError:
         await connection.execute("rollback")
+        await connection.execute(f"update reserve_state set full_at_bytes = {_TABLE_BYTES} where not is_released")
         return False
     await vacuum(connection, "reserve")  # creates the maps that `release` would have no space for
     await connection.execute(

@@ -8,7 +8,7 @@ room for the reserve again.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from datetime import timedelta
 from typing import Final
 
@@ -16,9 +16,11 @@ import asyncpg
 
 from ottla.clock import Clock
 from ottla.cluster.allowance import REMEDY
+from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.reserve import Reserve, announce_release, fill, read_reserve, release, take_turn
 from ottla.cluster.data.vacuum import vacuum
 from ottla.cluster.database import Connection, DatabaseSession
+from ottla.cluster.errors import ClusterError, DatabaseFull, StoreFull
 from ottla.health import Problem, ProblemKind
 
 NOTICE_SECONDS: Final = 1.0
@@ -29,14 +31,13 @@ RETRY: Final = timedelta(minutes=5)
 PAUSE_FACTOR: Final = 3
 """Measuring pauses this many times as long as it took."""
 TIMEOUT_SECONDS: Final = 60
+DEADLOCK_SECONDS: Final = 15
 SMALL_TABLE_SHARE: Final = 0.25
 """A table may grow to this share of the reserve, or one that was still empty could never take a record."""
 
-_TABLES: Final = {
-    "wal": ("length(directory) + coalesce(length(inline_bytes), 0)", 0.5),
-    "chunk": ("length(data)", 0.98),
-}
-"""The size of a row's values, and the share of the table that is sure to be usable. Rows of mixed sizes leave gaps."""
+_USABLE_SHARES: Final = {"wal": 0.5, "chunk": 0.98}
+"""Rows of mixed sizes leave gaps."""
+_ROW_BYTES: Final = {"wal": "length(directory) + coalesce(length(inline_bytes), 0)", "chunk": "length(data)"}
 _LIVE_BYTES: Final = "select coalesce(sum(({}) * 1.03 + 512), 0)::bigint from {}"
 """With PostgreSQL's overhead, which stores long values as rows of at most 2 KiB."""
 _FILE_AND_DEAD_BYTES: Final = """select sum(pg_relation_size(part))::bigint,
@@ -46,15 +47,25 @@ _FILE_AND_DEAD_BYTES: Final = """select sum(pg_relation_size(part))::bigint,
 _log = logging.getLogger(__name__)
 
 
-class SpaceKeeper:
-    """Every broker calls `check` at least once per `NOTICE_SECONDS`."""
+async def limit_if_full(session: DatabaseSession) -> None:
+    """Call this before joining the cluster. Raises `DatabaseError`."""
+    async with session.use() as connection:
+        if await connection.fetchval("select is_released from reserve_state"):
+            session.database.allowance.refuse_all()
 
-    def __init__(self, session: DatabaseSession, clock: Clock) -> None:
+
+class SpaceKeeper:
+    """Every broker should call `check` at least once per `NOTICE_SECONDS`."""
+
+    def __init__(self, session: DatabaseSession, clock: Clock, partitions: Collection[LedPartition]) -> None:
+        self._partitions = partitions
         self._session = session
         self._clock = clock
         self._allowance = session.database.allowance
         self._paused_until = clock.monotonic()
         self._is_permitted = True
+        self._was_release_blocked = False
+        self._deadlocked_since: float | None = None
 
     def problems(self) -> Iterator[Problem]:
         if self._allowance.is_limited:
@@ -62,6 +73,7 @@ class SpaceKeeper:
             yield Problem(ProblemKind.MAINTENANCE, "the reserve", message)
 
     async def check(self) -> None:
+        """Raises `DatabaseError`, or another `ClusterError` to end the lease."""
         if not self._is_permitted:
             return
         async with self._session.use(TIMEOUT_SECONDS) as connection:
@@ -98,31 +110,63 @@ class SpaceKeeper:
 
     async def _stop_records(self, connection: Connection) -> None:
         _log.warning("the database's disk is full, so new records can only replace deleted ones; %s", REMEDY)
-        self._allowance.limit({}, 1, self._allowance.mark())
+        self._allowance.refuse_all()
         await announce_release(connection)
-        self._paused_until = self._clock.monotonic() + NOTICE_SECONDS
+        self._paused_until, self._deadlocked_since = self._clock.monotonic() + NOTICE_SECONDS, None
 
     async def _recover(self, connection: Connection, reserve: Reserve) -> None:
         allowance, started_at = self._allowance, self._clock.monotonic()
         if started_at < self._paused_until:
             return
         if reserve.held_bytes:
-            await release(connection)
+            await self._release(connection)
         interval, allowance.has_refused = URGENT_RETRY if allowance.has_refused else RETRY, False
         if await take_turn(connection, interval) and await fill(connection, reserve.size_bytes):
             return
         mark = allowance.mark()
-        free_bytes = {table: await _free_bytes(connection, table, reserve) for table in _TABLES}
-        allowance.limit(free_bytes, await connection.fetchval("select count(*) from lease where not fenced"), mark)
+        # Before the vacuum, so that a row that is deleted meanwhile still counts.
+        live = {table: await connection.fetchval(_LIVE_BYTES.format(_ROW_BYTES[table], table)) for table in _ROW_BYTES}
+        free = {table: usable - live[table] for table, usable in (await _vacuum_and_measure(connection)).items()}
+        allowance.limit(free, await connection.fetchval("select count(*) from lease where not fenced"), mark)
         now = self._clock.monotonic()
         self._paused_until = now + (now - started_at) * PAUSE_FACTOR
+        self._break_deadlock(reserve, is_mostly_unsealed=live["wal"] > live["chunk"])
+
+    async def _release(self, connection: Connection) -> None:
+        await release(connection)
+        is_blocked = (await read_reserve(connection)).held_bytes > 0
+        if is_blocked and self._was_release_blocked:  # the first time, another broker may have been releasing it
+            _log.warning("cannot release the database's reserve of space; if a dump is running, end it")
+        self._was_release_blocked = is_blocked
+
+    def _break_deadlock(self, reserve: Reserve, *, is_mostly_unsealed: bool) -> None:
+        """A segment cannot be deleted while a write to it waits, and that write may be waiting for the segment's space.
+
+        Ending the lease fails those writes. The next leader rolls the segments before the clients send them again.
+        """
+        is_waiting = isinstance(self._session.database.lasting_failure(), DatabaseFull | StoreFull)
+        held_up_bytes = sum(
+            segment.size_bytes
+            for partition in self._partitions
+            for segment in partition.unsealed
+            if segment.base_offset < partition.log.high_watermark < segment.next_offset
+        )
+        if not (is_waiting and is_mostly_unsealed and held_up_bytes > reserve.size_bytes * SMALL_TABLE_SHARE):
+            self._deadlocked_since = None
+        elif self._deadlocked_since is None:
+            self._deadlocked_since = self._clock.monotonic()
+        elif self._clock.monotonic() - self._deadlocked_since >= DEADLOCK_SECONDS:
+            raise ClusterError("the database is full, and waiting writes keep its records from being deleted")
 
 
-async def _free_bytes(connection: Connection, table: str, reserve: Reserve) -> int:
-    """Estimate what the table can take without growing. A table too large for a short vacuum awaits autovacuum."""
-    row_bytes, share = _TABLES[table]
-    # In this order, so that a row that is deleted meanwhile still counts.
-    live_bytes = await connection.fetchval(_LIVE_BYTES.format(row_bytes, table))
-    await vacuum(connection, table, "index_cleanup", "truncate")
-    file_bytes, dead_bytes = await connection.fetchrow(_FILE_AND_DEAD_BYTES, table)
-    return int(max(file_bytes * share, reserve.size_bytes * SMALL_TABLE_SHARE) - live_bytes - dead_bytes)
+async def _vacuum_and_measure(connection: Connection) -> dict[str, int]:
+    """Estimate how many live bytes each table can hold. One that is too large for a short vacuum awaits autovacuum."""
+    for table in _USABLE_SHARES:
+        await vacuum(connection, table, "index_cleanup", "truncate")
+    reserve, usable = await read_reserve(connection), {}
+    for table, share in _USABLE_SHARES.items():
+        file_bytes, dead_bytes = await connection.fetchrow(_FILE_AND_DEAD_BYTES, table)
+        if table == "chunk":  # takes what either table has returned to the disk, because any record can go there
+            file_bytes += max(reserve.full_at_bytes - reserve.table_bytes, 0)
+        usable[table] = int(max(file_bytes * share, reserve.size_bytes * SMALL_TABLE_SHARE)) - dead_bytes
+    return usable
