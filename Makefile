@@ -289,7 +289,8 @@ soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin
 	$(BIN)/python -m tests.released --all -n $(WORKERS) --dist worksteal
 	for store in database s3; do \
 		KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_TEST_STORE=$$store $(PYTEST) --timeout 300 tests/cluster || exit 1; done
-	KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_TEST_STORE=database OTTLA_TEST_POSTGRES=$(CURDIR)/$(POSTGRESQL_18) $(PYTEST) --timeout 300 tests/cluster
+	PATH="$(CURDIR)/$(POSTGRESQL_18)/bin:$$PATH" \
+		KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_TEST_STORE=database OTTLA_TEST_POSTGRES=$(CURDIR)/$(POSTGRESQL_18) $(PYTEST) --timeout 300 tests/cluster
 	KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=cluster $(PYTEST) --timeout 600 $(addprefix tests/interop/, \
 		test_records_through_clients.py test_kafka_streams.py test_kafka_connect.py groups/test_groups.py \
 		groups/test_consumer_protocol.py transactions/test_exactly_once.py)
