@@ -28,9 +28,9 @@ def test_brokers_that_start_together_apply_a_migration_once(postgres, urls, monk
     assert asyncio.run(open_services(*urls)).state == "active", "the previous release still starts"
 
 
-def test_the_table_garbage_keeps_empty_pages_for_a_full_disk(postgres, urls):
-    postgres.sql("vacuum ottla.garbage", urls[0])
-    assert postgres.sql("select count(*), pg_relation_size('ottla.garbage') > 0 from ottla.garbage", urls[0]) == "0|t"
+def test_a_backup_role_needs_no_new_grant_for_the_reserve(postgres, urls):
+    for table in ("reserve", "reserve_state"):
+        assert postgres.sql(f"select has_table_privilege('public', 'ottla.{table}', 'select')", urls[0]) == "t"
 
 
 def test_a_failed_migration_leaves_nothing_behind(postgres, urls, monkeypatch):

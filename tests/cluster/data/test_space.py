@@ -6,7 +6,7 @@ import pytest
 
 from ottla.cluster.allowance import Allowance
 from ottla.cluster.data import reserve, space
-from ottla.cluster.errors import ClusterError, DatabaseFull, StoreFull
+from ottla.cluster.errors import DatabaseFull, LeaseLost, StoreFull
 from tests.cluster.data.harness import LARGE, OTHER, TP, completed, durable, on_loop
 from tests.support.polling import until
 
@@ -182,9 +182,10 @@ async def test_a_write_that_waits_for_the_space_of_its_own_segment_ends_the_leas
 
     node = await cluster.start(TP)
     await node.write(*[bytes(100_000)] * 8)
+    await node.store.put("more than the WAL holds", LARGE * 4)
     await check(node)
     await fill_disk(node)
-    with pytest.raises(ClusterError, match="waiting writes"):
+    with pytest.raises(LeaseLost, match="waiting writes"):
         await wait_for_space(node)
     successor = await cluster.fail_over(node, OTHER)
     await space.limit_if_full(successor.services.database.session())

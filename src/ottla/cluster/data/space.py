@@ -20,7 +20,7 @@ from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.reserve import Reserve, announce_release, fill, read_reserve, release, take_turn
 from ottla.cluster.data.vacuum import vacuum
 from ottla.cluster.database import Connection, DatabaseSession
-from ottla.cluster.errors import ClusterError, DatabaseFull, StoreFull
+from ottla.cluster.errors import DatabaseFull, LeaseLost, StoreFull
 from ottla.health import Problem, ProblemKind
 
 NOTICE_SECONDS: Final = 1.0
@@ -51,7 +51,10 @@ async def limit_if_full(session: DatabaseSession) -> None:
     """Call this before joining the cluster. Raises `DatabaseError`."""
     async with session.use() as connection:
         if await connection.fetchval("select is_released from reserve_state"):
+            _log.warning("the database is full, so partitions are not balanced; restart this broker once it has space")
             session.database.allowance.refuse_all()
+        else:
+            session.database.allowance.lift()
 
 
 class SpaceKeeper:
@@ -73,7 +76,7 @@ class SpaceKeeper:
             yield Problem(ProblemKind.MAINTENANCE, "the reserve", message)
 
     async def check(self) -> None:
-        """Raises `DatabaseError`, or another `ClusterError` to end the lease."""
+        """Raises `DatabaseError`, or `LeaseLost` to end the lease."""
         if not self._is_permitted:
             return
         async with self._session.use(TIMEOUT_SECONDS) as connection:
@@ -130,7 +133,7 @@ class SpaceKeeper:
         allowance.limit(free, await connection.fetchval("select count(*) from lease where not fenced"), mark)
         now = self._clock.monotonic()
         self._paused_until = now + (now - started_at) * PAUSE_FACTOR
-        self._break_deadlock(reserve, is_mostly_unsealed=live["wal"] > live["chunk"])
+        self._break_deadlock(has_large_wal=live["wal"] > reserve.size_bytes)
 
     async def _release(self, connection: Connection) -> None:
         await release(connection)
@@ -139,24 +142,24 @@ class SpaceKeeper:
             _log.warning("cannot release the database's reserve of space; if a dump is running, end it")
         self._was_release_blocked = is_blocked
 
-    def _break_deadlock(self, reserve: Reserve, *, is_mostly_unsealed: bool) -> None:
+    def _break_deadlock(self, *, has_large_wal: bool) -> None:
         """A segment cannot be deleted while a write to it waits, and that write may be waiting for the segment's space.
 
         Ending the lease fails those writes. The next leader rolls the segments before the clients send them again.
         """
         is_waiting = isinstance(self._session.database.lasting_failure(), DatabaseFull | StoreFull)
-        held_up_bytes = sum(
-            segment.size_bytes
+        holds_up_records = any(  # however few, because they keep the WAL rows that they share with others
+            segment.base_offset < partition.log.high_watermark < segment.next_offset
             for partition in self._partitions
             for segment in partition.unsealed
-            if segment.base_offset < partition.log.high_watermark < segment.next_offset
         )
-        if not (is_waiting and is_mostly_unsealed and held_up_bytes > reserve.size_bytes * SMALL_TABLE_SHARE):
+        if not (is_waiting and has_large_wal and holds_up_records):
             self._deadlocked_since = None
         elif self._deadlocked_since is None:
             self._deadlocked_since = self._clock.monotonic()
         elif self._clock.monotonic() - self._deadlocked_since >= DEADLOCK_SECONDS:
-            raise ClusterError("the database is full, and waiting writes keep its records from being deleted")
+            _log.warning("the database is full, and waiting writes keep records from being deleted; ending the lease")
+            raise LeaseLost("this broker ended its lease to fail the waiting writes")
 
 
 async def _vacuum_and_measure(connection: Connection) -> dict[str, int]:
