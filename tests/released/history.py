@@ -5,6 +5,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 COMMITS = {  # newest first
+    "0.5.0": "99678d02623108ea6481de04c2518492a2277123",
     "0.4.0": "e3ba6b8f77e178344da658f6d6ce77c99079b03f",
     "0.3.0": "84b6a1f183b4b9925c551d8db902324030304f0a",
     "0.2.0": "8d2c52781de9b49b9b7800a78ee786acd1533615",
