@@ -1,12 +1,12 @@
 import pytest
 
 TIME_LIMITS = (
-    "pages.records.PROGRESS_SECONDS",
-    "pages.resend.PATIENCE_SECONDS",
-    "pages.selection.SUBJECT_SECONDS",
-    "queries.lag.TIME_LAG_SECONDS",
-    "queries.outcomes.MAX_SECONDS",
-    "queries.sampling.MAX_SECONDS",
+    "console.pages.records.PROGRESS_SECONDS",
+    "console.pages.resend.PATIENCE_SECONDS",
+    "console.pages.selection.SUBJECT_SECONDS",
+    "console.queries.lag.TIME_LAG_SECONDS",
+    "console.queries.outcomes.MAX_SECONDS",
+    "search.sampling.MAX_SECONDS",
 )
 
 
@@ -14,4 +14,4 @@ TIME_LIMITS = (
 def complete_pages(monkeypatch):
     """Pages leave out what takes a few seconds, which on a busy machine can be anything."""
     for name in TIME_LIMITS:
-        monkeypatch.setattr(f"ottla.console.{name}", 60)
+        monkeypatch.setattr(f"ottla.{name}", 60)

@@ -4,8 +4,8 @@ import pytest
 
 from ottla.client.sync import Admin, Producer
 from ottla.console.queries.browsing import Search, browse
-from ottla.console.queries.filtering import RecordFilter
 from ottla.model import TopicPartition
+from ottla.search.filtering import RecordFilter
 
 SIZES = (300, 0, 7, 90)
 

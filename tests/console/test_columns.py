@@ -8,12 +8,12 @@ import re
 import msgpack
 import pytest
 
-from ottla.console.formats import Part
-from ottla.console.problems import Rejected
-from ottla.console.queries.fields import MAX_PARSED_VALUES, Fields, field_names
-from ottla.console.queries.wrappers import message_pack_as_json, split_envelope
 from ottla.schemas.model import SchemaType, Source
 from ottla.schemas.parsing import parse
+from ottla.search.errors import SearchError
+from ottla.search.fields import MAX_PARSED_VALUES, Fields, field_names
+from ottla.search.parts import Part
+from ottla.search.wrappers import message_pack_as_json, split_envelope
 from tests.console.support import rows, values, visiting
 from tests.support.memory import allocated_by
 
@@ -116,7 +116,7 @@ def test_binary_headers_are_shown_as_numbers_or_hex(ottla_broker):
 
 def test_only_the_command_line_parses_millions_of_values():
     value = Part(b"[" + b"null," * MAX_PARSED_VALUES + b"null]")
-    with pytest.raises(Rejected, match="ottla consume --where"):
+    with pytest.raises(SearchError, match="ottla consume --where"):
         list(field_names(Fields(Part(None), value, ())))
     assert Fields(Part(None), value, (), is_bounded=False).parsed_value
 

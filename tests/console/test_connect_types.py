@@ -5,11 +5,11 @@ import json
 
 import pytest
 
-from ottla.console.queries.connect_types import MAX_VALUES, readable_payload
-from ottla.console.queries.decoding import Decoder
-from ottla.console.queries.fields import FieldPath, Fields
-from ottla.console.queries.filtering import RecordFilter
 from ottla.records.record import Record
+from ottla.search.connect_types import MAX_VALUES, readable_payload
+from ottla.search.decoding import Decoder
+from ottla.search.fields import FieldPath, Fields
+from ottla.search.filtering import RecordFilter
 
 DATE = {"type": "int32", "name": "io.debezium.time.Date"}
 VARIABLE = {"type": "struct", "name": "io.debezium.data.VariableScaleDecimal"}

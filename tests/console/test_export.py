@@ -14,9 +14,9 @@ from ottla.client.registry import RegistryClient, Schema
 from ottla.console.app import Console
 from ottla.console.pages import export
 from ottla.console.pages.export import csv_line
-from ottla.console.queries import fetching
 from ottla.console.settings import ConsoleSettings
 from ottla.schemas.wire import frame
+from ottla.search import fetching
 from tests.console.support import PATIENT, visiting, with_registry
 from tests.support.ports import find_free_port
 from tests.support.process import OTTLA

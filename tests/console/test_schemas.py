@@ -8,11 +8,11 @@ import threading
 import pytest
 
 from ottla.client.registry import RecordDecoder, Reference, RegistryClient, Schema, SchemaType
-from ottla.console.queries import decoding
 from ottla.console.settings import RegistryTarget
 from ottla.records.record import Record
 from ottla.schemas import extra
 from ottla.schemas.wire import frame, frame_in_header
+from ottla.search import decoding
 from ottla.testing import EmbeddedBroker
 from tests.console.support import rows, text_of, values, visiting, with_registry
 from tests.support.ports import find_free_port

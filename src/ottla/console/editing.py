@@ -10,12 +10,13 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from ottla.console.formats import MESSAGE_PACK, Part, as_text, content, size
+from ottla.console.formats import content, size
 from ottla.console.forms import parse_pairs
-from ottla.console.queries.wrappers import json_as_message_pack
 from ottla.console.queries.writing import ChosenSchema
 from ottla.records.record import Headers
 from ottla.schemas.wire import unframe
+from ottla.search.parts import MESSAGE_PACK, Part, as_text
+from ottla.search.wrappers import json_as_message_pack
 
 ENCODINGS: Final = ("text", "hex", "base64")
 MAX_EDITED_BYTES: Final = 64 * 1024

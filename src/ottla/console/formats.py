@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import codecs
 import json
 import re
-from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from ottla.search.parts import CONTROL_CHARACTER, ENVELOPE, MESSAGE_PACK, Part, as_integer, as_text
 from ottla.times import format_time
 
 UNKNOWN: Final = "–"
@@ -16,11 +15,7 @@ TEXT_BYTES: Final = 256 * 1024
 HEX_BYTES: Final = 16 * 1024
 MAX_INDENT: Final = 20
 VIEWS: Final = ("auto", "json", "text", "hex")
-ENVELOPE: Final = "Connect"
-MESSAGE_PACK: Final = "MessagePack"
-INTERNAL: Final = "Kafka internal"
 
-_CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
 _JSON_ESCAPE: Final = re.compile(r"\\\\|\\u(?i:d[89ab][0-9a-f]{2}(?-i:\\u)d[c-f][0-9a-f]{2}|[0-9a-f]{4})")
 _JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*+"|\{\s*\}|\[\s*\]|[][{},:]|[^][{},:"\s]+')
 
@@ -61,10 +56,6 @@ def moment(timestamp_ms: int | None) -> str:
     return format_time(timestamp_ms).replace("T", " ").removesuffix("Z")
 
 
-def schema_format(schema_type: str) -> str:
-    return {"AVRO": "Avro", "PROTOBUF": "Protobuf", "JSON": "JSON Schema"}[schema_type]
-
-
 class ShownContent(NamedTuple):
     """The first `shown` of `size` bytes as text. `view` is "null", "json", "text" or "hex".
 
@@ -80,31 +71,6 @@ class ShownContent(NamedTuple):
     integer: int | None = None
 
 
-@dataclass(slots=True)
-class Part:
-    """A key or value as it is displayed and searched.
-
-    Attributes:
-        data: The stored bytes, or the JSON that they were decoded to.
-        encoded: The stored bytes, if they were decoded.
-        schema_id: The id or GUID of the schema that they name.
-        problem: Why they could not be decoded.
-        format: The format from which they were decoded, such as `ENVELOPE` or "Avro".
-        unconverted: An envelope's payload as it was written, if `data` shows its decimals and dates in another way.
-    """
-
-    data: bytes | None
-    encoded: bytes | None = None
-    schema_id: int | str | None = None
-    problem: str = ""
-    format: str = ""
-    unconverted: bytes | None = None
-
-    @property
-    def stored(self) -> bytes | None:
-        return self.data if self.encoded is None else self.encoded
-
-
 def preview_part(part: Part) -> ShownContent:
     """Return the `preview` of what is displayed, with any reason why it is raw."""
     wrapper = part.format if part.format in (ENVELOPE, MESSAGE_PACK) else ""
@@ -116,12 +82,6 @@ def preview_cell(cell: str | bytes | None) -> ShownContent:
     if isinstance(cell, bytes):
         return preview(cell)._replace(integer=as_integer(cell))
     return preview(None if cell is None else cell.encode(errors="backslashreplace"))
-
-
-def as_integer(data: bytes | None) -> int | None:
-    """Read binary data of 4 or 8 bytes as Java writes an int or a long, as in Spring's dead-letter headers."""
-    is_number = data is not None and len(data) in (4, 8) and as_text(data, len(data)) is None
-    return int.from_bytes(data or b"", signed=True) if is_number else None
 
 
 def preview(data: bytes | None) -> ShownContent:
@@ -140,26 +100,14 @@ def content(data: bytes | None, view: str) -> ShownContent:
     if data is None:
         return ShownContent("null")
     head = data[:TEXT_BYTES]
-    text = _CONTROL.sub("\ufffd", head.decode(errors="replace")) if view == "text" else as_text(data, TEXT_BYTES)
+    text = (
+        CONTROL_CHARACTER.sub("\ufffd", head.decode(errors="replace")) if view == "text" else as_text(data, TEXT_BYTES)
+    )
     if view == "hex" or text is None:
         return ShownContent("hex", _hex_dump(data[:HEX_BYTES]), len(data), min(len(data), HEX_BYTES))
     if view != "text" and _is_json(text):
         return ShownContent("json", _unescaped(_indent_json(text)), len(data), len(head))
     return ShownContent("text", text, len(data), len(head))
-
-
-def as_text(data: bytes, limit: int) -> str | None:
-    """Return the first `limit` bytes as text, or None if they are binary."""
-    try:  # the limit may cut a character in two
-        text = codecs.getincrementaldecoder("utf-8")().decode(data[:limit], final=len(data) <= limit)
-    except UnicodeDecodeError:
-        return None
-    return None if _CONTROL.search(text) else text
-
-
-def has_more_values(text: str, limit: int) -> bool:
-    """Estimate from its punctuation whether JSON has more than `limit` values, since parsing it may take gigabytes."""
-    return len(text) > limit and text.lstrip().startswith(("{", "[")) and sum(map(text.count, ",[{")) > limit
 
 
 def _unescaped(text: str) -> str:

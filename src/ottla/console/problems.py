@@ -9,6 +9,7 @@ from ottla.client.admin.offset_reset import ResetRefused
 from ottla.client.admin.rules import UnsafeChange
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.protocol.primitives import EncodeError
+from ottla.search.errors import SearchError
 from ottla.times import InvalidTime
 
 
@@ -24,6 +25,7 @@ EXPECTED: Final = (
     errors.KafkaError,
     RegistryError,
     Rejected,
+    SearchError,
     ResetRefused,
     UnsafeChange,
     InvalidTime,

@@ -24,11 +24,11 @@ from ottla.client.producer.delivery import Delivery
 from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.console.problems import EXPECTED, PageProblem, Rejected, explain
 from ottla.console.queries.browsing import RecordRow, Search, examine_all, row_of
-from ottla.console.queries.decoding import Decoder, lacks_schema
-from ottla.console.queries.fetching import Ranges, count, log_ranges, read_ranges
 from ottla.errors import CorruptMessage, InvalidRecord, KafkaError, MessageTooLarge, RecordListTooLarge
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Record
+from ottla.search.decoding import Decoder, lacks_schema
+from ottla.search.fetching import Ranges, count, log_ranges, read_ranges
 
 _log = logging.getLogger("ottla.console")
 

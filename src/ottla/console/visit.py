@@ -19,6 +19,7 @@ from ottla.console.problems import Rejected
 from ottla.console.queries.registry import registry_client
 from ottla.console.sessions import Sessions, VisitorSession
 from ottla.console.settings import ConsoleSettings
+from ottla.search.parts import schema_format
 
 MAX_FIELDS: Final = 50
 MAX_NOTICE: Final = 250
@@ -62,7 +63,7 @@ _TEMPLATES.filters.update(
     size=formats.size,
     duration=formats.duration,
     moment=formats.moment,
-    schema_format=formats.schema_format,
+    schema_format=schema_format,
 )
 
 

@@ -20,7 +20,7 @@ PROTO = 'syntax = "proto3"; message A { int32 n = 1; } message B { int32 n = 1; 
 def ottla(ottla_broker, capsys, monkeypatch, tmp_path):
     monkeypatch.setenv("OTTLA_BOOTSTRAP", ottla_broker.address)
     monkeypatch.setattr(doubts, "LOOKUP_SECONDS", 60)
-    monkeypatch.setattr("ottla.console.queries.sampling.MAX_SECONDS", 60)
+    monkeypatch.setattr("ottla.search.sampling.MAX_SECONDS", 60)
     monkeypatch.chdir(tmp_path)
     (tmp_path / "two.proto").write_text(PROTO)
     (tmp_path / "user.proto").write_text('syntax = "proto3"; import "two.proto"; message C { A a = 1; }')

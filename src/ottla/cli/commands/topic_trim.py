@@ -19,12 +19,11 @@ from ottla.cli.common.options import (
 )
 from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, run, say, warn
 from ottla.client.admin.admin import Admin
+from ottla.client.admin.topic_settings import source_in, topic_settings
 from ottla.client.metadata import TopicInfo
 from ottla.client.results import all_or_raise
 from ottla.clock import SystemClock
 from ottla.config.topic_settings import MIRROR
-from ottla.console.queries.mirrors import source_in
-from ottla.console.queries.settings import topic_settings
 from ottla.errors import InvalidTopicException, KafkaError, PolicyViolation
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 from ottla.protocol.apis import ApiKey

@@ -20,16 +20,16 @@ from starlette.types import Receive, Scope, Send
 from ottla.client.json_lines import json_line
 from ottla.client.registry.decoder import RecordDecoder
 from ottla.client.registry.decoder import explain as explain_record
-from ottla.console.formats import as_text
 from ottla.console.pages import selection
 from ottla.console.problems import EXPECTED, Rejected, explain
 from ottla.console.queries.browsing import Search, examine_all
-from ottla.console.queries.decoding import BoundedDecoder, Decoder
-from ottla.console.queries.fetching import Ranges
-from ottla.console.queries.fields import Fields, spelled
 from ottla.console.visit import Visit
 from ottla.model import TopicPartition
 from ottla.records.record import Record
+from ottla.search.decoding import BoundedDecoder, Decoder
+from ottla.search.fetching import Ranges
+from ottla.search.fields import Fields, spelled
+from ottla.search.parts import as_text
 from ottla.times import format_time
 
 _log = logging.getLogger("ottla.console")

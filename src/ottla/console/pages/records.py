@@ -13,14 +13,11 @@ from starlette.responses import Response
 
 from ottla.client.metadata import TopicInfo
 from ottla.console.cursors import CursorExpired
-from ottla.console.formats import TEXT_BYTES, VIEWS, Part, as_integer, content, schema_format
+from ottla.console.formats import TEXT_BYTES, VIEWS, content
 from ottla.console.pages import selection
 from ottla.console.pages.topics import render_topic
 from ottla.console.problems import Rejected, explain
 from ottla.console.queries.browsing import Found, RecordRow, Search, browse, write_of
-from ottla.console.queries.decoding import Decoder, may_name_schema
-from ottla.console.queries.fetching import Ranges, count, log_ranges
-from ottla.console.queries.fields import MAX_COLUMNS, Fields, field_names
 from ottla.console.queries.outcomes import Outcome, Outcomes, Write, find_outcomes
 from ottla.console.queries.writing import stored_schema
 from ottla.console.tables import PAGE_ROWS
@@ -29,6 +26,11 @@ from ottla.errors import CorruptMessage, InvalidRecord, TopicAuthorizationFailed
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Headers
 from ottla.schemas.model import SchemaType
+from ottla.search.decoding import Decoder, may_name_schema
+from ottla.search.errors import SearchError
+from ottla.search.fetching import Ranges, count, log_ranges
+from ottla.search.fields import MAX_COLUMNS, Fields, field_names
+from ottla.search.parts import Part, as_integer, schema_format
 from ottla.times import InvalidTime
 
 MAX_HEADERS: Final = 200
@@ -52,7 +54,7 @@ async def index(visit: Visit) -> Response:
         partitions = shown = selection.shown_partitions(visit, topic)
         ranges = await _unread(visit, topic, shown, search)
         found, problem = await visit.while_connected(browse(visit.admin.cluster, ranges, search, decoder)), None
-    except (Rejected, InvalidTime, TopicAuthorizationFailed, CorruptMessage, InvalidRecord) as error:
+    except (Rejected, SearchError, InvalidTime, TopicAuthorizationFailed, CorruptMessage, InvalidRecord) as error:
         found, problem = Found([], {}, False), explain(error)  # keep the tabs and the search form
     cursor = {key: rest.stop if search.is_newest_first else rest.start for key, rest in found.rest.items()}
     return await render_topic(

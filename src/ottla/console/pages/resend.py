@@ -10,19 +10,19 @@ from starlette.responses import Response
 from ottla.client.admin.rules import check_not_internal
 from ottla.client.metadata import TopicInfo
 from ottla.console.editing import Editor, HeaderEditor, editor_for
-from ottla.console.formats import Part
 from ottla.console.forms import Form, FormField, InvalidFields, encode_fields, run_form
 from ottla.console.pages import produce, selection
 from ottla.console.pages.topics import check_not_mirror
 from ottla.console.problems import EXPECTED, explain
 from ottla.console.queries.browsing import write_of
-from ottla.console.queries.decoding import may_name_schema
 from ottla.console.queries.outcomes import Outcome, Outcomes, find_outcomes
 from ottla.console.queries.writing import stored_schema
 from ottla.console.resending import Phase, ResendPlan
 from ottla.console.visit import Visit, url
 from ottla.model import IsolationLevel
 from ottla.records.record import Headers
+from ottla.search.decoding import may_name_schema
+from ottla.search.parts import Part
 
 PATIENCE_SECONDS: Final = 1.0
 """How long a request waits for a job, so that a short one needs no page of progress."""

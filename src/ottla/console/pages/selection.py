@@ -12,16 +12,16 @@ from ottla.client.registry.client import RegistryClient
 from ottla.client.registry.errors import RegistryError
 from ottla.console.problems import Rejected
 from ottla.console.queries.browsing import Search
-from ottla.console.queries.decoding import Decoder, decoder_for
-from ottla.console.queries.fetching import Ranges, RecordRun, list_offsets, log_ranges, read_ranges
-from ottla.console.queries.fields import parse_columns
-from ottla.console.queries.filtering import RecordFilter
 from ottla.console.queries.partitions import Offsets, partitions_of
 from ottla.console.tables import PAGE_ROWS
 from ottla.console.visit import INT64_MAX, Visit, parse_integer
 from ottla.errors import OffsetOutOfRange
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.schemas.extra import MissingExtra
+from ottla.search.decoding import Decoder, decoder_for
+from ottla.search.fetching import Ranges, RecordRun, list_offsets, log_ranges, read_ranges
+from ottla.search.fields import parse_columns
+from ottla.search.filtering import RecordFilter
 from ottla.times import parse_time
 
 MAX_PARTITIONS: Final = 1000

@@ -16,6 +16,7 @@ from ottla.client.admin.admin import BROKER_DEFAULT, Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
 from ottla.client.admin.controller import only
 from ottla.client.admin.rules import check_new_topic, check_not_internal, check_topic_settings
+from ottla.client.admin.topic_settings import mirror_source, source_in, topic_settings
 from ottla.client.metadata import TopicInfo
 from ottla.config.documentation import has_effect, sentence
 from ottla.config.setting import Scope
@@ -24,9 +25,7 @@ from ottla.console.formats import UNKNOWN, duration
 from ottla.console.forms import Form, FormField, parse_pairs, run_form
 from ottla.console.problems import Rejected
 from ottla.console.queries.lag import list_groups
-from ottla.console.queries.mirrors import mirror_source, source_in
 from ottla.console.queries.partitions import all_topics, describe_partitions, total
-from ottla.console.queries.settings import topic_settings
 from ottla.console.tables import paginate, search
 from ottla.console.visit import Visit, parse_integer, url
 from ottla.errors import KafkaError, UnsupportedVersion

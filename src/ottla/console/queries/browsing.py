@@ -18,13 +18,13 @@ from typing import Final, NamedTuple
 
 from ottla.client.cluster import Cluster
 from ottla.console.formats import ShownContent, preview_cell, preview_part
-from ottla.console.queries.decoding import Decoder, lacks_schema
-from ottla.console.queries.fetching import PARTITION_BYTES, RESPONSE_BYTES, Ranges, RecordRun, read_ranges
-from ottla.console.queries.fields import FieldPath, Fields
-from ottla.console.queries.filtering import RecordFilter
 from ottla.console.queries.outcomes import Write
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Record
+from ottla.search.decoding import Decoder, lacks_schema
+from ottla.search.fetching import PARTITION_BYTES, RESPONSE_BYTES, Ranges, RecordRun, read_ranges
+from ottla.search.fields import FieldPath, Fields
+from ottla.search.filtering import RecordFilter
 
 FIRST_WINDOW: Final = 8
 WINDOW_GROWTH: Final = 3

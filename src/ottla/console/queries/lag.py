@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import PartitionLag
 from ottla.client.list_offsets import available_offsets
-from ottla.console.queries.fetching import Ranges, read_ranges
 from ottla.errors import KafkaError
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
+from ottla.search.fetching import Ranges, read_ranges
 
 TIME_LAG_SECONDS: Final = 1.0
 

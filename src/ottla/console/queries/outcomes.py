@@ -16,12 +16,12 @@ from typing import Final, NamedTuple
 from ottla.client.admin.admin import Admin
 from ottla.client.cluster import Cluster
 from ottla.client.fetch import aborted_of
-from ottla.console.queries.fetching import batches_in, fetch
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.batch import RecordBatch
 from ottla.records.control import ControlType, control_type_of
 from ottla.records.reading import NO_LIMIT, Aborted
+from ottla.search.fetching import batches_in, fetch
 
 MAX_SECONDS: Final = 5.0
 

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 
 from ottla.client.registry.client import RegistryClient, load_schema, unless_missing
 from ottla.client.registry.decoder import named_schema
-from ottla.console.formats import schema_format
 from ottla.records.record import Headers
 from ottla.schemas.json_text import load_value
 from ottla.schemas.model import ParsedSchema
+from ottla.search.parts import schema_format
 
 
 @dataclass(frozen=True)

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from ottla.cli.commands.consume.decoding import SchemaDecoder
     from ottla.cli.commands.consume.standalone import ReadRange
     from ottla.cli.common.formats import Writer
-    from ottla.console.queries.filtering import RecordFilter
+    from ottla.search.filtering import RecordFilter
 
 COMMIT_INTERVAL_MS: Final = 1000
 DEFAULT_POSITIONS: Final = {"start": "earliest", "end": "latest"}
@@ -231,12 +231,12 @@ def _filter(text: str | None, part: str | None, where: tuple[str, ...]) -> Recor
         return None
     if text == "" or not all(map(str.strip, where)):  # as from an unset variable, which must not select everything
         raise click.UsageError("--filter and --where must not be empty")
-    from ottla.console.problems import Rejected
-    from ottla.console.queries.filtering import RecordFilter
+    from ottla.search.errors import SearchError
+    from ottla.search.filtering import RecordFilter
 
     try:
         matching = RecordFilter(text or "", part or "", *where)
-    except Rejected as error:
+    except SearchError as error:
         raise click.BadParameter(str(error).removeprefix("Field: "), param_hint="--where") from None
     if matching.doubt:  # it would probably match nothing, and a group would commit every record unread
         raise click.BadParameter(matching.doubt, param_hint="--where")

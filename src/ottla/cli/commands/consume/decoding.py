@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Final
 from ottla.cli.common.output import warn
 from ottla.client.json_lines import Explained, json_field
 from ottla.client.registry.decoder import RecordDecoder, explain
-from ottla.console.queries.decoding import may_name_schema
 from ottla.model import TopicPartition
 from ottla.records.record import Headers, Record
 from ottla.schemas.model import InvalidValue, SchemaType
+from ottla.search.decoding import may_name_schema
 
 if TYPE_CHECKING:
     from ottla.cli.common.local_proto import LocalMessage

@@ -12,7 +12,7 @@ from ottla.records.record import Record
 
 if TYPE_CHECKING:
     from ottla.cli.commands.consume.decoding import SchemaDecoder
-    from ottla.console.queries.filtering import RecordFilter
+    from ottla.search.filtering import RecordFilter
 
 RECORDS_PER_YIELD: Final = 200
 
@@ -50,7 +50,7 @@ class RecordSelector:
         if self._decoder is None and self._filter is None:
             first = records[:limit]
             return SelectedRecords(first, len(first))
-        from ottla.console.queries.decoding import decoder_for
+        from ottla.search.decoding import decoder_for
 
         unwrapper = decoder_for(partition.topic, None)
         selected: list[Record] = []
@@ -70,7 +70,7 @@ class RecordSelector:
         return SelectedRecords(selected, examined)
 
     def _suggest_decoding(self, partition: TopicPartition, records: Sequence[Record]) -> None:
-        from ottla.console.queries.decoding import may_name_schema
+        from ottla.search.decoding import may_name_schema
 
         if any(may_name_schema(record.value, record.headers, is_key=False) for record in records):
             self._suggests_decoding = False

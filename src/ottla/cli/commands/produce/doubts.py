@@ -17,10 +17,10 @@ from ottla.cli.common.schema_registry import registry_client, registry_url
 from ottla.client.admin.admin import Admin
 from ottla.client.metadata import TopicInfo
 from ottla.client.registry.client import RegistryClient
-from ottla.console.queries.decoding import may_name_schema
-from ottla.console.queries.sampling import sample_topic
 from ottla.records.hashing import partition_for_key
 from ottla.registry.storage.topic import TOPIC as SCHEMAS_TOPIC
+from ottla.search.decoding import may_name_schema
+from ottla.search.sampling import sample_topic
 
 LOOKUP_SECONDS: Final = 1.0
 """The lookups only serve warnings, so a slow registry or partition must not hold the command up for longer."""

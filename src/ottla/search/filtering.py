@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from ottla.console.queries.conditions import FieldFilter
-from ottla.console.queries.decoding import Decoder
-from ottla.console.queries.fields import Fields
-from ottla.console.queries.matching import TextFilter
 from ottla.records.record import Record
+from ottla.search.conditions import FieldFilter
+from ottla.search.decoding import Decoder
+from ottla.search.fields import Fields
+from ottla.search.matching import TextFilter
 
 
 class RecordFilter:
@@ -17,7 +17,7 @@ class RecordFilter:
     """
 
     def __init__(self, text: str = "", part: str = "", *where: str) -> None:
-        """`part` is where `text` is looked for: "key", "value", "headers" or "" for all. Raises `Rejected`."""
+        """`part` is where `text` is looked for: "key", "value", "headers" or "" for all. Raises `SearchError`."""
         self._text = TextFilter(text) if text else None
         self._part = part
         self._fields = [FieldFilter(conditions) for conditions in where if conditions.strip()]

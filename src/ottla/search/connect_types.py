@@ -11,8 +11,8 @@ from decimal import Decimal
 from functools import lru_cache, partial
 from typing import Any, Final
 
-from ottla.console.formats import has_more_values
 from ottla.schemas.json_text import Number, compact, load_value
+from ottla.search.parts import has_more_values
 
 MAX_DIGITS: Final = 100
 """For a decimal's scale and its base64. A few bytes could otherwise stand for a number with billions of digits."""

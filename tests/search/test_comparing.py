@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from ottla.console.formats import Part
-from ottla.console.problems import Rejected
-from ottla.console.queries.conditions import FieldFilter
-from ottla.console.queries.fields import Fields
+from ottla.search.conditions import FieldFilter
+from ottla.search.errors import SearchError
+from ottla.search.fields import Fields
+from ottla.search.parts import Part
 
 VALUE = (
     rb'{"id": 9007199254740993, "customer": {"name": "M\u00fcller", "age": 30, "vip": true, "fax": null}, "zip": "042",'
@@ -64,7 +64,7 @@ def test_a_tombstone_equals_null():
 
 @pytest.mark.parametrize("text", ["age", "= 3", "age >", "age => 3", "a..b = 1", "a[x] = 1", '"a = 1', r'a = "\x"'])
 def test_malformed_comparisons_are_explained(text):
-    with pytest.raises(Rejected, match="Field: "):
+    with pytest.raises(SearchError, match="Field: "):
         FieldFilter(text)
 
 
@@ -120,7 +120,7 @@ def test_a_likely_mistake_gets_a_warning(text):
     ids=range(9),
 )
 def test_malformed_conditions_are_refused(text):
-    with pytest.raises(Rejected, match="Field: "):
+    with pytest.raises(SearchError, match="Field: "):
         FieldFilter(text)
 
 

@@ -10,9 +10,6 @@ from typing import Any, Final
 
 from ottla.client.registry.client import RegistryClient
 from ottla.client.registry.decoder import Decoded, RecordDecoder, Undecoded, json_text, named_schema
-from ottla.console.formats import ENVELOPE, INTERNAL, MESSAGE_PACK, Part, schema_format, size
-from ottla.console.queries.connect_types import readable_payload
-from ottla.console.queries.wrappers import message_pack_as_json, split_envelope
 from ottla.errors import UnsupportedVersion
 from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment, ConsumerProtocolSubscription
 from ottla.protocol.internal.framing import RawCoordinatorRecord, decode_versioned
@@ -22,6 +19,9 @@ from ottla.protocol.primitives import DecodeError
 from ottla.protocol.schema import Message
 from ottla.records.record import Headers, Record
 from ottla.schemas.model import InvalidValue
+from ottla.search.connect_types import readable_payload
+from ottla.search.parts import ENVELOPE, INTERNAL, MESSAGE_PACK, Part, schema_format
+from ottla.search.wrappers import message_pack_as_json, split_envelope
 
 THREAD_BYTES: Final = 32 * 1024
 """Larger keys and values are decoded in a thread, so that other requests are served meanwhile."""
@@ -107,7 +107,7 @@ class _RegistryDecoder(Decoder):
         if data is None or (schema_id := _schema_id(data, headers, is_key)) is None:
             return self._unwrap(data)
         if len(data) > MAX_DECODED_BYTES:
-            return self._raw(data, f"it is larger than {size(MAX_DECODED_BYTES)}; use ottla consume", schema_id)
+            return self._raw(data, f"it is larger than {MAX_DECODED_BYTES >> 20} MiB; use ottla consume", schema_id)
         is_new = schema_id not in self._tried
         if is_new and self._failed >= MAX_FAILED_IDS:
             return self._raw(data, f"schema {schema_id} was not looked up, after {MAX_FAILED_IDS} others failed")
@@ -135,7 +135,7 @@ class BoundedDecoder(RecordDecoder):
         found = await super()._read(data, headers, is_key)
         if isinstance(found, Undecoded) or not _is_longer(found.decoded.value, MAX_JSON_CHARACTERS):
             return found
-        problem = f"its JSON is larger than {size(MAX_JSON_CHARACTERS)}; use ottla consume"
+        problem = f"its JSON is larger than {MAX_JSON_CHARACTERS >> 20} MiB; use ottla consume"
         return Undecoded(problem, found.decoded.schema_id)
 
 

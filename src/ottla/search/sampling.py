@@ -9,12 +9,12 @@ from typing import Final
 
 from ottla.client.admin.admin import Admin
 from ottla.client.metadata import TopicInfo
-from ottla.console.queries.decoding import MAX_DECODED_BYTES, may_name_schema
-from ottla.console.queries.fetching import RESPONSE_BYTES, RecordRun, log_ranges, read_ranges
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.hashing import partition_for_key
 from ottla.records.record import Record
+from ottla.search.decoding import MAX_DECODED_BYTES, may_name_schema
+from ottla.search.fetching import RESPONSE_BYTES, RecordRun, log_ranges, read_ranges
 
 MAX_PARTITIONS: Final = 1000
 SAMPLED_PARTITIONS: Final = 4

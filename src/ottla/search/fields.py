@@ -11,9 +11,9 @@ from decimal import Decimal, InvalidOperation
 from functools import cached_property
 from typing import Any, Final
 
-from ottla.console.formats import ENVELOPE, Part, as_text, has_more_values
-from ottla.console.problems import Rejected
 from ottla.records.record import Headers
+from ottla.search.errors import SearchError
+from ottla.search.parts import ENVELOPE, Part, as_text, has_more_values
 
 MAX_COLUMNS: Final = 12
 MAX_OFFERED_NAME: Final = 200
@@ -30,7 +30,7 @@ _JSON: Final = json.JSONDecoder(parse_float=Decimal, parse_int=Decimal, parse_co
 class Fields:
     """A record as it is displayed. Its JSON is parsed only if a path needs it.
 
-    With `is_bounded`, as in a server, that raises `Rejected` for more than `MAX_PARSED_VALUES`.
+    With `is_bounded`, as in a server, that raises `SearchError` for more than `MAX_PARSED_VALUES`.
     """
 
     key: Part
@@ -45,7 +45,7 @@ class Fields:
         with suppress(ValueError, RecursionError, InvalidOperation):
             document = data.decode()
             if self.is_bounded and has_more_values(document, MAX_PARSED_VALUES):
-                raise Rejected(
+                raise SearchError(
                     f"A record has more than {MAX_PARSED_VALUES:,} values, which are too many for fields and columns. "
                     "Search for text, or use ottla consume --where."
                 )
@@ -76,12 +76,12 @@ class FieldPath:
     """A field of the value, or one that starts with `key`, `value` or `headers`."""
 
     def __init__(self, text: str, label: str) -> None:
-        """Raises `Rejected`, whose message starts with `label`."""
+        """Raises `SearchError`, whose message starts with `label`."""
         self.text = text
         rest = re.sub(r"^\$?(?=[.\[])", "value", text)
         steps = list(_STEP.finditer(f".{rest}"))
         if "".join(step[0] for step in steps) != f".{rest}":
-            raise Rejected(f'{label}: expected names such as order.items[0]."unit.price", got {text[:80]!r}')
+            raise SearchError(f'{label}: expected names such as order.items[0]."unit.price", got {text[:80]!r}')
         path = [
             int(index) if index else name or unquote(quoted, label)
             for index, quoted, name in map(re.Match.groups, steps)
@@ -115,10 +115,10 @@ class FieldPath:
 
 
 def parse_columns(text: str) -> list[FieldPath]:
-    """Parse paths that commas separate. Raises `Rejected`."""
+    """Parse paths that commas separate. Raises `SearchError`."""
     names = [name.strip() for name in _COLUMN.findall(text) if name.strip()]
     if len(names) > MAX_COLUMNS:
-        raise Rejected(f"Columns: expected at most {MAX_COLUMNS}, got {len(names)}")
+        raise SearchError(f"Columns: expected at most {MAX_COLUMNS}, got {len(names)}")
     return [FieldPath(name, "Columns") for name in names]
 
 
@@ -144,11 +144,11 @@ def _as_step(name: str, parent: str) -> str:
 
 
 def unquote(text: str, label: str) -> str:
-    """Parse a JSON string. Raises `Rejected`."""
+    """Parse a JSON string. Raises `SearchError`."""
     try:
         return str(json.loads(text))
     except ValueError:
-        raise Rejected(f"{label}: {text[:80]} is not a valid JSON string") from None
+        raise SearchError(f"{label}: {text[:80]} is not a valid JSON string") from None
 
 
 def spelled(field: object) -> str:

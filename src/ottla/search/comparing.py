@@ -8,10 +8,10 @@ from decimal import Decimal
 from typing import Final
 from unicodedata import normalize
 
-from ottla.console.formats import as_integer
-from ottla.console.problems import Rejected
-from ottla.console.queries.fields import QUOTED, FieldPath, Fields, spelled, unquote
-from ottla.console.queries.matching import TextFilter
+from ottla.search.errors import SearchError
+from ottla.search.fields import QUOTED, FieldPath, Fields, spelled, unquote
+from ottla.search.matching import TextFilter
+from ottla.search.parts import as_integer
 
 OPERATOR: Final = r"(?:==|!=|<=|>=|[=<>~])"
 _COMPARISON: Final = re.compile(rf'((?:{QUOTED}|[^"=!<>~])++)({OPERATOR})(.*)', re.DOTALL)
@@ -35,10 +35,10 @@ class FieldCondition:
     """
 
     def __init__(self, text: str) -> None:
-        """Raises `Rejected`."""
+        """Raises `SearchError`."""
         found = _COMPARISON.fullmatch(text.strip())
         if found is None or not (literal := found[3].strip()) or literal[0] in "=<>~":
-            raise Rejected(f"Field: {_USAGE}, got {text[:80]!r}")
+            raise SearchError(f"Field: {_USAGE}, got {text[:80]!r}")
         self.operator = found[2]
         self._path = FieldPath(name := found[1].strip(), "Field")
         self._is_quoted = len(literal) > 1 and literal[0] == literal[-1] and literal[0] in "\"'"

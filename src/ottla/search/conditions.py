@@ -11,9 +11,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from ottla.console.problems import Rejected
-from ottla.console.queries.comparing import OPERATOR, FieldCondition
-from ottla.console.queries.fields import QUOTED, Fields
+from ottla.search.comparing import OPERATOR, FieldCondition
+from ottla.search.errors import SearchError
+from ottla.search.fields import QUOTED, Fields
 
 MAX_CONDITIONS: Final = 100
 MAX_DEPTH: Final = 10
@@ -37,14 +37,14 @@ class FieldFilter:
     """
 
     def __init__(self, text: str) -> None:
-        """Raises `Rejected`."""
+        """Raises `SearchError`."""
         self._text, self._position = text.strip(), 0
         self._conditions: list[FieldCondition] = []
         self._tests = [self._alternatives(0)]
         if self._position < len(self._text):
             raise self._refusal("expected and, or, or the end")
         if len(self._conditions) > 1:
-            with suppress(Rejected):  # a field that holds the whole text matches too, as in `sql ~ a = 1 and b = 2`
+            with suppress(SearchError):  # a field that holds the whole text matches too, as in `sql ~ a = 1 and b = 2`
                 if (whole := FieldCondition(self._text)).operator in ("=", "==", "~"):
                     self._tests.append(whole.matches)
         self.doubt = next(filter(None, (condition.doubt for condition in self._conditions)), "")
@@ -88,7 +88,7 @@ class FieldFilter:
             self._position = found.end()
         return found
 
-    def _refusal(self, problem: str) -> Rejected:
+    def _refusal(self, problem: str) -> SearchError:
         rest = self._text[self._position :]
         place = f"at {rest[:40]!r}" if rest else "at the end"
-        return Rejected(f"Field: {problem} {place}. If this is part of a value, put that in double quotes")
+        return SearchError(f"Field: {problem} {place}. If this is part of a value, put that in double quotes")
