@@ -265,11 +265,7 @@ lint: $(DEPENDENCIES) ## check style, types and import contracts
 	PYTHONPATH=src $(BIN)/lint-imports
 
 docs: $(DEPENDENCIES) ## generate docs/reference/ from the code
-	PYTHONPATH=src $(BIN)/python -m ottla.config.reference docs/reference
-	PYTHONPATH=src $(BIN)/python -m ottla.dialects.kafka.reference docs/reference
-	PYTHONPATH=src $(BIN)/python -m ottla.cli.reference docs/reference
-	$(BIN)/python -m tools.python_reference docs/reference
-	$(BIN)/python -m tools.problem_reference docs/reference
+	PYTHONPATH=src $(BIN)/python -m tools.reference
 
 bench: $(INSTALLED) ## compare with Apache Kafka and the C baselines (10 to 20 minutes, or SECTIONS=defaults); writes docs/performance.md
 	$(BIN)/python -m benchmarks.bench $(SECTIONS) --write docs/performance.md

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla.cli.json_shapes import BASE64_SUFFIX, Shape
+from tools.reference.json_shapes import BASE64_SUFFIX, Shape
 
 KINDS: Final[dict[str, tuple[type, ...]]] = {"text": (str,), "number": (int, float), "yes/no": (bool,)}
 

@@ -13,7 +13,6 @@ from typing import Final
 import pytest
 
 from ottla.acls import Acl, Operation, Resource
-from ottla.cli.json_shapes import LINES, OFTEN_ABSENT, SHAPES, format_shape
 from ottla.cli.main import main
 from ottla.cli.reference import leaf_commands
 from ottla.client import GroupSettings, sync
@@ -25,6 +24,7 @@ from tests.cli.json_shapes import misfit
 from tests.support.acls import AS_SUPER_USER
 from tests.support.batches import batch
 from tests.support.wire import broker_at, produce_request
+from tools.reference.json_shapes import LINES, OFTEN_ABSENT, SHAPES, format_shape
 
 WORDS: Final = {
     "topics create": ("made",),

@@ -21,11 +21,10 @@ from ottla.broker.metadata.client_quotas import CONNECTION_RATE
 from ottla.broker.security import quotas
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.broker_settings import LISTENER_SETTINGS
-from ottla.config.documentation import has_effect
+from ottla.config.documentation import SECTIONS, has_effect
 from ottla.config.effects import PLAINLY_EFFECTIVE, REFUSED
 from ottla.config.group_settings import BOUNDS, GROUP_SETTINGS
 from ottla.config.java_classes import BUILT_IN_CLASSES
-from ottla.config.reference import SECTIONS
 from ottla.config.setting import Scope, inheritors
 from ottla.config.topic_settings import TOPIC_SETTINGS
 from tests.support.collector import without_full_collections

@@ -2,23 +2,10 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from ottla.config.broker_settings import BROKER_SETTINGS
-from ottla.config.documentation import TABLES, has_effect, sentence
-from ottla.config.reference import SECTIONS, errors_page, settings_page, write_pages
+from ottla.config.documentation import SECTIONS, TABLES, has_effect, sentence
 from ottla.config.setting import Default, Scope
-
-REFERENCE = Path(__file__).parents[2] / "docs" / "reference"
-
-
-def test_the_pages_in_the_tree_are_up_to_date(tmp_path: Path) -> None:
-    write_pages(tmp_path)
-    for page in ("settings.md", "errors.md"):
-        made = (tmp_path / page).read_text(encoding="utf-8")
-        assert (REFERENCE / page).read_text(encoding="utf-8") == made, (
-            "run: python -m ottla.config.reference docs/reference"
-        )
+from tools.reference.settings import errors_page, settings_page
 
 
 def test_every_setting_has_documentation_and_the_reverse() -> None:

@@ -15,30 +15,20 @@ import click
 import pytest
 
 from ottla.cli.main import main
-from ottla.cli.reference import cli_page, example_lines, leaf_commands
+from ottla.cli.reference import example_lines, leaf_commands
 from ottla.cli.registry import COMMANDS
-from ottla.config.reference import SECTIONS, errors_page, settings_page
-from ottla.dialects.kafka.reference import apis_page
+from ottla.config.documentation import SECTIONS
 from ottla.dialects.kafka.router import Router
 from ottla.errors import ERRORS
 from ottla.protocol.apis import API
 from tests.support.acls import AS_SUPER_USER
 from tests.support.pages import ROOT, Block, Reader, blocks, check_is_taken, is_like, steps
-from tools.problem_reference import problems_page
-from tools.python_reference import python_page
+from tools.reference.__main__ import PAGES as GENERATED
 
 DOCS: Final = ROOT / "docs"
 REFERENCE: Final = DOCS / "reference"
 PAGES: Final = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md")])
 SHOWING: Final = [page for page in PAGES if REFERENCE not in page.parents and "```" in page.read_text(encoding="utf-8")]
-MADE: Final = {
-    "apis.md": apis_page,
-    "problems.md": problems_page,
-    "cli.md": cli_page,
-    "errors.md": errors_page,
-    "python.md": python_page,
-    "settings.md": settings_page,
-}
 LINK: Final = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 NAMED: Final = re.compile(r"\[`(?P<name>[\w.]+)`\]\((?P<file>[^)#]+\.py)\)")
 
@@ -153,13 +143,13 @@ def test_every_page_is_found_from_the_index() -> None:
 # ---- what exists
 
 
-@pytest.mark.parametrize("page", MADE)
+@pytest.mark.parametrize("page", GENERATED)
 def test_reference_pages_are_up_to_date(page: str) -> None:
-    assert (REFERENCE / page).read_text(encoding="utf-8") == MADE[page](), "run: make docs"
+    assert (REFERENCE / page).read_text(encoding="utf-8") == GENERATED[page](), "run: make docs"
 
 
 def test_every_command_setting_error_and_api_is_documented() -> None:
-    commands, settings, errors, apis = (MADE[page]() for page in ("cli.md", "settings.md", "errors.md", "apis.md"))
+    commands, settings, errors, apis = (GENERATED[page]() for page in ("cli.md", "settings.md", "errors.md", "apis.md"))
     for path, context in leaf_commands():
         assert f"\n## ottla {path}\n" in commands
         assert context.command.help, path

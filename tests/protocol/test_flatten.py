@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.protocol import flatten
+from ottla.protocol import flat
 from ottla.protocol.codec import FLAT, DecodeError, decode, encode
 from ottla.protocol.flat.produce import new_partition_produce_response
 from ottla.protocol.messages.fetch import FetchableTopicResponse, FetchResponse, PartitionData
@@ -21,6 +21,7 @@ from ottla.protocol.plans import StructCodec
 from ottla.protocol.primitives import LOW_WINDOW_BYTES, WINDOW_BYTES, Reader, Writer
 from ottla.protocol.schema import Message, UnknownTag
 from tests.protocol.kafka_data import golden_cases, lines, message_types
+from tools import flatten
 
 HOT = ("ProduceRequest", "ProduceResponse", "FetchRequest", "FetchResponse")
 
@@ -31,8 +32,8 @@ def schema_driven(cls: type[Message], version: int) -> StructCodec:
 
 @pytest.mark.parametrize("module", FLAT)
 def test_flat_modules_are_up_to_date(module: str) -> None:
-    """If this fails: `python -m ottla.protocol.flatten`."""
-    path = Path(flatten.__file__).parent / "flat" / f"{module.rpartition('.')[2]}.py"
+    """If this fails: `python -m tools.flatten`."""
+    path = Path(flat.__file__).parent / f"{module.rpartition('.')[2]}.py"
     assert path.read_text(encoding="utf-8") == flatten.module_source(module)
 
 

@@ -1,65 +1,12 @@
-"""Generates `docs/reference/cli.md` from the command definitions.
-
-Run `python -m ottla.cli.reference docs/reference`. A test checks that the committed page is current.
-"""
+"""Lists the commands and their examples, for the reference page and for checks of a release."""
 
 from __future__ import annotations
 
-import sys
-import textwrap
 from collections.abc import Iterator, Sequence
-from inspect import cleandoc
-from pathlib import Path
-from typing import Final
 
 import click
 
-from ottla.cli.common.options import ClientOption
-from ottla.cli.json_shapes import LINES, SHAPES, format_shape
 from ottla.cli.registry import COMMANDS, cli
-from ottla.cli.serve import serve_parser
-from ottla.client.properties import PROPERTIES
-
-HEAD: Final = """\
-# The command line
-
-Generated from the commands by `python -m ottla.cli.reference docs/reference`; `ottla COMMAND --help` shows the same
-text. [Using the command line](../command-line.md) covers client properties, input formats, limits and signals.
-
-Data goes to standard output and messages to standard error. Tables are aligned on a terminal and tab-separated
-elsewhere, with `-` for a missing value.
-
-`--json` output is stable: fields may be added but are never renamed. The schemas below show types instead of values:
-`text`, `number`, `yes/no` (a boolean) or `any`, followed by `?` if nullable; `"*"` is any field name. A key, value or
-header value that is not UTF-8 is base64-encoded in a field with the suffix `_base64`; `ottla decode` always uses hex.
-`offset_at_time` and `error` may be absent when they do not apply.
-
-| Exit code | Meaning |
-|--:|---|
-| 0 | Done |
-| 1 | Failed or partly failed; each failure is reported in one line, with Kafka's error name |
-| 2 | Usage error |
-| 3 | Cluster unreachable; the message lists the addresses tried |
-| 129, 130, 143 | Stopped by SIGHUP, Ctrl-C or SIGTERM |
-
-Commands that connect to a cluster work with any Kafka-compatible one, and accept these options:
-"""
-
-LINE_CHARACTERS: Final = 116
-
-
-def cli_page() -> str:
-    """Return `cli.md`."""
-    context = dict(leaf_commands())["cluster"]
-    shared = [option.get_help_record(context) for option in context.command.params if isinstance(option, ClientOption)]
-    return (
-        HEAD
-        + _options([record for record in shared if record])
-        + "\n"
-        + _serve_section()
-        + "".join(_sections())
-        + _properties_section()
-    )
 
 
 def leaf_commands() -> Iterator[tuple[str, click.Context]]:
@@ -84,79 +31,3 @@ def example_lines(context: click.Context) -> Sequence[str]:
     """Return the examples in a command's help."""
     lines = (context.command.epilog or "").splitlines()
     return [line.strip() for line in lines if line.startswith("  ")]
-
-
-def _sections() -> Iterator[str]:
-    for path, context in leaf_commands():
-        yield f"\n## ottla {path}\n\n{_prose(context.command)}\n\n"
-        yield _usage([context.command_path, *context.command.collect_usage_pieces(context)])
-        records = [
-            record
-            for parameter in context.command.params
-            if isinstance(parameter, click.Option) and not isinstance(parameter, ClientOption)
-            for record in [parameter.get_help_record(context)]
-            if record is not None
-        ]
-        yield _options(records)
-        yield _json(path)
-        yield _examples(example_lines(context))
-
-
-def _properties_section() -> str:
-    rows = (
-        f"| `{name}` | {', '.join(f'`{alias}`' for alias in row.aliases)} |\n"
-        for name, row in sorted(PROPERTIES.items())
-    )
-    return "\n## Client properties\n\n| Property | Also accepted |\n|---|---|\n" + "".join(rows)
-
-
-def _serve_section() -> str:
-    parser = serve_parser()
-    records = [
-        (", ".join(action.option_strings) + (f" {action.metavar}" if action.metavar else ""), action.help or "")
-        for action in parser._actions
-        if action.option_strings and action.dest != "help"
-    ]
-    usage = " ".join(parser.format_usage().removeprefix("usage: ").split())
-    lines = [line.strip() for line in (parser.epilog or "").splitlines() if line.startswith("  ")]
-    return f"## ottla serve\n\n{parser.description}\n\n{_usage([usage])}{_options(records)}{_examples(lines)}"
-
-
-def _prose(command: click.Command) -> str:
-    """Return the command's help as Markdown, keeping preformatted blocks."""
-    paragraphs = cleandoc(command.help or "").split("\n\n")
-    return "\n\n".join(_paragraph(paragraph) for paragraph in paragraphs)
-
-
-def _paragraph(paragraph: str) -> str:
-    if not paragraph.startswith("\b"):
-        return " ".join(paragraph.split())
-    return "```text\n" + paragraph.removeprefix("\b\n") + "\n```"
-
-
-def _usage(pieces: Sequence[str]) -> str:
-    return f"```text\n{' '.join(pieces)}\n```\n"
-
-
-def _options(records: Sequence[tuple[str, str]]) -> str:
-    if not records:
-        return ""
-    return "\n" + "".join(f"* `{names}`: {text}\n" for names, text in records)
-
-
-def _json(path: str) -> str:
-    """Return the wrapped schema of the command's `--json` output."""
-    shape = SHAPES.get(path)
-    if shape is None:
-        return ""
-    lines = textwrap.wrap(format_shape(shape), LINE_CHARACTERS, break_long_words=False, break_on_hyphens=False)
-    each = ", one object per line" if path in LINES else ""
-    return f"\nJSON{each}:\n\n```text\n" + "\n".join(lines) + "\n```\n"
-
-
-def _examples(lines: Sequence[str]) -> str:
-    return "\n```sh\n" + "\n".join(lines) + "\n```\n" if lines else ""
-
-
-if __name__ == "__main__":
-    (Path(sys.argv[1]) / "cli.md").write_text(cli_page(), encoding="utf-8")

@@ -2,9 +2,9 @@ import json
 
 import pytest
 
-from ottla.cli.json_shapes import SHAPES
 from ottla.cli.main import main
 from tests.cli.json_shapes import misfit
+from tools.reference.json_shapes import SHAPES
 
 
 @pytest.fixture

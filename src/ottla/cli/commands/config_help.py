@@ -6,8 +6,7 @@ from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
-from ottla.config.documentation import sentence
-from ottla.config.reference import SECTIONS, facts
+from ottla.config.documentation import SECTIONS, facts, sentence
 
 
 class SettingHelp(NamedTuple):

@@ -1,6 +1,6 @@
 """Flat codecs of `ottla.protocol.messages.produce`.
 
-Made by `ottla.protocol.flatten` from the declarations; change those and run it, not this.
+Made by `tools.flatten` from the declarations; change those and run it, not this.
 """
 
 from __future__ import annotations

@@ -1,16 +1,15 @@
-"""Generate `docs/reference/problems.md` from `ProblemKind`: `python -m tools.problem_reference docs/reference`."""
+"""Generate `docs/reference/problems.md` from `ProblemKind`: `make docs`."""
 
 import ast
-import sys
 from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
 
-SOURCE = Path(__file__).parents[1] / "src/ottla/health.py"
+SOURCE = Path(__file__).parents[2] / "src/ottla/health.py"
 HEAD = """\
 # Problem kinds
 
-This page is generated from `src/ottla/health.py` by `python -m tools.problem_reference docs/reference`.
+This page is generated from `src/ottla/health.py` by `make docs`.
 
 These are the values of `kind` in the metric `ottla_problems`. An outage makes the broker not ready, and a warning does
 not; see [Monitoring](../monitoring.md#problems). A problem ends by itself after its cause, unless its entry says
@@ -35,7 +34,3 @@ def _kinds() -> Iterator[tuple[str, str]]:
             if not isinstance(following, ast.Expr):
                 raise ValueError(f"the problem kind {kind} needs a docstring")
             yield kind, ast.literal_eval(following.value)
-
-
-if __name__ == "__main__":
-    (Path(sys.argv[1]) / "problems.md").write_text(problems_page(), encoding="utf-8")

@@ -1,13 +1,8 @@
-"""Generates `docs/reference/apis.md`. A test checks that the committed page is current.
-
-Run `python -m ottla.dialects.kafka.reference docs/reference`.
-"""
+"""Generates `apis.md`."""
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Final
 
 from ottla.dialects.kafka.router import Route, Router
@@ -18,7 +13,7 @@ HEAD: Final = """\
 # APIs and versions
 
 This page is generated from `src/ottla/protocol/apis.py` and `src/ottla/dialects/kafka/served_apis.py` by
-`python -m ottla.dialects.kafka.reference docs/reference`.
+`make docs`.
 
 *Advertised* versions appear in the ApiVersions response; *supported* versions are handled. They differ where clients
 check for an old version without sending it, or where Kafka handles an API that it does not advertise. *Flexible*
@@ -59,7 +54,3 @@ def _flexible(api: Api) -> str:
     if api.flexible_from == ALWAYS:
         return "all"
     return "none" if api.flexible_from == NEVER else f"from {api.flexible_from}"
-
-
-if __name__ == "__main__":
-    (Path(sys.argv[1]) / "apis.md").write_text(apis_page(), encoding="utf-8")

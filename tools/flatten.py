@@ -1,4 +1,4 @@
-"""Generate the codecs of the hot APIs in `flat/`: `python -m ottla.protocol.flatten`.
+"""Generate the codecs of the hot APIs in `ottla/protocol/flat/`: `python -m tools.flatten`.
 
 They are equivalent to `plans.StructCodec`, but access attributes and compare versions directly, which mypyc compiles to
 straight-line C. Each struct also gets a fast `new_...` constructor. The generated modules are committed, and a test
@@ -29,8 +29,8 @@ Lines = Iterator[str]
 
 
 def main() -> None:
-    """Write all flat modules beside this file."""
-    folder = Path(__file__).parent / "flat"
+    """Write all flat modules into the source tree."""
+    folder = Path(__file__).parents[1] / "src/ottla/protocol/flat"
     for module in FLAT:
         path = folder / f"{module.rpartition('.')[2]}.py"
         path.write_text(module_source(module), encoding="utf-8")
@@ -50,7 +50,7 @@ def module_source(name: str) -> str:
     own = "\n".join(f"    {cls.__name__}," for cls in sorted(structs, key=lambda cls: cls.__name__.lower()))
     return f'''"""Flat codecs of `{name}`.
 
-Made by `ottla.protocol.flatten` from the declarations; change those and run it, not this.
+Made by `tools.flatten` from the declarations; change those and run it, not this.
 """
 
 from __future__ import annotations

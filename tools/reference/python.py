@@ -1,16 +1,15 @@
-"""Generates `docs/reference/python.md` from the docstrings of the public modules, for `make docs`."""
+"""Generates `python.md` from the docstrings of the public modules."""
 
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 import griffe
 
-SOURCE: Final = Path(__file__).parents[1] / "src"
+SOURCE: Final = Path(__file__).parents[2] / "src"
 
 PUBLIC_MODULES: Final = (
     "ottla",
@@ -141,7 +140,7 @@ def _signature(name: str, function: griffe.Function) -> str:
 def _docstring(definition: griffe.Object) -> Iterator[str]:
     if definition.docstring is None:
         return
-    for section in definition.docstring.parse(warnings=False, returns_multiple_items=False, returns_named_value=False):
+    for section in definition.docstring.parse(warnings=False, returns_multiple_items=False):
         kind = section.kind.value
         if kind == "text":
             yield section.value
@@ -156,7 +155,3 @@ def _docstring(definition: griffe.Object) -> Iterator[str]:
 
 def _item(name: object, description: str) -> str:
     return f"* `{name}`: {' '.join(description.split())}" if description else f"* `{name}`"
-
-
-if __name__ == "__main__":
-    (Path(sys.argv[1]) / "python.md").write_text(python_page(), encoding="utf-8")

@@ -1,0 +1,23 @@
+"""Write all pages."""
+
+from pathlib import Path
+from typing import Final
+
+from tools.reference.apis import apis_page
+from tools.reference.cli import cli_page
+from tools.reference.problems import problems_page
+from tools.reference.python import python_page
+from tools.reference.settings import errors_page, settings_page
+
+PAGES: Final = {
+    "apis.md": apis_page,
+    "cli.md": cli_page,
+    "errors.md": errors_page,
+    "problems.md": problems_page,
+    "python.md": python_page,
+    "settings.md": settings_page,
+}
+
+if __name__ == "__main__":
+    for name, page in PAGES.items():
+        (Path(__file__).parents[2] / "docs/reference" / name).write_text(page(), encoding="utf-8")
