@@ -41,17 +41,9 @@ def test_resume_selects_the_start_and_the_commits_of_either_release(orders, capl
 
 
 @pytest.mark.parametrize(("enable_auto_commit", "expected"), [(True, (2, 4)), (False, (2, 2))])
-def test_assign_without_resume_uses_the_groups_offsets_and_warns_once(orders, caplog, enable_auto_commit, expected):
+def test_assign_without_resume_uses_the_groups_offsets(orders, caplog, enable_auto_commit, expected):
     assert read_one(orders, enable_auto_commit=enable_auto_commit) == expected
-    (warning,) = caplog.messages
-    assert "resume=False" in warning
-
-
-def test_assign_without_resume_warns_that_it_commits_for_a_new_group(orders, caplog):
-    with sync.Consumer(orders.address, group="new", auto_offset_reset="earliest") as consumer:
-        consumer.assign([PARTITION])
-        assert consumer.next_record(WAIT_MS).offset == 0
-    assert "resume=False" in caplog.text
+    assert not caplog.messages
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ottla.client import Consumer, GroupSettings, RebalanceListener, TopicPartition
+from ottla.client import Consumer, GroupSettings, OffsetAndMetadata, RebalanceListener, TopicPartition
 from ottla.client.consumer.consumer import poller_of
 from ottla.client.group import offsets
 from ottla.client.group.coordinator import CoordinatorLink
@@ -21,7 +21,7 @@ from ottla.protocol.messages.consumer_group_heartbeat import Assignment, Consume
 from ottla.protocol.messages.heartbeat import HeartbeatRequest
 from ottla.protocol.messages.offset_commit import OffsetCommitRequest
 from ottla.protocol.messages.offset_fetch import OffsetFetchRequest
-from tests.client.scripted import BOOTSTRAP, T0, TOPIC, TOPIC_ID, settings
+from tests.client.scripted import BOOTSTRAP, T0, TOPIC, TOPIC_ID, HangUp, settings
 from tests.client.scripted_consumer import values
 from tests.client.scripted_group import GroupCluster, moved_to
 
@@ -108,7 +108,7 @@ def test_a_member_that_has_left_for_a_late_poll_does_not_leave_again(cluster):
     assert [request.member_epoch for _, request in cluster.sent(ConsumerGroupHeartbeatRequest)].count(-1) == 1
 
 
-def test_an_unchanged_offset_without_an_epoch_is_not_committed_again(cluster):
+def test_an_unchanged_offset_without_an_epoch_is_not_auto_committed_again(cluster):
     cluster.committed[0] = (3, -1)
     cluster.logs[0].move(1)
     cluster.fill(0, b"d")
@@ -118,7 +118,6 @@ def test_an_unchanged_offset_without_an_epoch_is_not_committed_again(cluster):
             await consumer.subscribe(TOPIC)
             await values(consumer, 1)
             consumer.seek(T0, 3)
-            await consumer.commit()
 
     cluster.run(work)
     assert not cluster.sent(OffsetCommitRequest)
@@ -216,7 +215,7 @@ def test_a_lookup_backs_off_before_its_first_retry(cluster):
     cluster.run(work)
 
 
-def test_the_first_poll_warns_once_that_assign_has_resumed_by_default(cluster, caplog):
+def test_assign_resumes_at_the_groups_offset_without_a_warning(cluster, caplog):
     cluster.committed[0] = (1, -1)
 
     async def work():
@@ -225,7 +224,7 @@ def test_the_first_poll_warns_once_that_assign_has_resumed_by_default(cluster, c
             assert await values(consumer, 2) == [b"b", b"c"]
 
     cluster.run(work)
-    assert caplog.text.count("pass resume=True") == 1
+    assert not caplog.messages
 
 
 def test_a_lookup_follows_a_coordinator_that_has_moved(cluster):
@@ -290,3 +289,120 @@ def test_an_assignment_that_arrives_during_a_revocation_does_not_repeat_it():
             assert revoked == [[TopicPartition(TOPIC, 1)]]
 
     cluster.run(work)
+
+
+def test_a_commit_repairs_an_offset_that_another_member_has_replaced_and_keeps_its_metadata(cluster):
+    async def work():
+        async with a_member(enable_auto_commit=False) as consumer:
+            await consumer.subscribe(TOPIC)
+            await values(consumer, 3)
+            await consumer.commit({T0: OffsetAndMetadata(3, metadata="mine")})
+            cluster.committed[0] = (1, 0)
+            await consumer.commit()
+
+    cluster.run(work)
+    assert cluster.committed[0] == (3, 0)
+    assert cluster.sent(OffsetCommitRequest)[-1][1].topics[0].partitions[0].committed_metadata == "mine"
+
+
+def test_a_position_is_committed_again_after_a_commit_whose_outcome_is_unknown(cluster):
+    async def work():
+        async with a_member() as consumer:
+            await consumer.subscribe(TOPIC)
+            await values(consumer, 1)
+            await consumer.commit()
+            await values(consumer, 2)
+            cluster.reply(ApiKey.OFFSET_COMMIT, stored_without_response)
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(consumer.commit(), 0.01)
+            assert cluster.committed[0][0] == 3
+            consumer.seek(T0, 1)
+
+    def stored_without_response(broker, request):
+        broker.usual(request)
+        raise HangUp
+
+    cluster.run(work)
+    assert cluster.committed[0][0] == 1
+
+
+def test_a_revocation_is_reported_only_after_its_commit_and_its_listener(cluster):
+    def take_all(broker, request):
+        response = broker.usual(request)
+        response.assignment = Assignment(topic_partitions=[])
+        return response
+
+    def releases():
+        sent = cluster.sent(ConsumerGroupHeartbeatRequest)
+        return [request for _, request in sent if request.member_epoch > 0 and request.topic_partitions == []]
+
+    async def work():
+        class Listener(RebalanceListener):
+            async def on_revoked(self, partitions):
+                await asyncio.sleep(10)
+                assert (cluster.committed[0][0], releases()) == (3, [])
+
+        async with a_member(group_protocol="consumer", auto_commit_interval_ms=600_000) as consumer:
+            await consumer.subscribe(TOPIC, listener=Listener())
+            await values(consumer, 3)
+            cluster.reply(ApiKey.CONSUMER_GROUP_HEARTBEAT, take_all)
+            await consumer.next_record(30_000)
+            assert releases()
+
+    cluster.run(work)
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_a_member_whose_tasks_were_cancelled_stops_reading_but_commits_at_its_close(cluster, protocol):
+    async def work():
+        async with a_member(group_protocol=protocol) as consumer:
+            await consumer.subscribe(TOPIC)
+            await values(consumer, 1)
+            for task in asyncio.all_tasks() - {asyncio.current_task()}:
+                task.cancel()
+            await asyncio.sleep(1)
+            with pytest.raises(RuntimeError, match="was cancelled; use a new consumer"):
+                await consumer.next_record(0)
+
+    cluster.run(work)
+    assert cluster.committed[0][0] == 1
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        Consumer.seek_to_beginning,
+        Consumer.seek_to_end,
+        Consumer.pause,
+        lambda consumer: consumer.seek_to_time(1_700_000_000_000),
+        lambda consumer: consumer.seek_to_beginning(consumer.assignment),
+    ],
+)
+def test_a_seek_or_pause_before_the_assignment_warns_once(cluster, caplog, call):
+    async def work():
+        async with a_member() as consumer:
+            await consumer.subscribe(TOPIC)
+            call(consumer)
+            call(consumer)
+
+    cluster.run(work)
+    (warning,) = caplog.messages
+    assert "has no effect" in warning and "on_assigned" in warning
+
+
+def test_a_member_that_was_assigned_nothing_pauses_and_resumes_quietly(cluster, caplog):
+    def assign_nothing(broker, request):
+        response = broker.usual(request)
+        response.assignment = Assignment(topic_partitions=[])
+        return response
+
+    async def work():
+        async with a_member(group_protocol="consumer") as consumer:
+            await consumer.subscribe(TOPIC)
+            consumer.resume()
+            assert await consumer.next_record(1000) is None
+            consumer.pause()
+
+    cluster.reply(ApiKey.CONSUMER_GROUP_HEARTBEAT, assign_nothing)
+    cluster.run(work)
+    assert not caplog.messages

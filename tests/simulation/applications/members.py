@@ -11,12 +11,15 @@ from ottla.client.errors import ClientClosed
 from ottla.client.group.membership import REMOVALS
 from ottla.errors import KafkaError, RebalanceInProgress, StaleMemberEpoch, UnknownTopicId, UnknownTopicOrPartition
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel
+from ottla.protocol.internal.consumer_protocol import ConsumerProtocolSubscription
+from ottla.protocol.internal.framing import decode_versioned
 from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from ottla.protocol.messages.join_group import JoinGroupRequest
 from ottla.protocol.messages.leave_group import LeaveGroupRequest
 from ottla.protocol.messages.offset_commit import OffsetCommitRequest
 from tests.simulation.applications.front import DOOMED
 from tests.simulation.applications.process import Application, Bug
-from tests.simulation.applications.stage import MAX_POLL_SECONDS, SESSION_SECONDS
+from tests.simulation.applications.stage import FICKLE, MAX_POLL_SECONDS, SESSION_SECONDS
 from tests.simulation.model import COMMITTED, require
 
 PROTOCOLS = {
@@ -75,6 +78,8 @@ class Tenure:
     """The highest position before a rewind. A commit up to it may be sent while its records are read again."""
     is_restarted: bool = False
     """Whether `seek_to_committed` began it, which returns to the first position if nothing is committed."""
+    sent: int | None = None
+    """The offset in the last commit request, which the coordinator may have stored."""
     paused_until: float | None = None
     warnings: int = 0
     """How many warnings preceded the last record."""
@@ -128,6 +133,8 @@ class Member(Application, RebalanceListener):
         self._warnings_at_poll = 0
         self._closing = None
         self._commit_tasks = []
+        self._accepted = []
+        """Each partition and offset of this member's commits that the coordinator has accepted."""
         self._backlog = self._backlog_ends = None
         """The iterator of a read until the end, and the offsets that it must reach."""
         self._uses_pattern = self.world.chance(0.8)
@@ -266,8 +273,7 @@ class Member(Application, RebalanceListener):
     async def commit(self):
         offsets = None
         if self.commits in ("offsets", "in tasks"):
-            known = {one: self.consumer.known_position(one) for one in self.consumer.assignment}
-            offsets = {one: position for one, position in known.items() if position is not None}
+            offsets = self._positions()
         if self.commits != "in tasks":
             await self._commit(offsets, dict(self.tenures))
             return
@@ -276,14 +282,22 @@ class Member(Application, RebalanceListener):
             self._commit_tasks.append(self.loop.spawn(self._commit(offsets, dict(self.tenures))))
             await asyncio.sleep(0)
 
+    def _positions(self):
+        known = {one: self.consumer.known_position(one) for one in self.consumer.assignment}
+        return {one: position for one, position in known.items() if position is not None}
+
     async def _commit(self, offsets, tenures):
         if self.commits == "in tasks" and (self._closing or tenures != self.tenures):
             return  # the partitions were taken before the task began
         began, token = self.loop.now, TENURES_AT_COMMIT.set(tenures)
+        wanted, earlier = self._positions() if offsets is None else offsets, len(self._accepted)
         try:
             await self.consumer.commit(offsets)
         except KafkaError as error:
             self.tolerate(error, began)
+        else:
+            missing = [one for one in wanted.items() - self._accepted[earlier:] if one[0].topic != FICKLE]
+            self.checked(require, not missing, "commit without effect", self, missing)
         finally:
             TENURES_AT_COMMIT.reset(token)
 
@@ -469,6 +483,8 @@ class Member(Application, RebalanceListener):
             ):
                 committed = self.group.committed.get(tenure.log, 0)
                 require(committed >= (tenure.finished or 0), "uncommitted work", self, partition, committed, tenure)
+                position = self.consumer.known_position(partition)
+                require(None in (tenure.sent, position) or tenure.sent == position, "stale commit", self, partition)
 
     async def on_lost(self, partitions):
         self.trace("lost", *partitions)
@@ -493,11 +509,14 @@ class Member(Application, RebalanceListener):
         is_leaving = isinstance(request, ConsumerGroupHeartbeatRequest) and request.member_epoch < 0
         if is_leaving or isinstance(request, LeaveGroupRequest):
             self.has_left = True
+            require(not self.tenures or self.may_be_removed, "left before the revocation", self, *self.tenures)
+        elif (claimed := self._claimed(request)) is not None:
+            require(claimed >= self.tenures.keys(), "released before the revocation", self, *self.tenures)
         if not isinstance(request, OffsetCommitRequest):
             return None
         self.check_identity(request)
         names = {topic.topic_id: topic.name for topic in self.stage.topics}
-        commits, epoch = [], request.generation_id_or_member_epoch
+        commits, sent, epoch = [], {}, request.generation_id_or_member_epoch
         for topic in request.topics:
             topic_id = self._topic_id(topic)
             for row in topic.partitions:
@@ -505,7 +524,21 @@ class Member(Application, RebalanceListener):
                 log = topic_id, row.partition_index
                 offset = self.stage.surviving(log, row.committed_offset, row.committed_leader_epoch)
                 commits.append(self._check_commit(partition, log, offset, epoch))
-        return lambda response: self._observe_commits(commits, response)
+                sent[log] = partition, row.committed_offset
+                if partition in self.tenures and epoch >= self.tenures[partition].epoch:
+                    self.tenures[partition].sent = row.committed_offset
+        return lambda response: self._observe_commits(commits, sent, response)
+
+    def _claimed(self, request):
+        """Return the partitions that a request reports as owned, if it does. The others may go to another member."""
+        if isinstance(request, JoinGroupRequest):
+            owned = decode_versioned(ConsumerProtocolSubscription, request.protocols[0].metadata).owned_partitions
+            return {TopicPartition(row.topic, index) for row in owned for index in row.partitions}
+        if not isinstance(request, ConsumerGroupHeartbeatRequest) or request.topic_partitions is None:
+            return None
+        owned = {(row.topic_id, index) for row in request.topic_partitions for index in row.partitions}
+        states = self.consumer._subscription.states
+        return {one for one, state in states.items() if (state.topic_id, one.partition) in owned}
 
     def _topic_id(self, topic):
         return self.stage.topic_id(topic.name) if topic.topic_id == ZERO_TOPIC_ID else topic.topic_id
@@ -532,13 +565,14 @@ class Member(Application, RebalanceListener):
         self.group.requested[log] = max(offset, self.group.requested.get(log, 0))
         return log, offset, is_rewound
 
-    def _observe_commits(self, commits, response):
+    def _observe_commits(self, commits, sent, response):
         accepted = {
             (self._topic_id(topic), row.partition_index)
             for topic in response.topics
             for row in topic.partitions
             if not row.error_code
         }
+        self._accepted += [one for log, one in sent.items() if log in accepted]
         for log, offset, is_rewound in commits:
             if log in accepted:
                 previous = min([self.group.committed.get(log, 0), *self.group.rewinds.pop(log, ())])

@@ -187,8 +187,7 @@ class Consumer:
         Args:
             partitions: The partitions to read.
             resume: Whether to use the group's offsets in that way. With False, new partitions start at
-                `auto_offset_reset`, and this consumer never again auto-commits assigned partitions. None acts as
-                True, but warns once if that makes a difference, since releases before 0.4.0 acted as False.
+                `auto_offset_reset`, and this consumer never again auto-commits assigned partitions. None acts as True.
 
         Raises:
             UnknownTopicOrPartition: A partition does not exist.
@@ -433,7 +432,7 @@ class Consumer:
 
     def _seek_to_time(self, partitions: Sequence[Partitions], timestamp_ms: int) -> None:
         self._cluster.check_loop()
-        for state in self._subscription.chosen(partitions):
+        for state in self._subscription.chosen_to("seek", partitions):
             self._before_seek(state)
             state.seek_to_time(timestamp_ms)
         self._fetcher.kick_soon()
@@ -545,7 +544,7 @@ class Consumer:
         Raises:
             NotAssigned: A partition is not assigned.
         """
-        for state in self._subscription.chosen(partitions):
+        for state in self._subscription.chosen_to("pause", partitions):
             state.is_paused = True
             self._collector.park(state)
         self._fetcher.on_drained()

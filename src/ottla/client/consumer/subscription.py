@@ -11,8 +11,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from ottla.client.arguments import Partitions, flatten_partitions
 from ottla.client.consumer.epochs import EpochHistory
 from ottla.client.errors import NotAssigned
+from ottla.client.logs import client_logger
 from ottla.lag import partition_lag
 from ottla.model import NO_LEADER_EPOCH, NO_OFFSET, ZERO_TOPIC_ID, TopicId, TopicPartition
+
+_log = client_logger(__name__)
 
 
 class PartitionState:
@@ -151,10 +154,12 @@ class PartitionState:
 class Subscription:
     """The assigned partitions, in the order given."""
 
-    __slots__ = ("_states",)
+    __slots__ = ("_states", "awaits_assignment")
 
     def __init__(self) -> None:
         self._states: dict[TopicPartition, PartitionState] = {}
+        self.awaits_assignment = True
+        """True until the first partitions, or the group's first assignment, which may be empty."""
 
     @property
     def states(self) -> Mapping[TopicPartition, PartitionState]:
@@ -164,6 +169,7 @@ class Subscription:
         """Replace the assignment, keeping existing positions. Return the new partitions."""
         old = self._states
         self._states = {partition: old.get(partition) or PartitionState(partition) for partition in partitions}
+        self.awaits_assignment &= not self._states
         for partition in old.keys() - self._states.keys():
             old[partition].seek(NO_OFFSET)  # invalidates buffered and in-flight fetches
         return [state for partition, state in self._states.items() if partition not in old]
@@ -179,6 +185,18 @@ class Subscription:
         """Return the states of these partitions, or of all without an argument. Raises `NotAssigned`."""
         named = flatten_partitions(partitions)
         return [self.state(partition) for partition in named] if partitions else list(self._states.values())
+
+    def chosen_to(self, action: str, partitions: Sequence[Partitions]) -> list[PartitionState]:
+        """Like `chosen`, but warn once if the action has no effect because it precedes the assignment."""
+        states = self.chosen(partitions)
+        if self.awaits_assignment:
+            self.awaits_assignment = False
+            _log.warning(
+                "the %s has no effect, because no partition is assigned yet; "
+                "after subscribe, make that call in the on_assigned method of a RebalanceListener",
+                action,
+            )
+        return states
 
     def without_position(self) -> list[PartitionState]:
         return [state for state in self._states.values() if state.reset_timestamp_ms is not None]
