@@ -9,11 +9,12 @@ from ottla.client.admin.admin import Admin
 from ottla.errors import KafkaError
 from ottla.registry.errors import ApiError
 from ottla.registry.model import Content, Version
-from ottla.registry.storage import records
+from ottla.registry.storage import kafka_topic, records
 from ottla.registry.storage.kafka_topic import KafkaTopic
 from ottla.registry.storage.store import RegistryStore
 from ottla.testing import EmbeddedBroker
 from tests.registry.topics import compact
+from tests.support.empty_fetches import withhold_records
 
 
 class HookedTopic(KafkaTopic):
@@ -54,6 +55,15 @@ def add(store, subject, extra_records=0):
 async def ids(store):
     state = await store.catch_up()
     return {subject: state.latest(subject).id for subject in state.subjects}
+
+
+def test_an_empty_response_below_the_end_is_retried(broker, monkeypatch):
+    async def test(topic, first, second):
+        await add(first, "a")
+        withhold_records(monkeypatch, kafka_topic, 2)
+        assert await ids(second) == {"a": 1}
+
+    run(broker, test)
 
 
 @pytest.mark.parametrize("extra_records", [0, 1], ids=["rival of the same length", "longer rival"])

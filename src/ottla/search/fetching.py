@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
+import math
+from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
@@ -15,7 +16,7 @@ from ottla.client.errors import about_partition
 from ottla.client.fetch import aborted_of, records_of, send_fetch, without_session
 from ottla.client.leaders import call_leaders
 from ottla.client.results import all_or_raise
-from ottla.errors import KafkaError, RequestTimedOut, error_for_code
+from ottla.errors import KafkaError, OffsetOutOfRange, RequestTimedOut, error_for_code
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ZERO_TOPIC_ID, IsolationLevel, TopicPartition
 from ottla.protocol.messages.fetch import PartitionData
 from ottla.records.batch import RecordBatch
@@ -25,8 +26,8 @@ from ottla.records.record import Record
 PARTITION_BYTES: Final = 256 * 1024
 RESPONSE_BYTES: Final = 4 * 1024 * 1024
 MAX_WAIT_MS: Final = 500
-MAX_EMPTY_FETCHES: Final = 10
-"""Data in object storage may take several fetches to arrive."""
+MIN_EMPTY_FETCHES: Final = 5
+"""Data in object storage may take several fetches to arrive, however short the client's timeout is."""
 
 Ranges = Mapping[TopicPartition, range]
 
@@ -64,13 +65,20 @@ async def read_ranges(
     isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
     *,
     first_only: bool = False,
-) -> AsyncIterator[RecordRun]:
-    """Yield each partition's non-empty runs in offset order, or only its first. Raises `KafkaError`."""
+    partition_bytes: int | None = None,
+    response_bytes: int | None = None,
+) -> AsyncGenerator[RecordRun]:
+    """Yield each partition's non-empty runs in offset order, or only its first. Raises `KafkaError`.
+
+    It returns only when every range has been read to its end. An empty response proves nothing: Kafka sends one when
+    tiered storage is slow, and a new leader's high watermark may lag. Those are retried for the API timeout.
+    """
     pending = {partition: offsets for partition, offsets in ranges.items() if offsets}
-    empty_fetches = 0
+    empty_fetches, deadline = 0, math.inf
     while pending:
         before = dict(pending)
-        rows = await fetch(cluster, {partition: offsets.start for partition, offsets in before.items()}, isolation)
+        starts = {partition: offsets.start for partition, offsets in before.items()}
+        rows = await fetch(cluster, starts, isolation, partition_bytes, response_bytes)
         for partition, row in rows.items():
             wanted = pending.pop(partition)
             batches, problem = batches_in(row)
@@ -81,13 +89,23 @@ async def read_ranges(
                 if first_only:
                     break
             else:
-                if rest := range(reader.next_fetch_offset, min(wanted.stop, row.high_watermark)):
+                if rest := range(reader.next_fetch_offset, wanted.stop):
                     pending[partition] = rest
             if batches:
                 await asyncio.sleep(0)
         empty_fetches = empty_fetches + 1 if pending == before else 0
-        if empty_fetches == MAX_EMPTY_FETCHES:
-            raise RequestTimedOut(f"the broker returned no data for {min(pending)}")
+        if empty_fetches == 1:  # often the data has arrived by now
+            deadline = cluster.deadline()
+        elif empty_fetches:
+            error = _unread(*min(pending.items()), rows)
+            await cluster.pause(empty_fetches - 1, deadline if empty_fetches >= MIN_EMPTY_FETCHES else math.inf, error)
+
+
+def _unread(partition: TopicPartition, offsets: range, rows: Mapping[TopicPartition, PartitionData]) -> KafkaError:
+    problem = f"could not read {partition} from offset {offsets.start} to {offsets[-1]}"
+    if (end := rows[partition].high_watermark) <= offsets.start:
+        return OffsetOutOfRange(f"{problem}: its log now ends at {end}")
+    return RequestTimedOut(f"{problem}: the broker returned no data, as it may when tiered storage is slow")
 
 
 def batches_in(row: PartitionData) -> tuple[Batches, ReadProblem | None]:
@@ -106,17 +124,24 @@ def _runs(partition: TopicPartition, reader: RecordReader, batches: Batches, wan
 
 
 async def fetch(
-    cluster: Cluster, offsets: Mapping[TopicPartition, int], isolation: IsolationLevel
+    cluster: Cluster,
+    offsets: Mapping[TopicPartition, int],
+    isolation: IsolationLevel,
+    partition_bytes: int | None = None,
+    response_bytes: int | None = None,
 ) -> dict[TopicPartition, PartitionData]:
     """Fetch once from each partition. Raises `KafkaError`."""
+    each, total = partition_bytes or PARTITION_BYTES, response_bytes or RESPONSE_BYTES
 
     async def request(
         connection: Connection, keys: list[TopicPartition]
     ) -> dict[TopicPartition, PartitionData | KafkaError]:
-        plan = without_session({key: FetchPosition(ZERO_TOPIC_ID, offsets[key], -1, PARTITION_BYTES) for key in keys})
+        plan = without_session({key: FetchPosition(ZERO_TOPIC_ID, offsets[key], -1, each) for key in keys})
         fetched = await send_fetch(
-            cluster, connection, plan, max_bytes=RESPONSE_BYTES, max_wait_ms=MAX_WAIT_MS, isolation_level=isolation
+            cluster, connection, plan, max_bytes=total, max_wait_ms=MAX_WAIT_MS, isolation_level=isolation
         )
+        if not fetched.partitions:
+            raise RequestTimedOut("a quota throttles the fetches")
         return {key: error_for_code(row.error_code) or row for key, row in fetched.partitions.items()}
 
     rows = {}

@@ -129,6 +129,8 @@ async def named_record(visit: Visit, topic: TopicInfo) -> RecordRun:
 
 
 async def read_one(visit: Visit, partition: TopicPartition, offset: int) -> RecordRun | None:
+    if offset not in (await log_ranges(visit.admin, [partition], IsolationLevel.READ_UNCOMMITTED))[partition]:
+        return None
     with suppress(OffsetOutOfRange):
         if runs := [run async for run in read_ranges(visit.admin.cluster, {partition: range(offset, offset + 1)})]:
             return runs[0]

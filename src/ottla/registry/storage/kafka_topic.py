@@ -15,7 +15,7 @@ from ottla.client.leaders import call_leaders
 from ottla.client.list_offsets import list_offsets
 from ottla.client.results import or_raise
 from ottla.clock import SystemClock
-from ottla.errors import KafkaError, LeaderNotAvailable, OffsetOutOfRange, UnknownTopicOrPartition
+from ottla.errors import KafkaError, LeaderNotAvailable, OffsetOutOfRange, RequestTimedOut, UnknownTopicOrPartition
 from ottla.model import EARLIEST_TIMESTAMP, IsolationLevel, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
@@ -76,6 +76,8 @@ class KafkaTopic:
             return TopicChunk(topic.topic_id, None, start.offset, start.offset)
         raise_error(found.error_code)
         records = bytes(records_of(found))
+        if not records and offset < found.last_stable_offset:  # such a response proves nothing, so it is retried
+            raise RequestTimedOut(f"the broker returned no data for {TOPIC} at offset {offset}")
         return TopicChunk(topic.topic_id, records, found.log_start_offset, found.high_watermark, aborted_of(found))
 
     async def append(self, attempt: Attempt) -> None:
