@@ -7,7 +7,13 @@ from collections import Counter
 from pathlib import Path
 from random import Random
 
+import pytest
+
+from ottla.client import ProducerSettings
 from ottla.client.partitioner import StickyChoice, choose_partition, partition_for_key
+from ottla.records.batch import RecordBatch
+from tests.client.scripted import TOPIC, ScriptedCluster
+from tests.client.scripted_producer import a_producer
 
 GOLDEN = Path(__file__).parent.parent / "golden" / "records" / "murmur2.tsv.gz"
 
@@ -48,3 +54,34 @@ def test_a_batch_that_is_not_full_is_kept_to_twice_the_share() -> None:
 
     assert not sticky.count(199, batch_is_full=False)
     assert sticky.count(1, batch_is_full=False)
+
+
+@pytest.mark.parametrize(
+    ("name", "spread"),
+    [
+        ("murmur2_random", [None]),
+        ("murmur2", []),
+        ("consistent_random", [None, b""]),
+        ("consistent", []),
+        ("fnv1a_random", [None]),
+        ("fnv1a", []),
+        ("random", [None, b"", b"key"]),
+    ],
+)
+def test_each_partitioner_spreads_only_the_keys_that_librdkafka_spreads(name, spread):
+    cluster, keys = ScriptedCluster(partitions=7), [None, b"", b"key"]
+
+    async def work():
+        async with a_producer(partitioner=name, batch_size=1) as producer:
+            for key in keys * 20:
+                await producer.send(TOPIC, b"value", key=key)
+
+    cluster.run(work)
+    stored = [{record.key for batch in log.batches for record in RecordBatch(batch).decode()} for log in cluster.logs]
+    assert set().union(*stored) == set(keys)
+    assert [key for key in keys if sum(key in partition for partition in stored) > 1] == spread
+
+
+def test_an_unknown_partitioner_is_refused():
+    with pytest.raises(ValueError, match="expected one of murmur2_random"):
+        ProducerSettings(partitioner="crc32")

@@ -11,8 +11,10 @@ from __future__ import annotations
 import asyncio
 import math
 import random
+import socket
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from ssl import SSLContext, SSLError, create_default_context
@@ -22,7 +24,7 @@ from ottla._version import __version__
 from ottla.client.errors import ConnectionLost, raise_error
 from ottla.client.retry import Backoff
 from ottla.client.trace import trace_request
-from ottla.client.validation import POSITIVE, POSITIVE_INT32, check_settings
+from ottla.client.validation import NON_NEGATIVE, POSITIVE, POSITIVE_INT32, check_settings
 from ottla.errors import KafkaError, RebootstrapRequired, UnsupportedVersion
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import DecodeError, Message
@@ -47,6 +49,10 @@ _REAUTHENTICATE_AT: Final = 0.85
 _SASL_APIS: Final = (ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE)
 _CLOSE_TIMEOUT_SECONDS: Final = 1.0
 _DRAIN_POLL_SECONDS: Final = 0.002
+_MIN_IDLE_MS: Final = 1_000
+"""With a lower limit, a new connection could count as idle before its first use."""
+_KEEPALIVE_SECONDS: Final = 60
+"""The silence before the first probe. The systems' default of two hours is too long for any gateway."""
 
 M = TypeVar("M", bound=Message)
 
@@ -63,6 +69,10 @@ class ConnectionSettings:
         authenticate: Awaited on each new connection, after version negotiation and before any other request, and
             again before a SASL session expires. See `ottla.client.security`.
         resolve: Maps a broker's host and port to those to connect to, as for a tunnel. TLS verifies the original host.
+        connections_max_idle_ms: A connection that has been unused for this long is replaced before the next request,
+            because a gateway may have dropped it without notice. Azure's does after 240 s. 0 means no limit.
+        socket_keepalive_enable: Whether to send TCP keepalive probes after a minute of silence. They keep a gateway
+            from dropping a connection on which a request is waiting.
     """
 
     client_id: str | None = "ottla"
@@ -71,12 +81,16 @@ class ConnectionSettings:
     ssl: SSLContext | None = None
     authenticate: Callable[[Connection], Awaitable[None]] | None = None
     resolve: Callable[[str, int], Awaitable[tuple[str, int]]] | None = None
+    connections_max_idle_ms: int = 180_000
+    socket_keepalive_enable: bool = True
 
     def __post_init__(self) -> None:
         ssl: object = self.ssl
         if isinstance(ssl, bool):  # as in asyncio
             object.__setattr__(self, "ssl", create_default_context() if ssl else None)
-        check_settings(self, request_timeout_ms=POSITIVE_INT32, connect_timeout_ms=POSITIVE)
+        check_settings(
+            self, request_timeout_ms=POSITIVE_INT32, connect_timeout_ms=POSITIVE, connections_max_idle_ms=NON_NEGATIVE
+        )
 
 
 class ExpectedBroker(NamedTuple):
@@ -117,6 +131,7 @@ class Connection(asyncio.BufferedProtocol):
         self._postponed: deque[tuple[Callable[[], None], asyncio.Future[Any]]] = deque()
         """Requests that wait for re-authentication: how to send each, and the caller's future."""
         self._last_response_key: int | None = None
+        self._used_at = self._loop.time()
         self._queued_bytes = 0
         self._draining: deque[tuple[asyncio.Future[None], int, float]] = deque()
         """Requests without a response: the future, the request's end in the byte stream, and its deadline."""
@@ -124,6 +139,18 @@ class Connection(asyncio.BufferedProtocol):
     @property
     def is_open(self) -> bool:
         return self._reason is None and self._transport is not None and not self._transport.is_closing()
+
+    def check_usable(self) -> bool:
+        """Return whether a new request may use this connection. Close it first if it has been idle for too long.
+
+        A timer would not do: after the event loop was blocked or the process frozen, a request could precede it.
+        """
+        limit_ms = self._settings.connections_max_idle_ms
+        if limit_ms and not (self._waiting or self._postponed or self._draining) and self.is_open:
+            idle_ms = (self._loop.time() - self._used_at) * 1000
+            if idle_ms >= max(limit_ms, _MIN_IDLE_MS):
+                self._abort("the connection was idle for longer than connections.max.idle.ms")
+        return self.is_open
 
     @property
     def in_flight(self) -> int:
@@ -214,6 +241,7 @@ class Connection(asyncio.BufferedProtocol):
         sent_bytes = self._queued_bytes - held_bytes - self._transport.get_write_buffer_size()
         while self._draining and self._draining[0][1] <= sent_bytes:
             self._draining.popleft()[0].set_result(None)
+            self._used_at = self._loop.time()
         if self._draining and self._draining[0][2] <= self._loop.time():
             self._abort(f"the broker did not read a request within {self._settings.request_timeout_ms / 1000:g} s")
         elif self._draining:
@@ -247,6 +275,8 @@ class Connection(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transports do not subclass it
+        if self._settings.socket_keepalive_enable and (endpoint := transport.get_extra_info("socket")) is not None:
+            _enable_keepalive(endpoint)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._machine.get_buffer()
@@ -281,7 +311,8 @@ class Connection(asyncio.BufferedProtocol):
             self.on_lost(self)
 
     def _settle(self, response: ReceivedResponse) -> None:
-        self._last_response_key, self.responded_at = response.api_key, self._loop.time()
+        self._last_response_key = response.api_key
+        self.responded_at = self._used_at = self._loop.time()
         future, timer = self._waiting.popleft()
         timer.cancel()
         if not future.done():  # a caller may have stopped waiting
@@ -479,6 +510,14 @@ async def _connect(host: str, port: int, settings: ConnectionSettings) -> Connec
         else:
             return connection
     raise errors[0]
+
+
+def _enable_keepalive(endpoint: socket.socket) -> None:
+    with suppress(OSError):  # the peer may have closed it already
+        endpoint.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for name in ("TCP_KEEPIDLE", "TCP_KEEPALIVE"):  # the second is macOS's name
+            if hasattr(socket, name):
+                endpoint.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), _KEEPALIVE_SECONDS)
 
 
 def format_address(host: str, port: int) -> str:

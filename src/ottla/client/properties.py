@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
 
 from ottla.client.cluster import ClusterSettings
 from ottla.client.metadata import parse_bootstrap
+from ottla.client.partitioner import KEY_PLACEMENTS
 from ottla.client.profiles import read_profile
 from ottla.client.property_rules import REGISTRY_PREFIX, superseded_by, why_unused
 from ottla.client.validation import conform
@@ -175,8 +176,10 @@ _KAFKA_PROPERTIES: Final[Mapping[str, Property]] = {
     "sasl.oauthbearer.token.endpoint.url": Property("security", str),
     "config.providers": Property("client", str),
     "client.id": Property("connection", str),
+    "connections.max.idle.ms": Property("connection", _with_special({"-1": 0}, _integer(0, INT64_MAX))),
     "request.timeout.ms": Property("connection", _integer(1), aliases=("socket.timeout.ms",)),
     "socket.connection.setup.timeout.ms": Property("connection", _integer(1), "connect_timeout_ms"),
+    "socket.keepalive.enable": Property("connection", _BOOLEAN),
     "allow.auto.create.topics": Property("cluster", _BOOLEAN),
     "default.api.timeout.ms": Property("cluster", _integer(), "api_timeout_ms"),
     "metadata.max.age.ms": Property("cluster", _integer(1, INT64_MAX)),
@@ -205,6 +208,7 @@ _KAFKA_PROPERTIES: Final[Mapping[str, Property]] = {
     "max.block.ms": Property("producer", _integer(0, INT64_MAX)),
     "max.in.flight.requests.per.connection": Property("producer", _integer(1), "max_in_flight", ("max.in.flight",)),
     "max.request.size": Property("producer", _integer(1), aliases=("message.max.bytes",)),
+    "partitioner": Property("producer", _choice(*KEY_PLACEMENTS)),
     "transactional.id": Property("producer", lambda text: text or None),
     "transaction.timeout.ms": Property("producer", _integer(1)),
     "auto.offset.reset": Property("fetch", _offset_reset),

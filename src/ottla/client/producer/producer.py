@@ -25,7 +25,7 @@ from ottla.client.cluster import Cluster, ClusterSettings
 from ottla.client.errors import BufferFull, ClientClosed
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
 from ottla.client.logs import client_logger
-from ottla.client.partitioner import Partitioner
+from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS, Partitioner
 from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
 from ottla.client.producer.batching import ProducerBatch
 from ottla.client.producer.delivery import Delivery, RecordMetadata, Written
@@ -83,6 +83,9 @@ class ProducerSettings:
         delivery_timeout_ms: How long a record is retried.
         transactional_id: Enables transactions, and fences earlier producers with this id.
         transaction_timeout_ms: The coordinator aborts a transaction that stays open longer.
+        partitioner: How keys are placed, by librdkafka's names. "murmur2_random" matches the Java client,
+            "consistent_random" librdkafka's default (CRC-32) and "fnv1a_random" Sarama. Without "_random", records
+            that have no key all go to one partition. "random" ignores keys.
     """
 
     acks: int | str = "all"
@@ -98,6 +101,7 @@ class ProducerSettings:
     delivery_timeout_ms: int = 120_000
     transactional_id: str | None = None
     transaction_timeout_ms: int = 60_000
+    partitioner: str = DEFAULT_PLACEMENT
 
     def __post_init__(self) -> None:
         check_settings(
@@ -111,6 +115,8 @@ class ProducerSettings:
             delivery_timeout_ms=POSITIVE,
             transaction_timeout_ms=POSITIVE_INT32,
         )
+        if self.partitioner not in KEY_PLACEMENTS:
+            raise ValueError(f"partitioner is {self.partitioner!r}; expected one of {', '.join(KEY_PLACEMENTS)}")
 
 
 @checked_arguments
@@ -122,7 +128,7 @@ class Producer:
         settings: Batching, delivery and transaction settings.
         key_serializer: Converts keys to bytes. The default accepts bytes and text.
         value_serializer: The same for values.
-        partitioner: Replaces the default partition selection.
+        partitioner: A function that selects partitions, in place of `settings.partitioner`.
         cluster: Connection and retry settings.
         clock: The source of record timestamps.
 
@@ -188,6 +194,7 @@ class Producer:
             key_serializer=checked(plain_key),
             value_serializer=checked(plain_value),
             partitioner=partitioner,
+            placement=settings.partitioner,
         )
         self._cluster.idle_topics = self._router.idle_topics
         self._is_simple = is_plain and self._transactions is None

@@ -14,7 +14,7 @@ from ottla.client.arguments import as_headers
 from ottla.client.logs import client_logger
 from ottla.client.loop_guard import LoopGuard
 from ottla.client.metadata import TopicInfo
-from ottla.client.partitioner import StickyChoice
+from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS, StickyChoice
 from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batching import PartitionQueue
 from ottla.client.producer.delivery import Delivery
@@ -106,6 +106,7 @@ class RecordRouter:
         key_serializer: Callable[[Any], bytes | None],
         value_serializer: Callable[[Any], bytes | None],
         partitioner: Callable[[str, bytes | None, bytes | None, int], Any] | None,
+        placement: str = DEFAULT_PLACEMENT,
     ) -> None:
         self._metadata = metadata
         self._loop_guard = loop_guard
@@ -116,6 +117,8 @@ class RecordRouter:
         self._value_serializer = value_serializer
         self._takes_bytes = key_serializer is as_bytes and value_serializer is as_bytes
         self._partitioner = partitioner
+        self._place_key = None if placement == DEFAULT_PLACEMENT else KEY_PLACEMENTS[placement]
+        """None for the default, which compiled code calls directly."""
         self._topics: dict[str, TopicQueues] = {}
         self._has_warned_of_seconds = False
 
@@ -206,19 +209,21 @@ class RecordRouter:
             if self._partitioner is not None:
                 partition = operator.index(self._partitioner(record.topic, key, value, queues.count))
                 record.partition = partition
+            elif self._place_key is not None:
+                partition = self._place_key(key, queues.count)
             elif key is not None:
                 partition = partition_for_key(key, queues.count)
-            else:
-                return self._place_keyless(queues, record)
+            if partition is None:
+                return self._place_anywhere(queues, record)
         if not 0 <= partition < queues.count:
             return None
         return self._accumulator.append(queues.queues[partition], record.timestamp_ms, key, value, record.headers)
 
-    def _place_keyless(self, queues: TopicQueues, record: OutgoingRecord) -> Delivery | None:
-        sticky, value = queues.sticky, record.value
+    def _place_anywhere(self, queues: TopicQueues, record: OutgoingRecord) -> Delivery | None:
+        sticky, key, value = queues.sticky, record.key, record.value
         queue = queues.queues[sticky.partition if sticky.partition >= 0 else queues.draw()]
-        delivery = self._accumulator.append(queue, record.timestamp_ms, None, value, record.headers)
-        size_bytes = 0 if value is None else len(value)
+        delivery = self._accumulator.append(queue, record.timestamp_ms, key, value, record.headers)
+        size_bytes = (0 if key is None else len(key)) + (0 if value is None else len(value))
         if delivery is not None and sticky.count(size_bytes, batch_is_full=len(queue.waiting) > 0):
             queues.draw()
         return delivery
