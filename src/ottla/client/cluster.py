@@ -22,7 +22,15 @@ from ottla.client.connection import Connection, ConnectionSettings, Dialer, Expe
 from ottla.client.errors import ClientClosed, ClusterUnreachable, ConnectionLost
 from ottla.client.logs import client_logger
 from ottla.client.loop_guard import LoopGuard
-from ottla.client.metadata import BrokerAddress, PartitionInfo, TopicInfo, newest_epochs, parse_bootstrap, topic_info
+from ottla.client.metadata import (
+    BrokerAddress,
+    PartitionInfo,
+    TopicInfo,
+    discard_epochs,
+    newest_epochs,
+    parse_bootstrap,
+    topic_info,
+)
 from ottla.client.retry import REFUSED_LOGIN, Backoff, Reaction, reaction_to
 from ottla.client.validation import NON_NEGATIVE, check_settings
 from ottla.config.values import ConfigError
@@ -59,6 +67,8 @@ USUAL_REPEATS: Final = 3
 """Starting and joining a group take this many refreshes in quick succession."""
 METADATA_SOURCES: Final = 3
 """Further repeated refreshes are spread over this many brokers, since one may have stale metadata."""
+RELIABLE_EPOCHS_FROM: Final = 9
+"""Brokers with an older version of Metadata may report stale leader epochs, so the Java client discards them too."""
 USE_BOOTSTRAP_ADVICE: Final = (
     "for a forwarded or remapped port, pass --use-bootstrap-address or set ClusterSettings.use_bootstrap_address"
 )
@@ -241,9 +251,9 @@ class Cluster:
     # ---- connections
 
     def open_connection_to(self, node_id: int, channel: str = "") -> Connection | None:
-        """Return the connection to a broker if it is already open."""
+        """Return the connection to a broker if it is already open, and has not been idle for too long."""
         connection = self._connections.get((node_id, channel))
-        return connection if connection is not None and connection.is_open else None
+        return connection if connection is not None and connection.check_usable() else None
 
     async def connection_to(self, node_id: int, channel: str = "") -> Connection:
         """Return a connection to a broker, opening it if necessary.
@@ -337,7 +347,7 @@ class Cluster:
 
     def _general_connections(self) -> list[Connection]:
         """Return the open connections to known brokers, except those reserved for long requests."""
-        return [one for (_, channel), one in self._connections.items() if not channel and one.is_open]
+        return [one for (_, channel), one in self._connections.items() if not channel and one.check_usable()]
 
     async def any_connection(self) -> Connection:
         """Return a connection to any broker, preferring the least busy open one.
@@ -349,7 +359,7 @@ class Cluster:
         random.shuffle(usable)  # so that one broker with stale metadata is not asked again and again
         bootstrap = self._bootstrap_connection
         # In a larger cluster it is a last resort: after its timeout, nobody would know which broker to avoid.
-        if bootstrap is not None and bootstrap.is_open and (not usable or len(self.brokers) < 2):
+        if bootstrap is not None and bootstrap.check_usable() and (not usable or len(self.brokers) < 2):
             usable.append(bootstrap)
         if usable:
             return min(usable, key=lambda connection: connection.in_flight)
@@ -417,7 +427,7 @@ class Cluster:
         while True:
             try:
                 connection = await (self.any_connection() if node_id is None else self.connection_to(node_id))
-                return await connection.call(api_key, request, response_type)
+                response = await connection.call(api_key, request, response_type)
             except KafkaError as error:
                 self.check_generation(generation)
                 attempt += 1
@@ -429,6 +439,10 @@ class Cluster:
                         await self.refresh()
                     if node_id not in self.brokers:
                         raise
+            else:
+                if isinstance(response, MetadataResponse) and connection.version_for(api_key) < RELIABLE_EPOCHS_FROM:
+                    discard_epochs(response)
+                return response
 
     # ---- backoff
 
@@ -703,9 +717,9 @@ class Cluster:
         self.topic_errors.pop(name, None)
         old = self.topics.get(name)
         topic = topic_info(row)
-        if old is not None and old.topic_id == topic.topic_id:
-            # A topic never shrinks, so a response with fewer partitions is stale. Without ids it may be a new topic.
-            omitted = old.partitions[len(topic.partitions) :] if topic.topic_id != ZERO_TOPIC_ID else ()
+        if old is not None and old.topic_id == topic.topic_id != ZERO_TOPIC_ID:
+            # A response with fewer partitions or lower epochs is stale. Without ids it may describe a new topic.
+            omitted = old.partitions[len(topic.partitions) :]
             topic = topic._replace(partitions=(*newest_epochs(old.partitions, topic.partitions), *omitted))
         self.topics[name] = topic
         if topic.topic_id != ZERO_TOPIC_ID:

@@ -56,7 +56,7 @@ async def send_fetch(
         session_id=plan.session_id,
         session_epoch=plan.session_epoch,
         topics=topic_rows(plan),
-        forgotten_topics_data=forgotten_rows(plan),
+        forgotten_topics_data=forgotten_rows(plan, by_name=version < TOPIC_IDS_FROM),
     )
     if last_epochs and version >= _LAST_EPOCH_FROM:
         for topic in request.topics:

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from ottla.client.connection import format_address
-from ottla.model import TopicId, TopicPartition
-from ottla.protocol.messages.metadata import MetadataResponseTopic
+from ottla.model import NO_LEADER_EPOCH, TopicId, TopicPartition
+from ottla.protocol.messages.metadata import MetadataResponse, MetadataResponseTopic
 
 DEFAULT_PORT: Final = 9092
 
@@ -93,6 +93,13 @@ def topic_info(row: MetadataResponseTopic) -> TopicInfo:
         for partition in sorted(row.partitions, key=lambda partition: partition.partition_index)
     )
     return TopicInfo(row.name or "", TopicId(row.topic_id), row.is_internal, partitions)
+
+
+def discard_epochs(response: MetadataResponse) -> None:
+    """Make a response look like that of a broker without leader epochs."""
+    for topic in response.topics:
+        for partition in topic.partitions:
+            partition.leader_epoch = NO_LEADER_EPOCH
 
 
 def newest_epochs(old: Sequence[PartitionInfo], new: Sequence[PartitionInfo]) -> tuple[PartitionInfo, ...]:

@@ -6,7 +6,7 @@ from collections import deque
 
 from ottla.client.security.sasl import SaslPlain
 from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.codec import decode
+from ottla.protocol.codec import decode, encode
 from ottla.protocol.headers import decode_request_header
 from tests.simulation.applications.front import Front
 from tests.simulation.loop import PROCESS
@@ -32,6 +32,8 @@ WATCHED = {
     ApiKey.SHARE_ACKNOWLEDGE,
 }
 """The requests that applications check. Others are decoded only for a trace."""
+FORGET_SECONDS = 240
+"""Azure's load balancer forgets an idle connection after this long, and tells neither end."""
 
 
 class Network:
@@ -46,6 +48,8 @@ class Network:
         self.unreachable = []
         """The applications whose packets are held back."""
         self.held = []
+        self.versions = {}
+        """The highest version that the servers offer, for each API in which they are older than the real broker."""
 
     async def create_connection(self, protocol_factory, host, port, **_):
         application = PROCESS.get()
@@ -149,6 +153,9 @@ class Socket(asyncio.Transport):
         self._protocol = protocol
         self._is_closed = False
         self._requests = deque()
+        self._active_at = self._world.loop.now
+        self.is_forgotten = False
+        """Whether a gateway drops all packets of this connection."""
         self.broker_end = BrokerEnd(self._world, self, listener=int(port == SASL_PORT))
         if node is not None:
             self.broker_end = Front(network.cluster, node, port, self.broker_end, self.on_response)
@@ -158,7 +165,8 @@ class Socket(asyncio.Transport):
 
     def writelines(self, buffers):
         """The client writes one request at a time."""
-        if self._is_closed:
+        self.is_forgotten |= not self._requests and self._world.loop.now - self._active_at >= FORGET_SECONDS
+        if self._is_closed or self.is_forgotten:
             return
         frame = b"".join(buffers)
         header, position = decode_request_header(memoryview(frame)[4:])
@@ -167,7 +175,12 @@ class Socket(asyncio.Transport):
             request = decode(API[header.api_key].request, header.api_version, frame, 4 + position)
             self._world.trace(self._application, ">", request)
             verdict = self._application.checked(self._application.on_request, request)
-        self._requests.append((header, verdict))
+        self._active_at = self._world.loop.now
+        if (
+            header.api_key != ApiKey.PRODUCE
+            or decode(API[header.api_key].request, header.api_version, frame, 4 + position).acks
+        ):
+            self._requests.append((header, verdict))
         self.outgoing.put(frame)
 
     def on_response(self, data):
@@ -179,7 +192,14 @@ class Socket(asyncio.Transport):
             self._world.trace(self._application, "<", response)
             if verdict is not None:
                 verdict(response)
-        self.incoming.put(len(data).to_bytes(4) + data)
+        if header.api_key == ApiKey.API_VERSIONS and self._network.versions:
+            response = read_response(data, API[header.api_key].response, header.api_version, header.correlation_id)
+            for row in response.api_keys:
+                row.max_version = self._network.versions.get(row.api_key, row.max_version)
+            data = data[:4] + encode(response, header.api_version)
+        self._active_at = self._world.loop.now
+        if not self.is_forgotten:
+            self.incoming.put(len(data).to_bytes(4) + data)
 
     def _receive(self, data):
         if data is None:
@@ -205,6 +225,9 @@ class Socket(asyncio.Transport):
 
     def is_closing(self):
         return self._is_closed
+
+    def get_extra_info(self, name, default=None):
+        return default
 
     def get_write_buffer_size(self):
         return 0

@@ -35,25 +35,30 @@ class SessionRequest(NamedTuple):
 class FetchSessionHandler:
     """The partitions that one broker has cached for this consumer."""
 
-    __slots__ = ("_epoch", "_id", "_known")
+    __slots__ = ("_epoch", "_id", "_known", "topic_names")
 
     def __init__(self) -> None:
         self._id = 0
         self._epoch = FULL_EPOCH
         self._known: dict[TopicPartition, FetchPosition] = {}
+        self.topic_names: dict[TopicId, str] = {}
+        """Of the topics that the session has named, for responses that have only ids."""
 
     def plan(self, wanted: Mapping[TopicPartition, FetchPosition]) -> SessionRequest:
         """Return the changes that make the session fetch exactly `wanted`."""
         known = self._known
         self._known = dict(wanted)
         if self._epoch == FULL_EPOCH:
-            return SessionRequest(self._id, FULL_EPOCH, list(wanted.items()), ())
-        changed = [(partition, position) for partition, position in wanted.items() if known.get(partition) != position]
-        forgotten = [
-            (partition, position.topic_id)
-            for partition, position in known.items()
-            if partition not in wanted or wanted[partition].topic_id != position.topic_id
-        ]
+            known, self.topic_names = {}, {}
+        changed, forgotten = [], []
+        for partition, position in wanted.items():
+            before = known.pop(partition, None)
+            if before is not position and before != position:
+                changed.append((partition, position))
+                self.topic_names[position.topic_id] = partition.topic
+                if before is not None and before.topic_id != position.topic_id:
+                    forgotten.append((partition, before.topic_id))
+        forgotten += [(partition, position.topic_id) for partition, position in known.items()]
         return SessionRequest(self._id, self._epoch, changed, forgotten)
 
     def accept(self, session_id: int) -> None:
@@ -73,15 +78,12 @@ class FetchSessionHandler:
 
 
 def topic_rows(plan: SessionRequest) -> list[FetchTopic]:
-    """Build the `topics` field of a Fetch request."""
-    topics: dict[str, FetchTopic] = {}
+    """Build the `topics` field of a Fetch request. A topic may appear several times, to keep the plan's order."""
+    topics: list[FetchTopic] = []
     for partition, position in plan.positions:
-        topic = topics.get(partition.topic)
-        if topic is None:
-            topic = topics[partition.topic] = FetchTopic(
-                topic=partition.topic, topic_id=position.topic_id, partitions=[]
-            )
-        topic.partitions.append(
+        if not topics or topics[-1].topic != partition.topic:
+            topics.append(FetchTopic(topic=partition.topic, topic_id=position.topic_id, partitions=[]))
+        topics[-1].partitions.append(
             FetchPartition(
                 partition=partition.partition,
                 current_leader_epoch=position.leader_epoch,
@@ -89,13 +91,19 @@ def topic_rows(plan: SessionRequest) -> list[FetchTopic]:
                 partition_max_bytes=position.max_bytes,
             )
         )
-    return list(topics.values())
+    return topics
 
 
-def forgotten_rows(plan: SessionRequest) -> list[ForgottenTopic]:
-    """Build the `forgotten_topics_data` field of a Fetch request."""
+def forgotten_rows(plan: SessionRequest, *, by_name: bool = False) -> list[ForgottenTopic]:
+    """Build the `forgotten_topics_data` field of a Fetch request.
+
+    A request that identifies topics `by_name` must not forget a recreated one, or the broker would drop its successor.
+    """
+    kept = dict(plan.positions) if by_name else {}
     topics: dict[tuple[str, TopicId], ForgottenTopic] = {}
     for partition, topic_id in plan.forgotten:
+        if partition in kept:
+            continue
         topic = topics.setdefault(
             (partition.topic, topic_id), ForgottenTopic(topic=partition.topic, topic_id=topic_id, partitions=[])
         )

@@ -3,21 +3,26 @@
 Each broker has at most one Fetch in flight, on a dedicated connection. The next Fetch waits until none of the broker's
 partitions has `max_partition_fetch_bytes` buffered. Fetching without the full partition would make it wait for the long
 poll of the idle ones.
+
+A broker returns a batch above that limit only for the first partition that has records (KIP-74). A request therefore
+names last the partitions that were served last. Within a fetch session the broker rotates them itself.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple
+from itertools import count
+from typing import Any, Final
 
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
 from ottla.client.consumer.fetch_buffer import FetchBuffer, FetchedPartition
 from ottla.client.consumer.fetch_errors import FetchErrors
 from ottla.client.consumer.fetch_session import (
+    FULL_EPOCH,
     FetchPosition,
     FetchSessionHandler,
     SessionRequest,
@@ -26,6 +31,7 @@ from ottla.client.consumer.fetch_session import (
 )
 from ottla.client.consumer.offset_fetcher import OffsetFetcher
 from ottla.client.consumer.subscription import PartitionState, Subscription
+from ottla.client.logs import client_logger
 from ottla.client.metadata import BrokerAddress
 from ottla.client.validation import NON_NEGATIVE_INT32, POSITIVE, check_settings
 from ottla.config.offset_reset import OffsetReset
@@ -51,6 +57,10 @@ OTHER_TOPIC_SECONDS: Final = 1.0
 """How often the metadata is refreshed while it has another topic id than the group's assignment."""
 WITHOUT_RACK_SECONDS: Final = 15.0
 """After a follower fails, fetches name no rack for this long. The leader would otherwise name that follower again."""
+STALLED_FETCHES: Final = 100
+"""A warning is logged if this many responses have no records at all, although a partition is not at its end."""
+
+_log = client_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,13 +101,19 @@ class FetchSettings:
         )
 
 
-class PartitionFetch(NamedTuple):
-    """One partition's part of a Fetch request."""
+@dataclass(slots=True)
+class PartitionFetch:
+    """One partition's part of a Fetch request. It is repeated until the partition moves on."""
 
     state: PartitionState
     position: FetchPosition
     discard_count: int
     is_at_follower: bool
+    node_id: int
+    is_idle: bool = False
+    """Whether a response has shown that the log ends at this position. Later ones that omit it need no check."""
+    stalled_count: int = 0
+    """The number of responses without any records, although the log continues after this position."""
 
     @property
     def is_current(self) -> bool:
@@ -144,6 +160,12 @@ class Fetcher:
         self._is_closed = False
         self._awaits_drain = False
         self._without_rack_until = 0.0
+        self._attempts: dict[PartitionState, PartitionFetch] = {}
+        """Kept so that idle partitions cost little. They are valid for the assignment and metadata in `_basis`."""
+        self._basis: tuple[object, ...] = ()
+        self._turns = count(1)
+        self._last_turn: dict[TopicPartition, int] = {}
+        """Orders the partitions by when they last got records."""
 
     async def close(self) -> None:
         """Stop fetching. Brokers evict the unused fetch sessions themselves."""
@@ -177,7 +199,8 @@ class Fetcher:
         if self._is_closed or self._buffer.has_ended:
             return
         now = asyncio.get_running_loop().time()
-        due: defaultdict[int, dict[TopicPartition, FetchPosition]] = defaultdict(dict)
+        self._check_basis()
+        due: defaultdict[int, dict[TopicPartition, PartitionFetch]] = defaultdict(dict)
         full: set[int] = set()
         next_retry: float | None = None
         to_find: set[int] = set()
@@ -187,6 +210,10 @@ class Fetcher:
             buffered_bytes += 0 if state.is_paused else state.buffered_bytes
             if state.retry_at > now:
                 next_retry = state.retry_at if next_retry is None else min(next_retry, state.retry_at)
+                continue
+            known = self._attempts.get(state)
+            if known is not None and not state.is_paused and known.is_current:
+                due[known.node_id][state.partition] = known
                 continue
             source = self._source_of(state, now)
             if source is not None and not self._follow_topic(state, now):
@@ -201,15 +228,21 @@ class Fetcher:
                 if state.buffered_bytes >= (self._settings.max_partition_fetch_bytes or 1):
                     full.add(source)
                 else:
-                    due[source][state.partition] = self._fetch_position(state)
+                    due[source][state.partition] = self._new_attempt(state, source)
         for leader in to_find - self._finding_positions.keys():
             self._finding_positions[leader] = self._start(self._find_positions(leader))
         if next_retry is not None:
             self._wake_at(next_retry)
         has_space = buffered_bytes < self._settings.max_buffered_bytes
         self._awaits_drain = must_drain or bool(full) or not has_space
-        for node_id in due.keys() - full if has_space else ():
-            self._start_fetch(node_id, due[node_id])
+        for node_id in due.keys() - full - self._fetching.keys() if has_space else ():
+            self._fetching[node_id] = self._start(self._fetch(node_id, due[node_id]))
+
+    def _check_basis(self) -> None:
+        basis = (self._subscription.states, dict(self._cluster.brokers), dict(self._cluster.topics))
+        if basis != self._basis:  # quick while the items are the same objects
+            self._attempts.clear()
+        self._basis = basis
 
     def _follow_topic(self, state: PartitionState, now: float) -> bool:
         """Restart in a recreated topic. Return False while the position belongs to another topic of that name."""
@@ -227,16 +260,6 @@ class Fetcher:
         elif state.is_drained:
             self._errors.restart(state, topic_id)
         return state.topic_id == topic_id
-
-    def _start_fetch(self, node_id: int, wanted: Mapping[TopicPartition, FetchPosition]) -> None:
-        # Captured here because the application may seek or reassign before the task starts.
-        attempts = {}
-        for partition, position in wanted.items():
-            state = self._subscription.states[partition]
-            attempts[partition] = PartitionFetch(
-                state, position, state.discard_count, state.preferred_replica is not None
-            )
-        self._fetching[node_id] = self._start(self._fetch(node_id, wanted, attempts))
 
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)
@@ -259,10 +282,14 @@ class Fetcher:
         state.preferred_replica = None
         return leader
 
-    def _fetch_position(self, state: PartitionState) -> FetchPosition:
+    def _new_attempt(self, state: PartitionState, node_id: int) -> PartitionFetch:
         state.leader_epoch = leader_epoch = self._cluster.leader_epoch_of(state.partition)
         topic_id = self._cluster.topics[state.partition.topic].topic_id
-        return FetchPosition(topic_id, state.fetch_offset, leader_epoch, self._settings.max_partition_fetch_bytes)
+        position = FetchPosition(topic_id, state.fetch_offset, leader_epoch, self._settings.max_partition_fetch_bytes)
+        attempt = PartitionFetch(state, position, state.discard_count, state.preferred_replica is not None, node_id)
+        if not attempt.is_at_follower:  # a preferred replica expires
+            self._attempts[state] = attempt
+        return attempt
 
     async def _find_positions(self, leader: int) -> None:
         try:
@@ -273,22 +300,17 @@ class Fetcher:
 
     # ---- fetching
 
-    async def _fetch(
-        self,
-        node_id: int,
-        wanted: Mapping[TopicPartition, FetchPosition],
-        attempts: Mapping[TopicPartition, PartitionFetch],
-    ) -> None:
+    async def _fetch(self, node_id: int, attempts: Mapping[TopicPartition, PartitionFetch]) -> None:
         """Send one Fetch and apply its response to the partitions that have not moved on since."""
         try:
             connection = await self._cluster.connection_to(node_id, FETCH_CHANNEL)
             session = self._session(node_id, connection)
-            response, names = await self._send_fetch(connection, session.plan(wanted), wanted)
+            plan = session.plan({partition: attempt.position for partition, attempt in attempts.items()})
+            if plan.session_epoch == FULL_EPOCH:
+                plan = plan._replace(positions=sorted(plan.positions, key=lambda row: self._last_turn.get(row[0], 0)))
+            response = await self._send_fetch(connection, plan, session.topic_names)
             if not self._is_session_rejected(session, response):
-                omitted = self._handle_response(response, names, attempts)
-                # A session reports each high watermark only once, and a seek or a rebalance may have discarded it.
-                if any(one.lacks_high_watermark for one in omitted):
-                    session.reset()
+                self._handle_response(response, session, attempts)
         except KafkaError as error:
             self._cluster.refresh_soon()
             for attempt in attempts.values():
@@ -309,11 +331,10 @@ class Fetcher:
         return session
 
     async def _send_fetch(
-        self, connection: Connection, plan: SessionRequest, wanted: Mapping[TopicPartition, FetchPosition]
-    ) -> tuple[FetchResponse, dict[TopicId, str]]:
+        self, connection: Connection, plan: SessionRequest, names: Mapping[TopicId, str]
+    ) -> FetchResponse:
         settings = self._settings
         version = connection.version_for(ApiKey.FETCH)
-        names = {position.topic_id: partition.topic for partition, position in wanted.items()}
         if version >= TOPIC_IDS_FROM and ZERO_TOPIC_ID in names:
             version = connection.version_for(ApiKey.FETCH, at_most=TOPIC_IDS_FROM - 1)
         request = FetchRequest(
@@ -324,13 +345,13 @@ class Fetcher:
             session_id=plan.session_id,
             session_epoch=plan.session_epoch,
             topics=topic_rows(plan),
-            forgotten_topics_data=forgotten_rows(plan),
+            forgotten_topics_data=forgotten_rows(plan, by_name=version < TOPIC_IDS_FROM),
             rack_id=settings.client_rack if asyncio.get_running_loop().time() >= self._without_rack_until else "",
         )
         timeout_ms = self._cluster.settings.connection.request_timeout_ms + settings.fetch_max_wait_ms
         response = await connection.send(ApiKey.FETCH, request, version, timeout_ms)
         assert isinstance(response, FetchResponse)
-        return response, names
+        return response
 
     def _is_session_rejected(self, session: FetchSessionHandler, response: FetchResponse) -> bool:
         """Update the session. Return True if the broker rejected it and a full fetch is needed."""
@@ -345,24 +366,47 @@ class Fetcher:
         raise error
 
     def _handle_response(
-        self, response: FetchResponse, names: Mapping[TopicId, str], attempts: Mapping[TopicPartition, PartitionFetch]
-    ) -> Iterable[PartitionFetch]:
-        """Apply the response, and return the attempts for which it has no row."""
-        omitted = dict(attempts)
-        without_epoch = {key: attempt for key, attempt in attempts.items() if attempt.state.epochs.latest < 0}
+        self, response: FetchResponse, session: FetchSessionHandler, attempts: Mapping[TopicPartition, PartitionFetch]
+    ) -> None:
+        rows: dict[TopicPartition, PartitionData] = {}
         for topic in response.responses:
-            name = topic.topic or names.get(TopicId(topic.topic_id), "")
+            name = topic.topic or session.topic_names.get(TopicId(topic.topic_id), "")
             for row in topic.partitions:
-                attempt = omitted.pop(TopicPartition(name, row.partition_index), None)
+                partition = TopicPartition(name, row.partition_index)
+                attempt = None if partition in rows else attempts.get(partition)
+                rows[partition] = row
                 if attempt is not None and attempt.is_current:
-                    if row.error_code or row.preferred_read_replica >= 0:
-                        without_epoch.pop(attempt.state.partition, None)
+                    attempt.is_idle = False
                     self._handle_partition(attempt, row, response)
-        for attempt in without_epoch.values():
-            if attempt.is_current and attempt.position.offset == attempt.state.bare_offset:
-                # No record has come since the seek, but the broker has accepted the offset in this epoch.
-                attempt.state.epochs.add(attempt.position.offset, attempt.position.leader_epoch)
-        return omitted.values()
+        is_empty = not response.throttle_time_ms and not any(row.records for row in rows.values())
+        for attempt in [one for one in attempts.values() if not one.is_idle and one.is_current]:
+            found = rows.get(attempt.state.partition)
+            # A session reports each high watermark only once, and a seek or a rebalance may have discarded it.
+            if found is None and attempt.lacks_high_watermark:
+                session.reset()
+            if found is None or (not found.error_code and found.preferred_read_replica < 0):
+                self._handle_no_records(attempt, is_response_empty=is_empty)
+
+    def _handle_no_records(self, attempt: PartitionFetch, *, is_response_empty: bool) -> None:
+        """Only the end offset shows whether there is more: a broker may return nothing, as after a slow remote read."""
+        state, offset = attempt.state, attempt.position.offset
+        if state.epochs.latest < 0 and offset == state.bare_offset:
+            # No record has come since the seek, but the broker has accepted the offset in this epoch.
+            state.epochs.add(offset, attempt.position.leader_epoch)
+        is_committed = self._settings.isolation_level is IsolationLevel.READ_COMMITTED
+        end = state.last_stable_offset if is_committed else state.high_watermark
+        attempt.is_idle = offset == state.high_watermark
+        if is_response_empty and offset < end:
+            attempt.stalled_count += 1
+            if attempt.stalled_count == STALLED_FETCHES:
+                _log.warning(
+                    "%s: broker %d keeps returning no records at offset %d, although the partition ends at %d; "
+                    "if it uses tiered storage, raise its remote.fetch.max.wait.ms",
+                    state.partition,
+                    attempt.node_id,
+                    offset,
+                    end,
+                )
 
     def _handle_partition(self, attempt: PartitionFetch, row: PartitionData, response: FetchResponse) -> None:
         state, error = attempt.state, error_for_code(row.error_code)
@@ -379,6 +423,7 @@ class Fetcher:
         if replica >= 0:
             age_seconds = self._cluster.settings.metadata_max_age_ms / 1000
             state.preferred_replica = replica
+            self._attempts.pop(state, None)
             state.preferred_until = asyncio.get_running_loop().time() + age_seconds
         state.failures = 0
         state.high_watermark = row.high_watermark
@@ -410,6 +455,7 @@ class Fetcher:
         fetched = FetchedPartition(state, batches, aborted=aborted, check_crcs=self._settings.check_crcs)
         state.buffered_bytes += sum(batch.size_in_bytes for batch in batches)
         _advance_fetch_offset(state, batches)
+        self._last_turn[state.partition] = next(self._turns)
         self._buffer.add(fetched)
 
     def _learn_leader(self, attempt: PartitionFetch, row: PartitionData, response: FetchResponse) -> bool:

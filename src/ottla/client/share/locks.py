@@ -91,6 +91,9 @@ class Locks:
         lock = self._held.get(record[:3])
         return None if lock is None or lock.is_expired or lock.record.delivery_count != record.delivery_count else lock
 
+    def has_any_at(self, node_id: int) -> bool:
+        return any(lock.node_id == node_id for lock in self._held.values())
+
     def remove(self, lock: RecordLock) -> None:
         lock.block = None
         if self._held.get(lock.record[:3]) is lock:

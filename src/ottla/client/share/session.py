@@ -104,8 +104,11 @@ class ShareSessionHandler:
         self.changed.set()
 
     def check_connection(self) -> None:
-        """Drop the session's locks if its connection has closed."""
-        if self._connection is not None and not self._connection.is_open:
+        """Drop the session's locks if its connection has closed. An idle connection is kept while it holds any."""
+        if self._connection is None:
+            return
+        is_needed = self._queue or self._locks.has_any_at(self._node_id)
+        if not (self._connection.is_open if is_needed else self._connection.check_usable()):
             self._reset(NetworkException(f"the connection to broker {self._node_id} was lost"))
 
     async def run(self) -> None:
@@ -116,6 +119,7 @@ class ShareSessionHandler:
                 except KafkaError as error:
                     self._reset(error)
                     self._back_off(error)
+            self.check_connection()
             if self._epoch != OPEN_EPOCH:
                 self._epoch = CLOSE_EPOCH
                 with suppress(KafkaError):
