@@ -20,10 +20,10 @@ TIMEOUT_S: Final = 180
 class Frame:
     """An encoded request that can be sent many times."""
 
-    def __init__(self, request: Message, version: int) -> None:
+    def __init__(self, request: Message, version: int, client_id: str = "bench") -> None:
         self._key = cast(int, type(request).SCHEMA.key)
         self._version = version
-        parts = encode_request_frame(RequestHeader(self._key, version, 0, "bench"), request)
+        parts = encode_request_frame(RequestHeader(self._key, version, 0, client_id), request)
         self.data = b"".join(cast("list[bytes]", parts))
 
     def decode(self, response: bytes) -> Any:
