@@ -105,8 +105,9 @@ async def flood(address: str) -> None:
 
 
 def memory_mb(server: Running) -> float:
-    """Return the resident size of the HTTP process."""
-    return int(Path(f"/proc/{server.family[-1]}/status").read_text().partition("VmRSS:")[2].split()[0]) / 1024
+    """Return the resident size of the HTTP process and the console's."""
+    statuses = (Path(f"/proc/{pid}/status").read_text() for pid in server.family[1:])
+    return sum(int(status.partition("VmRSS:")[2].split()[0]) for status in statuses) / 1024
 
 
 def measure_tail(server: Running, address: str, port: int) -> str:
@@ -125,7 +126,7 @@ def measure_tail(server: Running, address: str, port: int) -> str:
     shown, skipped = (sum(int(one[name]) for one in polls) for name in ("received", "skipped"))
     return (
         f"A live tail of {TAIL_RECORDS:,} records showed {shown:,} and reported {skipped:,} as skipped. "
-        f"The HTTP process used {memory[0]:.0f} MB before it and at most {max(memory):.0f} MB during it."
+        f"The HTTP processes used {memory[0]:.0f} MB before it and at most {max(memory):.0f} MB during it."
     )
 
 

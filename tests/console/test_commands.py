@@ -6,12 +6,14 @@ import signal
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import urljoin
 
 import pytest
 
 from ottla.client.sync import Admin
 from ottla.console.app import ACTIONS, VIEWS
+from tests.support.polling import wait_until
 from tests.support.process import OTTLA, command, refused, serving
 from tests.support.web import FREE, csrf_token, request, serve_with_http, standalone_console
 
@@ -137,6 +139,35 @@ def test_http_process_is_restarted_and_ends_with_the_broker(tmp_path, stop):
             for _ in range(100):
                 request(server, "/healthz")
                 time.sleep(0.1)
+
+
+def child_of(pid):
+    return int(subprocess.check_output(["pgrep", "-P", str(pid)]))
+
+
+def is_running(pid):
+    """An orphan stays a zombie where no init process collects it."""
+    state = subprocess.run(["ps", "-o", "stat=", "-p", str(pid)], capture_output=True, text=True, check=False).stdout
+    return state.strip()[:1] not in ("", "Z")
+
+
+def test_probes_do_not_depend_on_the_process_of_the_pages(tmp_path):
+    with serve_with_http(tmp_path) as server, ThreadPoolExecutor(1) as thread:
+        assert request(server, "/topics").status == 200
+        pages = child_of(child_of(server.process.pid))
+        os.kill(pages, signal.SIGSTOP)  # as busy as it can be
+        try:
+            page = thread.submit(request, server, "/topics")
+            assert [request(server, path).status for path in ("/healthz", "/readyz", "/metrics")] == [200] * 3
+            assert not page.done()
+        finally:
+            os.kill(pages, signal.SIGKILL)
+        assert page.result().status in (503, 200)  # 200 if it arrived only now
+        wait_until(lambda: "the console's process exited" in server.printed)
+        assert request(server, "/topics").status == 200
+        pages = child_of(child_of(server.process.pid))
+        server.process.kill()
+        wait_until(lambda: not is_running(pages))
 
 
 def test_nothing_is_imported_without_http(tmp_path):

@@ -1,4 +1,4 @@
-"""Calls from an HTTP process to its broker, as pickles on a private socket pair."""
+"""Calls from a child process to its parent, usually the broker, as pickles on a private socket pair."""
 
 from __future__ import annotations
 
@@ -87,8 +87,13 @@ class BrokerLink:
                 future.set_result(result)
 
 
-async def serve_calls(calls: Calls, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Run calls concurrently until the link closes."""
+async def serve_calls(
+    calls: Calls,
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+    on_close: Callable[[], None] = lambda: None,
+) -> None:
+    """Run calls concurrently until the link closes. Then call `on_close`, and wait for those that are running."""
 
     async def respond(call_id: int, name: str, arguments: Sequence[object]) -> None:
         try:
@@ -100,6 +105,7 @@ async def serve_calls(calls: Calls, reader: asyncio.StreamReader, writer: asynci
     async with asyncio.TaskGroup() as tasks:
         async for message in _messages(reader):
             tasks.create_task(respond(*message))
+        on_close()
 
 
 def _send(writer: asyncio.StreamWriter, message: object) -> None:

@@ -8,6 +8,7 @@ import os
 import socket
 import subprocess
 import sys
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from typing import Final, NoReturn
 
@@ -27,20 +28,23 @@ async def supervise(module: str, listener: socket.socket, calls: Calls, log: log
 
     while True:
         try:
-            code = await _run_worker(module, listener, {**calls, "log": write_log})
+            code = await run_child(module, [listener], {**calls, "log": write_log})
             log.error("the HTTP process exited; restarting it", extra={"exit_code": code})
         except OSError as error:
             log.error("cannot start the HTTP process: %s", error)
         await asyncio.sleep(RESTART_SECONDS)
 
 
-async def _run_worker(module: str, listener: socket.socket, calls: Calls) -> int:
-    process, link = _start(["-P", "-m", module], listener)
+async def run_child(
+    module: str, sockets: Sequence[socket.socket], calls: Calls, on_close: Callable[[], None] = lambda: None
+) -> int:
+    """Run `module` once with `sockets`, serve its calls and return its exit code. Raises `OSError`."""
+    process, link = _start(["-P", "-m", module], sockets)
     with link:
         try:
             reader, writer = await asyncio.open_connection(sock=link.dup())
             with closing(writer):
-                await serve_calls(calls, reader, writer)
+                await serve_calls(calls, reader, writer, on_close)
         finally:
             process.kill()  # it has nothing to save
             code = await asyncio.to_thread(process.wait)
@@ -49,20 +53,20 @@ async def _run_worker(module: str, listener: socket.socket, calls: Calls) -> int
 
 if sys.platform == "win32":
 
-    def _start(arguments: list[str], listener: socket.socket) -> tuple[win32.WindowsProcess, socket.socket]:
+    def _start(arguments: list[str], sockets: Sequence[socket.socket]) -> tuple[win32.WindowsProcess, socket.socket]:
         ours, theirs = win32.socket_pair()
         with closing(ours), closing(theirs):
             process = win32.WindowsProcess(arguments, os.environ)
             with suppress(OSError):  # it has exited, which the link reports
-                process.send_socket(listener)
-                process.send_socket(theirs)
+                for shared in (*sockets, theirs):
+                    process.send_socket(shared)
             return process, socket.socket(fileno=ours.detach())
 
 else:
 
-    def _start(arguments: list[str], listener: socket.socket) -> tuple[subprocess.Popen[bytes], socket.socket]:
+    def _start(arguments: list[str], sockets: Sequence[socket.socket]) -> tuple[subprocess.Popen[bytes], socket.socket]:
         ours, theirs = socket.socketpair()
-        descriptors = (listener.fileno(), theirs.fileno())
+        descriptors = [shared.fileno() for shared in (*sockets, theirs)]
         with ours, theirs:
             process = subprocess.Popen(
                 [sys.executable, *arguments, *map(str, descriptors)],

@@ -1,18 +1,18 @@
-"""The HTTP process: /metrics, /healthz, /readyz and the console. It exits when its broker does."""
+"""The HTTP process: /metrics, /healthz, /readyz and the way to the console. It exits when its broker does."""
 
 from __future__ import annotations
 
 import asyncio
 import socket
-from ssl import SSLContext
 from typing import Final
 
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Mount, Route
-from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.types import Receive, Scope, Send
 
+from ottla.console.embedded.relay import Relay
 from ottla.web.http_server import serve_http
 from ottla.web.link import BrokerLink, BrokerUnavailable, ConsoleTarget
 from ottla.web.worker import run_worker
@@ -27,8 +27,7 @@ class _Endpoints:
         # Completes when the broker has started. A string says why there is no console.
         self._target: asyncio.Task[ConsoleTarget | str] = asyncio.create_task(link.call("target", timeout=None))
         self._scrape: asyncio.Task[bytes] | None = None
-        self._console: ASGIApp | None = None
-        self._registry_trust: SSLContext | None = None
+        self._relay: Relay | None = None
 
     async def healthz(self, request: Request) -> Response:
         if self._target.done():  # a long recovery must not fail a liveness probe
@@ -48,21 +47,13 @@ class _Endpoints:
 
     async def console(self, scope: Scope, receive: Receive, send: Send) -> None:
         await self._require_started()
-        if self._console is None:
-            self._console = self._create_console(self._target.result())
-        if self._registry_trust is not None:  # the certificate may have been renewed
-            self._registry_trust.load_verify_locations(cadata=await self._link.call("registry_certificate"))
-        await self._console(scope, receive, send)
-
-    def _create_console(self, target: ConsoleTarget | str) -> ASGIApp:
-        if isinstance(target, str):
-            return PlainTextResponse(f"{target}\n/metrics, /healthz and /readyz are available.\n", 403)
-        from ottla.console.app import Console  # loaded on the first visit: many brokers are only scraped
-        from ottla.console.embedded.target import console_settings
-
-        settings = console_settings(target, self._link)
-        self._registry_trust = None if settings.registry is None else settings.registry.ssl
-        return Console(settings)
+        if isinstance(target := self._target.result(), str):
+            refusal = PlainTextResponse(f"{target}\n/metrics, /healthz and /readyz are available.\n", 403)
+            await refusal(scope, receive, send)
+            return
+        if self._relay is None or self._relay.has_ended:  # started by a visit: many brokers are only scraped
+            self._relay = Relay(self._link)
+        await self._relay(scope, receive, send)
 
     async def _require_started(self) -> None:
         await asyncio.wait([self._target], timeout=STARTUP_WAIT_SECONDS)
