@@ -317,6 +317,13 @@ def cancel_io(descriptor: int) -> None:
         win32.cancel_io(descriptor)
 
 
+def enlarge_pipe(descriptor: int) -> None:
+    """On Linux, let a pipe hold 1 MiB instead of 64 KiB, so that large messages need fewer system calls."""
+    if _IS_LINUX and hasattr(fcntl, "F_SETPIPE_SZ"):
+        with suppress(OSError):  # over the user's limit
+            fcntl.fcntl(descriptor, fcntl.F_SETPIPE_SZ, 1 << 20)
+
+
 def writable_bytes(descriptor: int) -> int:
     """Return how much a descriptor that is ready for writing accepts without blocking.
 

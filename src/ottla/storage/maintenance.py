@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.values import INT64_MAX
-from ottla.errors import KafkaStorageError
+from ottla.errors import KafkaError, KafkaStorageError
 from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
@@ -176,6 +176,8 @@ class LogMaintenance:
         self._logs.cancel_deferred()
         if self._scrubber is not None:
             self._scrubber.stop()
+        if self._cleaner is not None:
+            self._cleaner.stop()
         if self._scheduler is not None:
             self._scheduler.stop()
 
@@ -245,7 +247,7 @@ class LogMaintenance:
         if self._retention is not None:
             self._retention.resume()
         if self._cleaner is None:
-            if not self.compacted_logs():
+            if not self.compacted_partitions():
                 return
             from ottla.storage.cleanup.cleaner import Cleaner
 
@@ -336,28 +338,27 @@ class LogMaintenance:
         locations = self._registry.by_partition.items()
         return [one.directory.partition_path(partition) for partition, one in locations if not one.has_kafka_format]
 
-    def compacted_logs(self) -> list[PartitionLog]:
+    def compacted_partitions(self) -> list[TopicPartition]:
         opened = self._logs.opened
-        locations = [
-            (partition, location)
-            for partition, location in self._registry.by_partition.items()
-            if location.is_created
-            and location.config.is_compacted
-            and location.has_kafka_format
-            and location.ownership is Ownership.TOPIC
-        ]
+        locations = [one for one in self._registry.by_partition.items() if _is_compacted(one[1])]
         unknown = [one for one in locations if one[0] not in opened and one[1].has_old_segments is None]
         if unknown:
             self._background.submit(partial(self._scan_unopened, unknown), _log_scan_error)
-        for partition, location in locations:
-            if location.has_old_segments and partition not in opened:
-                with suppress(KafkaStorageError):  # the manager logs it
-                    self._logs.log(partition)
-        logs = (opened.get(partition) for partition, _ in locations)
-        return [log for log in logs if log is not None and len(log.segments) > 1 and not self._awaits_retention(log)]
+        return [
+            partition
+            for partition, location in locations
+            if (len(opened[partition].segments) > 1 if partition in opened else location.has_old_segments)
+        ]
 
-    def _awaits_retention(self, log: PartitionLog) -> bool:
-        return self._retention is not None and self._retention.awaits(log)
+    def find_compacted(self, partition: TopicPartition) -> PartitionLog | None:
+        location = self._registry.by_partition.get(partition)
+        if location is None or not _is_compacted(location):
+            return None
+        try:
+            log = self._logs.log(partition)
+        except KafkaError:  # the loader reports it
+            return None
+        return None if self._retention is not None and self._retention.awaits(log) else log
 
     def _scan_unopened(self, unknown: list[tuple[TopicPartition, PartitionLocation]]) -> None:
         """On a thread, find the unopened logs that have inactive segments."""
@@ -383,6 +384,15 @@ class LogMaintenance:
                 if self._context.filesystem.is_directory(directory.partition_path(partition)):
                     offsets[partition] = offset
         return offsets
+
+
+def _is_compacted(location: PartitionLocation) -> bool:
+    return (
+        location.is_created
+        and location.config.is_compacted
+        and location.has_kafka_format
+        and location.ownership is Ownership.TOPIC
+    )
 
 
 def _cleaning_interval_ms(settings: BrokerConfig) -> int | None:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import errno
 import gc
 import logging
+import os
 import random
 import shutil
+import signal
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -16,12 +18,15 @@ import pytest
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.engine import LogOffsets, ReadLimit
-from ottla.model import AppendOrigin
+from ottla.model import AppendOrigin, TopicPartition
 from ottla.records.batch import RecordBatch, split_batches
 from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
+from ottla.storage import worker
+from ottla.storage.cleanup import cleaner
 from ottla.storage.cleanup.offset_map import OffsetMap
+from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.testing.faults.disk import ScratchDisk
@@ -45,13 +50,13 @@ HOUR_MS = 3_600_000
 class Compacted(LogHarness):
     """A compacted topic with tiny segments, its maintenance, and records by key."""
 
-    def __init__(self, directory: Path, settings: dict[str, str] | None = None, **config: Any) -> None:
+    def __init__(self, directory: Path, settings: dict[str, str] | None = None, disk=ScratchDisk, **config) -> None:
         properties = {
             "log.cleaner.backoff.ms": "1000",
             "log.retention.check.interval.ms": "1000000",
             **(settings or {}),
         }
-        super().__init__(directory, filesystem=ScratchDisk(), properties=properties)
+        super().__init__(directory, filesystem=disk(), properties=properties)
         self.config = LogConfig(
             **{
                 "cleanup_policy": COMPACT,
@@ -445,6 +450,83 @@ def test_the_cleaner_respects_its_io_rate(tmp_path: Path) -> None:
     for _ in range(3 * size // 1000 + 2):
         topic.advance(1)
     assert not topic.log.is_compacting
+
+
+@pytest.fixture
+def children(monkeypatch):
+    """The child processes that were started. Even tiny logs get one."""
+    started, start = [], worker._Child.__init__
+
+    def recording(child):
+        start(child)
+        started.append(child.process)
+
+    monkeypatch.setattr(worker, "MIN_CHILD_BYTES", 0)
+    monkeypatch.setattr(worker._Child, "__init__", recording)
+    return started
+
+
+def test_a_child_process_writes_the_same_files_as_a_thread_and_ends_with_the_round(tmp_path, children):
+    files = []
+    for disk in (ScratchDisk, LocalFileSystem):
+        topic = Compacted(tmp_path / disk.__name__, disk=disk, index_interval_bytes=1)
+        for number in range(12):
+            topic.put((b"k%d" % (number % 5), b"v"), (b"gone", None), codec=Codec.GZIP)
+            topic.put((b"t", b"v"), producer_id=7, producer_epoch=0, base_sequence=number, is_transactional=True)
+            topic.end(7, ControlType.ABORT if number % 2 else ControlType.COMMIT)
+        topic.clean()
+        assert len(topic.records()) == 7
+        files.append({path.name: path.read_bytes() for path in Path(topic.log.directory).glob("0*")})
+        topic.stop()
+    assert files[0] == files[1]
+    assert [child.returncode is not None for child in children] == [True]
+
+
+def throttled(directory):
+    """Return a log whose pass has swapped in its first segment, and waits for the I/O throttle."""
+    topic = Compacted(directory, {"log.cleaner.io.max.bytes.per.second": "1000"}, disk=LocalFileSystem)
+    for value in range(20):
+        topic.put((b"k%d" % (value % 10), bytes(100)))
+    topic.clean()
+    assert topic.log.is_compacting
+    return topic
+
+
+def test_a_pass_whose_child_is_killed_is_reported_and_repeated(tmp_path, children, caplog):
+    topic = throttled(tmp_path)
+    os.kill(children[0].pid, getattr(signal, "SIGKILL", signal.SIGTERM))
+    children[0].wait()
+    topic.advance(10)
+    assert "t-0 cannot be compacted: the child process ended" in caplog.text
+    assert len(newest(topic.records())) == 10 < len(topic.records())
+    for _ in range(60):
+        topic.advance(1)
+    assert [offset for offset, _, _ in topic.records()] == list(range(10, 20))
+    assert not list(tmp_path.glob("t-0/*.cleaned"))
+    topic.stop()
+
+
+def test_shutdown_ends_the_child_of_a_throttled_pass(tmp_path, children):
+    throttled(tmp_path).stop()
+    assert [child.returncode is not None for child in children] == [True]
+
+
+def test_a_round_assesses_each_log_a_fixed_number_of_times_and_writes_one_checkpoint(tmp_path, monkeypatch):
+    topic, assessed, written = Compacted(tmp_path), [], []
+    for number in range(40):
+        topic.manager.create(partition := TopicPartition("many", number), TOPIC_ID, topic.config)
+        topic.manager.begin_append(partition, make_batch(), leader_epoch=0)
+        topic.manager.log(partition).roll()
+    assess, write = cleaner.assess, LocalLogDirectory.write_checkpoint
+    monkeypatch.setattr(cleaner, "assess", lambda log, *rest: assessed.append(log) or assess(log, *rest))
+    monkeypatch.setattr(LocalLogDirectory, "write_checkpoint", lambda *args: written.append(args[1]) or write(*args))
+    topic.clock.advance(1)
+    topic.timers.run_due(topic.clock.monotonic())
+    assert len(assessed) == cleaner.LOGS_PER_STEP
+    topic.offload.run_all()
+    assert len(assessed) == 3 * 40
+    assert written.count(CLEAN_OFFSETS) == 1
+    assert (tmp_path / CLEAN_OFFSETS).read_text().count("many") == 40
 
 
 def test_retention_also_applies_to_a_compact_and_delete_topic(tmp_path: Path) -> None:

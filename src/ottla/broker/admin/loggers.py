@@ -108,6 +108,7 @@ MODULES: Final = (
     "ottla.storage.partitions.registry",
     "ottla.storage.scrubber",
     "ottla.storage.shutdown",
+    "ottla.storage.worker",
     "ottla.web.link",
 )
 """The broker modules that have a logger, listed because some are imported lazily."""

@@ -23,7 +23,16 @@ from ottla.cluster.errors import CorruptData
 from ottla.cluster.store import Store, StoredObject
 from ottla.config.broker_config import BrokerConfig
 from ottla.errors import KafkaError
-from ottla.storage.remote import Eligible, LogContext, SealedSegment, Segment, SegmentCompaction, adopt_cleaned, assess
+from ottla.storage.remote import (
+    Eligible,
+    LogContext,
+    SealedSegment,
+    Segment,
+    SegmentCompaction,
+    Worker,
+    adopt_cleaned,
+    assess,
+)
 
 MAX_DIRTY_SEGMENTS: Final = 256
 """Per pass, because a pass keeps its input files open."""
@@ -47,6 +56,7 @@ class Compactor:
         self._pager = pager
         self._context = context
         self._cache = cache
+        self._worker = Worker(context.filesystem)
 
     async def compact(self, partitions: Iterable[LedPartition], settings: BrokerConfig) -> None:
         """Run one pass over each eligible partition, the dirtiest first."""
@@ -62,10 +72,14 @@ class Compactor:
                 if has_history:
                     delay = min(len(partition.sealed) * RECHECK_SECONDS_PER_ROW, MAX_RECHECK_SECONDS)
                     partition.next_compaction_at = now + delay
-        for partition in sorted(ratios, key=ratios.__getitem__, reverse=True):
-            async with self._pager.all_resident(partition):
-                if eligible := self._assess(partition):
-                    await self._try_pass(partition, eligible, settings)
+        try:
+            for partition in sorted(ratios, key=ratios.__getitem__, reverse=True):
+                async with self._pager.all_resident(partition):
+                    if eligible := self._assess(partition):
+                        await self._try_pass(partition, eligible, settings)
+        finally:
+            if self._worker.process_id is not None:
+                await asyncio.to_thread(self._worker.close)
 
     async def _try_pass(self, partition: LedPartition, eligible: Eligible, settings: BrokerConfig) -> None:
         directory = self._cache.new_path("compaction")
@@ -105,6 +119,7 @@ class Compactor:
             inputs=inputs,
             later=[sealed for sealed in partition.sealed if sealed.base_offset >= inputs[-1].end_offset],
             memory_bytes=settings.integer("log.cleaner.dedupe.buffer.size"),
+            worker=self._worker,
         )
         try:
             # The pass has seen producer state that a failover could still take back.

@@ -1,5 +1,8 @@
 """The log cleaner: compacts eligible logs in the background, one at a time and the dirtiest first.
 
+A round assesses each log once, compacts the eligible ones, and then writes the checkpoint. The next round follows at
+once, but considers only the logs that were just compacted until `log.cleaner.backoff.ms` has passed.
+
 `log.cleaner.dedupe.buffer.size` limits memory and `log.cleaner.io.max.bytes.per.second` limits I/O. Progress is stored
 in `cleaner-offset-checkpoint`. A log whose compaction fails is reported, and skipped for a while.
 """
@@ -7,8 +10,10 @@ in `cleaner-offset-checkpoint`. A log whose compaction fails is reported, and sk
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
+from math import inf
+from operator import itemgetter
 from typing import Final, Protocol
 
 from ottla.clock import Timers
@@ -18,9 +23,9 @@ from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.retries import RETRY_SECONDS
 from ottla.storage.background_tasks import BackgroundTasks
-from ottla.storage.cleanup.compaction import CleanedGroup, Compaction, CompactionPlan
+from ottla.storage.cleanup.compaction import CompactionPlan
 from ottla.storage.cleanup.eligibility import Eligible, LocalSummary, assess
-from ottla.storage.cleanup.offset_map import OffsetMap
+from ottla.storage.cleanup.log_compaction import CleanedGroup, LogCompaction
 from ottla.storage.fs.delayed_delete import DeletionQueue
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
@@ -28,11 +33,14 @@ from ottla.storage.log.segment import SWAP_SUFFIX
 from ottla.storage.log.swap import SwapCompletion, abort_swap, commit_swap
 from ottla.storage.logdir.checkpoint_files import CLEANER_OFFSETS
 from ottla.storage.logdir.directory import LocalLogDirectory
+from ottla.storage.worker import Worker
 
 _log = logging.getLogger(__name__)
 
-CHUNK_BYTES: Final = 4 << 20
-"""Bytes read before the thread is released for other work."""
+LOGS_PER_STEP: Final = 16
+"""How many logs are assessed in one event-loop iteration. Each may have to be opened."""
+CHECKPOINT_SECONDS: Final = 10.0
+"""How often a long round saves its progress. After a crash, the later passes are repeated."""
 IO_ERROR_BACKOFF_SECONDS: Final = 30.0
 CORRUPTION_BACKOFF_SECONDS: Final = 3600.0
 _RATE: Final = "log.cleaner.io.max.bytes.per.second"
@@ -45,46 +53,35 @@ class CompactedLogs(Protocol):
 
     def directory_of(self, partition: TopicPartition) -> LocalLogDirectory: ...
 
-    def compacted_logs(self) -> list[PartitionLog]:
-        """Return the logs with `compact` in their `cleanup.policy` that have something to compact."""
+    def compacted_partitions(self) -> list[TopicPartition]:
+        """Return the partitions with `compact` in their `cleanup.policy` that may have something to compact."""
+
+    def find_compacted(self, partition: TopicPartition) -> PartitionLog | None:
+        """Return such a partition's log, opening it if necessary, or None if it cannot be compacted now."""
 
 
 class _CompactionPass:
     """The progress of one compaction pass."""
 
-    __slots__ = ("began", "compaction", "group", "is_over", "is_stuck", "log", "partition", "size_before", "steps")
+    __slots__ = ("began", "compaction", "group", "is_stuck", "log", "partition", "size_before")
 
-    def __init__(self, log: PartitionLog, compaction: Compaction, began: float) -> None:
+    def __init__(self, log: PartitionLog, compaction: LogCompaction, began: float) -> None:
         self.log = log
         self.partition = log.partition
         self.compaction = compaction
-        self.steps: Iterator[CleanedGroup | None] = compaction.steps()
         self.group: CleanedGroup | None = None
-        self.is_over = False
         self.is_stuck = False
         """True once a step of a swap has failed. Other logs are then compacted, and the pass ends with that swap."""
         self.began = began
         self.size_before = log.size_bytes
 
+    def step(self) -> None:
+        """Runs on a thread."""
+        self.group = self.compaction.step()
+
 
 class Cleaner:
     """Compacts logs. All methods run on the event loop."""
-
-    __slots__ = (
-        "_background",
-        "_bytes_per_second",
-        "_clean_offsets",
-        "_context",
-        "_deletions",
-        "_horizons",
-        "_leftovers",
-        "_logs",
-        "_memory_bytes",
-        "_timers",
-        "_uncleanable",
-        "_unsaved",
-        "is_running",
-    )
 
     def __init__(
         self,
@@ -110,6 +107,13 @@ class Cleaner:
         """An ordered set of the logs whose `.cleaned` files could not be deleted."""
         self._unsaved: dict[LocalLogDirectory, None] = {}
         """An ordered set of the directories whose checkpoint is out of date."""
+        self._save_at = 0.0
+        self._queue: list[tuple[float, TopicPartition]] = []
+        """The rest of the current round with each log's dirty ratio, the dirtiest last."""
+        self._compacted: list[TopicPartition] = []
+        """The logs that the current round has compacted. One pass may not have been enough."""
+        self._is_full_round_due = False
+        self._worker = Worker(context.filesystem)
         self._memory_bytes = 0
         self._bytes_per_second = 0.0
         self.is_running = False
@@ -123,7 +127,8 @@ class Cleaner:
     # ---- choosing
 
     def clean(self) -> None:
-        """Start compacting the dirtiest eligible log, unless a pass is running."""
+        """Start a round over all logs, now or after the current one."""
+        self._is_full_round_due = True
         if self.is_running or self._background.is_stopping:
             return
         log = next((one for one in self._leftovers if not one.is_compacting), None)  # a stuck swap needs its files
@@ -133,19 +138,51 @@ class Cleaner:
         else:
             self._save_and_continue(list(self._unsaved))
 
+    def stop(self) -> None:
+        """End the child process, even if a pass is waiting for its I/O throttle."""
+        if self._worker.process_id is not None:
+            self._background.submit(self._worker.close, lambda _: None)
+
     def _compact_next(self) -> None:
         if self._background.is_stopping:
-            return
-        now = self._context.clock.monotonic()
-        due = [partition for partition, deadline in self._uncleanable.items() if deadline <= now]
-        logs = filter(self._is_free, self._logs.compacted_logs())
-        eligible = [(log, found) for log in logs if (found := self._assess(log))]
-        for partition in due:
-            if self._uncleanable[partition] <= now and all(log.partition != partition for log, _ in eligible):
-                self._resolve(partition)
-        if eligible:
-            log, dirtiest = max(eligible, key=lambda one: one[1].ratio)
-            self._begin(log, dirtiest.plan)
+            self._queue, self._compacted, self._is_full_round_due = [], [], False
+        while self._queue:
+            _, partition = self._queue.pop()
+            if found := self._assess(partition):  # again, because it may have changed while it waited
+                self._begin(found[0], found[1].plan)
+                return
+        partitions, self._compacted = self._compacted, []
+        if self._is_full_round_due:
+            self._is_full_round_due = False
+            partitions = list(dict.fromkeys([*self._logs.compacted_partitions(), *self._uncleanable]))
+        if partitions:
+            self.is_running = True
+            self._background.begin()
+            self._plan_round(partitions)
+        elif self._worker.process_id is not None:  # its memory is not needed until the next round
+            self.is_running = True
+            self._background.submit(self._worker.close, lambda _: self._set_idle())
+
+    def _plan_round(self, partitions: list[TopicPartition]) -> None:
+        """Move the eligible partitions to the queue, a few in each event-loop iteration."""
+        try:
+            for _ in range(min(LOGS_PER_STEP, len(partitions))):
+                partition = partitions.pop()
+                if found := self._assess(partition):
+                    self._queue.append((found[1].ratio, partition))
+        finally:
+            if partitions and not self._background.is_stopping:
+                self._context.offload.call_soon(partial(self._plan_round, partitions))
+            else:
+                self._start_round()
+
+    def _start_round(self) -> None:
+        self._queue.sort(key=itemgetter(0))
+        self._save_at = self._context.clock.monotonic() + CHECKPOINT_SECONDS
+        try:
+            self._set_idle()
+        finally:
+            self._background.end()
 
     def _is_free(self, log: PartitionLog) -> bool:
         return (
@@ -156,31 +193,36 @@ class Cleaner:
             and self._uncleanable.get(log.partition, 0.0) <= self._context.clock.monotonic()
         )
 
-    def _assess(self, log: PartitionLog) -> Eligible | None:
-        first_dirty = self._clean_offsets.get(log.partition, log.log_start_offset)
-        inactive = map(LocalSummary, log.segments[:-1])
-        try:
-            return assess(log, inactive, first_dirty, self._horizons.get(log.partition), self._context.clock.wall_ms())
-        except (OSError, KafkaError) as error:
-            self._mark_uncleanable(log.partition, error)
-            return None
+    def _assess(self, partition: TopicPartition) -> tuple[PartitionLog, Eligible] | None:
+        log = self._logs.find_compacted(partition)
+        if log is not None and self._is_free(log):
+            first_dirty = self._clean_offsets.get(partition, log.log_start_offset)
+            inactive, horizon_ms = map(LocalSummary, log.segments[:-1]), self._horizons.get(partition)
+            try:
+                if eligible := assess(log, inactive, first_dirty, horizon_ms, self._context.clock.wall_ms()):
+                    return log, eligible
+            except (OSError, KafkaError) as error:
+                self._mark_uncleanable(partition, error)
+        if self._uncleanable.get(partition, inf) <= self._context.clock.monotonic():
+            self._resolve(partition)  # there is nothing left to retry
+        return None
 
     # ---- one pass
 
     def _begin(self, log: PartitionLog, plan: CompactionPlan) -> None:
-        compaction = Compaction(log, self._context.filesystem, plan, self._memory_bytes, self._context.clock.wall_ms())
+        compaction = LogCompaction(log, self._worker, plan, self._memory_bytes, self._context.clock.wall_ms())
         self.is_running = log.is_compacting = True
         self._continue(_CompactionPass(log, compaction, self._context.clock.monotonic()))
 
     def _continue(self, current: _CompactionPass) -> None:
-        self._background.submit(partial(_work, current), partial(self._on_work_done, current))
+        self._background.submit(current.step, partial(self._on_work_done, current))
 
     def _on_work_done(self, current: _CompactionPass, error: BaseException | None) -> None:
         if error is not None or current.is_stuck or not self._should_continue(current):
             self._end(current, error)
         elif current.group is not None:
             self._commit(current, current.group)
-        elif current.is_over:
+        elif current.compaction.result is not None:
             self._end(current, None)
         else:
             self._after_pause(current)
@@ -194,8 +236,7 @@ class Cleaner:
 
     def _after_pause(self, current: _CompactionPass) -> None:
         """Continue when the I/O throttle allows."""
-        done_bytes = current.compaction.bytes_read + current.compaction.bytes_written
-        deadline = current.began + done_bytes / self._bytes_per_second
+        deadline = current.began + current.compaction.io_bytes / self._bytes_per_second
         if deadline <= self._context.clock.monotonic():
             self._continue(current)
         else:
@@ -233,7 +274,7 @@ class Cleaner:
         self._timers.call_at(self._context.clock.monotonic() + RETRY_SECONDS, resume)
         if not current.is_stuck:
             current.is_stuck = True
-            current.steps, current.compaction.offsets = iter(()), OffsetMap(0)  # the next pass needs the memory
+            current.compaction.release()  # the next pass needs the memory
             self._set_idle()
 
     def _is_deleted(self, current: _CompactionPass) -> bool:
@@ -282,10 +323,11 @@ class Cleaner:
         log.is_compacting = False
         if current.is_stuck:  # its swap has left no output, and another pass may be running
             return
-        if error is None and current.is_over and not self._is_deleted(current):
-            self._on_cleaned(current)
+        if error is None and compaction.result is not None and not self._is_deleted(current):
+            self._on_cleaned(current, *compaction.result)
             return
-        if error is not None and not self._is_deleted(current):
+        is_interrupted = isinstance(error, ChildProcessError) and self._background.is_stopping
+        if error is not None and not is_interrupted and not self._is_deleted(current):
             self._mark_uncleanable(current.partition, error)
         # Steps write by path, so the last one may have reached a recreated topic.
         self._delete_leftovers(self._logs.find_opened(current.partition) or log)
@@ -308,21 +350,27 @@ class Cleaner:
         work = partial(abort_swap, self._context.filesystem, log.directory)
         self._background.submit(partial(log.rename_lock.run, work), done)
 
-    def _on_cleaned(self, current: _CompactionPass) -> None:
-        partition, compaction = current.partition, current.compaction
+    def _on_cleaned(self, current: _CompactionPass, cleaned_up_to: int, next_horizon_ms: int) -> None:
+        partition = current.partition
         self._resolve(partition)
-        self._clean_offsets[partition] = compaction.cleaned_up_to
-        self._horizons[partition] = compaction.next_horizon_ms
+        self._clean_offsets[partition] = cleaned_up_to
+        self._horizons[partition] = next_horizon_ms
+        self._compacted.append(partition)
         _log.info(
             "%s: compacted up to offset %d, from %d to %d bytes, in %.1f s",
             partition,
-            compaction.cleaned_up_to,
+            cleaned_up_to,
             current.size_before,
             current.log.size_bytes,
             self._context.clock.monotonic() - current.began,
         )
         self._unsaved[self._logs.directory_of(partition)] = None
-        self._save_and_continue(list(self._unsaved))
+        now = self._context.clock.monotonic()
+        if self._queue and now < self._save_at and not self._background.is_stopping:
+            self._set_idle()
+        else:
+            self._save_at = now + CHECKPOINT_SECONDS
+            self._save_and_continue(list(self._unsaved))
 
     def _save_and_continue(self, directories: list[LocalLogDirectory]) -> None:
         """Try each directory's checkpoint once, then start the next pass."""
@@ -372,16 +420,3 @@ class Cleaner:
         self._clean_offsets.pop(partition, None)
         self._horizons.pop(partition, None)
         self._uncleanable.pop(partition, None)
-
-
-def _work(current: _CompactionPass) -> None:
-    """On a thread, run steps until a chunk is read, a group is ready or the pass ends."""
-    until = current.compaction.bytes_read + CHUNK_BYTES
-    while current.compaction.bytes_read < until:
-        try:
-            current.group = next(current.steps)
-        except StopIteration:
-            current.is_over = True
-            return
-        if current.group is not None:
-            return

@@ -1,6 +1,6 @@
 """One compaction pass over one log.
 
-The pass is planned on the event loop and runs in steps on a thread, with one input open at a time. It reads the dirty
+The pass is a `worker.Task`, which `log_compaction` starts, and has one input open at a time. It reads the dirty
 section's keys into the offset map until that is full, groups segments up to the segment size, and rewrites each group
 through `compaction_filter`. `swap` installs the result.
 """
@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
+from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
 from ottla.records.batch import CURRENT_MAGIC, MAGIC_AT, RecordBatch
 from ottla.records.filter import filter_batches, outlines
@@ -19,11 +20,14 @@ from ottla.storage.cleanup.offset_map import OffsetMap
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.index import MAX_RELATIVE_OFFSET
-from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.log.producer_state import decode_snapshot
 from ottla.storage.log.segment import CLEANED_SUFFIX, LOG_OVERHEAD_BYTES, LOG_SUFFIX, OFFSET_INDEX_SUFFIX, Segment
+from ottla.storage.log.txn_index import AbortedTxn, decode_aborted
 from ottla.system import share_gil
 
 READ_BYTES = 1 << 20  # not `Final`: the simulation lowers it
+STEP_BYTES = 4 << 20  # not `Final`: the simulation lowers it
+"""Bytes read before the thread is released for other work."""
 _LENGTH_AT: Final = 8
 _ANY_SIZE: Final = 2**31 - 1
 
@@ -37,13 +41,6 @@ class InputSegment(NamedTuple):
     path: str
 
 
-class CleanedGroup(NamedTuple):
-    """A new segment, in `.cleaned` files that are synced, and the base offsets of those that it replaces."""
-
-    segment: Segment
-    replaced: list[int]
-
-
 class CompactionPlan(NamedTuple):
     """The dirty range of a pass: [first_dirty_offset, end_offset)."""
 
@@ -51,87 +48,112 @@ class CompactionPlan(NamedTuple):
     end_offset: int
 
 
+class CompactionInput(NamedTuple):
+    """All that a pass knows about its log. `aborted` is a transaction index, and `producers` a producer snapshot."""
+
+    directory: str
+    config: LogConfig
+    plan: CompactionPlan
+    sources: list[InputSegment]
+    aborted: bytes
+    producers: bytearray
+    memory_bytes: int
+    now_ms: int
+
+
+class WrittenSegment(NamedTuple):
+    """A new segment in `.cleaned` files that are synced. It has the first base offset of those that it replaces."""
+
+    replaced: list[int]
+    next_offset: int
+    size_bytes: int
+
+
+class Progress(NamedTuple):
+    """The result of a step. The last one has a `result`: the first dirty offset and the next delete horizon."""
+
+    io_bytes: int
+    written: WrittenSegment | None
+    result: tuple[int, int] | None
+
+
 class Compaction:
-    """One pass. `steps` runs on a thread; everything else on the loop."""
+    """One pass."""
 
     __slots__ = (
-        "_aborted",
+        "_bytes_read",
+        "_bytes_written",
         "_config",
-        "_directory",
         "_filesystem",
+        "_input",
         "_now_ms",
         "_open_files",
-        "_plan",
-        "_producers",
-        "_sources",
-        "bytes_read",
-        "bytes_written",
-        "cleaned_up_to",
-        "next_horizon_ms",
-        "offsets",
+        "_result",
+        "_steps",
     )
 
-    def __init__(
-        self, log: PartitionLog, filesystem: FileSystem, plan: CompactionPlan, memory_bytes: int, now_ms: int
-    ) -> None:
-        """The log's inactive segments must keep their paths until they are swapped out."""
-        self._directory = log.directory
-        self._config = log.config
+    def __init__(self, filesystem: FileSystem, work: CompactionInput) -> None:
         self._filesystem = filesystem
-        self._plan = plan
+        self._input = work
+        self._config = work.config
+        self._now_ms = work.now_ms
         self._open_files = OpenFiles(filesystem, limit=2)
-        self._now_ms = now_ms
-        self._producers = last_records(log.producers)
-        self._aborted = [txn for segment in log.segments for txn in segment.txn_index]
-        self._sources = [
-            InputSegment(segment.base_offset, segment.next_offset, segment.size_bytes, segment.path)
-            for segment in log.segments
-            if segment.next_offset <= plan.end_offset and segment is not log.active
-        ]
-        self.offsets = OffsetMap(memory_bytes)
-        self.offsets.latest_offset = plan.first_dirty_offset - 1  # earlier records are already compacted
-        self.cleaned_up_to = plan.first_dirty_offset
-        self.next_horizon_ms = 2**63 - 1
-        self.bytes_read = 0
-        self.bytes_written = 0
+        self._bytes_read = 0
+        self._bytes_written = 0
+        self._result: tuple[int, int] | None = None
+        self._steps = self._run()
 
-    def release(self) -> None:
-        """Close an unfinished output segment."""
-        self._open_files.close_idle()
-
-    def steps(self) -> Iterator[CleanedGroup | None]:
-        """Run the pass. Yields None after each chunk, or a group that is ready to be swapped in.
+    def step(self) -> Progress:
+        """Continue until `STEP_BYTES` are read, a segment is written or the pass ends.
 
         Raises `OSError`, or `KafkaStorageError` for a corrupt batch.
         """
-        yield from self._read_keys()
-        self.cleaned_up_to = max(int(self.offsets.latest_offset) + 1, self._plan.first_dirty_offset)
+        until = self._bytes_read + STEP_BYTES
+        written: WrittenSegment | None = None
+        while written is None and self._result is None and self._bytes_read < until:
+            written = next(self._steps, None)
+        return Progress(self._bytes_read + self._bytes_written, written, self._result)
+
+    def release(self) -> None:
+        """Close an unfinished output segment, and free the offset map."""
+        self._open_files.close_idle()
+        self._steps = iter(())
+
+    def _run(self) -> Iterator[WrittenSegment | None]:
+        """Yield None after each chunk, and each finished segment."""
+        plan, aborted = self._input.plan, decode_aborted(self._input.aborted)
+        offsets = OffsetMap(self._input.memory_bytes)
+        offsets.latest_offset = plan.first_dirty_offset - 1  # earlier records are already compacted
+        yield from self._read_keys(offsets, aborted)
+        cleaned_up_to = max(int(offsets.latest_offset) + 1, plan.first_dirty_offset)
         # A full map ends inside a segment. The rest of it is rewritten too, with its transaction index.
-        transactions = CleanedTransactions(self._aborted)
-        retention = CompactionFilter(self.offsets, transactions, self._producers, self._now_ms, self._plan.end_offset)
-        sources = [source for source in self._sources if source.base_offset < self.cleaned_up_to]
+        transactions = CleanedTransactions(aborted)
+        producers = last_records(decode_snapshot(self._input.producers))
+        retention = CompactionFilter(offsets, transactions, producers, self._now_ms, plan.end_offset)
+        sources = [source for source in self._input.sources if source.base_offset < cleaned_up_to]
         for group in self._groups(sources):
             yield from self._rewrite(group, retention, transactions)
-        self.next_horizon_ms = retention.next_horizon_ms
+        self._result = (cleaned_up_to, retention.next_horizon_ms)
 
     # ---- reading keys
 
-    def _read_keys(self) -> Iterator[None]:
+    def _read_keys(self, offsets: OffsetMap, aborted: list[AbortedTxn]) -> Iterator[None]:
         """Fill the offset map from the dirty range. At least one key always fits."""
-        start = self._plan.first_dirty_offset
-        aborted = [txn for txn in self._aborted if txn.last_offset >= start]
-        transactions = CleanedTransactions(aborted)
-        for source in self._sources:
+        start = self._input.plan.first_dirty_offset
+        transactions = CleanedTransactions([txn for txn in aborted if txn.last_offset >= start])
+        for source in self._input.sources:
             if source.next_offset <= start:
                 continue
             for data in self._chunks(source):
                 for batch in split_any(data):
-                    if batch.last_offset >= start and not self._put_keys(batch, start, transactions):
+                    if batch.last_offset >= start and not self._put_keys(offsets, batch, start, transactions):
                         return
                 yield None
-            self.offsets.reach(source.next_offset - 1)
+            offsets.reach(source.next_offset - 1)
 
-    def _put_keys(self, batch: RecordBatch | LegacyBatch, start: int, transactions: CleanedTransactions) -> bool:
+    def _put_keys(
+        self, offsets: OffsetMap, batch: RecordBatch | LegacyBatch, start: int, transactions: CleanedTransactions
+    ) -> bool:
         """Add a batch's keys to the map. Returns False if the map filled up."""
         is_data = True
         if isinstance(batch, RecordBatch):
@@ -140,7 +162,6 @@ class Compaction:
                 is_data = False
             else:
                 is_data = not transactions.on_data_batch(batch)
-        offsets = self.offsets
         if is_data:
             for record in outlines(batch, share_gil):
                 if record.key is not None and record.offset >= start:
@@ -179,7 +200,7 @@ class Compaction:
 
     def _rewrite(
         self, group: list[InputSegment], retention: CompactionFilter, transactions: CleanedTransactions
-    ) -> Iterator[CleanedGroup | None]:
+    ) -> Iterator[WrittenSegment | None]:
         new = self._new_segment(group[0].base_offset)
         transactions.index = new.txn_index
         for source in group:
@@ -188,13 +209,13 @@ class Compaction:
             for data in self._chunks(source):
                 self._filter(data, new, retention)
                 yield None
-        self._finish(new, group[-1].next_offset)
-        yield CleanedGroup(new, [source.base_offset for source in group])
+        self._finish(new)
+        yield WrittenSegment([source.base_offset for source in group], group[-1].next_offset, new.size_bytes)
 
     def _new_segment(self, base_offset: int) -> Segment:
         """Create an empty `.cleaned` segment, replacing leftovers of an earlier attempt."""
         config = self._config._replace(segment_index_bytes=_ANY_SIZE)  # this segment never rolls
-        new = Segment(self._filesystem, self._open_files, self._directory, base_offset, config, CLEANED_SUFFIX)
+        new = Segment(self._filesystem, self._open_files, self._input.directory, base_offset, config, CLEANED_SUFFIX)
         for path in new.paths():
             self._filesystem.remove(path + CLEANED_SUFFIX)
         new.reset()
@@ -205,14 +226,16 @@ class Compaction:
         result = filter_batches(
             data, retention, now_ms=self._now_ms, delete_retention_ms=config.delete_retention_ms, pause=share_gil
         )
+        if result.output:
+            new.file.get().append(b"".join(result.output))
         for kept in result.output:
             batch = RecordBatch(kept) if kept[MAGIC_AT] == CURRENT_MAGIC else LegacyBatch(kept)
-            new.append(kept, batch.last_offset, batch.max_timestamp)
-            self.bytes_written += len(kept)
+            new.note_batch(len(kept), batch.last_offset, batch.max_timestamp)
+            self._bytes_written += len(kept)
             if isinstance(batch, RecordBatch):
                 retention.note_kept(batch)
 
-    def _finish(self, new: Segment, next_offset: int) -> None:
+    def _finish(self, new: Segment) -> None:
         """Write the indexes and sync the new segment."""
         file = new.file.get()
         new.become_inactive()
@@ -220,10 +243,7 @@ class Compaction:
         for path in new.paths()[1:]:
             if self._filesystem.exists(path + CLEANED_SUFFIX):
                 self._filesystem.sync_file(path + CLEANED_SUFFIX)
-        new.next_offset = next_offset
-        new.take_unsynced_indexes()
         self._open_files.close_idle()
-        self._open_files = OpenFiles(self._filesystem, limit=2)  # the finished segment passes to the event loop
 
     def _chunks(self, source: InputSegment) -> Iterator[bytes]:
         """Yield a segment in validated chunks, each of which may end in a partial batch.
@@ -242,7 +262,7 @@ class Compaction:
                 raise KafkaStorageError(f"{source.path}{LOG_SUFFIX} is corrupt at position {position}")
             self._check(data, source, position)
             position += end
-            self.bytes_read += end
+            self._bytes_read += end
             yield data
 
     def _read(self, source: InputSegment, size_bytes: int, position: int) -> bytes:

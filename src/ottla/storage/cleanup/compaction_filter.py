@@ -24,14 +24,14 @@ from ottla.records.filter import BatchRetention
 from ottla.records.legacy import LegacyBatch
 from ottla.records.record import Record
 from ottla.storage.cleanup.offset_map import OffsetMap
-from ottla.storage.log.producer_state import ProducerStates
+from ottla.storage.log.producer_state import ProducerState
 from ottla.storage.log.txn_index import AbortedTxn, TransactionIndex
 
 _NEVER_MS: Final = 2**63 - 1
 
 
 @final
-@mypyc_attr(acyclic=True)  # one is built on the event loop for every producer
+@mypyc_attr(acyclic=True)  # one is built for every producer
 class LastRecord:
     """Where a producer's newest data batch ends (None when only markers are known), and its epoch."""
 
@@ -42,7 +42,7 @@ class LastRecord:
         self.producer_epoch = producer_epoch
 
 
-def last_records(producers: ProducerStates) -> dict[int, LastRecord]:
+def last_records(producers: Iterable[ProducerState]) -> dict[int, LastRecord]:
     """Return the last batch of every active producer."""
     return {state.producer_id: LastRecord(state.last_data_offset, state.producer_epoch) for state in producers}
 

@@ -177,7 +177,7 @@ def _attach_segments(log: LoadingLog, bases: list[int]) -> None:
         log.segments.append(segment)
     for segment, following in pairwise(log.segments):
         segment.next_offset = following.base_offset
-        if any(aborted.last_offset >= segment.next_offset for aborted in segment.txn_index):
+        if segment.txn_index.last_offset >= segment.next_offset:
             _distrust_txn_index(log, segment, f"{segment.txn_index.path} belongs to another segment")
 
 

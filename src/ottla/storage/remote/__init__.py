@@ -3,7 +3,7 @@
 The engine moves bytes; this package knows how they become a log:
 
 * `restore_log` opens downloaded files as a `PartitionLog`.
-* `SegmentCompaction` compacts downloaded segments.
+* `SegmentCompaction` compacts downloaded segments, in a `Worker`.
 * `RemoteSegment` reads a segment that is not downloaded.
 * `SourceLog`, `finish_exported_log` and `finish_exported_directory` convert from and to a single broker's directory.
 
@@ -27,6 +27,7 @@ from ottla.storage.remote.restore import RolledSegment, StoredLog, TailSegment, 
 from ottla.storage.remote.salvage import Salvaging, TailSalvager, salvage_sealed
 from ottla.storage.remote.sealed import SealedSegment, describe_segment, log_path, segment_stem
 from ottla.storage.state_store import LocalStateStore
+from ottla.storage.worker import Worker
 
 __all__ = [
     "ControlBodies",
@@ -49,6 +50,7 @@ __all__ = [
     "StoredLog",
     "TailSalvager",
     "TailSegment",
+    "Worker",
     "adopt_cleaned",
     "assess",
     "cache_context",

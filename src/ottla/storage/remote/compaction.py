@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 
-from ottla.storage.cleanup.compaction import Compaction
 from ottla.storage.cleanup.eligibility import Eligible
+from ottla.storage.cleanup.log_compaction import LogCompaction
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import CLEANED_SUFFIX, Segment
-from ottla.storage.log.txn_index import encode_aborted
 from ottla.storage.remote.sealed import SealedSegment, open_downloaded
+from ottla.storage.worker import Worker
 
 
 class SegmentCompaction:
@@ -27,22 +27,26 @@ class SegmentCompaction:
         inputs: Sequence[SealedSegment],
         later: Sequence[SealedSegment],
         memory_bytes: int,
+        worker: Worker,
     ) -> None:
         """Open the `inputs` in `directory`. `later` lists all sealed segments after them. Raises `OSError`."""
-        self.is_finished = False
         self._inputs = inputs
         self._copy = _open_copy(context, log, directory, inputs, later)
-        self._pass = Compaction(self._copy, context.filesystem, eligible.plan, memory_bytes, context.clock.wall_ms())
-        self._steps = self._pass.steps()
+        self._pass = LogCompaction(self._copy, worker, eligible.plan, memory_bytes, context.clock.wall_ms())
 
     @property
     def io_bytes(self) -> int:
-        return self._pass.bytes_read + self._pass.bytes_written
+        return self._pass.io_bytes
+
+    @property
+    def is_finished(self) -> bool:
+        return self._pass.result is not None
 
     @property
     def progress(self) -> tuple[int, int]:
         """The first dirty offset and the delete horizon for `assess`, once the pass is finished."""
-        return self._pass.cleaned_up_to, self._pass.next_horizon_ms
+        assert self._pass.result is not None
+        return self._pass.result
 
     def step(self) -> tuple[list[SealedSegment], Segment] | None:
         """Do a bounded amount of work. Raises `OSError`, or `KafkaStorageError` for a corrupt batch.
@@ -50,11 +54,7 @@ class SegmentCompaction:
         Returns:
             None, or the next inputs and the segment that replaces them, which the caller must `retire`.
         """
-        try:
-            group = next(self._steps)
-        except StopIteration:
-            self.is_finished = True
-            return None
+        group = self._pass.step()
         if group is None:
             return None
         return [sealed for sealed in self._inputs if sealed.base_offset in group.replaced], group.segment
@@ -85,7 +85,7 @@ def _open_copy(
     """Return a log of the inputs. Its empty last segment lists the transactions aborted after them."""
     end_offset, sealed_end = inputs[-1].end_offset, (later or inputs)[-1].end_offset
     aborted = [sealed.aborted for sealed in later]
-    aborted += [encode_aborted(segment.txn_index) for segment in log.segments if segment.base_offset >= sealed_end]
+    aborted += [segment.txn_index.encode_from(0) for segment in log.segments if segment.base_offset >= sealed_end]
     last = Segment(context.filesystem, context.open_files, directory, end_offset, log.config)
     context.filesystem.write(last.txn_index.path, b"".join(aborted))
     last.txn_index.load()

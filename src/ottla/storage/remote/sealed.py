@@ -18,7 +18,6 @@ from ottla.storage.log.segment import (
     Segment,
     format_offset,
 )
-from ottla.storage.log.txn_index import encode_aborted
 
 
 class SealedSegment(NamedTuple):
@@ -93,7 +92,7 @@ def describe_segment(
         first_timestamp_ms=NO_TIMESTAMP_MS if first is None else first.max_timestamp_ms,
         max_timestamp_ms=segment.max_timestamp_ms,
         modified_ms=modified_ms,
-        aborted=encode_aborted(segment.txn_index),
+        aborted=segment.txn_index.encode_from(0),
         checksums=b"",
     )
     return sealed, files

@@ -1,0 +1,113 @@
+"""The child process that computes on the broker's files."""
+
+from __future__ import annotations
+
+import errno
+import os
+import signal
+import sys
+from contextlib import closing
+
+import pytest
+
+from ottla.storage import worker as module
+from ottla.storage.fs.files import LocalFileSystem
+from ottla.storage.worker import MIN_CHILD_BYTES, Worker
+from ottla.testing.faults.disk import ScratchDisk
+from tests.support.polling import wait_until
+
+posix_only = pytest.mark.skipif(sys.platform == "win32", reason="sends signals")
+
+
+class Appender:
+    """Appends one byte in each step, and returns its process id."""
+
+    def __init__(self, filesystem, path):
+        self.filesystem, self.path, self.file = filesystem, path, None
+
+    def step(self):
+        self.file = self.file or self.filesystem.open(self.path, create=True)
+        self.file.append(b"x")
+        return os.getpid()
+
+    def release(self):
+        self.file.close()
+
+
+class RecordingFiles(LocalFileSystem):
+    def __init__(self):
+        self.opened = []
+
+    def open(self, path, *, create=False):
+        self.opened.append(super().open(path, create=create))
+        return self.opened[-1]
+
+
+@pytest.fixture
+def worker():
+    with closing(Worker(RecordingFiles())) as worker:
+        yield worker
+
+
+def run_once(worker, path, input_bytes=MIN_CHILD_BYTES):
+    task = worker.start(Appender, str(path), input_bytes)
+    process_id = task.step()
+    task.release()
+    return process_id
+
+
+def test_large_tasks_share_a_child_whose_files_the_broker_writes_and_closes(worker, tmp_path):
+    assert run_once(worker, tmp_path / "a") == run_once(worker, tmp_path / "a") == worker.process_id != os.getpid()
+    assert (tmp_path / "a").read_bytes() == b"xx"
+    assert len(worker.filesystem.opened) == 2
+    assert sys.platform == "win32" or {file.descriptor for file in worker.filesystem.opened} == {-1}
+
+
+def test_a_small_task_starts_no_child(worker, tmp_path):
+    assert run_once(worker, tmp_path / "a", MIN_CHILD_BYTES - 1) == os.getpid()
+
+
+def test_a_test_broker_starts_no_child(tmp_path):
+    assert run_once(Worker(ScratchDisk()), tmp_path / "a") == os.getpid()
+
+
+def test_a_file_error_keeps_its_code_and_the_child_continues(worker, tmp_path):
+    with pytest.raises(FileNotFoundError) as raised:
+        run_once(worker, tmp_path / "missing" / "a")
+    assert raised.value.errno == errno.ENOENT
+    child = worker.process_id
+    assert run_once(worker, tmp_path / "a") == child
+
+
+@posix_only
+def test_a_killed_child_fails_its_task_and_is_replaced(worker, tmp_path):
+    task = worker.start(Appender, str(tmp_path / "a"), MIN_CHILD_BYTES)
+    first = task.step()
+    os.kill(first, signal.SIGKILL)
+    with pytest.raises(ChildProcessError, match="status -9"):
+        task.step()
+    task.release()
+    assert run_once(worker, tmp_path / "a") not in (first, os.getpid())
+
+
+@posix_only
+def test_the_child_leaves_shutdown_signals_to_the_broker(worker, tmp_path):
+    child = run_once(worker, tmp_path / "a")
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        os.kill(child, number)
+    assert run_once(worker, tmp_path / "a") == child
+
+
+def test_a_child_whose_broker_dies_during_a_step_exits_without_writing(worker, tmp_path):
+    child = worker.running_child()
+    assert child.exchange((Appender, str(tmp_path / "a")))[1] == "open"
+    child.process.stdin.close()
+    wait_until(lambda: child.process.poll() is not None)
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_child_of_another_version_is_not_used_and_reported_once(worker, tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(module, "_GREETING", b"ottla 0.0.1\n")
+    assert run_once(worker, tmp_path / "a") == run_once(worker, tmp_path / "a") == os.getpid()
+    assert caplog.text.count("cannot start a child process") == 1
+    assert worker.process_id is None
