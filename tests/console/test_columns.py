@@ -10,8 +10,7 @@ import pytest
 
 from ottla.schemas.model import SchemaType, Source
 from ottla.schemas.parsing import parse
-from ottla.search.errors import SearchError
-from ottla.search.fields import MAX_PARSED_VALUES, Fields, field_names
+from ottla.search.fields import Fields, field_names
 from ottla.search.parts import Part
 from ottla.search.wrappers import message_pack_as_json, split_envelope
 from tests.console.support import rows, values, visiting
@@ -31,9 +30,8 @@ def envelope(payload):
         ('{"schema": "orders-v2", "payload": 1}', None),
         ('{"payload": 1, "payload": 2}', None),
         ('{"schema": null, "payload": 1} trailing', None),
-        ('{"schema": null, "payload": ' + "[" * 100_000, None),
     ],
-    ids=range(7),
+    ids=range(6),
 )
 def test_only_a_whole_envelope_is_unwrapped_and_its_digits_stay(data, payload):
     assert (split_envelope(data.encode()) or (None, None))[1] == payload
@@ -47,7 +45,7 @@ def test_message_pack_becomes_json():
     }
 
 
-@pytest.mark.parametrize("data", [b"\x05", b"\x80", b"\x91\x01\x01", b"\x92\x01", b"\x81\x90\x01", b"\x91" * 5000])
+@pytest.mark.parametrize("data", [b"\x05", b"\x80", b"\x91\x01\x01", b"\x92\x01", b"\x81\x90\x01"])
 def test_other_binary_data_is_not_message_pack(data):
     assert message_pack_as_json(data) is None
 
@@ -114,11 +112,14 @@ def test_binary_headers_are_shown_as_numbers_or_hex(ottla_broker):
     asyncio.run(check())
 
 
-def test_only_the_command_line_parses_millions_of_values():
-    value = Part(b"[" + b"null," * MAX_PARSED_VALUES + b"null]")
-    with pytest.raises(SearchError, match="ottla consume --where"):
-        list(field_names(Fields(Part(None), value, ())))
-    assert Fields(Part(None), value, (), is_bounded=False).parsed_value
+def test_a_column_that_cannot_be_filled_says_why(ottla_broker):
+    ottla_broker.produce("t", '{"id": 1, "n": 1e99999999999999999999}', partition=0)
+
+    async def check():
+        async with visiting(ottla_broker.address) as client:
+            assert rows(await client.get("/topics/t?columns=id"))[0][4].startswith("Not examined: it has a number")
+
+    asyncio.run(check())
 
 
 def test_decoded_protobuf_messages_share_their_names():

@@ -8,6 +8,7 @@ import pytest
 from ottla.records.record import Record
 from ottla.search.connect_types import MAX_VALUES, readable_payload
 from ottla.search.decoding import Decoder
+from ottla.search.errors import Unexaminable
 from ottla.search.fields import FieldPath, Fields
 from ottla.search.filtering import RecordFilter
 
@@ -50,15 +51,22 @@ def test_logical_types_are_converted(schema, payload, shown):
 @pytest.mark.parametrize(
     ("schema", "payload"),
     [
-        *((decimal(2), value) for value in (19.9, None, "", "not base64", "AAAA" * 1000, [1])),
+        *((decimal(2), value) for value in (19.9, None, "", "not base64", [1])),
         *((DATE, value) for value in (2**31 - 1, 1.5, "1", None, True)),
-        *((decimal(10**9), "AQ=="), (decimal("x"), "AQ=="), (VARIABLE, {}), (struct(day=DATE), [1])),
-        (decimal(" " * 1000 + "2"), "AQ=="),
+        *((decimal("x"), "AQ=="), (VARIABLE, {}), (struct(day=DATE), [1])),
     ],
-    ids=range(16),
+    ids=range(13),
 )
 def test_a_value_that_does_not_fit_its_type_stays_as_written(schema, payload):
     assert json.loads(readable_payload(json.dumps(schema), json.dumps(payload))) == payload
+
+
+@pytest.mark.parametrize(
+    ("scale", "payload"), [(2, "AAAA" * 1000), (10**9, "AQ=="), (" " * 1000 + "2", "AQ==")], ids=range(3)
+)
+def test_a_huge_decimal_is_not_computed(scale, payload):
+    with pytest.raises(Unexaminable, match="digits"):
+        readable_payload(json.dumps(decimal(scale)), json.dumps(payload))
 
 
 @pytest.fixture
@@ -86,4 +94,4 @@ def test_a_payload_with_too_many_values_stays_as_written_and_says_so():
     decoder, days = Decoder(), [0] * (MAX_VALUES + 1)
     _, value = asyncio.run(decoder.decode(Record(0, 0, None, envelope({"type": "array", "items": DATE}, days), ())))
     assert json.loads(value.data) == days
-    assert "shown as stored" in value.problem == decoder.problem
+    assert "shown as stored" in value.problem

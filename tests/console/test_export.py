@@ -133,3 +133,15 @@ def test_a_search_without_its_registry_is_incomplete_and_never_silent(ottla_brok
     *waiting, last = asyncio.run(stream(ottla_broker, b"q=absent", lambda _: asyncio.sleep(0), registry=down))[1:]
     assert b"".join(message["body"] for message in waiting) == b"\n" * 4
     assert b"could not be decoded" in last["body"]
+
+
+@pytest.mark.parametrize("query", [b"where=id=1", b"format=csv&columns=id", b"format=csv&columns=id&where=id=1"])
+def test_an_export_keeps_its_matches_and_ends_with_what_was_not_examined(ottla_broker, query):
+    ottla_broker.create_topic("t", partitions=1)
+    for value in ('{"id": 1}', *['{"id": 1e99999999999999999999}'] * 2, '{"id": 1}'):
+        ottla_broker.produce("t", value)
+    messages = asyncio.run(stream(ottla_broker, query, lambda _: asyncio.sleep(0)))[1:]
+    *_, match, last = b"".join(message["body"] for message in messages).decode().splitlines()
+    assert '"offset":3' in match or match.startswith("0,3,")
+    assert "The export is incomplete: 2 records could not be examined, the first in t-0 at offset 1: " in last
+    assert not messages[-1]["more_body"]

@@ -122,3 +122,20 @@ def test_a_resend_is_refused_where_it_would_send_other_records(ottla_broker, mon
 
     asyncio.run(check())
     assert values(ottla_broker) == []
+
+
+def test_a_preview_and_a_search_say_what_they_could_not_examine_or_find(ottla_broker):
+    ottla_broker.create_topic("source", partitions=1)
+    for value in ('{"at": "2026-03-01"}', '{"at": 1}'):
+        ottla_broker.produce("source", value)
+    query = "where=at>2026-01-01 or tabel=a"
+
+    async def check():
+        async with visiting(ottla_broker.address) as client:
+            preview = await submit(client, f"/topics/source/resend?{query}", target="source")
+            for page in (preview, await client.get(f"/topics/source?{query}")):
+                text = text_of(page.text)
+                assert "1 record could not be examined, and may match. The first is partition 0, offset 1" in text
+                assert "No record that was searched has the field tabel." in text
+
+    asyncio.run(check())

@@ -93,7 +93,9 @@ def test_an_undecodable_record_is_raw_with_the_reason(ottla_broker, registry, vi
         async with visit(f"http://127.0.0.1:{find_free_port()}") as client:
             assert "7f Not decoded: cannot reach the schema registry" in (await values(client, "/topics/t"))[0]
             search = await client.get("/topics/t?q=absent")
-            assert re.search(r'id="undecoded" class="message warn" >Some records were searched as stored', search.text)
+            assert "3 records could not be examined, and may match. The first is partition 0, offset" in text_of(
+                search.text
+            )
             assert (await client.get("/schemas")).status_code == 503
 
     asyncio.run(check())

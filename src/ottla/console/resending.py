@@ -29,6 +29,7 @@ from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Record
 from ottla.search.decoding import Decoder, lacks_schema
 from ottla.search.fetching import Ranges, count, log_ranges, read_ranges
+from ottla.search.unexamined import Unexamined
 
 _log = logging.getLogger("ottla.console")
 
@@ -80,7 +81,7 @@ class Resend:
         self.plan = plan
         self.phase = Phase.SEARCHING
         self.problem: PageProblem | None = None
-        self.undecoded = ""
+        self.unexamined = Unexamined()
         self.rows: list[RecordRow] = []
         self.offsets = count(plan.ranges)
         self.examined = self.matches = self.without_schema = self.sent = self.missing = self.refused = 0
@@ -136,14 +137,16 @@ class Resend:
 
     def _log_result(self) -> None:
         _log.log(
-            logging.INFO if self.sent == self.matches else logging.WARNING,
-            "resent %d of %d records from %s to %s; %d were refused and %d no longer exist",
+            logging.INFO if self.sent == self.matches and not self.unexamined else logging.WARNING,
+            "resent %d of %d records from %s to %s; %d were refused and %d no longer exist%s",
             *(self.sent, self.matches, self.plan.source.name, self.plan.target, self.refused, self.missing),
+            f"; {self.unexamined}" if self.unexamined else "",
         )
 
     async def _find(self, decoder: Decoder) -> None:
         search = replace(self.plan.search, isolation=IsolationLevel.READ_COMMITTED)
-        async for run, record, fields in examine_all(self._admin.cluster, self.plan.ranges, search, decoder):
+        records = examine_all(self._admin.cluster, self.plan.ranges, search, decoder, self.unexamined)
+        async for run, record, fields in records:
             if self._stops:
                 return
             self.examined += 1
@@ -156,7 +159,6 @@ class Resend:
             self._pending[run.partition].append(record.offset)
             if len(self.rows) < PREVIEW_ROWS:
                 self.rows.append(row_of(run, record, fields, search.columns))
-        self.undecoded = decoder.problem
         self.phase = Phase.READY if self.matches else Phase.DONE
 
     async def _send_all(self) -> None:

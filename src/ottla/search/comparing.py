@@ -8,8 +8,9 @@ from decimal import Decimal
 from typing import Final
 from unicodedata import normalize
 
-from ottla.search.errors import SearchError
+from ottla.search.errors import SearchError, Unexaminable
 from ottla.search.fields import QUOTED, FieldPath, Fields, spelled, unquote
+from ottla.search.instants import as_instant
 from ottla.search.matching import TextFilter
 from ottla.search.parts import as_integer
 
@@ -17,7 +18,6 @@ OPERATOR: Final = r"(?:==|!=|<=|>=|[=<>~])"
 _COMPARISON: Final = re.compile(rf'((?:{QUOTED}|[^"=!<>~])++)({OPERATOR})(.*)', re.DOTALL)
 _LIKE_A_CONDITION: Final = re.compile(rf"[\s,;&|][\w.-]*+\s?{OPERATOR}")
 _KEYWORD: Final = re.compile(r"(?<![^\s)])(?i:and|or)(?![^\s(])|&&|\|\|")
-_PREFIX: Final = re.compile(r"(?i:not|where)\s")
 _QUOTES: Final = tuple("\"'`\u201c\u201e\u2018")
 _NUMBER: Final = re.compile(r"-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]{1,9})?")
 _ORDERS: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
@@ -28,10 +28,11 @@ class FieldCondition:
     """A condition on a field.
 
     An array matches if an element does, and a missing field never matches. An unquoted number also equals a string
-    with that number, which is how Protobuf's 64-bit integers and Avro's decimals are displayed.
+    with that number, which is how Protobuf's 64-bit integers and Avro's decimals are displayed. Two ISO 8601 times
+    compare as instants.
 
     Attributes:
-        doubt: A warning if a name or value has no quotes, and seems to hold syntax that was not understood.
+        doubt: A warning if the value has no quotes, and seems to hold syntax that was not understood.
     """
 
     def __init__(self, text: str) -> None:
@@ -40,12 +41,13 @@ class FieldCondition:
         if found is None or not (literal := found[3].strip()) or literal[0] in "=<>~":
             raise SearchError(f"Field: {_USAGE}, got {text[:80]!r}")
         self.operator = found[2]
-        self._path = FieldPath(name := found[1].strip(), "Field")
+        self.path = FieldPath(found[1].strip(), "Field")
         self._is_quoted = len(literal) > 1 and literal[0] == literal[-1] and literal[0] in "\"'"
         if self._is_quoted:
             literal = unquote(literal, "Field") if literal[0] == '"' else literal[1:-1]
         self._text = normalize("NFC", literal)
         self._number = None if self._is_quoted else _as_number(literal)
+        self._instant = as_instant(literal)
         self._contained = TextFilter(literal)
         self.doubt = ""
         if not self._is_quoted and _holds_syntax(literal):
@@ -53,20 +55,25 @@ class FieldCondition:
                 f"{literal[:80]!r} is taken as one value. Put it in double quotes if it is one, "
                 "or write whole conditions, as in a = 1 and (b = 2 or b = 3)."
             )
-        elif _PREFIX.match(name) or _holds_syntax(re.sub(QUOTED, "name", name)):
-            self.doubt = (
-                f"{name[:80]!r} is taken as the name of a field. Put it in double quotes if it is one, "
-                "or write whole conditions, as in a = 1 and b != 2."
-            )
 
     def matches(self, record: Fields) -> bool:
-        fields = self._path.select(record)
+        """Raises `Unexaminable`."""
+        fields = record.select(self.path)
+        shown = len(fields)
         if record.unconverted is not None:  # a date also matches as its stored count, and a decimal as its base64
-            stored = self._path.select(record.unconverted)
-            fields += [field for field in stored if self._number is None or not isinstance(field, str)]
-        if self.operator == "!=":
-            return bool(fields) and not any(map(self._equals, fields))
-        return any(map(self._holds, fields))
+            stored = record.unconverted.select(self.path)
+            fields = fields + [field for field in stored if self._number is None or not isinstance(field, str)]
+        if self.operator != "!=" and any(map(self._holds, fields)):
+            return True
+        if self.operator == "!=" and any(map(self._equals, fields)):
+            return False
+        if obstacle := self.path.obstacle(record):
+            raise Unexaminable(obstacle)
+        if self._instant and self.operator in _ORDERS and any(isinstance(one, Decimal) for one in fields[:shown]):
+            raise Unexaminable(
+                f"{self.path.text[:80]} is a number, which cannot be compared with a time; give a number"
+            )
+        return self.operator == "!=" and bool(fields)
 
     def _holds(self, field: object) -> bool:
         if self.operator == "~":
@@ -76,16 +83,20 @@ class FieldCondition:
         if self._number is not None:
             number = _as_number(field)
             return number is not None and order(number, self._number)
+        if self._instant and isinstance(field, str) and (instant := as_instant(field)):
+            return bool(order(instant, self._instant))
         return isinstance(field, str) and order(_spelled(field), self._text)
 
     def _equals(self, field: object) -> bool:
         if self._number is not None:
             return _as_number(field) == self._number
+        if self._instant and isinstance(field, str):
+            return as_instant(field) == self._instant
         return (isinstance(field, str) or not self._is_quoted) and _spelled(field) == self._text
 
 
 def _holds_syntax(text: str) -> bool:
-    """Return whether a bare name or value has a joining word, an operator, or an unmatched quote or parenthesis."""
+    """Return whether a bare value has a joining word, an operator, or an unmatched quote or parenthesis."""
     is_unmatched = text.startswith(_QUOTES) or text.count("(") != text.count(")")
     return is_unmatched or (not text.isalpha() and bool(_KEYWORD.search(text) or _LIKE_A_CONDITION.search(text)))
 

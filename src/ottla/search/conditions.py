@@ -7,18 +7,21 @@ field and an operator follow it.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from ottla.search.comparing import OPERATOR, FieldCondition
-from ottla.search.errors import SearchError
+from ottla.search.errors import SearchError, Unexaminable
 from ottla.search.fields import QUOTED, Fields
 
 MAX_CONDITIONS: Final = 100
 MAX_DEPTH: Final = 10
 
-_Test = Callable[[Fields], bool]
+Test = Callable[[Fields], bool]
+"""It raises `Unexaminable` if it cannot tell."""
+
 _WORD: Final = r"(?:(?<=[\s)])(?i:and|or)(?=[\s(])|&&|\|\|)"
 _FIELD: Final = re.compile(rf'(?:{QUOTED}|[^"=!<>~])++{OPERATOR}')
 # A backslash ends the search for a field, or each escaped quote would start another scan to the end of the text.
@@ -29,11 +32,45 @@ _QUOTED_VALUE: Final = re.compile(rf"""\s*+(?:{QUOTED}|'[^']*+')""")
 _NEGATION: Final = re.compile(r"(?i:not)[\s(]|!")
 
 
+def any_holds(tests: Iterable[Test], record: Fields) -> bool:
+    """Like `any`. It raises `Unexaminable` only if the result depends on a test that does."""
+    return _has_result(True, tests, record)
+
+
+def all_hold(tests: Iterable[Test], record: Fields) -> bool:
+    """Like `all`. It raises `Unexaminable` only if the result depends on a test that does."""
+    return not _has_result(False, tests, record)
+
+
+def _has_result(wanted: bool, tests: Iterable[Test], record: Fields) -> bool:
+    reason = ""
+    for test in tests:
+        try:
+            if test(record) == wanted:
+                return True
+        except Unexaminable as error:
+            reason = reason or str(error)
+    if reason:
+        raise Unexaminable(reason)
+    return False
+
+
+def _surely_holds(test: Test, record: Fields) -> bool:
+    with suppress(Unexaminable):
+        return test(record)
+    return False
+
+
+def _joined(join: Callable[[Iterable[Test], Fields], bool], tests: list[Test]) -> Test:
+    return tests[0] if len(tests) == 1 else partial(join, tests)
+
+
 class FieldFilter:
     """One or more conditions. `and` binds more tightly than `or`.
 
     Attributes:
-        doubt: The first warning about a name or value that may be a mistyped condition.
+        paths: The fields that the conditions name.
+        doubt: The first warning about a value that may be a mistyped condition.
     """
 
     def __init__(self, text: str) -> None:
@@ -46,13 +83,15 @@ class FieldFilter:
         if len(self._conditions) > 1:
             with suppress(SearchError):  # a field that holds the whole text matches too, as in `sql ~ a = 1 and b = 2`
                 if (whole := FieldCondition(self._text)).operator in ("=", "==", "~"):
-                    self._tests.append(whole.matches)
+                    self._tests.append(partial(_surely_holds, whole.matches))
+        self.paths = [condition.path for condition in self._conditions]
         self.doubt = next(filter(None, (condition.doubt for condition in self._conditions)), "")
 
     def matches(self, record: Fields) -> bool:
-        return any(test(record) for test in self._tests)
+        """Raises `Unexaminable`."""
+        return any_holds(self._tests, record)
 
-    def _alternatives(self, depth: int) -> _Test:
+    def _alternatives(self, depth: int) -> Test:
         alternatives = [[self._operand(depth)]]
         while joiner := self._take(_JOINER):
             if joiner[1].lower() in ("or", "||"):
@@ -60,9 +99,9 @@ class FieldFilter:
             if _NEGATION.match(self._text, self._position):
                 raise self._refusal("negate a condition with !=")
             alternatives[-1].append(self._operand(depth))
-        return lambda record: any(all(test(record) for test in tests) for tests in alternatives)
+        return _joined(any_holds, [_joined(all_hold, tests) for tests in alternatives])
 
-    def _operand(self, depth: int) -> _Test:
+    def _operand(self, depth: int) -> Test:
         if not self._take(_GROUP_START):
             return self._condition(depth)
         if depth == MAX_DEPTH:
@@ -72,7 +111,7 @@ class FieldFilter:
             raise self._refusal("expected a closing parenthesis")
         return test
 
-    def _condition(self, depth: int) -> _Test:
+    def _condition(self, depth: int) -> Test:
         start = self._position
         if len(self._conditions) == MAX_CONDITIONS:
             raise self._refusal(f"expected at most {MAX_CONDITIONS} conditions")

@@ -5,16 +5,16 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Callable
-from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from functools import lru_cache, partial
 from typing import Any, Final
 
 from ottla.schemas.json_text import Number, compact, load_value
-from ottla.search.parts import has_more_values
+from ottla.search.errors import TOO_DEEP, Unexaminable
+from ottla.search.parts import check_values
 
-MAX_DIGITS: Final = 100
+MAX_DIGITS: Final = 1000
 """For a decimal's scale and its base64. A few bytes could otherwise stand for a number with billions of digits."""
 
 MAX_VALUES: Final = 100_000
@@ -39,10 +39,12 @@ def _time(digits: int, count: Number) -> str:
     return f"{'-' * (count < 0)}{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}.{fraction:0{digits}}"
 
 
-def _decimal(scale: str | Number, encoded: str) -> Number:
+def _decimal(scale: str | Number, encoded: object) -> Number:
     text = scale.text if isinstance(scale, Number) else scale
-    if not encoded or max(len(text), len(encoded)) > MAX_DIGITS or abs(places := int(text)) > MAX_DIGITS:
-        raise ValueError("the decimal is empty or too long")
+    if not isinstance(encoded, str) or not encoded:
+        raise ValueError("it is not base64")
+    if max(len(text), len(encoded)) > MAX_DIGITS or abs(places := int(text)) > MAX_DIGITS:
+        raise Unexaminable(f"it has a decimal of more than {MAX_DIGITS:,} digits")
     unscaled = int.from_bytes(base64.b64decode(encoded, validate=True), signed=True)
     return Number(f"{Decimal(f'{unscaled}e{-places}'):f}")
 
@@ -64,25 +66,29 @@ _BY_NAME: Final[dict[str, _Converter]] = {
 _ANY_NAME: Final = re.compile("|".join(map(re.escape, [_DECIMAL, *_BY_NAME])))
 
 
-def readable_payload(schema: str, payload: str) -> bytes | None:
+def readable_payload(schema: str, payload: str, *, is_bounded: bool = True) -> bytes | None:
     """Return an envelope's payload with such values converted, or None if its schema has none.
 
-    Raises `OverflowError` if the schema or the payload is too large.
+    Raises `Unexaminable` if it is too deep, has too long a decimal or, with `is_bounded`, has too many values.
     """
-    with suppress(ValueError, RecursionError):
-        if convert := _converter_for(schema):
-            return compact(convert(_load(payload))).encode(errors="backslashreplace")
+    try:
+        if convert := _converter_for(schema, is_bounded):
+            return compact(convert(_load(payload, is_bounded))).encode(errors="backslashreplace")
+    except RecursionError:
+        raise Unexaminable(TOO_DEEP) from None
+    except ValueError as error:
+        raise Unexaminable(f"it cannot be parsed: {error}") from None
     return None
 
 
 @lru_cache(maxsize=8)  # each record repeats its schema, which is most of its size
-def _converter_for(schema: str) -> _Converter | None:
-    return _converter(_load(schema)) if _ANY_NAME.search(schema) else None
+def _converter_for(schema: str, is_bounded: bool) -> _Converter | None:
+    return _converter(_load(schema, is_bounded)) if _ANY_NAME.search(schema) else None
 
 
-def _load(text: str) -> Any:
-    if has_more_values(text, MAX_VALUES):
-        raise OverflowError(f"it has more than {MAX_VALUES:,} values, so its decimals and dates are shown as stored")
+def _load(text: str, is_bounded: bool) -> Any:
+    if is_bounded:
+        check_values(text, MAX_VALUES)
     return load_value(text, verbatim=True)
 
 

@@ -20,6 +20,7 @@ from ottla.protocol.schema import Message
 from ottla.records.record import Headers, Record
 from ottla.schemas.model import InvalidValue
 from ottla.search.connect_types import readable_payload
+from ottla.search.errors import Unexaminable
 from ottla.search.parts import ENVELOPE, INTERNAL, MESSAGE_PACK, Part, schema_format
 from ottla.search.wrappers import message_pack_as_json, split_envelope
 
@@ -29,50 +30,55 @@ MAX_DECODED_BYTES: Final = 4 * 1024 * 1024
 MAX_JSON_CHARACTERS: Final = 32 * 1024 * 1024
 MAX_FAILED_IDS: Final = 25
 """Binary data may start like a schema id, and each such id costs a request to the registry."""
+_TOO_LONG: Final = f"its JSON is larger than {MAX_JSON_CHARACTERS >> 20} MiB; use ottla consume"
 
 
 class Decoder:
-    """Decodes what needs no schema. Subclasses decode more.
+    """Decodes what needs no schema. Subclasses decode more. `is_bounded` limits the memory for a record.
 
     Attributes:
-        problem: Why the latest record that could not be decoded stays raw.
         outage: Why the registry could not be used, if records stay raw for that reason.
     """
 
-    problem = ""
     outage = ""
+
+    def __init__(self, *, is_bounded: bool = True) -> None:
+        self._is_bounded = is_bounded
 
     async def decode(self, record: Record) -> tuple[Part, Part]:
         """Return the key and the value. What cannot be decoded stays raw and carries the reason."""
-        return self._unwrap(record.key), self._unwrap(record.value)
+        return await self._part(record.key, record.headers, True), await self._part(record.value, record.headers, False)
 
-    def _raw(self, data: bytes | None, problem: str, schema_id: int | str | None = None) -> Part:
-        self.problem = problem
-        return Part(data, None, schema_id, problem)
+    async def _part(self, data: bytes | None, headers: Headers, is_key: bool) -> Part:
+        if not data:
+            return Part(data)
+        return await asyncio.to_thread(self._unwrap, data) if len(data) > THREAD_BYTES else self._unwrap(data)
 
-    def _unwrap(self, data: bytes | None) -> Part:
-        if data and len(data) <= MAX_DECODED_BYTES:
-            if (envelope := split_envelope(data)) is not None:
+    def _unwrap(self, data: bytes) -> Part:
+        try:
+            if (envelope := split_envelope(data, is_bounded=self._is_bounded)) is not None:
                 return self._payload(data, *envelope)
-            if (text := message_pack_as_json(data)) is not None:
+            if (text := message_pack_as_json(data, is_bounded=self._is_bounded)) is not None:
                 return Part(text, data, format=MESSAGE_PACK)
+        except Unexaminable as error:
+            return Part(data, problem=str(error))
         return Part(data)
 
     def _payload(self, data: bytes, schema: str, payload: str) -> Part:
         part = Part(payload.encode(), data, format=ENVELOPE)
         try:
-            if readable := readable_payload(schema, payload):
+            if readable := readable_payload(schema, payload, is_bounded=self._is_bounded):
                 part.data, part.unconverted = readable, part.data
-        except OverflowError as error:
-            self.problem = part.problem = str(error)
+        except Unexaminable as error:
+            part.problem = f"its decimals and dates are shown as stored, because {error}"
         return part
 
 
-def decoder_for(topic: str, registry: RegistryClient | None) -> Decoder:
-    """Return the decoder for one request."""
+def decoder_for(topic: str, registry: RegistryClient | None, *, is_bounded: bool = True) -> Decoder:
+    """Return the decoder for one request. One with a registry is always bounded."""
     if topic in COORDINATOR_TOPICS:
         return _InternalDecoder(COORDINATOR_TOPICS[topic])
-    return Decoder() if registry is None else _RegistryDecoder(registry)
+    return Decoder(is_bounded=is_bounded) if registry is None else _RegistryDecoder(registry)
 
 
 def may_name_schema(data: bytes | None, headers: Headers, *, is_key: bool) -> bool:
@@ -96,21 +102,19 @@ def _schema_id(data: bytes | None, headers: Headers, is_key: bool) -> int | str 
 
 class _RegistryDecoder(Decoder):
     def __init__(self, registry: RegistryClient) -> None:
+        super().__init__()
         self._decoder = BoundedDecoder(registry)
         self._tried: set[int | str] = set()
         self._failed = 0
 
-    async def decode(self, record: Record) -> tuple[Part, Part]:
-        return await self._part(record.key, record.headers, True), await self._part(record.value, record.headers, False)
-
     async def _part(self, data: bytes | None, headers: Headers, is_key: bool) -> Part:
         if data is None or (schema_id := _schema_id(data, headers, is_key)) is None:
-            return self._unwrap(data)
+            return await super()._part(data, headers, is_key)
         if len(data) > MAX_DECODED_BYTES:
-            return self._raw(data, f"it is larger than {MAX_DECODED_BYTES >> 20} MiB; use ottla consume", schema_id)
+            return Part(data, None, schema_id, f"it is larger than {MAX_DECODED_BYTES >> 20} MiB; use ottla consume")
         is_new = schema_id not in self._tried
         if is_new and self._failed >= MAX_FAILED_IDS:
-            return self._raw(data, f"schema {schema_id} was not looked up, after {MAX_FAILED_IDS} others failed")
+            return Part(data, problem=f"schema {schema_id} was not looked up, after {MAX_FAILED_IDS} others failed")
         self._tried.add(schema_id)
         if len(data) > THREAD_BYTES:
             part = await asyncio.to_thread(lambda: asyncio.run(self._decode(data, headers, is_key)))
@@ -125,7 +129,8 @@ class _RegistryDecoder(Decoder):
             text = json_text(result, data, headers, is_key=is_key, space=" ")
             return Part(text, data, result.schema_id, format=schema_format(result.schema_type))
         self.outage = self._decoder.outage or ""
-        return self._raw(data, result.reason, result.schema_id)
+        is_mismatch = not self.outage and result.reason != _TOO_LONG
+        return Part(data, None, result.schema_id, result.reason, is_mismatch=is_mismatch)
 
 
 class BoundedDecoder(RecordDecoder):
@@ -135,8 +140,7 @@ class BoundedDecoder(RecordDecoder):
         found = await super()._read(data, headers, is_key)
         if isinstance(found, Undecoded) or not _is_longer(found.decoded.value, MAX_JSON_CHARACTERS):
             return found
-        problem = f"its JSON is larger than {MAX_JSON_CHARACTERS >> 20} MiB; use ottla consume"
-        return Undecoded(problem, found.decoded.schema_id)
+        return Undecoded(_TOO_LONG, found.decoded.schema_id)
 
 
 def _is_longer(value: object, limit: int) -> bool:
@@ -156,6 +160,7 @@ def _is_longer(value: object, limit: int) -> bool:
 
 class _InternalDecoder(Decoder):
     def __init__(self, decode: CoordinatorDecoder) -> None:
+        super().__init__()
         self._decode = decode
 
     async def decode(self, record: Record) -> tuple[Part, Part]:
@@ -165,8 +170,8 @@ class _InternalDecoder(Decoder):
                 raise DecodeError(f"record type {decoded.record_type} or its version is unknown")
         except DecodeError as error:
             if record.value is None:
-                return self._raw(record.key, str(error)), Part(None)
-            return Part(record.key), self._raw(record.value, str(error))
+                return Part(record.key, problem=str(error)), Part(None)
+            return Part(record.key), Part(record.value, problem=str(error))
         key = _as_json({"type": type_name(decoded.key), **to_plain(decoded.key)})
         value = None if decoded.value is None else _as_json(_with_assignments(decoded.value))
         return Part(key, record.key, format=INTERNAL), Part(value, record.value, format=INTERNAL if value else "")

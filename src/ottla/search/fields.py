@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -12,14 +13,16 @@ from functools import cached_property
 from typing import Any, Final
 
 from ottla.records.record import Headers
-from ottla.search.errors import SearchError
-from ottla.search.parts import ENVELOPE, Part, as_text, has_more_values
+from ottla.search.decoding import may_name_schema
+from ottla.search.errors import TOO_DEEP, SearchError, Unexaminable
+from ottla.search.parts import ENVELOPE, MAX_PARSED_VALUES, Part, as_text, check_values
 
 MAX_COLUMNS: Final = 12
 MAX_OFFERED_NAME: Final = 200
-MAX_PARSED_VALUES: Final = 1_000_000
-"""In one key, value or header. A compressed record of a few KB can hold many more, and each takes about 200 bytes."""
+MAX_SECONDS: Final = 10.0
+"""For the conditions on one record, which must fit in the time of one request."""
 QUOTED: Final = r'"(?:[^"\\]|\\.)*+"'
+NOT_DECODED: Final = "it seems to have a schema, and no registry was given to decode it"
 _STEP: Final = re.compile(rf'\[(\d{{1,9}})\]|\.({QUOTED})|\.([^."\[\]]+)')
 _COLUMN: Final = re.compile(rf"(?:{QUOTED}|[^,])++")
 _PARTS: Final = ("key", "value", "headers")
@@ -30,7 +33,7 @@ _JSON: Final = json.JSONDecoder(parse_float=Decimal, parse_int=Decimal, parse_co
 class Fields:
     """A record as it is displayed. Its JSON is parsed only if a path needs it.
 
-    With `is_bounded`, as in a server, that raises `SearchError` for more than `MAX_PARSED_VALUES`.
+    With `is_bounded`, as in a server, the number of its values and the time for its conditions are limited.
     """
 
     key: Part
@@ -38,28 +41,33 @@ class Fields:
     headers: Headers
     is_bounded: bool = True
 
+    def __post_init__(self) -> None:
+        self._parsed: dict[bytes | None, list[Any] | str] = {}  # a string says why it could not be parsed
+        self._selected: dict[str, list[object]] = {}
+        self._deadline = 0.0
+
     def parse(self, data: bytes | None) -> list[Any]:
-        """Return the JSON value or else the text of `data`, or nothing if it is binary."""
-        if data is None:
-            return [None]
-        with suppress(ValueError, RecursionError, InvalidOperation):
-            document = data.decode()
-            if self.is_bounded and has_more_values(document, MAX_PARSED_VALUES):
-                raise SearchError(
-                    f"A record has more than {MAX_PARSED_VALUES:,} values, which are too many for fields and columns. "
-                    "Search for text, or use ottla consume --where."
-                )
-            return [_JSON.decode(document)]
-        text = as_text(data, len(data))
-        return [] if text is None else [text]
+        """Return the JSON value or else the text of `data`, or nothing if it is binary. Raises `Unexaminable`."""
+        if (parsed := self._parsed.get(data)) is None:
+            try:
+                parsed = _parse(data, self.is_bounded)
+            except Unexaminable as error:
+                parsed = str(error)
+            self._parsed[data] = parsed
+        if isinstance(parsed, str):
+            raise Unexaminable(parsed)
+        return parsed
 
-    @cached_property
-    def parsed_key(self) -> list[Any]:
-        return self.parse(self.key.data)
-
-    @cached_property
-    def parsed_value(self) -> list[Any]:
-        return self.parse(self.value.data)
+    def select(self, path: FieldPath) -> list[object]:
+        """Like `path.select`, for conditions, of which many may name the same field. Raises `Unexaminable`."""
+        if self.is_bounded:
+            now = time.monotonic()
+            self._deadline = self._deadline or now + MAX_SECONDS
+            if now > self._deadline:
+                raise Unexaminable(f"its conditions take more than {MAX_SECONDS:g} s; use ottla consume")
+        if (found := self._selected.get(path.text)) is None:
+            found = self._selected[path.text] = path.select(self)
+        return found
 
     @cached_property
     def unconverted(self) -> Fields | None:
@@ -70,6 +78,23 @@ class Fields:
             replace(part, data=part.unconverted or part.data, unconverted=None) for part in (self.key, self.value)
         )
         return replace(self, key=key, value=value)
+
+
+def _parse(data: bytes | None, is_bounded: bool) -> list[Any]:
+    if data is None:
+        return [None]
+    try:
+        document = data.decode().removeprefix("\ufeff")
+        if is_bounded:
+            check_values(document, MAX_PARSED_VALUES)
+        return [_JSON.decode(document)]
+    except RecursionError:
+        raise Unexaminable(TOO_DEEP) from None
+    except InvalidOperation:
+        raise Unexaminable("it has a number whose exponent is too large") from None
+    except ValueError:
+        text = as_text(data, len(data))
+        return [] if text is None else [text]
 
 
 class FieldPath:
@@ -89,14 +114,17 @@ class FieldPath:
         self._part, self._steps = (steps[0][3], path[1:]) if steps[0][3] in _PARTS else ("value", path)
 
     def select(self, record: Fields, *, flatten: bool = True) -> list[object]:
-        """Return what the path leads to. With `flatten`, an array at its end stands for its elements."""
+        """Return what the path leads to. With `flatten`, an array at its end stands for its elements.
+
+        Raises `Unexaminable`.
+        """
         steps = self._steps
         if self._part == "headers":  # names such as `trace.id` need no quotes
             wanted = ".".join(map(str, steps))
             roots = [root for name, data in record.headers if name == wanted for root in record.parse(data) or [data]]
             return _select(roots, (), flatten)
-        is_key = self._part == "key"
-        part, roots = (record.key, record.parsed_key) if is_key else (record.value, record.parsed_value)
+        part = record.key if self._part == "key" else record.value
+        roots = record.parse(part.data)
         found = _select(roots, steps, flatten)
         if not found and part.format == ENVELOPE and steps[:1] == ["payload"]:
             return _select(roots, steps[1:], flatten)
@@ -104,11 +132,26 @@ class FieldPath:
             return _select(record.parse(part.stored), steps, flatten)
         return found
 
+    def obstacle(self, record: Fields) -> str:
+        """Return why the record may hold more than `select` returns, if it may."""
+        if self._part == "headers":
+            return ""
+        is_key = self._part == "key"
+        part = record.key if is_key else record.value
+        if part.problem or not self._steps or record.parse(part.data):
+            return part.problem
+        return NOT_DECODED if may_name_schema(part.data, record.headers, is_key=is_key) else ""
+
     def cell(self, record: Fields) -> str | bytes | None:
-        """Return the field as a column shows it, the bytes of a binary header, or None if the record lacks it."""
+        """Return the field as a column shows it, the bytes of a binary header, or None if the record lacks it.
+
+        Raises `Unexaminable`.
+        """
         found = self.select(record, flatten=False)
         if not found and record.unconverted is not None:
             found = self.select(record.unconverted, flatten=False)
+        if not found and (obstacle := self.obstacle(record)):
+            raise Unexaminable(obstacle)
         if len(found) == 1:
             return found[0] if isinstance(found[0], bytes) else spelled(found[0])
         return spelled(found) if found else None
@@ -125,8 +168,9 @@ def parse_columns(text: str) -> list[FieldPath]:
 def field_names(record: Fields) -> Iterator[str]:
     """Yield the paths of the value's fields that are not objects, and those of the headers. Long ones are left out."""
     headers = dict.fromkeys(name for name, _ in record.headers)
-    for root in record.parsed_value:
-        yield from _paths_below("", root)
+    with suppress(Unexaminable):
+        for root in record.parse(record.value.data):
+            yield from _paths_below("", root)
     yield from _paths_below("headers", headers)
 
 
@@ -152,13 +196,13 @@ def unquote(text: str, label: str) -> str:
 
 
 def spelled(field: object) -> str:
-    """Return a string as it is, bytes in hex, and anything else as JSON."""
+    """Return a string as it is, bytes in hex, and anything else as JSON. Raises `Unexaminable`."""
     if isinstance(field, bytes):
         return field.hex(" ")
     try:
         return field if isinstance(field, str) else _as_json(field)
     except RecursionError:
-        return ""
+        raise Unexaminable(TOO_DEEP) from None
 
 
 def _as_json(field: object) -> str:

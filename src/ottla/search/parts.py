@@ -5,12 +5,18 @@ from __future__ import annotations
 import codecs
 import re
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final
+
+from ottla.search.errors import Unexaminable
 
 ENVELOPE: Final = "Connect"
 MESSAGE_PACK: Final = "MessagePack"
 INTERNAL: Final = "Kafka internal"
+MAX_PARSED_VALUES: Final = 1_000_000
+"""In one key, value or header. A compressed record of a few KB can hold many more, and each takes about 200 bytes."""
 CONTROL_CHARACTER: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
+_STRING_OR_MARK: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?|([,\[{])', re.DOTALL)
 
 
 @dataclass(slots=True)
@@ -21,7 +27,8 @@ class Part:
         data: The stored bytes, or the JSON that they were decoded to.
         encoded: The stored bytes, if they were decoded.
         schema_id: The id or GUID of the schema that they name.
-        problem: Why they could not be decoded.
+        problem: Why they could not be decoded, or not completely.
+        is_mismatch: Whether that is because no schema fits them. They may be binary data that starts like a schema id.
         format: The format from which they were decoded, such as `ENVELOPE` or "Avro".
         unconverted: An envelope's payload as it was written, if `data` shows its decimals and dates in another way.
     """
@@ -32,6 +39,7 @@ class Part:
     problem: str = ""
     format: str = ""
     unconverted: bytes | None = None
+    is_mismatch: bool = False
 
     @property
     def stored(self) -> bytes | None:
@@ -57,6 +65,15 @@ def as_text(data: bytes, limit: int) -> str | None:
     return None if CONTROL_CHARACTER.search(text) else text
 
 
-def has_more_values(text: str, limit: int) -> bool:
-    """Estimate from its punctuation whether JSON has more than `limit` values, since parsing it may take gigabytes."""
-    return len(text) > limit and text.lstrip().startswith(("{", "[")) and sum(map(text.count, ",[{")) > limit
+def check_values(text: str, limit: int) -> None:
+    """Raise `Unexaminable` if `text` is JSON with more than `limit` values."""
+    if _has_more_values(text, limit):
+        raise Unexaminable(f"it has more than {limit:,} values; use ottla consume")
+
+
+def _has_more_values(text: str, limit: int) -> bool:
+    """Count JSON's punctuation to tell whether it has more than `limit` values, since parsing may take gigabytes."""
+    if len(text) <= limit or not text.lstrip().startswith(("{", "[")) or sum(map(text.count, ",[{")) <= limit:
+        return False
+    marks = (token for token in _STRING_OR_MARK.finditer(text) if token.lastindex)
+    return next(islice(marks, limit, None), None) is not None

@@ -9,6 +9,11 @@ from typing import Final
 
 import msgpack
 
+from ottla.search.errors import TOO_DEEP, Unexaminable
+from ottla.search.parts import MAX_PARSED_VALUES, check_values
+
+MAX_PACKED_BYTES: Final = 4 * 1024 * 1024
+"""Each byte of MessagePack may be a value."""
 _ENVELOPE_START: Final = re.compile(rb'\s*\{\s*"(?:schema|payload)"\s*:')
 _MEMBER: Final = re.compile(r'\s*[{,]\s*"(schema|payload)"\s*:\s*')
 _JSON: Final = json.JSONDecoder(parse_int=str, parse_float=str)
@@ -16,17 +21,24 @@ _CONTAINERS: Final = frozenset([*range(0x81, 0x90), *range(0x91, 0xA0), *range(0
 """The first bytes of MessagePack's maps and arrays, except for the empty ones."""
 
 
-def split_envelope(data: bytes) -> tuple[str, str] | None:
-    """Return the schema and the payload as they were written, if `data` is an object of just those of Connect."""
+def split_envelope(data: bytes, *, is_bounded: bool = True) -> tuple[str, str] | None:
+    """Return the schema and the payload as they were written, if `data` is an object of just those of Connect.
+
+    Raises `Unexaminable` if it is too deep or, with `is_bounded`, has too many values.
+    """
     if not _ENVELOPE_START.match(data):
         return None
     members, end = {}, 0
     try:
         text = data.decode()
+        if is_bounded:
+            check_values(text, MAX_PARSED_VALUES)
         while (member := _MEMBER.match(text, end)) and member[1] not in members:
             value, end = _JSON.raw_decode(text, member.end())
             members[member[1]] = (value, text[member.end() : end])
-    except (ValueError, RecursionError):
+    except RecursionError:
+        raise Unexaminable(TOO_DEEP) from None
+    except ValueError:
         return None
     if len(members) < 2 or text[end:].strip() != "}":
         return None
@@ -35,17 +47,24 @@ def split_envelope(data: bytes) -> tuple[str, str] | None:
     return (members["schema"][1], members["payload"][1]) if is_connect_schema else None
 
 
-def message_pack_as_json(data: bytes) -> bytes | None:
-    """Return JSON, if `data` is exactly one map or array. Almost any short binary is a valid scalar."""
+def message_pack_as_json(data: bytes, *, is_bounded: bool = True) -> bytes | None:
+    """Return JSON, if `data` is exactly one map or array. Almost any short binary is a valid scalar.
+
+    Raises `Unexaminable` if it is too deep or, with `is_bounded`, too large.
+    """
     if not data or data[0] not in _CONTAINERS:
         return None
     try:
         scanner = msgpack.Unpacker(max_buffer_size=len(data))
         scanner.feed(data)
         scanner.skip()  # allocates nothing, whatever lengths the data claims
+        if is_bounded and scanner.tell() == len(data) > MAX_PACKED_BYTES:
+            raise Unexaminable(f"it is MessagePack of more than {MAX_PACKED_BYTES >> 20} MiB; use ottla consume")
         value = msgpack.unpackb(data, strict_map_key=False, timestamp=3, ext_hook=_extension)
         return json.dumps(value, ensure_ascii=False, default=_as_text).encode()
-    except (ValueError, TypeError, OverflowError, RecursionError, msgpack.UnpackException):
+    except (RecursionError, msgpack.StackError):
+        raise Unexaminable(TOO_DEEP) from None
+    except (ValueError, TypeError, OverflowError, msgpack.UnpackException):
         return None
 
 

@@ -1,10 +1,12 @@
 """`ottla consume --filter` and `--where`."""
 
 import json
+import shlex
 
 import pytest
 
 from ottla.client import TopicPartition, sync
+from tests.support.ports import find_free_port
 
 
 @pytest.fixture
@@ -61,3 +63,43 @@ def test_decoding_is_suggested_where_encoded_values_are_shown_or_searched(ottla,
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
     assert ottla("consume", topic, "-u", "end").err.count("--decode") == 1
     assert "--decode" not in ottla("consume", topic, "-u", "end", "--hex").err
+
+
+def test_a_field_that_no_record_had_is_named(ottla, topic):
+    result = ottla("consume", topic, "-u", "end", "-q", "--where", "op = x and tabel = a")
+    assert (result.code, result.err.count("no record had"), "'tabel'" in result.err) == (0, 1, True)
+    assert ottla("consume", topic, "-u", "end", "-q", "--where", "op = x").err == ""
+
+
+@pytest.fixture
+def unexaminable(ottla, topic):
+    """Offsets 6 and 7 cannot be examined, and 8 matches `op = d`."""
+    ottla("produce", topic, stdin=b'{"n": 1e99999999999999999999}\n' * 2 + b'{"op": "d"}\n')
+    return ("consume", topic, "-u", "end", "--format", "%o", "--where", "op = d")
+
+
+def test_unexamined_records_are_counted_and_fail_the_command(ottla, topic, unexaminable):
+    result = ottla(*unexaminable)
+    assert (result.code, result.out) == (1, "138")
+    assert "4 did not match" in result.err
+    assert f"2 records could not be examined, the first in {topic}-0 at offset 6: " in result.err
+    assert ottla(*unexaminable, "--quiet").err.count("could not be examined") == 1
+
+
+def test_a_group_stops_before_an_unexamined_record_and_can_skip_it(ottla, unexaminable):
+    options = (*unexaminable, "--group", "a group", "--protocol", "consumer")
+    for printed in ("13", ""):
+        result = ottla(*options)
+        assert (result.code, result.out) == (1, printed)
+        assert ottla(*shlex.split(result.err.split("`")[-2])[1:]).code == 0
+    result = ottla(*options)
+    assert (result.code, result.out) == (0, "8")
+
+
+def test_a_record_that_cannot_be_decoded_is_unexamined(ottla, topic):
+    ottla("produce", topic, "--input", "whole", "--encoding", "binary", stdin=b"\0\0\0\0\1\2")
+    down = ("--registry", f"http://127.0.0.1:{find_free_port()}", "-X", "max.retries=0")
+    for condition in (("--where", "id = 9"), ("--filter", "absent")):
+        result = ottla("consume", topic, "-u", "end", *down, *condition)
+        assert result.code == 1
+        assert "at offset 6: cannot reach the schema registry" in result.err

@@ -27,9 +27,11 @@ from ottla.console.visit import Visit
 from ottla.model import TopicPartition
 from ottla.records.record import Record
 from ottla.search.decoding import BoundedDecoder, Decoder
+from ottla.search.errors import Unexaminable
 from ottla.search.fetching import Ranges
 from ottla.search.fields import Fields, spelled
 from ottla.search.parts import as_text
+from ottla.search.unexamined import Unexamined
 from ottla.times import format_time
 
 _log = logging.getLogger("ottla.console")
@@ -37,6 +39,7 @@ _log = logging.getLogger("ottla.console")
 CHUNK_CHARACTERS: Final = 64 * 1024
 SILENCE_SECONDS: Final = 30.0
 """After this long without a match, an empty line is sent. nginx gives up after 60 seconds of silence."""
+_INCOMPLETE: Final = "The export is incomplete: {}"
 _NUMBER: Final = re.compile(r"-[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?")
 # Depending on its locale, a spreadsheet also starts a cell at a semicolon or tab, and then ignores our quotes.
 _FORMULA: Final = re.compile(r'((?:\A|[;\t\r\n])[ "]*+)(?=[^\S\t\r\n]*+[-+=@\uff0b\uff0d\uff1d\uff20])')
@@ -60,16 +63,27 @@ class _JsonLines:
 class _Csv:
     extension, media_type = "csv", "text/csv"
 
-    def __init__(self, search: Search) -> None:
+    def __init__(self, search: Search, unexamined: Unexamined) -> None:
         self._columns = search.columns
+        self._unexamined = unexamined
         names = [column.text for column in search.columns] or ["value", "headers"]
         self.heading = "\ufeff" + csv_line(["partition", "offset", "time", "key", *names])  # Excel needs the BOM
 
     async def line(self, partition: TopicPartition, record: Record, fields: Fields) -> str:
-        cells = [spelled(column.cell(fields) or "") for column in self._columns]
+        """A record whose cells cannot all be filled gets its row, and counts as unexamined."""
+        cells, problem = [], ""
+        for column in self._columns:
+            try:
+                cells.append(spelled(column.cell(fields) or ""))
+            except Unexaminable as error:
+                cells.append("")
+                problem = str(error)
         if not cells:
+            problem = fields.value.problem
             headers = ", ".join([f"{name}={_as_cell(value)}" for name, value in record.headers])
             cells = [_as_cell(fields.value.data), headers]
+        if problem := problem or ("" if fields.key.is_mismatch else fields.key.problem):
+            self._unexamined.add(partition, record.offset, problem)
         moment = format_time(record.timestamp) if record.timestamp >= 0 else ""
         return csv_line([str(partition.partition), str(record.offset), moment, _as_cell(fields.key.data), *cells])
 
@@ -92,14 +106,15 @@ def _as_cell(data: bytes | None) -> str:
 async def download(visit: Visit) -> Response:
     topic = await visit.admin.describe_topic(visit.text("topic"))
     search = selection.search_of(visit)
-    output = _output(visit, search)
+    unexamined = Unexamined()
+    output = _output(visit, search, unexamined)
     ranges = await selection.selected_ranges(visit, selection.chosen_partitions(visit, topic), search.isolation)
-    chunks = _chunks(visit, ranges, search, output)
+    chunks = _chunks(visit, ranges, search, output, unexamined)
     first = await anext(chunks)  # up to here, a failure such as a missing ACL still gets its page
     return _RecordDownload(visit, f"{topic.name}.{output.extension}", output, first, chunks)
 
 
-def _output(visit: Visit, search: Search) -> _JsonLines | _Csv:
+def _output(visit: Visit, search: Search, unexamined: Unexamined) -> _JsonLines | _Csv:
     name = visit.text("format", "jsonl")
     if name == "decoded":
         if (registry := selection.registry_of(visit)) is None:
@@ -107,15 +122,21 @@ def _output(visit: Visit, search: Search) -> _JsonLines | _Csv:
         return _JsonLines(BoundedDecoder(registry))
     if name not in ("jsonl", "csv"):
         raise Rejected(f"format: expected jsonl, decoded or csv, got {name[:40]!r}")
-    return _Csv(search) if name == "csv" else _JsonLines(None)
+    return _Csv(search, unexamined) if name == "csv" else _JsonLines(None)
 
 
-async def _chunks(visit: Visit, ranges: Ranges, search: Search, output: _JsonLines | _Csv) -> AsyncGenerator[str]:
-    """Yield a first chunk as soon as one record has been read."""
+async def _chunks(
+    visit: Visit, ranges: Ranges, search: Search, output: _JsonLines | _Csv, unexamined: Unexamined
+) -> AsyncGenerator[str]:
+    """Yield a first chunk as soon as one record has been read.
+
+    The last line reports unexamined records. They fail the download only if another attempt may do better, because a
+    browser discards a failed one.
+    """
     needs_fields = search.filter or isinstance(output, _Csv)
     decoder = selection.decoder_of(visit) if needs_fields else Decoder()
     lines, size, due, is_first = [output.heading], 0, 0.0, True
-    async for run, record, fields in examine_all(visit.admin.cluster, ranges, search, decoder):
+    async for run, record, fields in examine_all(visit.admin.cluster, ranges, search, decoder, unexamined):
         if fields is not None:
             lines.append(await output.line(run.partition, record, fields))
             size += len(lines[-1])
@@ -123,8 +144,10 @@ async def _chunks(visit: Visit, ranges: Ranges, search: Search, output: _JsonLin
             yield "".join(lines) or ("" if is_first else "\n")
             lines, size, due, is_first = [], 0, time.monotonic() + SILENCE_SECONDS, False
     yield "".join(lines)
-    if decoder.outage:
-        raise Rejected(f"some records could not be decoded: {decoder.outage}")
+    if unexamined and decoder.outage:
+        raise Rejected(f"{unexamined}. Some records could not be decoded: {decoder.outage}")
+    if unexamined:
+        yield output.failure(_INCOMPLETE.format(unexamined))
 
 
 class _RecordDownload(Response):
@@ -157,7 +180,7 @@ class _RecordDownload(Response):
                 async for chunk in self._rest:
                     await write(chunk)
             except EXPECTED as error:
-                text = f"The export is incomplete: {explain(error).detail}"
+                text = _INCOMPLETE.format(explain(error).detail)
                 _log.warning("%s: %s", self._name, text)
                 await write(self._output.failure(text))
             else:

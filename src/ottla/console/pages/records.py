@@ -31,6 +31,7 @@ from ottla.search.errors import SearchError
 from ottla.search.fetching import Ranges, count, log_ranges
 from ottla.search.fields import MAX_COLUMNS, Fields, field_names
 from ottla.search.parts import Part, as_integer, schema_format
+from ottla.search.unexamined import Unexamined
 from ottla.times import InvalidTime
 
 MAX_HEADERS: Final = 200
@@ -55,7 +56,7 @@ async def index(visit: Visit) -> Response:
         ranges = await _unread(visit, topic, shown, search)
         found, problem = await visit.while_connected(browse(visit.admin.cluster, ranges, search, decoder)), None
     except (Rejected, SearchError, InvalidTime, TopicAuthorizationFailed, CorruptMessage, InvalidRecord) as error:
-        found, problem = Found([], {}, False), explain(error)  # keep the tabs and the search form
+        found, problem = Found([], {}, False, Unexamined()), explain(error)  # keep the tabs and the search form
     cursor = {key: rest.stop if search.is_newest_first else rest.start for key, rest in found.rest.items()}
     return await render_topic(
         visit,
@@ -68,7 +69,6 @@ async def index(visit: Visit) -> Response:
         marks_raw=await _marks_raw(visit, found.rows),
         offered_columns=await _offered_columns(visit, found.rows, search, decoder),
         problem=problem,
-        undecoded=decoder.problem,
         searched=count(ranges) - count(found.rest),
         left=count(found.rest),
         omitted=_omitted(visit, topic, partitions),

@@ -31,7 +31,7 @@ SUBJECT_SECONDS: Final = 2.0
 
 
 def search_of(visit: Visit) -> Search:
-    """Return the filter and the columns. Raises `Rejected`."""
+    """Return the filter and the columns. Raises `SearchError`."""
     return Search(
         PAGE_ROWS,
         is_newest_first=is_newest_first(visit),

@@ -1,8 +1,9 @@
 """Page through a topic in either direction, merging its partitions by timestamp.
 
-Each partition is read in windows that grow until they contain enough matches. Only previews are kept, so memory does
-not depend on the size of the topic. A page returns the ranges that it has not covered, which make the next page. A long
-search is a series of such pages, so it has no state here and ends when the browser stops requesting them.
+Each partition is read in windows that grow until they contain enough matches. A round reads several windows into a
+bounded buffer, and then examines their records in display order, so it can stop after any record and keep its work. A
+page returns the ranges that it has not covered, which make the next page. A long search is a series of such pages, so
+it has no state here and ends when the browser stops requesting them.
 """
 
 from __future__ import annotations
@@ -12,28 +13,34 @@ import math
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from ottla.client.cluster import Cluster
-from ottla.console.formats import ShownContent, preview_cell, preview_part
+from ottla.console.formats import PREVIEW_BYTES, ShownContent, preview_cell, preview_part
 from ottla.console.queries.outcomes import Write
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Record
 from ottla.search.decoding import Decoder, lacks_schema
+from ottla.search.errors import Unexaminable
 from ottla.search.fetching import PARTITION_BYTES, RESPONSE_BYTES, Ranges, RecordRun, read_ranges
 from ottla.search.fields import FieldPath, Fields
 from ottla.search.filtering import RecordFilter
+from ottla.search.unexamined import Unexamined
 
 FIRST_WINDOW: Final = 8
 WINDOW_GROWTH: Final = 3
 MAX_BUFFERED_ROWS: Final = 10_000
 ROUND_PARTITIONS: Final = RESPONSE_BYTES // PARTITION_BYTES
 ROUND_RECORDS: Final = 16_000
-"""With `RESPONSE_BYTES`, the size of the windows that are read together. The deadline is checked between rounds."""
-OVERRUN_SECONDS: Final = 10.0
-"""How long after the deadline a round is abandoned, if its records are much larger than those before."""
+"""With `RESPONSE_BYTES`, the intended size of the windows that are read together."""
+MAX_ROUND_LOAD: Final = 4
+"""Reading stops at this multiple of that size, which it reaches if records are much larger than those before."""
+HEADER_BYTES: Final = 100
+"""The memory of an empty header."""
+OVERRUN_SECONDS: Final = 5.0
+"""How long after the deadline a page that has something to show waits for a fetch."""
 SLICE_SECONDS: Final = 0.002
 """How long a search may keep other requests waiting."""
 
@@ -77,9 +84,16 @@ def row_of(run: RecordRun, record: Record, fields: Fields, columns: Sequence[Fie
         preview_part(fields.value),
         len(record.key or b"") + len(record.value or b""),
         write_of(run, record),
-        [preview_cell(column.cell(fields)) for column in columns],
+        [_cell(column, fields) for column in columns],
         lacks_schema(record),
     )
+
+
+def _cell(column: FieldPath, fields: Fields) -> ShownContent:
+    try:
+        return preview_cell(column.cell(fields))
+    except Unexaminable as error:
+        return ShownContent("null", problem=str(error)[:PREVIEW_BYTES])
 
 
 class Found(NamedTuple):
@@ -88,6 +102,7 @@ class Found(NamedTuple):
     rows: list[RecordRow]
     rest: Ranges
     is_partial: bool
+    unexamined: Unexamined
 
 
 class _Pacer:
@@ -108,11 +123,13 @@ class _PartitionScan:
         self.partition = partition
         self.unread = offsets
         self.rows: deque[RecordRow] = deque()
+        self.unexamined: list[tuple[int, str]] = []
         self._search = search
         self._capacity = capacity
         self._width = FIRST_WINDOW
-        self._matches: deque[RecordRow] = deque(maxlen=capacity)
-        self._records = self._bytes = 0
+        self._buffer: list[tuple[RecordRun, Record]] = []
+        self._bytes = 0
+        self._growth = 1.0
         self._frontier: tuple[float, ...] = (math.inf if search.is_newest_first else -math.inf,)
 
     @property
@@ -128,87 +145,143 @@ class _PartitionScan:
         return range(self.rows[0].offset, self.unread.stop)
 
     def head(self) -> tuple[float, ...]:
-        """Return the sort key of the next match or, if that is still to be found, of the last record examined."""
+        """Return the sort key of the next match or, if that is still to be found, of the record nearest to `unread`."""
         return self.rows[0][:3] if self.rows else self._frontier
 
-    async def add(self, run: RecordRun, decoder: Decoder, pacer: _Pacer) -> None:
-        """Take the next records of the window."""
-        is_newest_first, number = self._search.is_newest_first, self.partition.partition
-        space = self._capacity - (0 if is_newest_first else len(self._matches))
-        found: list[RecordRow] = []
-        for record in reversed(run.records) if is_newest_first else run.records:
-            if len(found) == space:
+    @property
+    def has_buffer(self) -> bool:
+        return bool(self._buffer)
+
+    def add(self, run: RecordRun) -> int:
+        """Buffer the next records of the window, and return their size."""
+        size = sum(map(_size, run.records))
+        self._buffer += [(run, record) for record in run.records]
+        self._bytes += size
+        return size
+
+    def end_reading(self, share: float, *, is_complete: bool) -> range:
+        """Return the offsets that can be examined now, and note how the window compares with `share` of a round."""
+        window, buffer, is_newest_first = self.window, self._buffer, self._search.is_newest_first
+        load = max(len(buffer) / ROUND_RECORDS, self._bytes / RESPONSE_BYTES) / share
+        self._bytes = 0
+        if not is_complete:
+            if not buffer:
+                return range(0)
+            window = range(window.start, buffer[-1][1].offset + 1)
+            if is_newest_first and window.stop < self.unread.stop:  # the records that come first were not reached
+                self._width = math.ceil(min(len(buffer), self._width / 2, len(window) / load))
+                buffer.clear()
+                return range(0)
+        self._growth = 1 / load if load else WINDOW_GROWTH
+        if is_newest_first:
+            buffer.reverse()
+        if buffer:
+            self._move_frontier(buffer[0][1])
+        return window
+
+    async def examine(self, window: range, decoder: Decoder, pacer: _Pacer, deadline: float) -> None:
+        """Examine the buffered records of `window`: at least one, and then until the deadline or enough matches."""
+        search, buffer, width = self._search, self._buffer, len(window)
+        for index, (run, record) in enumerate(buffer):
+            if index and (len(self.rows) == self._capacity or time.monotonic() >= deadline):
+                offset = record.offset
+                window = range(offset + 1, window.stop) if search.is_newest_first else range(window.start, offset)
                 break
             fields = Fields(*await decoder.decode(record), record.headers)
-            if self._search.filter.matches(fields):
-                found.append(row_of(run, record, fields, self._search.columns))
+            try:
+                if await search.filter.examine(fields):
+                    self.rows.append(row_of(run, record, fields, search.columns))
+            except Unexaminable as error:
+                self.unexamined.append((record.offset, str(error)))
             if time.monotonic() > pacer.due:
                 await pacer.pause()
-        self._matches.extend(reversed(found) if is_newest_first else found)
-        if not is_newest_first or not self._records:
-            edge = run.records[0 if is_newest_first else -1]
-            self._frontier = (int(edge.timestamp), int(edge.offset), number)
-        self._records += len(run.records)
-        self._bytes += sum(len(record.key or b"") + len(record.value or b"") for record in run.records)
+        if buffer:
+            self._move_frontier(record)
+        limit = 1 if len(window) < width else WINDOW_GROWTH if self.rows else math.inf
+        self._width = math.ceil(width * min(self._growth, limit))
+        if search.is_newest_first:
+            self.unread = range(self.unread.start, window.start)
+        else:
+            self.unread = range(window.stop, self.unread.stop)
 
-    def finish_window(self, share: float) -> None:
-        """Publish the window's matches; any that did not fit stay unread. The next gets `share` of a round."""
-        covered = self.window
-        if len(self._matches) == self._capacity:
-            covered = range(self._matches[0].offset, self._matches[-1].offset + 1)
-            last = self._matches[0 if self._search.is_newest_first else -1]
-            self._frontier = last[:3]
-        else:
-            load = max(self._records / ROUND_RECORDS, self._bytes / RESPONSE_BYTES) / share
-            growth = 1 / load if load else WINDOW_GROWTH
-            self._width = math.ceil(self._width * (min(growth, WINDOW_GROWTH) if self._matches else growth))
-        if self._search.is_newest_first:
-            self.rows, self.unread = deque(reversed(self._matches)), range(self.unread.start, covered.start)
-        else:
-            self.rows, self.unread = deque(self._matches), range(covered.stop, self.unread.stop)
-        self._matches.clear()
-        self._records = self._bytes = 0
+    def drop_buffer(self) -> None:
+        self._buffer = []
+
+    def _move_frontier(self, record: Record) -> None:
+        self._frontier = (int(record.timestamp), int(record.offset), self.partition.partition)
+
+
+def _size(record: Record) -> int:
+    headers = sum(HEADER_BYTES + len(name) + len(data or b"") for name, data in record.headers) if record.headers else 0
+    return len(record.key or b"") + len(record.value or b"") + headers
+
+
+async def _read_windows(cluster: Cluster, scans: Sequence[_PartitionScan], isolation: IsolationLevel) -> bool:
+    """Buffer each scan's window. Returns False if that was too much for one round."""
+    by_partition, records, size = {scan.partition: scan for scan in scans}, 0, 0
+    async with aclosing(read_ranges(cluster, {scan.partition: scan.window for scan in scans}, isolation)) as runs:
+        async for run in runs:
+            records += len(run.records)
+            size += by_partition[run.partition].add(run)
+            if max(records / ROUND_RECORDS, size / RESPONSE_BYTES) > MAX_ROUND_LOAD:
+                return False
+    return True
 
 
 async def browse(cluster: Cluster, ranges: Ranges, search: Search, decoder: Decoder | None = None) -> Found:
-    """Return the first page of matches within `ranges`. Raises `KafkaError`."""
+    """Return the first page of matches within `ranges`. It always covers some offsets. Raises `KafkaError`."""
     capacity = min(search.limit, MAX_BUFFERED_ROWS // (len(ranges) + 1) + 1)
-    scans = [_PartitionScan(partition, offsets, search, capacity) for partition, offsets in ranges.items() if offsets]
-    decoder, pacer, loop = decoder or Decoder(), _Pacer(), asyncio.get_running_loop()
+    every = [_PartitionScan(key, offsets, search, capacity) for key, offsets in sorted(ranges.items()) if offsets]
+    decoder, pacer, scans = decoder or Decoder(), _Pacer(), list(every)
 
-    async def read_round(chosen: Sequence[_PartitionScan]) -> None:
-        by_partition = {scan.partition: scan for scan in chosen}
-        async for run in read_ranges(cluster, {scan.partition: scan.window for scan in chosen}, search.isolation):
-            await by_partition[run.partition].add(run, decoder, pacer)
-        for scan in chosen:
-            scan.finish_window(1 / min(len(scans), ROUND_PARTITIONS))
+    async def run_round(chosen: Sequence[_PartitionScan], patience: float | None) -> None:
+        async with asyncio.timeout(patience):
+            is_complete = await _read_windows(cluster, chosen, search.isolation)
+        share, stop = 1 / min(len(scans), ROUND_PARTITIONS), time.monotonic() + search.seconds
+        windows = {scan: scan.end_reading(share, is_complete=is_complete) for scan in chosen}
+        ready = sorted(filter(windows.get, chosen), key=_PartitionScan.head, reverse=search.is_newest_first)
+        for scan in ready:
+            if scan is ready[0] or not scan.has_buffer or time.monotonic() < stop:
+                await scan.examine(windows[scan], decoder, pacer, stop)
+            scan.drop_buffer()
 
-    await read_round(scans)  # without a deadline, so that every page makes progress
-    deadline = loop.time() + search.seconds
+    if scans:
+        await run_round(scans, None)
+    deadline = time.monotonic() + search.seconds
     rows: list[RecordRow] = []
-    with suppress(TimeoutError):
-        async with asyncio.timeout_at(deadline + OVERRUN_SECONDS):
-            while len(rows) < search.limit and (scans := [scan for scan in scans if scan.rows or scan.unread]):
-                scans.sort(key=_PartitionScan.head, reverse=search.is_newest_first)
-                if scans[0].rows:
-                    rows.append(scans[0].rows.popleft())
-                elif loop.time() < deadline:
-                    await read_round([scan for scan in scans if not scan.rows][:ROUND_PARTITIONS])
-                else:
-                    break
-    rest = {scan.partition: scan.rest for scan in sorted(scans, key=lambda scan: scan.partition) if scan.rest}
-    return Found(rows, rest, bool(rest) and len(rows) < search.limit)
+    with suppress(TimeoutError):  # if the fetch keeps failing, the next page says so
+        while len(rows) < search.limit and (scans := [scan for scan in scans if scan.rows or scan.unread]):
+            scans.sort(key=_PartitionScan.head, reverse=search.is_newest_first)
+            if scans[0].rows:
+                rows.append(scans[0].rows.popleft())
+                continue
+            has_advanced, left = any(scan.rest != ranges[scan.partition] for scan in every), deadline - time.monotonic()
+            if has_advanced and left <= 0:
+                break
+            chosen = [scan for scan in scans if not scan.rows][:ROUND_PARTITIONS]
+            await run_round(chosen, left + OVERRUN_SECONDS if has_advanced else None)
+    rest, unexamined = {scan.partition: scan.rest for scan in every if scan.rest}, Unexamined()
+    for scan in every:
+        for offset, reason in scan.unexamined:
+            if offset not in scan.rest:  # or the next page counts it
+                unexamined.add(scan.partition, offset, reason)
+    return Found(rows, rest, bool(rest) and len(rows) < search.limit, unexamined)
 
 
 async def examine_all(
-    cluster: Cluster, ranges: Ranges, search: Search, decoder: Decoder
+    cluster: Cluster, ranges: Ranges, search: Search, decoder: Decoder, unexamined: Unexamined
 ) -> AsyncIterator[tuple[RecordRun, Record, Fields | None]]:
-    """Yield every record within `ranges`, in each partition's order, with its fields if it matches."""
+    """Yield every record within `ranges`, in each partition's order, with its fields if it is known to match."""
     pacer = _Pacer()
     async for run in read_ranges(cluster, ranges, search.isolation):
         for record in run.records:
             fields = Fields(*await decoder.decode(record), record.headers)
-            yield run, record, fields if search.filter.matches(fields) else None
+            try:
+                is_match = await search.filter.examine(fields)
+            except Unexaminable as error:
+                is_match = False
+                unexamined.add(run.partition, record.offset, str(error))
+            yield run, record, fields if is_match else None
             if time.monotonic() > pacer.due:
                 await pacer.pause()
 

@@ -1,5 +1,6 @@
 // Live views poll their own page, one request at a time, and adopt the part that changed.
 import { find, formatNumber, load } from "./pages.js";
+import { adoptWarnings } from "./records.js";
 
 const MAX_TAIL_ROWS = 500;
 const MAX_UNDECIDED = 100; // per poll, since proxies limit the length of a URL
@@ -55,6 +56,7 @@ function startTail(tail) {
     next = fresh.dataset.next;
     received += Number(fresh.dataset.received);
     skipped += Number(fresh.dataset.skipped);
+    adoptWarnings(fresh);
     const decided = new Map([...fresh.querySelector("#outcomes").children].map((badge) => [badge.dataset.write, badge]));
     for (const badge of undecided) badge.replaceWith(decided.get(badge.dataset.write) ?? "");
     body.prepend(...fresh.querySelectorAll("tbody tr"));

@@ -33,6 +33,21 @@ export async function toggleDetails(row) {
   }
 }
 
+// Adds a response's unexamined records to those shown, and keeps the absent fields that it lacks too.
+export function adoptWarnings(fresh) {
+  const [shown, added] = [find("#unexamined"), fresh.querySelector("#unexamined")];
+  const count = Number(shown.dataset.count) + Number(added.dataset.count);
+  if (shown.hidden) shown.replaceChildren(...added.childNodes);
+  [shown.dataset.count, shown.hidden] = [count, !count];
+  if (count) shown.querySelector("b").textContent = `${formatNumber(count)} record${count > 1 ? "s" : ""}`;
+
+  const [absent, lacking] = [find("#absent"), fresh.querySelector("#absent[data-examined]")];
+  if (!lacking) return;
+  const wasAbsent = (field) => [...absent.children].some((other) => other.textContent === field.textContent);
+  absent.replaceChildren(...[...lacking.children].filter((field) => !absent.matches("[data-examined]") || wasAbsent(field)));
+  absent.dataset.examined = "";
+}
+
 // Each response covers some offsets and links to the rest. The server keeps nothing, so a search that is not continued is over.
 export function startSearch() {
   const results = find("#results[data-partial]");
@@ -48,13 +63,13 @@ export function startSearch() {
     shown += rows.length;
     body.append(...rows);
     for (const part of [".empty", "footer"]) results.querySelector(`:scope > ${part}`).replaceWith(fresh.querySelector(part));
-    find("#undecoded").replaceWith(fresh.querySelector("#undecoded:not([hidden])") ?? find("#undecoded"));
+    adoptWarnings(fresh);
     Object.assign(find("#search progress"), { max: searched + left, value: searched });
     find("#search-count").textContent = `${formatNumber(searched)} of ${formatNumber(searched + left)} offsets searched`;
     find("#shown").textContent = shown;
     if (left && shown < Number(results.dataset.pageRows)) return true;
     state.textContent = left ? "The page is full" : "Search complete";
-    button.hidden = true;
+    [button.hidden, find("#absent").hidden] = [true, false];
     return false;
   }
 

@@ -145,7 +145,8 @@ def consume(
     --registry implies --decode. A record that cannot be decoded is printed raw, and a warning gives the reason.
 
     --filter and --where are the console's search, and apply after decoding. --count counts only the matches. A group
-    also commits the records that do not match, so it does not get them again.
+    also commits the records that do not match, so it does not get them again. If a record cannot be examined, the
+    exit code is 1, and a group stops before it.
 
     \b
     Formats: %t topic  %p partition  %o offset  %T timestamp in ms  %D timestamp
@@ -175,7 +176,9 @@ def consume(
     decoder = _decoder(proto, context, uses_registry=decode, prefixed_bytes=prefixed_bytes)
     matching = _filter(text, part, where)
     is_read_as_text = matching is not None or (sys.stdout.isatty() and not (is_hex or quiet))
-    selector = RecordSelector(decoder, matching, suggests_decoding=decoder is None and is_read_as_text)
+    selector = RecordSelector(
+        decoder, matching, suggests_decoding=decoder is None and is_read_as_text, is_following=until is None
+    )
     if share_group is not None:
         from ottla.cli.commands.consume.share import ShareReader
 
@@ -197,15 +200,18 @@ def consume(
             )
             assert member is not None
             if matching is not None and member.enable_auto_commit:
+                selector.committing_group = group_id
                 warn(f"group {group_id!r} also commits the records that do not match, and will not get them again")
             fetch = replace(fetch, auto_offset_reset=reset)
-            run(GroupReader(bootstrap, fetch, member, wanted, write, selector, is_quiet=quiet).run(topics))
+            reader = GroupReader(bootstrap, fetch, member, wanted, write, selector, is_quiet=quiet)
+            run(selector.reporting(reader.run(topics)))
         if group is not None:
             raise click.UsageError("--group cannot be used with --partition or an offset in --from")
         warn("ignoring group.id, which does not apply with --partition, --until or an offset in --from")
     from ottla.cli.commands.consume.standalone import StandaloneReader
 
-    run(StandaloneReader(bootstrap, fetch, wanted, write, selector, is_quiet=quiet).run(topics, partitions))
+    standalone = StandaloneReader(bootstrap, fetch, wanted, write, selector, is_quiet=quiet)
+    run(selector.reporting(standalone.run(topics, partitions)))
 
 
 def _decoder(

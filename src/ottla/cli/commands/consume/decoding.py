@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from ottla.cli.common.output import warn
 from ottla.client.json_lines import Explained, json_field
-from ottla.client.registry.decoder import RecordDecoder, explain
+from ottla.client.registry.decoder import NO_SCHEMA_ID, RecordDecoder, explain
 from ottla.model import TopicPartition
 from ottla.records.record import Headers, Record
 from ottla.schemas.model import InvalidValue, SchemaType
 from ottla.search.decoding import may_name_schema
+from ottla.search.parts import Part
 
 if TYPE_CHECKING:
     from ottla.cli.common.local_proto import LocalMessage
@@ -32,9 +32,8 @@ class SchemaDecoder:
         self._local = local
         self._warnings = 0
 
-    async def decode(self, partition: TopicPartition, record: Record) -> Record:
-        """Return the record with a key and value that may be `Explained`."""
-        report = partial(self._warn, partition, record.offset)
+    async def decode(self, record: Record, report: Callable[[str], None]) -> Record:
+        """Return the record with a key and value that may be `Explained`. `report` gets the problems for `warn`."""
         stored, decoded = {"key": record.key, "value": record.value}, {}
         for name, message in self._local.items():
             is_left = self._registry is not None and may_name_schema(stored[name], record.headers, is_key=name == "key")
@@ -46,7 +45,14 @@ class SchemaDecoder:
         key, value = decoded.get("key", record.key), decoded.get("value", record.value)
         return Record(record.offset, record.timestamp, key, value, record.headers)
 
-    def _warn(self, partition: TopicPartition, offset: int, problem: str) -> None:
+    def note_problem(self, part: Part, name: str, shown: bytes | None) -> None:
+        """Tell a filter why `decode` left the "key" or "value" raw, unless it simply has no schema."""
+        problem = shown.fields.get(f"{name}_error", NO_SCHEMA_ID) if isinstance(shown, Explained) else NO_SCHEMA_ID
+        if problem != NO_SCHEMA_ID:
+            part.problem, part.is_mismatch = str(problem), self._registry is None or self._registry.outage is None
+
+    def warn(self, partition: TopicPartition, offset: int, problem: str) -> None:
+        """Warn of a record that is printed."""
         self._warnings += 1
         if self._warnings <= MAX_WARNINGS:
             warn(f"{partition} at {offset}: {problem}")

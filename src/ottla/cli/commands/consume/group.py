@@ -177,7 +177,7 @@ class GroupReader(RebalanceListener):
             if not self._received or self._received[0] is not batch:
                 return  # the partition was lost meanwhile
             rest = batch.records[examined:]
-            next_offset = records[-1].offset + 1 if rest else batch.next_offset
+            next_offset = batch.records[examined - 1].offset + 1 if rest else batch.next_offset
             self._pending = PendingBatch(batch.partition, records, next_offset, self._write)
             self._received.popleft()
             if rest:
