@@ -21,7 +21,9 @@ KINDS = (
     "stopped_broker",
     "stale_metadata",
     "unclean_election",
+    "empty_fetches",
 )
+NEED_EPOCHS = ("stale_metadata", "unclean_election")
 NODE_IDS = (1, 2, 3)
 NO_NODE = -1
 FENCING_SECONDS = 9
@@ -105,6 +107,9 @@ class Cluster:
         self.world = world = stage.world
         self.kinds = kinds
         self.gives_leader_hints = world.chance(0.6)
+        self.has_sessions = world.chance(0.7)
+        self.withholding_faults = 0
+        """While there are any, most fetches return no records, as after slow reads from tiered storage."""
         self.nodes = {node_id: Node(node_id) for node_id in NODE_IDS}
         hosts = {node.node_id: node.host for node in self.nodes.values()}
         self.view = View(hosts, {kind: world.random.choice(NODE_IDS) for kind in (GROUP, TRANSACTION)})
@@ -231,6 +236,12 @@ class Cluster:
             await self._last(1, 10, 40)
             self.world.trace("fault: fresh", node.host)
             node.stale_view = None
+
+    async def empty_fetches(self):
+        self.world.trace("fault: empty fetches")
+        self.withholding_faults += 1
+        await self._last(1, 10, 20)
+        self.withholding_faults -= 1
 
     async def unclean_election(self):
         """Leaders serve records that their successors lack. Topics that the operator deletes are spared."""

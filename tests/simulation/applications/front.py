@@ -36,6 +36,9 @@ COORDINATED = dict.fromkeys((ApiKey.INIT_PRODUCER_ID, ApiKey.END_TXN), TRANSACTI
     ),
     GROUP,
 )
+TOPIC_IDS_FROM = 13
+"""A version of Metadata, Produce and Fetch that has topic ids."""
+REMOTE_READ_SECONDS = 0.5
 DOOMED = b"doomed"
 """The key of an invented record. Its value is the offset at which the real log continues."""
 
@@ -54,6 +57,8 @@ class Front:
         self._version = 0
         self._session = {}
         """The partitions of the connection's fetch session."""
+        self._names = {}
+        """Their topics by id, if the client uses names."""
         node.fronts[self] = None
 
     def receive(self, data):
@@ -109,9 +114,18 @@ class Front:
             raise ConnectionError
         return response
 
-    async def _relay(self, request):
-        data = await self._relay_frame(frame(request, self._version))
-        return read_response(data, API[request.SCHEMA.key].response, self._version, 1)
+    async def _relay(self, request, *, with_topic_ids=False):
+        version = max(self._version, TOPIC_IDS_FROM) if with_topic_ids else self._version
+        data = await self._relay_frame(frame(request, version))
+        return read_response(data, API[request.SCHEMA.key].response, version, 1)
+
+    def _add_topic_ids(self, topics, name_field):
+        """Complete a request of an old version, and return the names by id. Topics are never deleted in such a run."""
+        names = {}
+        for topic in topics if self._version < TOPIC_IDS_FROM else ():
+            topic.topic_id = self._cluster.topics[name := getattr(topic, name_field)].topic_id
+            names[topic.topic_id] = name
+        return names
 
     @property
     def _view(self):
@@ -126,7 +140,7 @@ class Front:
         return await self._relay(request)
 
     async def metadata(self, request):
-        response, view = await self._relay(request), self._view
+        response, view = await self._relay(request, with_topic_ids=True), self._view
         self._cluster.topics |= {topic.name: topic for topic in response.topics}
         response.brokers = [
             MetadataResponseBroker(node_id=node_id, host=host, port=self._port, rack=f"rack-{node_id}")
@@ -193,10 +207,12 @@ class Front:
         def is_leader(key):
             return self._cluster.log(key).term.leader == self._node.node_id
 
+        names = self._add_topic_ids(request.topic_data, "name")
         keys = [(topic.topic_id, row.index) for topic in request.topic_data for row in topic.partition_data]
         for topic in request.topic_data:
             topic.partition_data = [row for row in topic.partition_data if is_leader((topic.topic_id, row.index))]
         relayed = await self._relay(request) if any(map(is_leader, keys)) else ProduceResponse(responses=[])
+        self._add_topic_ids(relayed.responses, "name")
         rows = {(topic.topic_id, row.index): row for topic in relayed.responses for row in topic.partition_responses}
         relayed.responses = []
         for key in keys:
@@ -204,7 +220,9 @@ class Front:
             if row is None:
                 row = PartitionProduceResponse(index=key[1], error_code=errors.NotLeaderOrFollower.code, base_offset=-1)
                 self._add_hint(key, row, relayed)
-            relayed.responses.append(TopicProduceResponse(topic_id=key[0], partition_responses=[row]))
+            relayed.responses.append(
+                TopicProduceResponse(name=names.get(key[0], ""), topic_id=key[0], partition_responses=[row])
+            )
         return relayed
 
     async def list_offsets(self, request):
@@ -260,17 +278,23 @@ class Front:
         """The node keeps the session, and sends the real broker a full fetch of the records that it may serve."""
         if request.session_epoch == 0:
             self._session = {}
+        self._names |= self._add_topic_ids([*request.topics, *request.forgotten_topics_data], "topic")
         for topic in request.forgotten_topics_data:
             for index in topic.partitions:
                 self._session.pop((topic.topic_id, index), None)
         self._session |= {(topic.topic_id, row.partition): row for topic in request.topics for row in topic.partitions}
-        response = FetchResponse(session_id=1, responses=[])
+        response = FetchResponse(session_id=int(self._cluster.has_sessions), responses=[])
         rows = await self._fetch_real(request)
+        if self._cluster.withholding_faults:
+            await asyncio.sleep(REMOTE_READ_SECONDS)
         for key in self._session:
             row = self._own_row(key, request.rack_id) or self._visible_part(key, rows.get(key))
             if row.error_code in (errors.FencedLeaderEpoch.code, errors.NotLeaderOrFollower.code):
                 self._add_hint(key, row, response)
-            response.responses.append(FetchableTopicResponse(topic_id=key[0], partitions=[row]))
+            if self._cluster.withholding_faults and self._world.chance(0.8):
+                row.records = b""
+            name = self._names.get(key[0], "")
+            response.responses.append(FetchableTopicResponse(topic=name, topic_id=key[0], partitions=[row]))
         return response
 
     async def _fetch_real(self, request):
@@ -288,7 +312,7 @@ class Front:
             return {}
         request.topics, request.forgotten_topics_data = list(topics.values()), []
         request.session_id, request.session_epoch = 0, -1
-        response = await self._relay(request)
+        response = await self._relay(request, with_topic_ids=True)
         return {(topic.topic_id, row.partition_index): row for topic in response.responses for row in topic.partitions}
 
     def _own_row(self, key, rack):

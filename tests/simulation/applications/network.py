@@ -13,7 +13,7 @@ from tests.simulation.loop import PROCESS
 from tests.simulation.network import Transport
 from tests.support.wire import read_response
 
-KINDS = ("outage", "slow_network", "refused_logins")
+KINDS = ("outage", "slow_network", "refused_logins", "forgotten_connections")
 PLAIN_PORT, SASL_PORT = 9092, 9093
 PLAIN_ADDRESS, SASL_ADDRESS = f"127.0.0.1:{PLAIN_PORT}", f"127.0.0.1:{SASL_PORT}"
 LISTENERS = {
@@ -32,6 +32,8 @@ WATCHED = {
     ApiKey.SHARE_ACKNOWLEDGE,
 }
 """The requests that applications check. Others are decoded only for a trace."""
+OLD_VERSIONS = {ApiKey.METADATA: 8, ApiKey.FETCH: 11, ApiKey.LIST_OFFSETS: 5, ApiKey.OFFSET_FOR_LEADER_EPOCH: 3}
+"""Those of Kafka 2.3, which has neither topic ids nor reliable leader epochs."""
 FORGET_SECONDS = 240
 """Azure's load balancer forgets an idle connection after this long, and tells neither end."""
 
@@ -48,6 +50,7 @@ class Network:
         self.unreachable = []
         """The applications whose packets are held back."""
         self.held = []
+        self.forgotten = []
         self.versions = {}
         """The highest version that the servers offer, for each API in which they are older than the real broker."""
 
@@ -84,7 +87,15 @@ class Network:
         for socket in [socket for one in applications for socket in one.sockets if self.world.chance(0.5)]:
             socket.broker_end.abort()
 
+    def forgotten_connections(self, applications):
+        """A gateway drops the packets of some connections. When the fault ends, it resets them."""
+        for socket in [socket for one in applications for socket in one.sockets if self.world.chance(0.5)]:
+            socket.is_forgotten = True
+            self.forgotten.append(socket)
+
     def heal(self):
+        while self.forgotten:
+            self.forgotten.pop().broker_end.abort()
         self.max_delay_seconds, self.refuses_logins, self.unreachable = 0.002, False, []
         held, self.held = self.held, []
         for pipe in held:

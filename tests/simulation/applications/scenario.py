@@ -29,6 +29,8 @@ class Scenario:
         self.network_faults = [name for name in network.KINDS if world.chance(0.5) and name not in excluded]
         self.kind = self.random.choice(("group",) * 5 + ("pipeline",) * 3 + ("queue",) * 2 + ("loner",))
         self.cluster = self.stage.network.cluster = self._choose_cluster(excluded)
+        if not self.cluster and world.chance(0.3):
+            world.settings["max.incremental.fetch.session.cache.slots"] = 0
         self.writers, self.readers, self.groups, self.queues = [], [], [], []
         self.last_offsets = {}
 
@@ -71,9 +73,11 @@ class Scenario:
         if kind == "group":
             self.groups.append(Group(stage, kind, random.choice(SUBSCRIPTIONS)))
             create = partial(Member, self.groups[-1])
+            self._choose_versions(self.groups[-1])
         elif kind == "loner":
             self.groups.append(Group(stage, kind, [STEADY]))
             create, count = partial(Loner, self.groups[-1]), 1
+            self._choose_versions(self.groups[-1])
         elif kind == "pipeline":
             (output,) = (await self.operator.create("output", 1, {"retention.ms": -1})).partitions
             self.groups.append(Pipeline(stage, kind, random.choice(SUBSCRIPTIONS[:3]), output))
@@ -83,6 +87,14 @@ class Scenario:
             self.queues.append(Queue(kind, random.choice(SUBSCRIPTIONS)))
             create, count = partial(Worker, self.queues[-1]), random.randint(1, 2)
         self.readers += [Service(stage, f"{kind}{number}", create) for number in range(count)]
+
+    def _choose_versions(self, group):
+        """Without topic ids and leader epochs, no client can notice a new topic, a truncation or a stale leader."""
+        if group.protocol != "consumer" and FICKLE not in group.topics and self.world.chance(0.3):
+            self.world.trace("servers have old versions")
+            self.stage.network.versions = network.OLD_VERSIONS
+            if self.cluster:
+                self.cluster.kinds = [one for one in self.cluster.kinds if one not in cluster.NEED_EPOCHS]
 
     async def _interrupt(self):
         while True:

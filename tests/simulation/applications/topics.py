@@ -21,7 +21,7 @@ class Operator(Auditor):
         self.stage = stage
 
     async def step(self):
-        name = self.random.choice((STEADY, LATE, FICKLE, FICKLE))
+        name = self.random.choice((STEADY, LATE) if self.stage.network.versions else (STEADY, LATE, FICKLE, FICKLE))
         topic = self.model.topics.get(name)
         if topic is None:
             await self.add(name)
