@@ -218,9 +218,13 @@ class Cluster:
 
         Cancelling a caller does not cancel the task. If `close` cancels the task, callers get `ClientClosed`.
         """
+        generation = self.generation
         await asyncio.wait([task])
         if task.cancelled():
-            raise ClientClosed
+            self.check_generation(generation)
+            raise (
+                ClientClosed if self._is_closed else NetworkException("the application cancelled a task of the client")
+            )
         return task.result()
 
     async def close(self) -> None:
@@ -558,10 +562,16 @@ class Cluster:
             task = self._lookups[self._next_lookup[0]]
         else:
             task = asyncio.get_running_loop().create_task(self._look_up())
-            task.add_done_callback(_mark_seen)
+            task.add_done_callback(self._end_lookup)
         self._next_lookup.append(name)
         self._lookups[name] = task
         return task
+
+    def _end_lookup(self, task: asyncio.Task[None]) -> None:
+        _mark_seen(task)
+        if self._next_lookup and self._lookups[self._next_lookup[0]] is task:  # cancelled before its first step
+            while self._next_lookup:
+                del self._lookups[self._next_lookup.pop()]
 
     async def _look_up(self) -> None:
         names, self._next_lookup = self._next_lookup, []

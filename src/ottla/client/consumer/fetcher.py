@@ -263,8 +263,16 @@ class Fetcher:
 
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)
-        task.add_done_callback(self._buffer.end)
+        task.add_done_callback(self._on_task_end)
         return task
+
+    def _on_task_end(self, task: asyncio.Task[None]) -> None:
+        """Replace a task that the application has cancelled before its first step, so that it could not clean up."""
+        self._buffer.end(task)
+        for tasks in (self._fetching, self._finding_positions) if task.cancelled() else ():
+            for node_id in [node_id for node_id, other in tasks.items() if other is task]:
+                del tasks[node_id]
+                self.kick_soon()
 
     def _wake_at(self, when: float) -> None:
         if self._wake_timer is not None:

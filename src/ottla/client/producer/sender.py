@@ -93,7 +93,7 @@ class Readiness:
             self.refresh()
             return None
         connection = self._cluster.open_connection_to(leader)
-        if connection is None and leader not in self._connecting:
+        if connection is None and not _is_running(self._connecting.get(leader)):
             self._connecting[leader] = self._start(self._connect(leader))
         return connection
 
@@ -101,13 +101,13 @@ class Readiness:
         """Return whether batches can be sequenced. If not, start requesting a producer id."""
         if not self._sequencing.needs_id:
             return True
-        if self._identifying is None:
+        if not _is_running(self._identifying):
             self._identifying = self._start(self._request_producer_id())
         return False
 
     def refresh(self) -> None:
         """Schedule a metadata refresh, subject to the retry backoff."""
-        if self._refreshing is None:
+        if not _is_running(self._refreshing):
             self._refreshing = self._start(self._refresh_metadata())
 
     async def close(self) -> None:
@@ -125,7 +125,9 @@ class Readiness:
 
     def _finished(self, task: asyncio.Task[None]) -> None:
         """Fail the producer if a task raised unexpectedly, so that no caller hangs."""
-        if not task.cancelled() and (error := task.exception()) is not None:
+        if task.cancelled():  # perhaps by the application, and before its first step
+            self._wake()
+        elif (error := task.exception()) is not None:
             self._give_up(UnknownServerError(f"the producer failed: {error!r}"))
 
     async def _connect(self, node_id: int) -> None:
@@ -183,6 +185,10 @@ class Readiness:
         finally:
             self._identifying = None
             self._wake()
+
+
+def _is_running(task: asyncio.Task[None] | None) -> bool:
+    return task is not None and not task.done()
 
 
 class SenderSettings(NamedTuple):

@@ -260,8 +260,9 @@ class TransactionManager:
         if self._uses_kip_890 or partition in self._added:
             return True
         self._pending.add(partition)
-        if self._adding is None:
+        if self._adding is None or self._adding.done():  # the application may have cancelled it before its first step
             self._adding = asyncio.get_running_loop().create_task(self._add_partitions())
+            self._adding.add_done_callback(lambda _: self._wake())
         return False
 
     async def _add_partitions(self) -> None:
@@ -285,7 +286,6 @@ class TransactionManager:
             self.fail(error)
         finally:
             self._adding = None
-            self._wake()
 
     async def send_offsets(
         self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata], group: GroupMetadata | str

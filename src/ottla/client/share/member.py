@@ -94,8 +94,10 @@ class ShareGroupMember:
         task.add_done_callback(self._on_task_end)
 
     def _on_task_end(self, task: asyncio.Task[None]) -> None:
-        if not task.cancelled() and task.exception() is not None:
-            self.fatal_error = task.exception()
+        """After `close`, which also cancels tasks, no poll reads the error."""
+        stopped = f"a task of this consumer in share group {self._group_id} was cancelled; use a new consumer"
+        if error := RuntimeError(stopped) if task.cancelled() else task.exception():
+            self.fatal_error = error
             self.locks.changed.set()
 
     async def _maintain(self) -> None:
