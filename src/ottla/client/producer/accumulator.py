@@ -1,7 +1,7 @@
 """Collects records into per-partition batches within a memory limit.
 
-A batch is due when it is full, has lingered or is flushed, and accepts records until the sender takes it. Each batch
-reserves at least `batch_size` bytes until it completes.
+A batch is due when it is full, has lingered or is flushed, and accepts records until the sender takes it. A batch
+reserves memory in steps as it grows, so that thousands of partitions can each have an open one.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from ottla.records.compression import Codec
 from ottla.records.record import Headers
 
 NOTHING_WRITTEN: Final = Written()
+FIRST_RESERVATION_BYTES: Final = 2048
 
 _new: Final[Any] = object.__new__
 _DELIVERY: Final[Any] = Delivery
@@ -97,8 +98,8 @@ class Accumulator:
         self.check_accepting()
         size_bytes = max_record_bytes(key, value, headers)
         batch = queue.open
-        if batch is None or batch.size_bytes + size_bytes > self._batch_size:
-            batch = self._next_batch(queue, size_bytes)
+        if batch is None or batch.size_bytes + size_bytes > batch.reserved_bytes:
+            batch = self._batch_with_space(queue, size_bytes)
             if batch is None:
                 return None
         index = batch.builder.append(timestamp_ms, key, value, headers)
@@ -107,6 +108,25 @@ class Accumulator:
         delivery: Delivery = _new(_DELIVERY)  # compiled code sets the slots faster than `__init__` does
         delivery._batch, delivery._index, delivery._timestamp_ms = batch, index, timestamp_ms
         return delivery
+
+    def _batch_with_space(self, queue: PartitionQueue, record_bytes: int) -> ProducerBatch | None:
+        batch = queue.open
+        if batch is None or batch.size_bytes + record_bytes > self._batch_size:
+            return self._next_batch(queue, record_bytes)
+        reserved_bytes = min(self._batch_size, 2 * (batch.size_bytes + record_bytes))
+        if not self._reserve(reserved_bytes, batch.reserved_bytes):
+            return None
+        batch.reserved_bytes = reserved_bytes
+        return batch
+
+    def _reserve(self, wanted_bytes: int, held_bytes: int) -> bool:
+        """Raise a batch's reservation, unless the buffer is full. A batch that is alone may exceed the buffer."""
+        available_bytes = self._free_bytes + held_bytes
+        if wanted_bytes > available_bytes and available_bytes < self._settings.buffer_memory:
+            self.flush()  # sending the open batches frees their memory sooner
+            return False
+        self._free_bytes = available_bytes - wanted_bytes
+        return True
 
     def _next_batch(self, queue: PartitionQueue, record_bytes: int) -> ProducerBatch | None:
         settings = self._settings
@@ -118,11 +138,9 @@ class Accumulator:
         if queue.open is not None:
             queue.close_open()
             self.mark_due(queue)
-        reserved_bytes = max(settings.batch_size, HEADER_BYTES + record_bytes)
-        if reserved_bytes > self._free_bytes and self._free_bytes < settings.buffer_memory:
-            self.flush()  # sending the open batches frees their memory sooner
+        reserved_bytes = max(min(settings.batch_size, FIRST_RESERVATION_BYTES), HEADER_BYTES + record_bytes)
+        if not self._reserve(reserved_bytes, 0):
             return None
-        self._free_bytes -= reserved_bytes
         now = asyncio.get_running_loop().time()
         builder = BatchBuilder(codec=settings.codec, level=settings.level)
         batch = ProducerBatch(queue, builder, reserved_bytes, self.deadline_for(now))
