@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 import uuid
 from contextlib import aclosing, closing, suppress
 from functools import partial
@@ -166,10 +167,11 @@ async def measures_and_then_leaves_a_batch(consumer, limit):
         pass
 
 
-async def searches_around_a_generator_expression(consumer):
-    records = (await consumer.next_batch(max_records=3)).records
-    for consume in (any, list, any):
-        assert consume(record.value for record in records)
+async def sends_part_of_a_decoded_batch(consumer):
+    await consumer.next_batch(max_records=2)
+    records = (await consumer.next_batch()).records
+    assert len([record.value for record in records]) == 3
+    assert not all(record.offset < 3 for record in records)
 
 
 async def pickles_a_batch(consumer):
@@ -203,8 +205,9 @@ async def pickles_a_batch(consumer):
         (pickles_a_batch, FINISHED),
         (closes_with_gather, UNFINISHED),
         *((partial(measures_and_then_leaves_a_batch, limit=limit), UNFINISHED) for limit in (0, 1)),
-        (searches_around_a_generator_expression, FINISHED),
-        *((partial(searches_a_batch, when=when), FINISHED) for when in ("before", "within", "after")),
+        (sends_part_of_a_decoded_batch, UNFINISHED),
+        (partial(searches_a_batch, when="before"), FINISHED),
+        *((partial(searches_a_batch, when=when), 0) for when in ("within", "after")),
     ],
 )
 def test_an_asyncio_program(start, program, offset):
@@ -217,7 +220,7 @@ def test_an_asyncio_program(start, program, offset):
         *((program, None) for program in (closes, awaits_its_worker, partial(searches_a_batch, when="before"))),
         (commits_before_gather, None),
         *((program, "t-0 will be read again from offset 2") for program in (closes_with_gather, exits, leaves_a_batch)),
-        (partial(searches_a_batch, when="after"), "is committed because a loop"),
+        (partial(searches_a_batch, when="after"), "t-0 will be read again from offset 0"),
     ],
 )
 def test_an_unclear_ending_draws_one_warning_that_names_the_remedy(caplog, program, warning):
@@ -316,6 +319,15 @@ def is_closed_by_another_thread(consumer):
     thread.join()
 
 
+def is_closed_by_a_later_thread(consumer):
+    """The system usually gives the second thread the id of the first."""
+    for work in (partial(take, consumer), consumer.close):
+        thread = threading.Thread(target=work)
+        thread.start()
+        thread.join()
+        time.sleep(0.05)  # the id is free only some time after `join`
+
+
 def is_signalled(consumer, make_handler):
     previous = signal.signal(signal.SIGUSR1, make_handler(consumer))
     try:
@@ -352,6 +364,7 @@ def handler_that_deletes_its_arguments(consumer):
         (dismisses_ctrl_c_in_a_batch, UNFINISHED),
         (drops_a_generator, UNFINISHED),
         (is_closed_by_another_thread, UNFINISHED),
+        (is_closed_by_a_later_thread, UNFINISHED),
         (partial(is_signalled, make_handler=lambda it: lambda *_: it.close()), UNFINISHED),
         (partial(is_signalled, make_handler=lambda it: lambda *_: it.unsubscribe()), UNFINISHED),
         (partial(is_signalled, make_handler=handler_that_resets_itself), UNFINISHED),

@@ -16,7 +16,7 @@ from ottla.client.consumer.fetcher import Fetcher
 from ottla.client.consumer.loan import Loan
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
 from ottla.client.consumer.subscription import PartitionState, Subscription
-from ottla.client.consumer.unfinished import has_task_finished, warn_if_unclear
+from ottla.client.consumer.unfinished import has_task_finished, warn_of_repeat
 from ottla.client.deserializing import Deserializers, Preparations
 from ottla.client.errors import ClientClosed, NotAssigned
 from ottla.clock import real_monotonic
@@ -215,19 +215,19 @@ class Poller:
         collector = self._collector
         collector.recall()
         if collector.last_returned is not None and collector.last_returned[0].partition not in kept:
-            unreached = [] if collector.last_batch is None else collector.last_batch.unreached
-            self._warn_of_last(is_finished, unreached)
-            if not is_finished or min(unreached, default=0):
+            unreached = 0 if collector.last_batch is None else collector.last_batch.unreached
+            if unreached or not is_finished:
+                self._warn_of_last(is_finished, unreached)
                 collector.unread_last()
                 self._fetcher.kick_soon()
             collector.acknowledge()
 
-    def _warn_of_last(self, is_finished: bool, unreached: list[int]) -> None:
-        """Say what auto-commit does with the last result, unless it has plainly been processed."""
+    def _warn_of_last(self, is_finished: bool, unreached: int) -> None:
+        """Say that auto-commit leaves out the last result."""
         if self._collector.last_returned is not None and self.group is not None and self.group.auto_commits:
             state, seek_count, offset = self._collector.last_returned
             if state.seek_count == seek_count:
-                warn_if_unclear(state.partition, offset, unreached, is_finished=is_finished)
+                warn_of_repeat(state.partition, offset, unreached, is_finished=is_finished)
 
 
 def check_position(state: PartitionState) -> None:

@@ -4,7 +4,8 @@ A poll or a commit confirms all earlier records. For the last result there is on
 code that polled also closes, in its normal flow, and has not left its last loop over the batch early.
 
 Any other case is unclear and takes the safe side, since repeating a record is better than losing it. A warning then
-tells the application to call `commit`, which settles the question. Add no further clue here.
+tells the application to call `commit`, which settles the question. No set of clues can be complete, so add none:
+`Consumer.process` is the interface that needs no guess.
 """
 
 from __future__ import annotations
@@ -12,10 +13,8 @@ from __future__ import annotations
 import asyncio
 import inspect
 import signal
-import sys
 import threading
 from collections.abc import Iterator
-from itertools import chain
 from operator import length_hint
 from types import FrameType
 
@@ -30,48 +29,26 @@ class WatchedRecords(list[Record]):
     """A batch's records, as a list that remembers its last loop.
 
     An iterator that has not reached the end shows that the application left its loop early, by `break` or by an
-    exception that it caught before closing the consumer. A later generator expression that ends early, as in
-    `any(... for record in records)`, is a search and does not count as the last loop.
+    exception that it caught before closing the consumer.
     """
 
     _loop: Iterator[Record] | None = None
-    _search: Iterator[Record] | None = None
-    _has_started = True
-    """False while the latest of several loops has requested no record, so that it is not known to be a search."""
 
     def __iter__(self) -> Iterator[Record]:
-        iterator = super().__iter__()  # the list's own, so a loop costs nothing extra
-        if self._loop is None:
-            self._loop = iterator
-            return iterator
-        self._has_started = False
-        return chain(self._note_start(iterator), iterator)
-
-    def _note_start(self, iterator: Iterator[Record]) -> Iterator[Record]:
-        """Yield nothing. This runs when the first record is requested, so its caller is the code that loops."""
-        self._has_started = True
-        caller = sys._getframe().f_back
-        if caller is not None and caller.f_code.co_name == "<genexpr>":
-            if self._search is not None and not length_hint(self._search):  # it was a whole loop after all
-                self._loop = self._search
-            self._search = iterator
-        else:
-            self._loop, self._search = iterator, None
-        yield from ()
+        self._loop = super().__iter__()  # the list's own, so a loop costs nothing extra
+        return self._loop
 
     def __reduce__(self) -> tuple[type[list[Record]], tuple[list[Record]]]:
         return list, (self[:],)
 
     @property
-    def unreached(self) -> list[int]:
-        """The number of records that the last loop has not reached, and then the same for a search after it."""
-        if not self._has_started:
-            return [len(self)]
-        return [length_hint(iterator) for iterator in (self._loop, self._search) if iterator is not None]
+    def unreached(self) -> int:
+        """The number of records that the last loop has not reached; 0 if there was no loop."""
+        return length_hint(self._loop)
 
 
-def warn_if_unclear(partition: TopicPartition, offset: int, unreached: list[int], *, is_finished: bool) -> None:
-    """Warn if the result that starts at `offset` stays uncommitted, or is committed although one loop was left."""
+def warn_of_repeat(partition: TopicPartition, offset: int, unreached: int, *, is_finished: bool) -> None:
+    """Say why the result that starts at `offset` stays uncommitted."""
     if not is_finished:
         _log.warning(
             "%s will be read again from offset %d, because the consumer was closed or reassigned during an exception, "
@@ -80,20 +57,13 @@ def warn_if_unclear(partition: TopicPartition, offset: int, unreached: list[int]
             partition,
             offset,
         )
-    elif early := min(unreached, default=0):
+    else:
         _log.warning(
             "%s will be read again from offset %d, because a loop over its last batch ended %d records early; "
             "if those records have been processed, call commit() first",
             partition,
             offset,
-            early,
-        )
-    elif any(unreached):
-        _log.warning(
-            "the last batch of %s, from offset %d, is committed because a loop reached its end, although another "
-            "loop ended early; call commit() first to confirm that, or seek() to the first unprocessed record",
-            partition,
-            offset,
+            unreached,
         )
 
 
@@ -116,12 +86,10 @@ def has_task_finished(reader: asyncio.Task[object] | None, subscriber: asyncio.T
     return True
 
 
-def has_thread_finished(reader_id: int | None) -> bool:
-    """Return whether a call from the current thread confirms what the thread `reader_id` polled."""
-    if reader_id != threading.get_ident():
-        return False
+def has_thread_finished() -> bool:
+    """Return whether the current thread, which made the last poll, is in its normal flow."""
     main = threading.main_thread()
-    if reader_id != main.ident:
+    if threading.get_ident() != main.ident:
         return True
     is_exiting = not main.is_alive()  # an exit handler cannot know why the program ends
     return not is_exiting and not _is_in_signal_handler()
