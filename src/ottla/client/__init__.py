@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from ottla.client.cluster import ClusterSettings
     from ottla.client.connection import ConnectionSettings
     from ottla.client.consumer.consumer import Consumer
+    from ottla.client.consumer.failures import FailedRecord, Retry, Skip
     from ottla.client.consumer.fetcher import FetchSettings
     from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
     from ottla.client.group.membership import GroupSettings, RebalanceListener
@@ -43,6 +44,7 @@ __all__ = [
     "ConsumerRecord",
     "Delivery",
     "Deserializer",
+    "FailedRecord",
     "FetchSettings",
     "GroupMetadata",
     "GroupSettings",
@@ -56,9 +58,11 @@ __all__ = [
     "ProducerSettings",
     "RebalanceListener",
     "RecordMetadata",
+    "Retry",
     "Serializer",
     "ShareConsumer",
     "ShareRecord",
+    "Skip",
     "TopicInfo",
     "TopicPartition",
     "Written",
@@ -75,6 +79,7 @@ _MODULES: Final = {
     "ConsumerRecord": "consumer.records",
     "Delivery": "producer.delivery",
     "Deserializer": "serializers",
+    "FailedRecord": "consumer.failures",
     "FetchSettings": "consumer.fetcher",
     "GroupMetadata": "group.offsets",
     "GroupSettings": "group.membership",
@@ -87,9 +92,11 @@ _MODULES: Final = {
     "ProducerSettings": "producer.producer",
     "RebalanceListener": "group.membership",
     "RecordMetadata": "producer.delivery",
+    "Retry": "consumer.failures",
     "Serializer": "serializers",
     "ShareConsumer": "share.consumer",
     "ShareRecord": "share.records",
+    "Skip": "consumer.failures",
     "TopicInfo": "metadata",
     "Written": "producer.delivery",
 }

@@ -65,9 +65,14 @@ class Backlog:
         *,
         poll: Poll,
         is_settled: Callable[[Sequence[TopicPartition]], Awaitable[bool]],
+        is_busy: Callable[[], bool],
         until_ms: int | None,
     ) -> None:
-        """`is_settled` returns whether the group's assignment is final and each given partition has an owner."""
+        """`is_settled` returns whether the group's assignment is final and each given partition has an owner.
+
+        While `is_busy` returns True, the end is not reached: a rebalance may yet put unfinished records back.
+        """
+        self._is_busy = is_busy
         self._consumer = consumer
         self._cluster = cluster
         self._subscription = subscription
@@ -108,6 +113,10 @@ class Backlog:
         self._release([state for state in self._held if not self._is_at_end(state)])  # moved by a seek, or unvalidated
         return self._is_read() and await self._is_settled(list(self._ends)) and self._is_read()
 
+    def is_holding(self, state: PartitionState) -> bool:
+        """Return whether a partition is paused because it has reached its end."""
+        return state in self._held
+
     def close(self) -> None:
         """Resume the partitions that were paused at their ends."""
         self._release(list(self._held))
@@ -145,7 +154,8 @@ class Backlog:
         return None
 
     def _is_read(self) -> bool:
-        return all(state.is_paused or self._is_at_end(state) for state in self._subscription.states.values())
+        states = self._subscription.states.values()
+        return not self._is_busy() and all(state.is_paused or self._is_at_end(state) for state in states)
 
     def _is_at_end(self, state: PartitionState) -> bool:
         """Return whether the partition has been read up to the end that was looked up.

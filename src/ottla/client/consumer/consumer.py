@@ -2,10 +2,9 @@
 
     async with Consumer("localhost:9092", group="billing") as consumer:
         await consumer.subscribe("orders")
-        async for record in consumer:
-            print(record.offset, record.value)
+        await consumer.process(charge, concurrency=64)
 
-Records are prefetched within a memory limit. The position advances when a record or batch is returned.
+Records are prefetched within a memory limit. In a poll, the position advances when a record or batch is returned.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from ottla.client.arguments import (
     Partitions,
@@ -29,6 +28,7 @@ from ottla.client.arguments import (
     warn_of_doubtful_time,
 )
 from ottla.client.cluster import Cluster, ClusterSettings
+from ottla.client.consumer.failures import FailedRecord
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetcher import Fetcher, FetchSettings
@@ -50,6 +50,7 @@ from ottla.records.reading import NO_LIMIT
 
 if TYPE_CHECKING:
     from ottla.client.consumer.group_consumer import GroupConsumer
+    from ottla.client.consumer.processing import Processing, ProcessOptions
 
 
 @checked_arguments
@@ -95,7 +96,7 @@ class Consumer:
         self._reset = OffsetReset(fetching.auto_offset_reset, (clock or SystemClock()).wall_ms)
         self._buffer = FetchBuffer()
         self._fetcher = Fetcher(self._cluster, self._subscription, fetching, self._reset, self._buffer, on_retry)
-        plain = plain_deserializers(key_deserializer, value_deserializer)
+        self._deserializers = plain = plain_deserializers(key_deserializer, value_deserializer)
         preparations = None if plain else Preparations(key_deserializer, value_deserializer, self._buffer.wake)
         key, value = plain or (None, None)
         self._collector = FetchCollector(
@@ -111,6 +112,7 @@ class Consumer:
             preparations,
             needs_positions=fetching.auto_offset_reset == NO_RESET,
         )
+        self._processing: Processing | None = None
         self._deferred_close: asyncio.Task[None] | None = None
 
     # ---- lifecycle
@@ -126,8 +128,10 @@ class Consumer:
     async def close(self) -> None:
         """Auto-commit if enabled, leave the group and disconnect.
 
-        The last record or batch is committed only if the task that read it closes the consumer, is not handling
-        an exception, and has not left its last loop over the batch early. Otherwise it is read again, with a warning.
+        A running `process` first stops gracefully. In a handler, this only requests that and returns at once.
+
+        A poll's last record or batch is committed only if the task that read it closes the consumer, is not
+        handling an exception, and has not left its last loop over it early. Otherwise it is read again, with a warning.
 
         Iteration ends in all tasks, and other pending calls raise `ClientClosed`. An exception from the rebalance
         listener is raised after the consumer has closed. Later offset lookups and commits reconnect.
@@ -137,8 +141,13 @@ class Consumer:
         await self._close()
 
     async def _close(self) -> None:
-        self._poller.close()
-        if self._group is not None and self._group.is_in_listener:
+        processing = self._processing
+        if processing is None:
+            self._poller.close()
+        else:
+            processing.request_stop()
+        is_in_handler = processing is not None and processing.is_in_handler
+        if is_in_handler or (self._group is not None and self._group.is_in_listener):  # closing waits for the caller
             self._deferred_close = self._deferred_close or asyncio.create_task(self._shut_down())
             return
         await self._shut_down()
@@ -147,10 +156,14 @@ class Consumer:
 
     async def _shut_down(self) -> None:
         try:
-            if self._group is not None:
-                await self._group.unsubscribe()
+            await stop_process(self)
         finally:
-            await asyncio.shield(self._disconnect())
+            self._poller.close()
+            try:
+                if self._group is not None:
+                    await self._group.unsubscribe()
+            finally:
+                await asyncio.shield(self._disconnect())
 
     async def _disconnect(self) -> None:
         await asyncio.gather(self._fetcher.close(), self._cluster.close())
@@ -160,6 +173,10 @@ class Consumer:
         if self._poller.is_closed:
             raise ClientClosed
         self._cluster.check_loop()
+
+    def _reject_handler(self) -> None:
+        if self._processing is not None and self._processing.is_in_handler:
+            raise RuntimeError("a handler cannot change the partitions: the call would wait for the handler itself")
 
     async def __aenter__(self) -> Self:
         try:
@@ -196,6 +213,7 @@ class Consumer:
         """
         if self._group is not None and self._group.is_subscribed:
             raise ValueError("this consumer has subscribed; its group assigns its partitions")
+        self._reject_handler()
         wanted = list(dict.fromkeys(partitions))
         await self._cluster.require_partitions(wanted)
         self._poller.unread_unfinished(sys.exception(), kept=wanted)
@@ -214,8 +232,11 @@ class Consumer:
         self._collector.recall()
         before = dict(self._subscription.states)
         new = self._subscription.assign(wanted)
-        for partition in before.keys() - self._subscription.states.keys():
-            self._collector.forget(before[partition])
+        removed = [state for partition, state in before.items() if partition not in self._subscription.states]
+        for state in removed:
+            self._collector.forget(state)
+        if self._processing is not None:
+            self._processing.drop(removed)
         self._buffer.wake()
         return new
 
@@ -269,6 +290,7 @@ class Consumer:
             ValueError: There is no group, neither topic nor pattern, an illegal name, or an invalid pattern.
         """
         self._check_open()
+        self._reject_handler()
         group, names = self._require_group(), subscribed_topics(topics)
         self._poller.unread_unfinished(sys.exception())
         self._poller.subscriber = current_task()
@@ -277,6 +299,7 @@ class Consumer:
     async def unsubscribe(self) -> None:
         """Auto-commit as `close` does, leave the group and drop all partitions. Pending polls raise `NotAssigned`."""
         self._cluster.check_loop()
+        self._reject_handler()
         self._poller.unread_unfinished(sys.exception())
         if self._group is not None:
             await self._group.unsubscribe()
@@ -287,7 +310,8 @@ class Consumer:
         """Commit offsets for the group.
 
         Args:
-            offsets: The next offset to read for each partition; by default the current positions.
+            offsets: The next offset to read for each partition; by default the current positions, or during
+                `process` the first unfinished records.
 
         Raises:
             KafkaError: The coordinator rejected an offset.
@@ -324,6 +348,7 @@ class Consumer:
         group = self._require_group()
         states = dict(self._subscription.states)
         committed = await group.committed(list(states)) if states else {}
+        self._check_seek(states.values())
         group.note_own_start()
         for partition, state in states.items():
             self._collector.forget(state)
@@ -387,6 +412,7 @@ class Consumer:
         if target.offset < 0:
             raise OffsetOutOfRange(f"{partition}: offset {target.offset} is negative")
         state = self._subscription.state(partition)
+        self._check_seek([state])
         self._before_seek(state)
         if state.topic_id not in (ZERO_TOPIC_ID, topic_id_of(self._cluster, partition.topic)):
             state.epochs.clear()  # they belong to a deleted topic
@@ -432,10 +458,16 @@ class Consumer:
 
     def _seek_to_time(self, partitions: Sequence[Partitions], timestamp_ms: int) -> None:
         self._cluster.check_loop()
-        for state in self._subscription.chosen_to("seek", partitions):
+        states = self._subscription.chosen_to("seek", partitions)
+        self._check_seek(states)
+        for state in states:
             self._before_seek(state)
             state.seek_to_time(timestamp_ms)
         self._fetcher.kick_soon()
+
+    def _check_seek(self, states: Iterable[PartitionState]) -> None:
+        if self._processing is not None:
+            self._processing.check_seek(states)
 
     def _before_seek(self, state: PartitionState) -> None:
         self._collector.forget(state)
@@ -547,6 +579,8 @@ class Consumer:
         for state in self._subscription.chosen_to("pause", partitions):
             state.is_paused = True
             self._collector.park(state)
+            if self._processing is not None:
+                self._processing.pause(state)
         self._fetcher.on_drained()
 
     def resume(self, *partitions: Partitions) -> None:
@@ -560,13 +594,16 @@ class Consumer:
         """
         for state in self._subscription.chosen(partitions):
             state.is_paused = False
+            if self._processing is not None:
+                self._processing.resume(state)
         self._fetcher.kick_soon()
         self._buffer.wake()
 
     @property
     def paused(self) -> Sequence[TopicPartition]:
         """The paused partitions."""
-        return [partition for partition, state in self._subscription.states.items() if state.is_paused]
+        held = () if self._processing is None else self._processing.held
+        return [one.partition for one in self._subscription.states.values() if one.is_paused and one not in held]
 
     @hot_path
     def high_watermark(self, partition: TopicPartition) -> int | None:
@@ -603,6 +640,51 @@ class Consumer:
 
     # ---- records
 
+    async def process(
+        self,
+        handler: Callable[[ConsumerRecord], Any],
+        *,
+        concurrency: int = 1,
+        order: str = "key",
+        until_end: bool = False,
+        on_error: Callable[[FailedRecord], Any] | None = None,
+        max_pending_records: int = 10_000,
+        drain_timeout_ms: float = 30_000,
+    ) -> None:
+        """Call a handler for each record, until the consumer is closed.
+
+        A record is finished when its handler returns, and only an unbroken run of finished records is committed. That
+        happens every `auto_commit_interval_ms`, before a revocation and at the end, whatever `enable_auto_commit` says.
+        Outages are logged and outlasted, except with `until_end`. Cancelling this call cancels the running handlers.
+
+        Args:
+            handler: An `async def` function that takes a record. A plain function must not block.
+            concurrency: The most handlers that run at once.
+            order: Which records of a partition run one after another: those with the same "key", all of the
+                "partition", or "none". A record without a key waits for no other under "key".
+            until_end: As for `records`.
+            on_error: Called, and awaited if necessary, when the handler or a deserializer raises an `Exception`. It
+                returns `Retry(delay_ms)` or `Skip()`. If it returns None, the error is raised.
+            max_pending_records: How far a partition is read past its oldest unfinished record. `max_buffered_bytes`
+                also limits the size of those records.
+            drain_timeout_ms: How long a revocation, an error or `close` waits for running handlers before it cancels
+                them. A revocation waits at most half of `max_poll_interval_ms`.
+
+        Raises:
+            Exception: The first error of a handler, a deserializer, `on_error` or the listener. No record starts after
+                it, and finished work is committed first. The positions are then at the first unfinished records.
+            KafkaError: Reading failed permanently.
+            NotAssigned: There is no assignment or subscription.
+            RuntimeError: `process` is already running, or something else has cancelled a handler.
+        """
+        from ottla.client.consumer.processing import ProcessOptions  # imported lazily, to keep startup fast
+
+        options = ProcessOptions(
+            handler, concurrency, order, until_end, on_error, max_pending_records, drain_timeout_ms
+        )
+        if (error := await run_process(self, options)) is not None:
+            raise error
+
     @hot_path
     async def next_batch(
         self, timeout_ms: int | None = None, *, max_records: int | None = None
@@ -611,7 +693,8 @@ class Consumer:
 
         Args:
             timeout_ms: How long to wait; None waits indefinitely.
-            max_records: The most records to return. By default a batch is as large as its producer made it.
+            max_records: Return up to this many of one partition's buffered records, joining small batches. By default
+                the result is one batch as its producer wrote it.
 
         Returns:
             The batch, or None on timeout.
@@ -622,7 +705,7 @@ class Consumer:
             KafkaError: A partition failed permanently or for `api_timeout_ms`. The consumer stays usable; after
                 `CorruptMessage`, seek past the batch.
         """
-        take = partial(self._collector.take_batch, NO_LIMIT, batch_limit(max_records))
+        take = partial(self._poller.take_batch, NO_LIMIT, batch_limit(max_records))
         return await self._poller.poll(take, timeout_ms)
 
     @hot_path
@@ -660,13 +743,13 @@ class Consumer:
         """Iterate over batches until the consumer is closed. Raises the errors of `next_batch`.
 
         Args:
-            max_records: The most records in a batch.
+            max_records: As for `next_batch`.
             until_end: As for `records`.
 
         Returns:
             The iterator.
         """
-        take = partial(self._collector.take_batch, max_records=batch_limit(max_records))
+        take = partial(self._poller.take_batch, max_records=batch_limit(max_records))
         return self._poller.iterate(take, self if until_end else None)
 
     def records(self, *, until_end: bool = False) -> AsyncIterator[ConsumerRecord]:
@@ -705,6 +788,39 @@ async def partitions_of_topics(consumer: Consumer, topics: Iterable[Topics]) -> 
     names = flatten_topics(topics)
     await consumer._cluster.load_topics(names)
     return [partition for topic in names for partition in await consumer.partitions_of(topic)]
+
+
+async def run_process(consumer: Consumer, options: ProcessOptions) -> BaseException | None:
+    """Run `process` for either consumer. It returns the error, since a coroutine cannot raise every kind unchanged."""
+    from ottla.client.consumer.processing import Processing
+
+    consumer._check_open()
+    if consumer._processing is not None:
+        raise RuntimeError("`process` is already running on this consumer; raise its concurrency instead")
+    if consumer._group_settings is not None:
+        consumer._require_group()
+    consumer._processing = Processing(
+        options,
+        consumer._poller,
+        consumer._subscription,
+        consumer._collector,
+        consumer._fetcher,
+        deserializers=consumer._deserializers,
+        max_bytes=consumer._settings.max_buffered_bytes,
+    )
+    try:
+        error = await consumer._processing.run(consumer)
+    finally:
+        consumer._processing = None
+    if consumer._deferred_close is not None:  # a handler or the listener has closed the consumer
+        await asyncio.shield(consumer._deferred_close)
+    return error
+
+
+async def stop_process(consumer: Consumer) -> None:
+    """Stop `process` gracefully, if it is running."""
+    if consumer._processing is not None:
+        await consumer._processing.stop()
 
 
 def poller_of(consumer: Consumer) -> Poller:

@@ -227,8 +227,8 @@ class FetchCollector:
 
     # ---- loans
 
-    def widen(self) -> None:
-        """Append the records of the following batches to the open batch, until it is large enough for a loan.
+    def widen(self, wanted: int = 0) -> None:
+        """Append the records of the following batches to the open batch, until it has `wanted`, or enough for a loan.
 
         A loan takes records only from the open batch, so tiny batches would cost one trip to the event loop each.
         """
@@ -236,7 +236,7 @@ class FetchCollector:
         if opened is None or fetched is None or fetched.state is not opened.state or fetched.is_outdated:
             return
         batch = opened.batch
-        missing = self._loan_records - (opened.last_index - opened.index)
+        missing = (wanted or self._loan_records + 1) - (opened.last_index + 1 - opened.index)
         added: list[Record] = []
         next_offset = batch.next_offset
         while len(added) < missing and (more := fetched.more_records(batch.leader_epoch)):

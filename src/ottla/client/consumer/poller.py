@@ -20,6 +20,7 @@ from ottla.client.consumer.unfinished import has_task_finished, warn_of_repeat
 from ottla.client.deserializing import Deserializers, Preparations
 from ottla.client.errors import ClientClosed, NotAssigned
 from ottla.clock import real_monotonic
+from ottla.config.values import INT32_MAX
 from ottla.errors import OffsetOutOfRange
 from ottla.model import TopicPartition
 from ottla.records.reading import NO_LIMIT
@@ -60,6 +61,8 @@ class Poller:
         self.preparations = preparations
         self.group: GroupConsumer | None = None
         """Set when the group is first used."""
+        self.sole_reader: asyncio.Task[None] | None = None
+        """While `Consumer.process` runs, the only task that may poll."""
         self.is_closed = False
         self.loop: asyncio.AbstractEventLoop | None = None
         self.reader: asyncio.Task[Any] | None = None
@@ -105,6 +108,7 @@ class Poller:
                 if ends_on_close:
                     return None
                 raise ClientClosed
+            self._check_reader()
             if (result := take()) is not None:
                 self.set_reader()
                 return result
@@ -120,17 +124,17 @@ class Poller:
 
     async def next_batch(self, backlog: Backlog | None, limit: int, timeout_ms: int | None) -> ConsumerBatch | None:
         """Read a batch of at most `limit` records, from a backlog if one is given."""
-        return await self._next(partial(self._collector.take_batch, max_records=limit), timeout_ms, backlog)
+        return await self.next(partial(self.take_batch, max_records=limit), timeout_ms, backlog)
 
     async def borrow(self, backlog: Backlog | None, timeout_ms: int | None, *, prepares: bool) -> Borrowed | None:
         """Read a raw record for another thread, with a loan of those that follow it."""
-        return await self._next(partial(self._take_with_loan, prepares=prepares), timeout_ms, backlog)
+        return await self.next(partial(self._take_with_loan, prepares=prepares), timeout_ms, backlog)
 
     async def iterate(self, take: Callable[[int], T | None], until_end_of: BacklogReader | None) -> AsyncIterator[T]:
         """Yield results until the consumer is closed or, if one is given, until the end of its backlog."""
         backlog = None if until_end_of is None else self.open_backlog(until_end_of)
         try:
-            while (result := await self._next(take, None, backlog)) is not None:
+            while (result := await self.next(take, None, backlog)) is not None:
                 yield result
         except ClientClosed:
             if not self.is_closed:
@@ -139,7 +143,7 @@ class Poller:
             if backlog is not None:
                 backlog.close()
 
-    async def _next(self, take: Callable[[int], T | None], timeout_ms: int | None, backlog: Backlog | None) -> T | None:
+    async def next(self, take: Callable[[int], T | None], timeout_ms: int | None, backlog: Backlog | None) -> T | None:
         """Poll, telling `take` the offset to stop at. At the end of a backlog, auto-commit and return None."""
         if backlog is None:
             return await self.poll(partial(take, NO_LIMIT), timeout_ms)
@@ -149,8 +153,11 @@ class Poller:
             await self.group.commit()
         return result
 
-    def open_backlog(self, consumer: BacklogReader, until_ms: int | None = None) -> Backlog:
+    def open_backlog(
+        self, consumer: BacklogReader, until_ms: int | None = None, is_busy: Callable[[], bool] = lambda: False
+    ) -> Backlog:
         """Begin to read up to the current ends, or up to a time. This closes an earlier backlog."""
+        self._check_reader()
         if self._backlog is not None:
             self._backlog.close()
         self._backlog = Backlog(
@@ -160,6 +167,7 @@ class Poller:
             self._collector,
             poll=self.poll,
             is_settled=self._is_settled,
+            is_busy=is_busy,
             until_ms=until_ms,
         )
         return self._backlog
@@ -169,14 +177,21 @@ class Poller:
 
     # ---- taking a buffered record
 
+    def take_batch(self, end: int, max_records: int) -> ConsumerBatch | None:
+        """Return the next records below `end`: one stored batch or, with a limit, as many as are buffered up to it."""
+        if max_records != INT32_MAX:
+            self._collector.widen(max_records)
+        return self._collector.take_batch(end, max_records)
+
     def take_record(self) -> ConsumerRecord | None:
         """Return the next record, deserialized, unless there is none or its deserializers are not ready."""
         if self.preparations is None:
             return self._collector.take_record()
-        taken = self._take_prepared(self.preparations)
+        taken = self.take_prepared(self.preparations)
         return None if taken is None else self._collector.deserialize(taken[0], *taken[1])
 
-    def _take_prepared(self, preparations: Preparations) -> tuple[ConsumerRecord, Deserializers] | None:
+    def take_prepared(self, preparations: Preparations) -> tuple[ConsumerRecord, Deserializers] | None:
+        """Return the next raw record with its deserializers, unless there is none or they are not ready."""
         if preparations.is_waiting() or (row := self._collector.peek_record()) is None:
             return None
         functions = preparations.for_record(row.key, row.value, row.headers)
@@ -186,7 +201,7 @@ class Poller:
     def _take_with_loan(self, end: int, *, prepares: bool) -> Borrowed | None:
         self._collector.widen()
         if self.preparations is not None and prepares:
-            record, functions = self._take_prepared(self.preparations) or (None, None)
+            record, functions = self.take_prepared(self.preparations) or (None, None)
         else:
             record, functions = self._collector.take_record(False), None
         return None if record is None else (record, functions, self._collector.lend(end, self.preparations))
@@ -196,8 +211,13 @@ class Poller:
     def set_reader(self) -> None:
         """Note that the current task polls."""
         self._cluster.check_loop()
+        self._check_reader()
         self.loop = asyncio.get_running_loop()
         self.reader = asyncio.current_task(self.loop)
+
+    def _check_reader(self) -> None:
+        if self.sole_reader is not None and self.sole_reader is not asyncio.current_task():
+            raise RuntimeError("cannot poll while `process` runs, since it would commit the records as finished")
 
     def unread_unfinished(self, error: BaseException | None, kept: Collection[TopicPartition] = ()) -> None:
         """Before partitions are given up, keep the last result out of commits unless it has been processed."""

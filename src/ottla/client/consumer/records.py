@@ -41,7 +41,11 @@ class ConsumerBatch:
 
 
 def deserialized(
-    record: ConsumerRecord, key_deserializer: Deserializer | None, value_deserializer: Deserializer | None
+    record: ConsumerRecord,
+    key_deserializer: Deserializer | None,
+    value_deserializer: Deserializer | None,
+    *,
+    is_poll: bool = True,
 ) -> ConsumerRecord:
     """Apply deserializers. An exception keeps its type and gains the raw record as `consumer_record`."""
     topic, partition, offset, timestamp_ms, key, value, headers = record
@@ -52,6 +56,8 @@ def deserialized(
             value = value_deserializer(value)
     except Exception as error:
         vars(error)["consumer_record"] = record
-        error.add_note(f"while deserializing offset {offset} of {topic}-{partition}; the next poll skips this record")
+        if is_poll:
+            where = f"offset {offset} of {topic}-{partition}"
+            error.add_note(f"while deserializing {where}; the next poll skips this record")
         raise
     return new_tuple(ConsumerRecord, (topic, partition, offset, timestamp_ms, key, value, headers))

@@ -1,0 +1,391 @@
+"""One call of `Consumer.process`: reads records for the workers, and tells the group how far they are finished.
+
+A partition's position runs ahead of the handlers. While this runs, every commit therefore takes `finished_offset`
+instead. At the end the positions move back to those offsets, so later polls and commits need not know of it.
+
+A task polls all the time, and takes records only when workers could run out. So the member stays in its group and
+follows rebalances however long a handler takes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from ottla.client.consumer.backlog import Backlog, BacklogReader
+from ottla.client.consumer.failures import FailedRecord
+from ottla.client.consumer.fetch_collector import FetchCollector
+from ottla.client.consumer.fetcher import Fetcher
+from ottla.client.consumer.poller import Poller
+from ottla.client.consumer.records import ConsumerRecord, new_tuple
+from ottla.client.consumer.schedule import ORDERS, Job, Schedule, Window
+from ottla.client.consumer.subscription import PartitionState, Subscription
+from ottla.client.consumer.workers import TaskWorkers, ThreadWorkers, describe
+from ottla.client.deserializing import Deserializers
+from ottla.client.errors import ClientClosed
+from ottla.client.logs import client_logger
+from ottla.client.registry.errors import RegistryUnavailable
+from ottla.errors import CorruptMessage, KafkaError
+from ottla.model import TopicPartition
+
+_log = client_logger(__name__)
+
+READ_RECORDS: Final = 500
+"""The most records that are taken from the fetch buffer at once."""
+CHECK_SECONDS: Final = 1.0
+FULL_SECONDS: Final = 3.0
+"""A record is reported after it has kept its partition at the limit for this long, while workers are idle."""
+STUCK_SECONDS: Final = 60.0
+"""Any record is reported after it has held back the commit for this long. Reports also repeat at this interval."""
+
+
+class ProcessOptions(NamedTuple):
+    """The arguments of `Consumer.process`."""
+
+    handler: Callable[[ConsumerRecord], Any]
+    concurrency: int
+    order: str
+    until_end: bool
+    on_error: Callable[[FailedRecord], Any] | None
+    max_pending_records: int
+    drain_timeout_ms: float
+    uses_threads: bool = False
+
+    def check(self) -> None:
+        if self.order not in ORDERS:
+            raise ValueError(f"order is {self.order!r}; expected one of {', '.join(ORDERS)}")
+        for name, least in (("concurrency", 1), ("max_pending_records", 1), ("drain_timeout_ms", 0)):
+            if getattr(self, name) < least:
+                raise ValueError(f"{name} is {getattr(self, name)}; expected at least {least}")
+
+
+class Processing:
+    """Feeds one consumer's records to a handler."""
+
+    def __init__(
+        self,
+        options: ProcessOptions,
+        poller: Poller,
+        subscription: Subscription,
+        collector: FetchCollector,
+        fetcher: Fetcher,
+        *,
+        deserializers: Deserializers | None,
+        max_bytes: int,
+    ) -> None:
+        options.check()
+        self._options = options
+        self._poller = poller
+        self._subscription = subscription
+        self._collector = collector
+        self._fetcher = fetcher
+        self._deserializers = deserializers if any(deserializers or ()) else None
+        self._loop = asyncio.get_running_loop()
+        self._schedule = Schedule(
+            options.order, options.concurrency, options.max_pending_records, max_bytes, self._notify
+        )
+        workers = ThreadWorkers if options.uses_threads else TaskWorkers
+        self._workers = workers(self._schedule, options.handler, options.on_error, self._fail)
+        self._windows: dict[PartitionState, Window] = {}
+        self.held: set[PartitionState] = set()
+        """The partitions that are paused because their windows are full, and not by the application."""
+        self._oldest: dict[Window, tuple[Job, float]] = {}
+        """Each window's oldest record, and since when it has been that."""
+        self._backlog: Backlog | None = None
+        self._errors: list[BaseException] = []
+        self._is_notified = False
+        self._progress = asyncio.Event()
+        self._stopping = asyncio.Event()
+        self._ended = asyncio.Event()
+
+    # ---- from start to end
+
+    async def run(self, consumer: BacklogReader) -> BaseException | None:
+        """Process records until the end, a stop or an error. Returns the first error, for the caller to raise."""
+        poller, group = self._poller, self._poller.group
+        if self._options.until_end:
+            self._backlog = poller.open_backlog(consumer, is_busy=self._is_busy)
+        if group is not None:
+            group.follow(self)
+        reader = poller.sole_reader = self._loop.create_task(self._read())
+        reader.add_done_callback(self._on_reader_done)
+        self._watch()
+        try:
+            try:
+                await self._stopping.wait()
+            except asyncio.CancelledError:
+                if self._workers.can_interrupt:
+                    self._abandon(self._windows.values())
+                raise
+            finally:
+                await self._wind_down(reader)
+        except BaseException:
+            self._report_errors(self._errors)
+            raise
+        finally:
+            poller.sole_reader = None
+            if group is not None:
+                group.follow(None)
+            self._ended.set()
+        self._report_errors(self._errors[1:])
+        return self._errors[0] if self._errors else None
+
+    async def _wind_down(self, reader: asyncio.Task[None]) -> None:
+        group = self._poller.group
+        self.request_stop()
+        try:
+            draining = self._drain(set(self._windows.values()), self._options.drain_timeout_ms / 1000)
+            await (draining if group is None else group.wait(draining))
+        finally:
+            self._abandon(self._windows.values())
+            self._restore_positions()
+            reader.cancel()
+            self._workers.close()
+        if group is not None:
+            await group.commit_finished()
+        await self._workers.wait_closed()
+
+    def _restore_positions(self) -> None:
+        """Make the first unfinished record of each partition the next one to read."""
+        if self._backlog is not None:
+            self._backlog.close()
+        self._release(list(self.held))
+        for state, window in self._windows.items():
+            if (offset := self._schedule.first_unfinished(window)) is not None:
+                self._collector.forget(state)
+                if state.has_position:
+                    state.rewind(min(offset, state.position))
+                else:
+                    state.seek(offset)
+        self._windows.clear()
+        self._fetcher.kick_soon()
+
+    def request_stop(self) -> None:
+        """Start no further record."""
+        self._schedule.halt()
+        self._stopping.set()
+
+    async def stop(self) -> None:
+        """Wait until the running handlers have ended and their work is committed. Cancelling this abandons them."""
+        self.request_stop()
+        try:
+            await self._ended.wait()
+        except asyncio.CancelledError:
+            self._abandon(self._windows.values())
+            raise
+
+    def _fail(self, error: BaseException) -> None:
+        """Stop because of an error. Any thread may call this."""
+        self._schedule.halt()
+        self._errors.append(error)
+        self._workers.post(self._stopping.set)
+
+    @staticmethod
+    def _report_errors(errors: Iterable[BaseException]) -> None:
+        for error in errors:
+            _log.warning("a further error occurred while processing was stopping: %r", error, exc_info=error)
+
+    # ---- reading
+
+    async def _read(self) -> None:
+        """Poll until the end of the backlog, or until cancelled. Without a backlog, outages are only logged."""
+        reported_at = -math.inf
+        while True:
+            try:
+                if await self._poller.next(self._take, None, self._backlog) is None:
+                    return
+            except (KafkaError, RegistryUnavailable) as error:
+                if self._backlog is not None or not _is_outage(error):
+                    raise
+                if self._loop.time() - reported_at >= STUCK_SECONDS:
+                    reported_at = self._loop.time()
+                    _log.warning("cannot read records, and keeps trying: %s", error)
+                if isinstance(error, RegistryUnavailable):
+                    await asyncio.sleep(CHECK_SECONDS)
+            await asyncio.sleep(0)  # workers start, and may make room
+
+    def _on_reader_done(self, reader: asyncio.Task[None]) -> None:
+        if reader.cancelled():
+            if not self._stopping.is_set():
+                self._fail(RuntimeError("the task that reads records for `process` was cancelled"))
+        elif (error := reader.exception()) is not None and not self._poller.is_closed:
+            self._fail(error)
+        self.request_stop()
+
+    def _take(self, end: int) -> bool | None:
+        """Move buffered records of one partition, below the offset `end`, to the schedule. None if there are none."""
+        schedule, collector = self._schedule, self._collector
+        if not schedule.wants_records() or (state := collector.peek_partition()) is None:
+            return None
+        window = self._window_of(state)
+        schedule.partitions = len(self._subscription.states)
+        if window.is_open and not window.is_full:
+            if self._poller.preparations is None:
+                schedule.add(
+                    window, self._take_batch(end, min(READ_RECORDS, schedule.room(window))), self._deserializers
+                )
+            elif (taken := self._poller.take_prepared(self._poller.preparations)) is not None:
+                schedule.add(window, [taken[0]], taken[1])
+            else:
+                return None
+            collector.acknowledge()  # the rule for a loop's last result does not apply
+            self._workers.dispatch()
+        if window.is_full or not window.is_open:
+            self.held.add(state)
+            state.is_paused = True
+            collector.park(state)
+            self._fetcher.on_drained()
+        return True
+
+    def _window_of(self, state: PartitionState) -> Window:
+        if state not in self._windows:
+            self._windows[state] = self._schedule.open(state.partition)
+        return self._windows[state]
+
+    def _take_batch(self, end: int, limit: int) -> list[ConsumerRecord]:
+        batch = self._poller.take_batch(end, max_records=limit)
+        assert batch is not None
+        topic, number = batch.partition
+        return [
+            new_tuple(ConsumerRecord, (topic, number, row.offset, row.timestamp, row.key, row.value, row.headers))
+            for row in batch.records
+        ]
+
+    def _notify(self) -> None:
+        """Have the loop look at the workers' progress. Any thread may call this."""
+        if not self._is_notified:
+            self._is_notified = True
+            self._workers.post(self._on_progress)
+
+    def _on_progress(self) -> None:
+        self._is_notified = False
+        self._release([state for state in self.held if (one := self._windows[state]).is_open and not one.is_full])
+        self._progress.set()
+        self._poller.wake()
+
+    def _release(self, states: Collection[PartitionState]) -> None:
+        for state in states:
+            self.held.remove(state)
+            state.is_paused = False
+            self._fetcher.kick_soon()
+
+    def _is_busy(self) -> bool:
+        """Return whether records are left to do, apart from those of partitions that the application has paused."""
+        is_pending = any(window.jobs and window.parked is None for window in self._windows.values())
+        return is_pending or bool(self.held) or self._schedule.active > 0
+
+    # ---- stuck records
+
+    def _watch(self) -> None:
+        """Report stuck records, and look for room in full windows. This repeats until a stop is requested."""
+        if self._stopping.is_set():
+            return
+        self._loop.call_later(CHECK_SECONDS, self._watch)
+        now, earlier, self._oldest = self._loop.time(), self._oldest, {}
+        for window in self._windows.values():
+            if (job := self._schedule.oldest(window)) is not None and job.attempts and window.parked is None:
+                since = earlier[window][1] if window in earlier and earlier[window][0] is job else now
+                self._oldest[window] = job, since
+                self._report_if_stuck(job, now - since)
+        for state in self.held:
+            self._schedule.recheck(self._windows[state])
+            self._notify()
+
+    def _report_if_stuck(self, job: Job, seconds: float) -> None:
+        window, now = job.window, self._loop.time()
+        is_blocking = window.is_full and self._schedule.active < self._schedule.concurrency
+        if seconds >= (FULL_SECONDS if is_blocking else STUCK_SECONDS) and now - window.reported_at >= STUCK_SECONDS:
+            window.reported_at = now
+            limit = "; the partition is not read on, because max_pending_records or max_buffered_bytes is reached"
+            _log.warning(
+                "%s is unfinished after %d s in attempt %d, and holds back the commit of %d later records%s",
+                describe(job),
+                seconds,
+                job.attempts,
+                len(window.jobs) - 1,
+                limit if window.is_full else "",
+            )
+
+    # ---- called by the group
+
+    def finished_offset(self, state: PartitionState) -> int:
+        """Return the offset below which all records are finished. The partition has a position."""
+        window = self._windows.get(state)
+        offset = None if window is None else self._schedule.first_unfinished(window)
+        return state.position if offset is None else min(offset, state.position)
+
+    async def drain(self, partitions: Iterable[TopicPartition], max_seconds: float) -> None:
+        """Start no further record of partitions that are being revoked, and wait for their running handlers."""
+        states = self._subscription.states
+        windows = {self._window_of(states[partition]) for partition in partitions}
+        await self._drain(windows, min(max_seconds, self._options.drain_timeout_ms / 1000))
+
+    async def _drain(self, windows: set[Window], seconds: float) -> bool:
+        """Return whether all handlers have ended in time. The others are abandoned."""
+        self._schedule.close(windows)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if math.isinf(seconds) else seconds):
+                while self._schedule.running_in(windows):
+                    self._progress.clear()
+                    await self._progress.wait()
+        if late := self._schedule.running_in(windows):
+            _log.warning(
+                "abandoned %d handlers that were still running after %g s, such as that of %s; their records are not "
+                "committed and will be read again",
+                len(late),
+                seconds,
+                describe(min(late, key=lambda job: job.number)),
+            )
+        self._abandon(windows)
+        return not late
+
+    def _abandon(self, windows: Iterable[Window]) -> None:
+        """Let nothing more of these windows start or finish."""
+        self._workers.interrupt(self._schedule.abandon(set(windows)))
+        self._progress.set()
+
+    # ---- called by the consumer
+
+    @property
+    def is_in_handler(self) -> bool:
+        return self._workers.is_caller
+
+    def drop(self, states: Iterable[PartitionState]) -> None:
+        """Forget partitions that are no longer assigned."""
+        windows = [self._windows.pop(state) for state in states if state in self._windows]
+        self.held.intersection_update(self._windows)
+        self._abandon(windows)
+        for window in windows:
+            self._schedule.discard(window)
+
+    def check_seek(self, states: Iterable[PartitionState]) -> None:
+        """Refuse a seek past or among records that are being processed, whose fate it would leave unclear."""
+        for state in states:
+            if (window := self._windows.get(state)) is not None and window.jobs:
+                raise RuntimeError(
+                    f"cannot seek while `process` works on records of {state.partition}; seek before it or in "
+                    "on_assigned, and use on_error to retry or skip a record"
+                )
+
+    def pause(self, state: PartitionState) -> None:
+        """Start no record of a partition that the application has paused. A backlog's pause only ends the reading."""
+        self.held.discard(state)
+        is_at_end = self._backlog is not None and self._backlog.is_holding(state)
+        if not is_at_end and (window := self._windows.get(state)) is not None:
+            self._schedule.pause(window)
+
+    def resume(self, state: PartitionState) -> None:
+        self.held.discard(state)
+        if (window := self._windows.get(state)) is not None:
+            self._schedule.resume(window)
+            self._workers.dispatch()
+
+
+def _is_outage(error: Exception) -> bool:
+    """Return whether waiting may cure an error of a poll. Kafka also counts corruption as retriable."""
+    return not isinstance(error, KafkaError) or (
+        error.retriable and not isinstance(error, CorruptMessage | ClientClosed)
+    )

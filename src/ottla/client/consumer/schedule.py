@@ -1,0 +1,261 @@
+"""Decides which record `Consumer.process` starts next, and how far each partition is finished. No I/O.
+
+Records that must run in order form a *lane*: those with one key, or all of a partition. Only the first record of a lane
+is ready, and the ready record that was read first starts first. So one worker handles records in the order of the log.
+
+Worker threads call `take` and `end` themselves, since a trip to the event loop would cost more than a short handler.
+A lock therefore guards the state. Signals never interrupt those threads, so the loop may wait for it.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+from collections import deque
+from collections.abc import Callable, Iterable
+from heapq import heapify, heappop, heappush
+from typing import Final
+
+from ottla.client.consumer.records import ConsumerRecord
+from ottla.client.deserializing import Deserializers
+from ottla.model import TopicPartition
+
+ORDERS: Final = ("key", "partition", "none")
+OVERHEAD_BYTES: Final = 400
+"""The approximate size of a pending record's objects, and of each header's, without the data."""
+
+
+class Job:
+    """One record, from being read until all before it are finished too."""
+
+    __slots__ = ("attempts", "deserializers", "is_finished", "lane", "next", "number", "record", "size", "window")
+
+    def __init__(
+        self, window: Window, number: int, record: ConsumerRecord, lane: object, deserializers: Deserializers | None
+    ) -> None:
+        self.window = window
+        self.number = number
+        self.record = record
+        self.deserializers = deserializers
+        self.lane = lane
+        """None if the record need not wait for any other."""
+        self.next: Job | None = None
+        """The following record of the lane."""
+        self.attempts = 0
+        self.is_finished = False
+        self.size = OVERHEAD_BYTES + len(record.key or b"") + len(record.value or b"")
+        for name, value in record.headers:
+            self.size += OVERHEAD_BYTES + len(name) + len(value or b"")
+
+
+class Window:
+    """A partition's pending records: its oldest unfinished one, and all that were read after it."""
+
+    def __init__(self, partition: TopicPartition) -> None:
+        self.partition = partition
+        self.jobs: deque[Job] = deque()
+        self.size = 0
+        self.lanes: dict[object, Job] = {}
+        """The last record of each lane."""
+        self.is_open = True
+        """False once no further record may start."""
+        self.is_abandoned = False
+        """True once the handlers that are still running no longer count."""
+        self.is_full = False
+        """Whether reading waits for room."""
+        self.parked: list[Job] | None = None
+        """While the application has paused the partition, the records that would be ready."""
+        self.reported_at = -math.inf
+        """When a stuck record was last logged."""
+
+
+class Schedule:
+    """The pending records of one call of `process`.
+
+    `notify` is called, on any thread, when the reader has something to do: read on, or stop waiting for handlers.
+    """
+
+    def __init__(
+        self, order: str, concurrency: int, max_records: int, max_bytes: int, notify: Callable[[], object]
+    ) -> None:
+        self.concurrency = concurrency
+        self.running: set[Job] = set()
+        self.partitions = 1
+        """How many partitions share `max_bytes`."""
+        self._order = order
+        self._max_records = max_records
+        self._max_bytes = max_bytes
+        self._notify = notify
+        self._lock = threading.Lock()
+        self._ready: list[tuple[int, Job]] = []
+        self._count = self._unfinished = self._size = 0
+        self._is_halted = False
+        self._is_reader_waiting = False
+
+    @property
+    def active(self) -> int:
+        """The number of records that are running or could start."""
+        return len(self.running) + (0 if self._is_halted else len(self._ready))
+
+    # ---- called on the event loop
+
+    def open(self, partition: TopicPartition) -> Window:
+        """Return a new window. If the partition was regained, its lanes wait for the handlers that still run."""
+        window = Window(partition)
+        with self._lock:
+            for job in self.running:
+                if job.window.partition == partition:
+                    window.lanes = job.window.lanes
+        return window
+
+    def wants_records(self) -> bool:
+        """Return whether workers could run out of records. If not, `notify` is called when that changes."""
+        with self._lock:
+            self._is_reader_waiting = self._is_halted or not self._is_short()
+            return not self._is_reader_waiting
+
+    def _is_short(self) -> bool:
+        return self._unfinished < 2 * self.concurrency or len(self.running) + len(self._ready) < self.concurrency
+
+    def room(self, window: Window) -> int:
+        """Return how many more records the window may take."""
+        return self._max_records - len(window.jobs)
+
+    def add(self, window: Window, records: Iterable[ConsumerRecord], deserializers: Deserializers | None) -> None:
+        """Append raw records to a window, and note if that fills it."""
+        lanes, by_key, lane = window.lanes, self._order == "key", True if self._order == "partition" else None
+        with self._lock:
+            for record in records:
+                self._count += 1
+                job = Job(window, self._count, record, record.key if by_key else lane, deserializers)
+                window.jobs.append(job)
+                window.size += job.size
+                self._size += job.size
+                self._unfinished += 1
+                if job.lane is None or (last := lanes.get(job.lane)) is None:
+                    heappush(self._ready, (job.number, job))
+                else:
+                    last.next = job
+                if job.lane is not None:
+                    lanes[job.lane] = job
+            window.is_full = self._exceeds(window, 1)
+
+    def _exceeds(self, window: Window, fraction: float) -> bool:
+        """A partition may use more than its share of the bytes while the others leave them unused."""
+        max_bytes = self._max_bytes * fraction
+        is_large = self._size >= max_bytes and window.size * self.partitions >= max_bytes
+        return is_large or len(window.jobs) >= self._max_records * fraction
+
+    def recheck(self, window: Window) -> None:
+        """Note if a full window has got room because other partitions have released memory."""
+        with self._lock:
+            window.is_full = window.is_full and self._exceeds(window, 0.5)
+
+    def first_unfinished(self, window: Window) -> int | None:
+        """Return the lowest unfinished offset. After a truncation, that need not be the oldest record's."""
+        with self._lock:
+            return min((job.record.offset for job in window.jobs if not job.is_finished), default=None)
+
+    def oldest(self, window: Window) -> Job | None:
+        with self._lock:
+            return window.jobs[0] if window.jobs else None
+
+    def running_in(self, windows: set[Window]) -> list[Job]:
+        """Return the running records of these windows, unless they are abandoned."""
+        with self._lock:
+            return [job for job in self.running if job.window in windows and not job.window.is_abandoned]
+
+    def retry(self, job: Job) -> None:
+        """Make a record ready again that `end` has left unfinished."""
+        with self._lock:
+            if job.window.is_open:
+                heappush(self._ready, (job.number, job))
+
+    def pause(self, window: Window) -> None:
+        with self._lock:
+            window.parked = window.parked or []
+
+    def resume(self, window: Window) -> None:
+        with self._lock:
+            for job in window.parked or ():
+                heappush(self._ready, (job.number, job))
+            window.parked = None
+
+    def close(self, windows: Iterable[Window]) -> None:
+        """Start no further record of these windows. Only their running records stay in the lanes."""
+        with self._lock:
+            closed = [window for window in windows if window.is_open]
+            for window in closed:
+                window.is_open, window.parked = False, None
+                window.lanes.clear()
+            partitions = {window.partition for window in closed}
+            for job in self.running:
+                if job.window.partition in partitions and job.lane is not None:
+                    job.window.lanes[job.lane], job.next = job, None
+            self._ready = [entry for entry in self._ready if entry[1].window.is_open]
+            heapify(self._ready)
+
+    def abandon(self, windows: set[Window]) -> list[Job]:
+        """Close windows, and return their running records, which can no longer finish."""
+        self.close(windows)
+        jobs = self.running_in(windows)
+        for window in windows:
+            window.is_abandoned = True
+        return jobs
+
+    def discard(self, window: Window) -> None:
+        """Release the memory of an abandoned window."""
+        with self._lock:
+            self._unfinished -= sum(not job.is_finished for job in window.jobs)
+            self._size -= window.size
+            window.jobs.clear()
+
+    # ---- called by workers
+
+    def halt(self) -> None:
+        """Start no further record."""
+        self._is_halted = True
+
+    def take(self) -> Job | None:
+        """Return the next record to run, if any is ready."""
+        with self._lock:
+            while self._ready and not self._is_halted:
+                job = heappop(self._ready)[1]
+                if job.window.parked is None:
+                    job.attempts += 1
+                    self.running.add(job)
+                    return job
+                job.window.parked.append(job)
+            self._notify_if_short()
+            return None
+
+    def end(self, job: Job, *, is_finished: bool) -> None:
+        """Note that a record no longer runs. If it is unfinished, it goes on blocking its lane."""
+        window = job.window
+        with self._lock:
+            self.running.remove(job)
+            if is_finished or not window.is_open:  # the lane may go on in a later window of the partition
+                if job.next is not None:
+                    heappush(self._ready, (job.next.number, job.next))
+                    job.next = None
+                elif job.lane is not None:
+                    del window.lanes[job.lane]
+            if is_finished and not window.is_abandoned:
+                job.is_finished = True
+                self._unfinished -= 1
+                jobs = window.jobs
+                while jobs and jobs[0].is_finished:
+                    size = jobs.popleft().size
+                    window.size -= size
+                    self._size -= size
+            if not window.is_open:
+                self._notify()
+            elif window.is_full and not self._exceeds(window, 0.5):
+                window.is_full = False
+                self._notify()
+            self._notify_if_short()
+
+    def _notify_if_short(self) -> None:
+        if self._is_reader_waiting and self._is_short():
+            self._is_reader_waiting = False
+            self._notify()
