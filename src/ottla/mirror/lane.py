@@ -26,11 +26,10 @@ from ottla.errors import (
     KafkaError,
     NetworkException,
     RecordListTooLarge,
-    RequestTimedOut,
 )
 from ottla.mirror.model import wall_ms
 from ottla.mirror.resume import DIVERGED, CopyPosition, Pair, Stop, missed_deletions, old_format
-from ottla.mirror.side import Copy, Side, has_topic_ids_in_produce
+from ottla.mirror.side import Copy, NoRecords, Side
 from ottla.model import FIRST_RESERVED_PRODUCER_ID, NO_OFFSET, TopicPartition
 from ottla.protocol.messages.fetch import PartitionData
 from ottla.protocol.mirror import CopiedPartition
@@ -295,7 +294,7 @@ class Lane:
         for cursor in filter(self._is_current, cursors):
             key = cursor.copy.pair.key
             offset = next_offset = self._positions[key].offset
-            if had_room and offset == cursor.stalled_at and cursor.copy.pair.is_compacted:
+            if had_room and offset == cursor.stalled_at:
                 next_offset = await self._skip_removed_tail(cursor, offset)
             cursor.stalled_at = offset if next_offset < cursor.source_end else NO_OFFSET
             if self._is_current(cursor):
@@ -304,12 +303,12 @@ class Lane:
     async def _skip_removed_tail(self, cursor: _Cursor, offset: int) -> int:
         """Return the source's end if compaction has removed all batches up to it, and otherwise `offset`."""
         key, source = cursor.copy.pair.key, self._source
-        if (await source.batches_at({key: (cursor.copy.pair.source_id, offset)}))[key] != b"":
+        batch = (await source.batches_at({key: (cursor.copy.pair.source_id, offset)}))[key]
+        if isinstance(batch, NoRecords):
+            self._release(cursor, batch, source)
+        if batch != b"":
             return offset
-        if has_topic_ids_in_produce(await source.cluster.any_connection()) and await source.next_producer_id() is None:
-            # Kafka 4 keeps the last batch, and an older Ottla may be waiting for its store.
-            self._release(cursor, RequestTimedOut(f"it returns no records from offset {offset} on"), source)
-        elif stop := _missed_deletions(cursor):
+        if stop := _missed_deletions(cursor):
             self._release(cursor, stop, source)
         return cursor.source_end
 

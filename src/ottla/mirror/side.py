@@ -58,6 +58,16 @@ class NoMirrorSupport(UnsupportedVersion):
     """The broker is a Kafka, or an Ottla from before mirrors."""
 
 
+class NoRecords(RequestTimedOut):
+    """A fetch below the end returned nothing. Kafka does that, without an error, if its remote tier is slow."""
+
+    def __init__(self, key: TopicPartition, offset: int) -> None:
+        super().__init__(
+            f"{key} returns no records from offset {offset} on, although that is below its end; with tiered storage, "
+            "raise the broker's remote.fetch.max.wait.ms or its quota for remote reads"
+        )
+
+
 class Copy(NamedTuple):
     """One partition of a mirror's request."""
 
@@ -198,8 +208,8 @@ class Side:
             row = fetched.partitions[key]
             raise_error(row.error_code)
             end = row.last_stable_offset if isolation is IsolationLevel.READ_COMMITTED else row.high_watermark
-            if not records_of(row) and offset < end and await self._may_have_batches(key, topic_id, offset):
-                raise RequestTimedOut(f"{key} returned no records")
+            if not records_of(row) and offset < end and not await self._is_blank(key, topic_id, offset):
+                raise NoRecords(key, offset)
             return {key: row}
 
         return or_raise((await call_leaders(self.cluster, [key], request))[key])
@@ -210,11 +220,12 @@ class Side:
         """Return the first batch at or after each offset. It is empty if the log has none."""
         positions = {key: self.position(key, *where, PROBE_BYTES) for key, where in offsets.items()}
         found = await call_leaders(self.cluster, positions, partial(self._first_batches, positions, 0), NO_RETRIES)
-        for key in [key for key, batch in found.items() if batch == b""]:  # only a response's first may be oversized
+        # Only a response's first batch may be oversized, and Kafka may read only one partition from its remote tier.
+        for key in [key for key, batch in found.items() if isinstance(batch, NoRecords)]:
             request = partial(self._first_batches, positions, PROBE_WAIT_MS)
             found |= await call_leaders(self.cluster, [key], request, NO_RETRIES)
-            if found[key] == b"" and await self._may_have_batches(key, *offsets[key]):
-                found[key] = RequestTimedOut(f"{key} returned no records")
+            if isinstance(found[key], NoRecords) and await self._is_blank(key, *offsets[key]):
+                found[key] = b""
         return found
 
     async def _first_batches(
@@ -233,17 +244,26 @@ class Side:
             row = fetched.partitions.get(key)
             if row is None:
                 found[key] = RequestTimedOut(_OMITTED)
-            else:
-                records = records_of(row)
-                found[key] = error_for_code(row.error_code) or bytes(records[: max(next_batch_size(records, 0), 0)])
+                continue
+            records, offset = records_of(row), positions[key].offset
+            found[key] = error_for_code(row.error_code) or bytes(records[: max(next_batch_size(records, 0), 0)])
+            if found[key] == b"" and offset < row.high_watermark:
+                found[key] = NoRecords(key, offset)
         return found
 
-    async def _may_have_batches(self, key: TopicPartition, topic_id: TopicId, offset: int) -> bool:
-        """After an empty fetch. Kafka's is conclusive, but an Ottla cluster may have been waiting for its store."""
-        if await self.next_producer_id() is None:
+    async def _is_blank(self, key: TopicPartition, topic_id: TopicId, offset: int) -> bool:
+        """Return whether the log has no batch from `offset` to its end. An empty fetch alone does not show that.
+
+        An Ottla answers this question. Only the compaction of an older Kafka removes a log's last batch, and Kafka
+        does not tier compacted topics, so there the empty fetch is accepted.
+        """
+        if await self.next_producer_id() is not None:
+            state = (await self.send({key: Copy(topic_id, CopiedPartition(probe_offset=offset))}))[key]
+            return not isinstance(state, KafkaError) and state.is_blank
+        if has_topic_ids_in_produce(await self.cluster.any_connection()):
             return False
-        state = (await self.send({key: Copy(topic_id, CopiedPartition(probe_offset=offset))}))[key]
-        return isinstance(state, KafkaError) or not state.is_blank
+        settings = (await self.topic_settings([key.topic], ["cleanup.policy"]))[key.topic]
+        return not isinstance(settings, KafkaError) and any("compact" in (one.value or "") for one in settings.values())
 
 
 def has_topic_ids_in_produce(connection: Connection) -> bool:

@@ -1,0 +1,65 @@
+"""A response without records below the source's end proves nothing. Kafka sends one if its remote tier is slow."""
+
+from dataclasses import replace
+
+import pytest
+
+from ottla.client import fetch
+from ottla.mirror import lane, side
+from tests.mirror.harness import replace_segment, values
+
+UNREADABLE = "returns no records from offset"
+
+
+@pytest.fixture
+def withheld(orders, monkeypatch):
+    """The offsets at which the source, which poses as a Kafka, returns nothing."""
+    offsets, next_producer_id, create = set(), side.Side.next_producer_id, side.Side.__init__
+
+    async def send_fetch(cluster, connection, plan, **options):
+        fetched = await fetch.send_fetch(cluster, connection, fetch.without_session(dict(plan.positions)), **options)
+        for key, position in plan.positions:
+            if connection.address == orders.source.address and position.offset in offsets:
+                fetched.partitions[key].records = None
+        return fetched
+
+    async def as_kafka(self):
+        return None if self.address == orders.source.address else await next_producer_id(self)
+
+    def impatient(self, address, settings=None):
+        create(self, address, replace(settings or side.ClusterSettings(), api_timeout_ms=4000))
+
+    for module in (side, lane):
+        monkeypatch.setattr(module, "send_fetch", send_fetch)
+    monkeypatch.setattr(side.Side, "next_producer_id", as_kafka)
+    monkeypatch.setattr(side.Side, "__init__", impatient)
+    return offsets
+
+
+def test_a_copy_with_a_hole_that_the_source_does_not_serve_is_not_promoted(orders, withheld):
+    orders.copy()
+    (segment,) = (orders.target.directory / "orders-0").glob("*.log")
+    data = segment.read_bytes()
+    replace_segment(orders.target, data[: len(data) // 3] + data[len(data) // 3 * 2 :])
+    withheld.add(1)
+    result = orders.try_to_promote()
+    assert (result.code, f"{UNREADABLE} 1" in result.err) == (1, True), result.err
+
+
+def test_an_intact_copy_whose_last_batch_cannot_be_compared_has_not_diverged(orders, withheld):
+    orders.copy()
+    withheld.add(2)
+    result = orders.ottla("mirror", "status", "-b", orders.target.address)
+    assert (result.code, f"{UNREADABLE} 2" in result.err) == (1, True), result.err
+    assert "replaced records" not in result.err
+
+
+def test_a_copier_reports_records_that_do_not_come_and_copies_them_later(orders, withheld):
+    orders.copy()
+    withheld.add(3)
+    orders.source.produce("orders", "d")
+    with orders.following() as copier:
+        copier.wait_for(f"{UNREADABLE} 3")
+        withheld.clear()
+        orders.wait_until_identical()
+    assert values(orders.target) == [b"a", b"b", b"c", b"d"]
