@@ -111,7 +111,8 @@ def test_startup_does_not_skip_the_journal(tmp_path):
 
 
 def test_a_forbidden_log_directory_is_named(tmp_path):
-    with failing_stat(f"{tmp_path}/", errno.EACCES), pytest.raises(DirectoryError, match="used: Permission denied"):
+    message = f"used: Permission denied for user id {os.geteuid()}; run `chown -R {os.geteuid()}`"
+    with failing_stat(f"{tmp_path}/", errno.EACCES), pytest.raises(DirectoryError, match=message):
         start_manager(tmp_path)
 
 

@@ -18,6 +18,7 @@ import errno
 import json
 import os
 import re
+import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from threading import Lock as ThreadLock
@@ -134,7 +135,11 @@ class LocalLogDirectory:
         except FileExistsError as error:
             raise DirectoryError(f"{self.path} cannot be used: it is a file or a broken symbolic link") from error
         except OSError as error:
-            raise DirectoryError(f"{self.path} cannot be used: {error.strerror}") from error
+            remedy = ""
+            if error.errno == errno.EACCES and sys.platform != "win32":
+                user = os.geteuid()
+                remedy = f" for user id {user}; run `chown -R {user}` on it; for a bind mount, do so on the host"
+            raise DirectoryError(f"{self.path} cannot be used: {error.strerror}{remedy}") from error
         if self._lock is None:
             raise DirectoryError(
                 f"{self.path} is in use by another broker (its {LOCK_FILE} is held); "
