@@ -9,6 +9,7 @@ unexport PYTHONDONTWRITEBYTECODE
 PYTHON ?= python3
 # .ci/run tests the oldest and the newest supported Python, and `make soak` these.
 PYTHONS_BETWEEN := 3.12 3.13 3.14
+NEWEST_PYTHON := 3.15
 VENV := .venv
 # `make test` does not wait for a compiler, unless another target has already installed the compiled build.
 OTTLA_COMPILE ?= $(if $(filter-out test,$(MAKECMDGOALS))$(wildcard $(VENV)/.built-auto-* $(VENV)/.built-1-*),auto,0)
@@ -28,29 +29,10 @@ SLOW_TESTS := behaviour bugs codecrafters fuzz released simulation broker/transa
 	cli/common/test_supervision.py client/test_sync_interruption.py \
 	project/test_docs.py storage/test_crashes.py storage/test_real_power_cuts.py test_system.py \
 	testing/test_environment.py testing/test_isolation.py testing/test_plugin.py
-FRANZ := .cache/interop/franz
-FRANZ_SHARE := .cache/interop/franz-share
-FRANZ_TRANSACTIONS := .cache/interop/franz-transactions
-FRANZ_REGISTRY := .cache/interop/franz-registry
-QUIX := .cache/interop/quix/.complete
-LESSON := .cache/interop/lesson
-KAFKAJS := .cache/interop/js/node_modules/.package-lock.json
-KAFKAJS_REGISTRY := .cache/interop/js-registry/node_modules/.package-lock.json
-PROZESS := .cache/interop/prozess/node_modules/.package-lock.json
-JAFKA := .cache/interop/jafka/classes/JafkaClient.class
-KAFKA := .cache/kafka-4.4.0
-KAFKA_3 := .cache/kafka-3.9.1
-CLASS_ARCHIVE := $(KAFKA)/classes.jsa
-JAVA := .cache/interop/java/WordCount.class
-CONNECT := .cache/interop/connect/.complete
-OLDEST_JAVA := .cache/interop/oldest-java/.complete
-NODE_RDKAFKA := .cache/interop/node-rdkafka/node_modules/.package-lock.json
-KAFKA_PYTHON := .cache/interop/kafka-python/kafka_python-3.0.12/PKG-INFO
-FRANZ_TESTS := .cache/interop/franz-tests
-LIBRDKAFKA := .cache/interop/librdkafka
-FLINK := .cache/interop/flink
 SEAWEEDFS := .cache/seaweedfs/bin/weed
 POSTGRESQL_18 := .cache/postgresql-18
+IMAGE_BASE := .cache/image-base/.complete
+COMPOSE := .cache/compose/bin/docker-compose
 WINDOWS := .cache/windows/.complete
 # These modules contain calls that Windows lacks and never reaches.
 POSIX_CALLS := ottla/(clock|system|dialects/stream|storage/fs/files|storage/fs/links|storage/tools/ownership).py
@@ -68,7 +50,7 @@ REGISTRY ?= 127.0.0.1:8081
 UPGRADE ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve cluster build test test-all test-compiled test-pure test-install test-released test-cluster windows test-windows clients interop suites fuzz simulate simulate-client lint docs bench groups gate crash soak lock clean
+.PHONY: help serve cluster build test test-all test-pure test-install test-image test-released test-cluster windows test-windows clients interop suites fuzz simulate simulate-client lint docs bench groups gate crash soak lock clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -109,10 +91,6 @@ test: $(INSTALLED) ## run the unit tests on the installed build, except the slow
 test-all: $(INSTALLED) ## compile, and run all unit tests
 	@$(PYTEST)
 
-test-compiled: $(INSTALLED) ## the same, but fail if that build is not compiled
-	@$(BIN)/ottla --version | grep 'compiled build' || { echo "ottla: the build is not compiled; see build/log" >&2; exit 1; }
-	@$(PYTEST)
-
 test-pure: $(DEPENDENCIES) ## run all unit tests on the source, without building; TESTS selects some
 	@PYTHONPATH=$(CURDIR)/src $(PYTEST) $(TESTS)
 
@@ -128,8 +106,17 @@ dependencies-python-%: .cache/python-%/bin/python
 test-python-%: .cache/python-%/bin/python
 	@$(ON_PYTHON) test-all
 
-test-install: $(INSTALLED) ## install as users do (sdist, wheel, image, unit) and use each result; needs Python 3.15
-	@$(PYTEST) --timeout 900 tests/install
+test-install: $(INSTALLED) .cache/python-$(NEWEST_PYTHON)/bin/python ## install as users do (sdist, wheel, unit) and use each result
+	@PATH="$$PATH:$(CURDIR)/.cache/python-$(NEWEST_PYTHON)/bin" $(PYTEST) --timeout 900 -m '' tests/install --ignore tests/install/test_image.py
+
+$(IMAGE_BASE): tools/image-base
+	@tools/image-base $(@D)
+
+$(COMPOSE):
+	@micromamba create -q -y -p $(CURDIR)/.cache/compose -c conda-forge docker-compose
+
+test-image: $(INSTALLED) $(IMAGE_BASE) $(COMPOSE) ## build the image and run it with podman and Docker Compose; needs root
+	@$(BIN)/python -m pytest -q --timeout 1800 -m soak tests/install/test_image.py
 
 test-released: $(INSTALLED) ## run the latest release's examples, manual and public tests on this code; needs git and a full clone
 	@$(BIN)/python -m tests.released -n $(WORKERS) --dist worksteal
@@ -142,88 +129,7 @@ windows: $(WINDOWS)
 test-windows: $(WINDOWS) ## run a subset of the tests on Windows CPython under Wine; needs wine, micromamba and ld
 	@tools/windows-python -m pytest -q -n $(WORKERS) --dist worksteal --timeout 300 --durations=10 -p no:cacheprovider </dev/null
 
-$(FRANZ): $(wildcard tests/interop/clients/go/*)
-	@mkdir -p $(@D) && cd tests/interop/clients/go && go build -mod=readonly -o $(CURDIR)/$@ .
-
-$(FRANZ_SHARE): $(wildcard tests/interop/clients/go-share/*)
-	@mkdir -p $(@D) && cd tests/interop/clients/go-share && go build -mod=readonly -o $(CURDIR)/$@ .
-
-$(FRANZ_TRANSACTIONS): $(wildcard tests/interop/clients/go/transactions/* tests/interop/clients/go/go.*)
-	@mkdir -p $(@D) && cd tests/interop/clients/go && go build -mod=readonly -o $(CURDIR)/$@ ./transactions
-
-$(FRANZ_REGISTRY): $(wildcard tests/interop/clients/go/registry/* tests/interop/clients/go/go.*)
-	@mkdir -p $(@D) && cd tests/interop/clients/go && go build -mod=readonly -o $(CURDIR)/$@ ./registry
-
-# Quix Streams requires an older confluent-kafka, so it gets its own environment.
-$(QUIX): tests/interop/clients/quix/requirements.txt
-	@$(PYTHON) -m venv $(@D) && $(@D)/bin/pip --disable-pip-version-check install -q --no-compile -r $< && touch $@
-
-$(LESSON): $(wildcard tests/interop/clients/lesson/*)
-	@mkdir -p $(@D) && cd tests/interop/clients/lesson && go build -o $(CURDIR)/$@ .
-
-$(KAFKAJS): $(wildcard tests/interop/clients/js/package*.json)
-	@mkdir -p .cache/interop/js && cp tests/interop/clients/js/package*.json tests/interop/clients/js/.npmrc .cache/interop/js
-	@npm ci --silent --no-audit --no-fund --prefix .cache/interop/js && touch $@
-
-$(KAFKAJS_REGISTRY): $(wildcard tests/interop/clients/js-registry/package*.json)
-	@mkdir -p .cache/interop/js-registry
-	@cp tests/interop/clients/js-registry/package*.json tests/interop/clients/js-registry/.npmrc .cache/interop/js-registry
-	@cd .cache/interop/js-registry && npm ci --silent --no-audit --no-fund --ignore-scripts && touch $(CURDIR)/$@
-
-$(PROZESS): $(wildcard tests/interop/clients/prozess/package*.json)
-	@mkdir -p .cache/interop/prozess
-	@cp tests/interop/clients/prozess/package*.json tests/interop/clients/prozess/.npmrc .cache/interop/prozess
-	@npm ci --silent --no-audit --no-fund --prefix .cache/interop/prozess && touch $@
-
-$(JAFKA): $(wildcard tests/interop/clients/jafka/*)
-	@mvn -q -B -f tests/interop/clients/jafka/pom.xml dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/.cache/interop/jafka/lib
-	@javac -cp ".cache/interop/jafka/lib/*" -d .cache/interop/jafka/classes tests/interop/clients/jafka/JafkaClient.java
-
-$(KAFKA)/complete: tools/kafka-home
-	@tools/kafka-home $(KAFKA) 4.4.0 && touch $@
-
-# Halves the startup of Kafka's tools. This one loads the classes of the producer, the consumer and the admin client.
-$(CLASS_ARCHIVE): $(KAFKA)/complete | $(INSTALLED)
-	@KAFKA_OPTS=-XX:ArchiveClassesAtExit=$@ $(BIN)/ottla run -- sh -c '$(KAFKA)/bin/kafka-e2e-latency.sh \
-		--bootstrap-server $$KAFKA_BOOTSTRAP_SERVERS --topic t --num-records 1 --record-size 1 --producer-acks all' >/dev/null
-
-$(KAFKA_3)/complete: tools/kafka-home
-	@tools/kafka-home $(KAFKA_3) 3.9.1 && touch $@
-
-$(JAVA): $(KAFKA)/complete $(wildcard tests/interop/clients/java/*)
-	@javac -cp "$(KAFKA)/libs/*" -d $(@D) tests/interop/clients/java/*.java
-
-$(CONNECT) $(OLDEST_JAVA) $(FLINK)/.complete: .cache/interop/%/.complete: tests/interop/clients/%/pom.xml
-	@mvn -q -B -f $< dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory=$(CURDIR)/$(@D)/lib
-	@touch $@
-
-# Links the system's librdkafka if librdkafka-dev is installed; building the bundled copy takes minutes.
-$(NODE_RDKAFKA): $(wildcard tests/interop/clients/node-rdkafka/package*.json)
-	@mkdir -p .cache/interop/node-rdkafka
-	@cp tests/interop/clients/node-rdkafka/package*.json tests/interop/clients/node-rdkafka/.npmrc .cache/interop/node-rdkafka
-	@BUILD_LIBRDKAFKA=$(if $(wildcard /usr/include/librdkafka/rdkafka.h),0,1) JOBS=$(WORKERS) \
-		npm_config_nodedir=$$(node -p 'path.resolve(process.execPath, "../..")') \
-		npm ci --silent --no-audit --no-fund --prefix .cache/interop/node-rdkafka && touch $@
-
-$(KAFKA_PYTHON): tests/interop/suites/kafka-python.lock $(DEPENDENCIES)
-	@$(PIP) download -q --no-deps --no-build-isolation --no-binary kafka-python \
-		--require-hashes -r $< -d .cache/interop/kafka-python
-	@tar -xzf .cache/interop/kafka-python/kafka_python-3.0.12.tar.gz -C .cache/interop/kafka-python && touch $@
-
-$(FRANZ_TESTS): $(wildcard tests/interop/clients/go-share/go.*)
-	@mkdir -p $(@D) && cd tests/interop/clients/go-share && go test -mod=readonly -vet=off -c -o $(CURDIR)/$@ github.com/twmb/franz-go/pkg/kgo
-
-# Confluent's npm package contains librdkafka's source with its tests.
-$(LIBRDKAFKA)/configure: tests/interop/suites/librdkafka.sha256
-	@rm -rf $(@D) && mkdir -p $(@D) && cd $(@D) && npm pack --silent @confluentinc/kafka-javascript@1.10.1 && \
-		sha256sum --quiet -c $(CURDIR)/$< && tar -xzmf *.tgz --strip-components=3 package/deps/librdkafka
-
-$(LIBRDKAFKA)/tests/test-runner: $(LIBRDKAFKA)/configure
-	@cd $(LIBRDKAFKA) && { ./configure --disable-optimization --disable-debug-symbols --disable-curl --disable-gssapi --enable-zstd --no-download && \
-		make -j$(WORKERS) libs && make -j$(WORKERS) -C tests build; } > build.log 2>&1 || { tail -50 build.log >&2; exit 1; }
-
-$(FLINK)/NumberRecords.class: tests/interop/clients/flink/NumberRecords.java $(FLINK)/.complete
-	@javac -cp "$(FLINK)/lib/*" -d $(@D) $<
+include tests/interop/clients.mk
 
 $(POSTGRESQL_18)/bin/postgres:
 	@micromamba create -q -y -p $(CURDIR)/$(POSTGRESQL_18) -c conda-forge postgresql=18
@@ -279,9 +185,10 @@ gate: $(INSTALLED) ## check broker CPU per request and per GB against the C base
 crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120); no acknowledged record may be lost
 	SECONDS=$(CRASH_SECONDS) $(BIN)/python -m benchmarks.crash
 
-soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres ## run the unit tests on the Pythons that CI omits, the tests marked soak, then long crash, power-loss and fuzz runs (MINUTES=10)
+soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres ## all that CI omits: other Pythons, Wine, installations, the image, tests marked soak, long crash and fuzz runs (MINUTES=10)
+	$(MAKE) test-install test-image test-windows
 	for version in $(PYTHONS_BETWEEN); do $(MAKE) test-python-$$version OTTLA_COMPILE=1 || exit 1; done
-	KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 3600 -m soak -o norecursedirs='.* golden clients' tests
+	KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 3600 -m soak -o norecursedirs='.* golden clients install' tests
 	$(BIN)/python -m tests.released --all -n $(WORKERS) --dist worksteal
 	for store in database s3; do \
 		KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_TEST_STORE=$$store $(PYTEST) --timeout 300 tests/cluster || exit 1; done
