@@ -55,14 +55,14 @@ def program(page: str, language: str, test: str, broker: Broker) -> str:
 @pytest.mark.parametrize("libraries", [f"{KAFKA_HOME}/libs/*", OLDEST_JAVA_LIBRARIES], ids=["newest", "oldest"])
 def test_the_java_program(own_broker: Broker, tmp_path: Path, request: pytest.FixtureRequest, libraries: str) -> None:
     test = request.node.originalname
-    (tmp_path / "Greetings.java").write_text(program("java.md", "java", test, own_broker))
+    (tmp_path / "Greetings.java").write_text(program("other-clients.md", "java", test, own_broker))
     run(["javac", *(f"-J{flag}" for flag in QUICK), "-cp", libraries, "Greetings.java"], tmp_path)
     printed = run(["java", *QUICK, "-cp", f"{libraries}:.", "Greetings"], tmp_path)
-    assert printed == shown("java.md", "text", test).text
+    assert printed == shown("other-clients.md", "text", test).text
 
 
 def test_the_tools_of_kafka(own_broker: Broker, tmp_path: Path, request: pytest.FixtureRequest) -> None:
-    script = program("java.md", "sh", request.node.name, own_broker)
+    script = program("other-clients.md", "sh", request.node.name, own_broker)
     environment = {**QUICK_JVM, "PATH": f"{KAFKA_HOME}/bin:{os.environ['PATH']}"}
     printed = run(["bash", "-euo", "pipefail", "-c", script], tmp_path, environment)
     assert "Created topic tools." in printed
@@ -70,15 +70,19 @@ def test_the_tools_of_kafka(own_broker: Broker, tmp_path: Path, request: pytest.
 
 
 def test_the_javascript_program(own_broker: Broker, tmp_path: Path, request: pytest.FixtureRequest) -> None:
-    (tmp_path / "greetings.cjs").write_text(program("javascript.md", "javascript", request.node.name, own_broker))
+    (tmp_path / "greetings.cjs").write_text(program("other-clients.md", "javascript", request.node.name, own_broker))
     environment = {"NODE_PATH": str(NODE_MODULES), "KAFKAJS_NO_PARTITIONER_WARNING": "1"}
     assert (
-        run(["node", "greetings.cjs"], tmp_path, environment) == shown("javascript.md", "text", request.node.name).text
+        run(["node", "greetings.cjs"], tmp_path, environment)
+        == shown("other-clients.md", "text", request.node.name).text
     )
 
 
 def test_the_go_program(own_broker: Broker, tmp_path: Path, request: pytest.FixtureRequest) -> None:
     for name in ("go.mod", "go.sum"):
         (tmp_path / name).write_bytes((GO_MODULE / name).read_bytes())
-    (tmp_path / "greetings.go").write_text(program("go.md", "go", request.node.name, own_broker))
-    assert run(["go", "run", "-mod=mod", "greetings.go"], tmp_path) == shown("go.md", "text", request.node.name).text
+    (tmp_path / "greetings.go").write_text(program("other-clients.md", "go", request.node.name, own_broker))
+    assert (
+        run(["go", "run", "-mod=mod", "greetings.go"], tmp_path)
+        == shown("other-clients.md", "text", request.node.name).text
+    )

@@ -42,6 +42,9 @@ working in later releases, as do the public import paths of earlier releases. Ev
 `ottla.errors` also has one exception class for each [error code](errors.md).
 """
 
+BY_NAME_ONLY: Final = ("ottla.testing.memory.", "ottla.testing.faults.FaultyFileSystem")
+"""These were released and keep working, but only Ottla's own tests need them."""
+
 MAX_SIGNATURE_WIDTH: Final = 100
 
 
@@ -58,7 +61,7 @@ def python_page() -> str:
             name = f"{path}.{member.name}"
             first_name = documented_as.setdefault(member.canonical_path, name)
             if first_name == name:
-                blocks += [f"### {name}", *_definition(member)]
+                blocks += [f"### {name}", *(() if name.startswith(BY_NAME_ONLY) else _definition(member))]
             else:
                 reexports.append(_link(first_name))
         if reexports:
