@@ -117,6 +117,41 @@ def test_keepalive_is_on_by_default(properties):
     asyncio.run(work())
 
 
+def test_a_silent_ip_address_does_not_hide_the_others_of_its_host():
+    cluster = ScriptedCluster()
+    cluster.entrances["b:9092"] = 1
+
+    async def work():
+        loop = asyncio.get_running_loop()
+        connect = loop.create_connection
+
+        async def create_connection(factory, host, port, **options):
+            await asyncio.sleep(3600 if host in ("node-1", "a") else 0)
+            return await connect(factory, host, port)
+
+        async def getaddrinfo(host, port, **options):
+            return [(0, 0, 0, "", (address, port)) for address in "ab"]
+
+        loop.create_connection, loop.getaddrinfo = create_connection, getaddrinfo
+        async with Producer(BOOTSTRAP) as producer, asyncio.timeout(15):
+            await producer.send_and_wait("t", b"1")
+
+    cluster.run(work)
+
+
+@pytest.mark.parametrize(("lookup", "warnings"), [("use_all_dns_ips", 0), ("resolve_canonical_bootstrap_servers_only", 1)])
+def test_the_properties_that_confluent_cloud_hands_out_cause_no_warning(lookup, warnings):
+    properties = {
+        "security.protocol": "SASL_SSL",
+        "sasl.mechanism": "PLAIN",
+        "sasl.jaas.config": "org.apache.kafka.common.security.plain.PlainLoginModule required username='k' password='s';",
+        "client.dns.lookup": lookup,
+        "session.timeout.ms": 45000,
+        "acks": "all",
+    }
+    assert len(ClientProperties(properties).warnings) == warnings
+
+
 # ---- no fetch sessions
 
 

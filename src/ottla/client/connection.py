@@ -12,7 +12,7 @@ import asyncio
 import math
 import random
 import socket
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -49,6 +49,7 @@ _REAUTHENTICATE_AT: Final = 0.85
 _SASL_APIS: Final = (ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE)
 _CLOSE_TIMEOUT_SECONDS: Final = 1.0
 _DRAIN_POLL_SECONDS: Final = 0.002
+_TIMED_OUT: Final = "no connection within"
 _MIN_IDLE_MS: Final = 1_000
 """With a lower limit, a new connection could count as idle before its first use."""
 _KEEPALIVE_SECONDS: Final = 60
@@ -458,18 +459,18 @@ class Connection(asyncio.BufferedProtocol):
 
 
 async def open_connection(
-    host: str, port: int, settings: ConnectionSettings, identity: ExpectedBroker | None = None
+    host: str, port: int, settings: ConnectionSettings, identity: ExpectedBroker | None = None, *, skipped: int = 0
 ) -> Connection:
-    """Connect, learn the broker's versions and authenticate.
+    """Connect, learn the broker's versions and authenticate. The host's first `skipped` IP addresses are tried last.
 
     Raises `ConnectionLost`, also if the broker does not have this `identity`, and what `authenticate` raises.
     """
     address = format_address(host, port)
     try:
         async with asyncio.timeout(settings.connect_timeout_ms / 1000):
-            connection = await _connect(host, port, settings)
+            connection = await _connect(host, port, settings, skipped)
     except TimeoutError:
-        raise ConnectionLost(address, f"no connection within {settings.connect_timeout_ms / 1000:g} s") from None
+        raise ConnectionLost(address, f"{_TIMED_OUT} {settings.connect_timeout_ms / 1000:g} s") from None
     except OSError as error:
         if settings.ssl is not None and isinstance(error, ConnectionResetError):
             raise ConnectionLost(address, "closed during the TLS handshake (does the listener use TLS?)") from error
@@ -490,11 +491,16 @@ async def open_connection(
     return connection
 
 
-async def _connect(host: str, port: int, settings: ConnectionSettings) -> Connection:
+async def _connect(host: str, port: int, settings: ConnectionSettings, skipped: int) -> Connection:
     """Open the socket and complete the TLS handshake. Raises the error of the first address if none can be reached."""
     target_host, target_port = (host, port) if settings.resolve is None else await settings.resolve(host, port)
     errors: list[OSError] = []
-    for candidate in hosts_to_try(target_host):
+    candidates = deque(hosts_to_try(target_host))
+    if skipped:
+        found = await asyncio.get_running_loop().getaddrinfo(target_host, target_port, type=socket.SOCK_STREAM)
+        candidates = deque(sorted({str(row[4][0]) for row in found}))  # DNS servers vary the order
+        candidates.rotate(-skipped)
+    for candidate in candidates:
         try:
             _, connection = await asyncio.get_running_loop().create_connection(
                 lambda: Connection(format_address(host, port), settings),
@@ -545,13 +551,15 @@ def _reason(error: Exception) -> str:
 class Dialer:
     """Opens connections, with exponential backoff per address."""
 
-    __slots__ = ("_backoff", "_failures", "_retry_at", "_settings")
+    __slots__ = ("_backoff", "_failures", "_retry_at", "_settings", "_timeouts")
 
     def __init__(self, settings: ConnectionSettings, backoff: Backoff) -> None:
         self._settings = settings
         self._backoff = backoff
         self._failures: dict[str, int] = {}
         self._retry_at: dict[str, float] = {}
+        self._timeouts: Counter[str] = Counter()
+        """After each, the host's next IP address is tried first, since a silent one uses up the whole time limit."""
 
     def note_failure(self, address: str) -> None:
         """Delay the next connection to an address, and rank it behind the others until it succeeds."""
@@ -571,8 +579,10 @@ class Dialer:
         if wait > 0:
             await asyncio.sleep(wait)
         try:
-            connection = await open_connection(host, port, self._settings, identity)
-        except KafkaError:
+            connection = await open_connection(host, port, self._settings, identity, skipped=self._timeouts[address])
+        except KafkaError as error:
+            if isinstance(error, ConnectionLost) and error.reason.startswith(_TIMED_OUT):
+                self._timeouts[address] += 1
             self.note_failure(address)
             raise
         self._failures.pop(address, None)

@@ -174,6 +174,7 @@ _KAFKA_PROPERTIES: Final[Mapping[str, Property]] = {
     "sasl.oauthbearer.method": Property("security", _choice("default", "oidc")),
     "sasl.oauthbearer.scope": Property("security", str),
     "sasl.oauthbearer.token.endpoint.url": Property("security", str),
+    "client.dns.lookup": Property("client", str),
     "config.providers": Property("client", str),
     "client.id": Property("connection", str),
     "connections.max.idle.ms": Property("connection", _with_special({"-1": 0}, _integer(0, INT64_MAX))),

@@ -35,6 +35,8 @@ def why_unused(name: str, properties: Mapping[str, str]) -> str | None:
     """Complete the sentence "`name` has no effect", or return None if it has one."""
     if name.startswith((REGISTRY_PREFIX, "basic.auth.", "bearer.auth.")):
         return _why_unused_by_registry(name, properties)
+    if name == "client.dns.lookup" and properties[name] != "use_all_dns_ips":
+        return "with this value; the client always behaves as with use_all_dns_ips"
     protocol = properties.get("security.protocol", "PLAINTEXT").upper()
     is_for_tokens = "oauthbearer" in name or name == "https.ca.location"
     if "ssl." in name and not protocol.endswith("SSL"):

@@ -67,6 +67,9 @@ class Network:
         protocol.connection_made(socket)
         return socket, protocol
 
+    async def getaddrinfo(self, host, port, **_):
+        return [(0, 0, 0, "", (host, port))]
+
     def bootstrap(self, port):
         return self.cluster.bootstrap(port) if self.cluster else f"127.0.0.1:{port}"
 
