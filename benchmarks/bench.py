@@ -22,6 +22,7 @@ from benchmarks.applications import application_loads, java_clients
 from benchmarks.chart import cpu_ratios, draw
 from benchmarks.client import measure_clients
 from benchmarks.client_loops import measure_beside_busy_threads, measure_loops
+from benchmarks.client_partitions import measure_partitions
 from benchmarks.defaults import default_loads
 from benchmarks.growth import growth_loads
 from benchmarks.java import JavaProgram
@@ -73,7 +74,8 @@ class Bench(ExitStack):
     def client(self) -> list[Sheet]:
         with started(SYSTEMS["ottla-os"]) as target:
             measures = (measure_clients, measure_loops, measure_beside_busy_threads)
-            return [measure(target, self._options.rounds) for measure in measures]
+            sheets = [measure(target, self._options.rounds) for measure in measures]
+            return [*sheets, measure_partitions(target.address, self._options.rounds)]
 
     def protocol(self) -> list[Sheet]:
         sheets = self._compare(PROTOCOL_LOADS, ("floor", *BROKERS, PEER_SYSTEM))
