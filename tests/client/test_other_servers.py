@@ -139,12 +139,15 @@ def test_a_silent_ip_address_does_not_hide_the_others_of_its_host():
     cluster.run(work)
 
 
-@pytest.mark.parametrize(("lookup", "warnings"), [("use_all_dns_ips", 0), ("resolve_canonical_bootstrap_servers_only", 1)])
+@pytest.mark.parametrize(
+    ("lookup", "warnings"), [("use_all_dns_ips", 0), ("resolve_canonical_bootstrap_servers_only", 1)]
+)
 def test_the_properties_that_confluent_cloud_hands_out_cause_no_warning(lookup, warnings):
+    module = "org.apache.kafka.common.security.plain.PlainLoginModule"
     properties = {
         "security.protocol": "SASL_SSL",
         "sasl.mechanism": "PLAIN",
-        "sasl.jaas.config": "org.apache.kafka.common.security.plain.PlainLoginModule required username='k' password='s';",
+        "sasl.jaas.config": f"{module} required username='k' password='s';",
         "client.dns.lookup": lookup,
         "session.timeout.ms": 45000,
         "acks": "all",

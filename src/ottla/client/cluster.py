@@ -662,7 +662,8 @@ class Cluster:
         if response.cluster_id is not None:
             if self.cluster_id not in (None, response.cluster_id):
                 _log.warning(
-                    "%s now leads to cluster %s instead of %s; continuing with the new one",
+                    "%s now leads to cluster %s instead of %s; continuing with the new one; "
+                    "check the address unless the cluster was replaced on purpose",
                     format_address(*self._entrance),
                     response.cluster_id,
                     self.cluster_id,

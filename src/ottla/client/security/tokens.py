@@ -47,7 +47,9 @@ class HeldToken:
         seconds = expires_at - time.time()
         if seconds <= 0:
             return None
-        _log.warning("cannot refresh the bearer token, which is valid for another %.0f s: %s", seconds, error)
+        _log.warning(
+            "cannot refresh the bearer token, so logins fail in %.0f s unless this is fixed: %s", seconds, error
+        )
         return token
 
 

@@ -106,7 +106,11 @@ class Locks:
         expired = {lock for lock in self._held.values() if lock.is_expired}
         self.drop(expired.__contains__)
         if count := sum(not lock.is_buffered for lock in expired):
-            _log.warning("records may be delivered again: %d were not acknowledged before their locks expired", count)
+            _log.warning(
+                "records may be delivered again: %d were not acknowledged before their locks expired; "
+                "accept or release each record, or use `processing`, which renews locks",
+                count,
+            )
 
     def take(self, max_records: int) -> list[ShareRecord]:
         """Hand out buffered records whose locks are still held, or raise a reported error."""
