@@ -1,6 +1,7 @@
 """An unclean election skips no record in silence, whatever is prefetched, committed or in hand at that moment."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
@@ -286,32 +287,27 @@ def test_logs_diverge_at_the_first_record_of_an_epoch_that_the_leader_lacks(end,
     assert (history.divergence(end), history.may_differ_earlier(end)) == (divergence, may_differ_earlier)
 
 
-def test_a_validation_by_a_leader_that_was_replaced_meanwhile_is_repeated(cluster):
+def test_a_validation_by_a_leader_that_was_replaced_meanwhile_is_ignored(cluster):
     def respond_late(broker, request):
-        """Broker 2 has all four records, but loses the leadership to a log that has one."""
-        response, wire = broker.usual(request), broker.wires[-1]
-        deliver = wire.deliver
-        wire.deliver = lambda *parts: asyncio.get_running_loop().call_later(10, deliver, *parts)
-        log = cluster.logs[0]
-        log.batches.clear()
-        cluster.fill(0, b"a")
-        stamp(first := bytearray(log.batches[0]), 0, 0)
-        log.batches[0], log.epoch_ends[0] = bytes(first), 1
-        log.move(leader=1)
-        cluster.fill(0, b"B", b"C", b"D", b"E")
-        return response
+        for wire in broker.wires:
+            wire.deliver = partial(asyncio.get_running_loop().call_later, 10, wire.deliver)
+        return broker.usual(request)
 
     async def work():
         async with a_consumer() as consumer:
             await consumer.assign([T0])
             await values(consumer, 4)
             cluster.reply(ApiKey.OFFSET_FOR_LEADER_EPOCH, respond_late)
-            cluster.logs[0].move(leader=2)
+            log = cluster.logs[0]
+            log.move(leader=2)
             assert await consumer.next_record(5_000) is None
-            consumer._cluster.update(await consumer._cluster.ask_metadata(None))
-            consumer.pause()  # so that only the late response decides
-            await consumer.next_record(10_000)
-            consumer.resume()
+            # Broker 2 has confirmed all four records, but before that response arrives, its successor has only one.
+            log.leader_epoch = 0
+            elect_unclean(cluster, b"a", b"")
+            log.move(leader=1)
+            cluster.fill(0, b"B", b"C", b"D", b"E")
+            cluster.reply(ApiKey.OFFSET_FOR_LEADER_EPOCH, silence)
+            await consumer._cluster.refresh()
             assert await values(consumer, 1) == [b"B"]
 
     cluster.run(work)
