@@ -44,7 +44,7 @@ def test_the_ends_of_the_calendar_mean_no_limit(text, expected_ms):
     assert parse_time(text, NOW_MS) == expected_ms
 
 
-@pytest.mark.parametrize("year", [226, 2206, 3000])
+@pytest.mark.parametrize("year", [226, 1026, 3000])
 def test_a_date_in_a_distant_year_is_accepted_with_a_warning(caplog, year):
     assert parse_time(f"{year:04}-12-26", NOW_MS) == max(datetime(year, 12, 26, tzinfo=UTC).timestamp() * 1000, 0)
     assert f"in the year {year}" in caplog.text

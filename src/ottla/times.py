@@ -1,31 +1,32 @@
 """Times as users write and read them, on the command line, in the console and in the client's arguments.
 
-A time in the wrong unit is still a valid number of milliseconds, and selects all records or none. One rule guards
-against that: a number is doubtful if it is outside the plausible ranges or its digits spell a date. The command line
-and the console refuse a doubtful number, and the client's lookups warn. ISO 8601 has no unit, so it is never refused.
+A time in the wrong unit is still a valid number, and selects all records or none, or is stored as 1970. A number is
+doubtful if its digits spell a date or it is not a plausible time; `is_plausible` is the only definition of that.
 """
 
 from __future__ import annotations
 
-import logging
 import re
-from datetime import MAXYEAR, MINYEAR, UTC, datetime
+from datetime import UTC, datetime
 from typing import Final
 
-_log = logging.getLogger("ottla.client.times")  # commands print the warnings of the client's loggers
+from ottla.doubts import doubt
 
 MAX_TIMESTAMP_MS: Final = 2**63 - 1
 
+_MAX_AHEAD_MS: Final = 86_400_000  # allows for time zones and wrong clocks
 _UNITS_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
 _AGO: Final = re.compile(r"-(\d{1,100})(ms|s|m|h|d|w)")
 _PLAUSIBLE_MS: Final = (
-    range(10**8),  # small numbers, which tests use as timestamps
-    range(10**11, 10**13),  # the years 1973 to 2286
-    range(253_370_764_800_000, 253_402_387_200_000),  # the year 9999, in any time zone, which means never
-    range(MAX_TIMESTAMP_MS, MAX_TIMESTAMP_MS + 1),
+    range(1),
+    range(10**10, 10**13),  # from four months after 1970 to the year 2286, and as far before 1970
+    range(62_135_510_400_000, 62_135_683_200_000),  # the start of the year 1, in any time zone, which means always
+    range(253_370_764_800_000, 253_402_387_200_000),  # the year 9999, which means never
+    range(MAX_TIMESTAMP_MS, MAX_TIMESTAMP_MS + 2),
 )
 _DIGITS_OF_DATE: Final = re.compile(
-    r"{year}({month}({day}{time})?)?|({day}{month}|{month}{day})({year}{time}|{yy})|{yy}{month}{day}".format(
+    r"19\d\d{month}{day}\d{{4,6}}|"
+    r"{year}({month}({day}{time})?)?|({day}{month}|{month}{day})({year}{time}|{yy})|{yy}{month}{day}{time}".format(
         year=r"20(?!00)\d\d",
         yy=r"[23]\d",
         month="(0[1-9]|1[0-2])",
@@ -36,7 +37,6 @@ _DIGITS_OF_DATE: Final = re.compile(
 """Such as 2026, 20261226 and 26122026, which fall within the plausible ranges. Refusing more would break scripts."""
 _CENTURY_SECONDS: Final = range(946_684_800, 4_102_444_800)
 """The years 2000 to 2099."""
-_PLAUSIBLE_YEARS: Final = range(1900, 2200)
 
 
 class InvalidTime(ValueError):
@@ -52,12 +52,23 @@ def looks_like_seconds(timestamp_ms: int) -> bool:
     return timestamp_ms in _CENTURY_SECONDS
 
 
+def is_plausible(time_ms: int) -> bool:
+    """Return whether a time may be meant. The present in any other unit is not plausible as milliseconds."""
+    return any(abs(time_ms) in plausible for plausible in _PLAUSIBLE_MS)
+
+
+def is_plausible_field(number: int, per_ms: int) -> bool:
+    """Return whether a number may be meant as a time in a record's field, which has `per_ms` units per millisecond."""
+    time_ms = number // per_ms
+    return 10**12 <= time_ms < 10**13 or (is_plausible(time_ms) and not _DIGITS_OF_DATE.fullmatch(str(number)))
+
+
 def doubt_about(digits: str) -> str | None:
-    """Return why a number of milliseconds is doubtful, or None if it is not."""
+    """Return why a number is doubtful as the timestamp of a record, or None if it is not."""
     number = int(digits)
     if _DIGITS_OF_DATE.fullmatch(digits):
         return "looks like a date"
-    if any(number in plausible for plausible in _PLAUSIBLE_MS):
+    if number < 10**8 or (number >= 10**11 and is_plausible(number)):  # tests use small ones; no record is from 1972
         return None
     for unit, per_second in (("seconds", 1), ("microseconds", 10**6), ("nanoseconds", 10**9)):  # only for the message
         if number // per_second in _CENTURY_SECONDS:
@@ -65,11 +76,12 @@ def doubt_about(digits: str) -> str | None:
     return "is implausible as milliseconds since 1970"
 
 
-def parse_time(text: str, now_ms: int) -> int:
+def parse_time(text: str, now_ms: int, if_future: str | None = None) -> int:
     """Parse a time into milliseconds since the epoch.
 
     Accepts ISO 8601 (UTC by default), epoch milliseconds, or a relative time such as -90s, -2h or -1d. Raises
-    `InvalidTime`.
+    `InvalidTime` for a doubtful number, and reports an implausible year as a doubt. So is a time in the future, if
+    `if_future` says what harm it does.
     """
     ago = _AGO.fullmatch(text)
     if ago is not None:
@@ -77,20 +89,22 @@ def parse_time(text: str, now_ms: int) -> int:
     if text.isdecimal():
         if len(text) > len(str(MAX_TIMESTAMP_MS)) or int(text) > MAX_TIMESTAMP_MS:
             raise InvalidTime(f"{text!r} exceeds the maximum timestamp, {MAX_TIMESTAMP_MS}")
-        if doubt := doubt_about(text):
-            raise InvalidTime(f"{text!r} {doubt}; write a date as 2026-05-04 or 2026-05-04T12:00")
-        return ExactTime(text)
-    try:
-        moment = datetime.fromisoformat(text)
-    except ValueError:
-        raise InvalidTime(
-            f"{text!r} is not a time; use a form like 2026-05-04T12:00, 1777896000000 (ms) or -2h"
-        ) from None
-    if moment.year not in _PLAUSIBLE_YEARS and moment.year not in (MINYEAR, MAXYEAR):  # these mean no limit
-        _log.warning("%r is in the year %d; is that a typing error?", text, moment.year)
-    if moment.tzinfo is None:
-        moment = moment.replace(tzinfo=UTC)
-    return ExactTime(max(round(moment.timestamp() * 1000), 0))  # negative ones have special meanings in ListOffsets
+        if problem := doubt_about(text):
+            raise InvalidTime(f"{text!r} {problem}; write a date as 2026-05-04 or 2026-05-04T12:00")
+        time_ms = int(text)
+    else:
+        try:
+            moment = datetime.fromisoformat(text)
+        except ValueError:
+            raise InvalidTime(
+                f"{text!r} is not a time; use a form like 2026-05-04T12:00, 1777896000000 (ms) or -2h"
+            ) from None
+        time_ms = round(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp() * 1000)
+    if if_future and time_ms > now_ms + _MAX_AHEAD_MS:
+        doubt(f"{format_time(time_ms)} is in the future, so {if_future}")
+    elif abs(time_ms) > 10**10 and not is_plausible(time_ms):
+        doubt(f"{text!r} is in the year {text[:4].lstrip('0')}; is that a typing error?")
+    return ExactTime(max(time_ms, 0))  # negative ones have special meanings in ListOffsets
 
 
 def format_time(timestamp_ms: int) -> str:

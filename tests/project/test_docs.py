@@ -22,7 +22,7 @@ from ottla.dialects.kafka.router import Router
 from ottla.errors import ERRORS
 from ottla.protocol.apis import API
 from tests.support.acls import AS_SUPER_USER
-from tests.support.pages import ROOT, Block, Reader, blocks, check_is_taken, is_like, steps
+from tests.support.pages import ROOT, Block, Reader, blocks, check_is_taken, check_no_warning, is_like, steps
 from tools.reference.__main__ import PAGES as GENERATED
 
 DOCS: Final = ROOT / "docs"
@@ -50,6 +50,21 @@ def reader(tmp_path: Path) -> Iterator[Reader]:
 @pytest.mark.parametrize("page", SHOWING, ids=name_of)
 def test_what_a_page_shows_works(page: Path, reader: Reader) -> None:
     reader.follow(page)
+
+
+@pytest.mark.parametrize(
+    "block",
+    [
+        "sh\necho 'ottla: warning: look' >&2",
+        "console\n$ echo 'ottla: warning: look' >&2\n...",
+        "python\nimport ottla, logging; logging.getLogger('ottla.client').warning('look')",
+    ],
+    ids=lambda block: block.split()[0],
+)
+def test_a_warning_that_the_page_does_not_show_is_noticed(block: str, reader: Reader) -> None:
+    (page := reader.directory / "page.md").write_text(f"```{block}\n```\n")
+    with pytest.raises(AssertionError, match="does not show this warning"):
+        reader.follow(page)
 
 
 def test_a_block_that_nobody_runs_says_so() -> None:
@@ -194,7 +209,7 @@ def test_every_command_has_examples() -> None:
 
 
 def test_the_examples_of_all_commands_work(
-    reader: Reader, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    reader: Reader, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (reader.directory / "orders.txt").write_text("ann:coffee\nbob:tea\n" * 20)
     (reader.directory / "orders.csv").write_text("id;item\n1;coffee\n")
@@ -219,7 +234,9 @@ def test_the_examples_of_all_commands_work(
         for line in example_lines(context):
             if "--share-group" in line:  # follows a queue until interrupted; docs/how-to/queues.md runs one
                 continue
-            assert run_example(reader, line, monkeypatch) == 0, f"{path}: {line}\n{capsys.readouterr().err}"
+            code, messages = run_example(reader, line, monkeypatch), capfd.readouterr().err
+            assert code == 0, f"{path}: {line}\n{messages}"
+            check_no_warning(line, messages.splitlines())
 
 
 def run_example(reader: Reader, line: str, monkeypatch: pytest.MonkeyPatch) -> int:

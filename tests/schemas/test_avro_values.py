@@ -11,6 +11,7 @@ from uuid import UUID
 import fastavro
 import pytest
 
+from ottla.doubts import Doubt, Doubts
 from ottla.schemas.json_text import load_value
 from ottla.schemas.model import InvalidValue
 from tests.schemas.builders import array, avro, record
@@ -186,6 +187,32 @@ def test_a_timestamp_in_1970_is_stored_as_given_with_one_warning(caplog, name, n
     assert f"{number} is in 1970" in warning
 
 
+@pytest.mark.parametrize(
+    ("field", "plausible", "doubtful"),
+    [
+        (
+            MOMENT,
+            [0, 1772619300000, -315619200000, 253402300799999, 2**63 - 1],
+            [46383, 202603041015, 1772619300000000],
+        ),
+        (logical("long", "timestamp-micros"), [1772619300000000], [46383, 1772619300000, 1772619300000000000]),
+        (logical("int", "date"), [0, 5, -3653, 20516, 2932896], [20260304, 1772619300]),
+    ],
+)
+def test_a_number_that_is_no_plausible_time_is_a_doubt(field, plausible, doubtful):
+    schema = avro(field)
+    with Doubts(way_on="go on").applied():
+        for number in plausible:
+            assert schema.encode(number, from_json=True) == avro("long").encode(number)
+        for number in doubtful:
+            with pytest.raises(Doubt, match=str(number)):
+                schema.encode(number, from_json=True)
+
+
+def test_a_small_number_keeps_the_timestamp_branch():
+    assert avro([MOMENT, "double"]).encode(5, from_json=True) == b"\0\x0a"
+
+
 def test_a_double_takes_a_subclass_of_int():
     assert avro("double").encode(HTTPStatus.OK) == avro("double").encode(200.0)
 
@@ -228,6 +255,7 @@ def test_a_tuple_names_the_branch_of_a_python_value():
         (MOMENT, "2024-01-02 03:04", "needs a time zone"),
         (logical("int", "date"), "01/02/2024", "ISO 8601"),
         *((PRICE, text, "expected a decimal number") for text in ("£19.90", "£5", "n/a", "1__0", "\x80 5", "\1" * 4)),
+        *((PRICE, text, "expected a decimal number") for text in ("£", "¥", "½", "\xa0", "£-", "\x80")),
         (logical("fixed", "uuid", size=16) | {"name": "U"}, ID[:16], "expected a UUID"),
         (logical("int", "time-millis"), "12.5", "ISO 8601"),
         (logical("int", "time-millis"), "9999", "ISO 8601"),
@@ -255,10 +283,9 @@ def test_a_value_that_does_not_fit_names_the_field(field, value, message):
         (PRICE, "1_0", "10", "counts as '10'"),
         (PRICE, "\x1c5", "72.21", "counts as the bytes of a decimal"),
         (PRICE, "\x079", "18.49", "counts as the bytes of a decimal"),
-        (PRICE, "\xf8:", "-19.90", "counts as the bytes of a decimal"),
     ],
 )
-def test_a_doubtful_value_is_stored_as_in_0_3_0_with_one_warning(caplog, field, value, plainly, message):
+def test_a_doubtful_value_is_stored_with_one_warning(caplog, field, value, plainly, message):
     schema = avro(record(a=field))
     expected = schema.encode({"a": plainly}, from_json=True)
     schema.refuse_doubts({"a": plainly})
@@ -279,12 +306,11 @@ def test_a_doubtful_value_is_stored_as_in_0_3_0_with_one_warning(caplog, field, 
         ([record("A", x=MOMENT), record("B", x="long")], {"x": 86_400_000}, "A"),
     ],
 )
-def test_a_doubtful_branch_yields_to_a_later_one_as_in_0_4_0_unless_it_is_named(caplog, union, value, first):
+def test_a_doubtful_branch_yields_to_a_later_one_unless_it_is_named(caplog, union, value, first):
     schema = avro(union)
     schema.refuse_doubts(value)
     assert schema.encode(value, from_json=True)[0] == 2
-    (warning,) = caplog.messages
-    assert f'as in {{"{first}": ...}}' in warning
+    assert not caplog.messages
     assert schema.encode({first: value}, from_json=True)[0] == 0
 
 

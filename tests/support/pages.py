@@ -8,6 +8,9 @@ A page has a directory of its own and, once it says so, a broker. Fenced blocks 
 * `python`: a program; with `<!-- prints -->` before the next block, that one is its output.
 * `text`, `ini`, `properties` and others are shown, not run; `<!-- file: NAME -->` before a block puts it into a file.
 
+A warning fails the page unless a `console` block shows it. For a program that imports Ottla, anything on standard
+error counts as one.
+
 Commands that keep running are known by their words: `make serve` and `ottla serve ...` start the page's broker, on a
 free port whatever the page says, and `^C` stops it. Other `make` commands only have to exist.
 `<!-- elsewhere: FILE::TEST -->` before a block says that another test does it, which takes it with `left_to`.
@@ -37,6 +40,7 @@ SECONDS: Final = 90.0
 MARK: Final = re.compile(r"<!-- (?P<word>prints|file|elsewhere)(?:: (?P<value>.+))? -->")
 FENCE: Final = re.compile(r"^(?P<indent> *)```(?P<language>[a-z]*)$")
 SERVE: Final = re.compile(r"^(?:make serve|(?:\.venv/bin/)?ottla serve)\b(?P<arguments>[^;|&]*)$")
+WARNING: Final = re.compile(r"ottla: warning: | WARNING |\w+Warning: ")
 MAKE: Final = re.compile(r"^make (?P<target>[a-z-]+)$")
 
 
@@ -128,6 +132,12 @@ def is_like(shown: Sequence[str], seen: Sequence[str]) -> bool:
     if not seen:
         return not any(shown)
     return normal(shown[0]) == normal(seen[0]) and is_like(shown[1:], seen[1:])
+
+
+def check_no_warning(place: object, lines: Sequence[str]) -> None:
+    """Raise `AssertionError` if a line of a command's output is a warning."""
+    for line in lines:
+        assert not WARNING.search(line), f"{place}: the page does not show this warning:\n{line}"
 
 
 def normal(line: str) -> str:
@@ -261,6 +271,7 @@ class Reader:
         elif not self._is_known_make(block, step.command):
             code, seen = self._at_terminal(step.command)
             assert is_like(shown, seen), _difference(block, step.command, shown, seen)
+            check_no_warning(block, [line for line in seen if normal(line) not in map(normal, shown)])
             if step.command.startswith("export "):
                 self._exports.append(step.command)
             assert code in (0, 1), f"{block}: {step.command!r} ended with {code}"
@@ -284,6 +295,7 @@ class Reader:
             check=False,
         )
         assert done.returncode == 0, f"{block}: exit code {done.returncode}\n{done.stdout}{done.stderr}"
+        check_no_warning(block, done.stderr.splitlines())
 
     def run(self, line: str) -> int:
         """Run one line; return its exit code."""
@@ -299,7 +311,7 @@ class Reader:
 
     def _run_python(self, block: Block) -> list[str]:
         done = subprocess.run(
-            [sys.executable, "-W", "ignore", "-c", self._here(block.text)],
+            [sys.executable, "-c", self._here(block.text)],
             cwd=self.directory,
             env=self.environment(),
             capture_output=True,
@@ -308,6 +320,8 @@ class Reader:
             check=False,
         )
         assert done.returncode == 0, f"{block}: exit code {done.returncode}\n{done.stdout}{done.stderr}"
+        if re.search(r"^(from|import) ottla", block.text, re.MULTILINE):  # other clients' logs are not ours to check
+            assert not done.stderr, f"{block}: the page does not show this warning:\n{done.stderr}"
         return done.stdout.splitlines()
 
     def _at_terminal(self, command: str) -> tuple[int, list[str]]:

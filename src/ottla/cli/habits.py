@@ -41,7 +41,7 @@ POSITIONS: Final = {"earliest": "start", "beginning": "start", "oldest": "start"
 """Other names for the ends of a partition, which are accepted."""
 
 _WITH_VALUE: Final = ("-b", "--bootstrap", "-X", "-F", "--config", "--command-config", "--profile", "--registry")
-_WITHOUT_VALUE: Final = ("-v", "--verbose", "--use-bootstrap-address", "--json")
+_WITHOUT_VALUE: Final = ("-v", "--verbose", "--use-bootstrap-address", "--json", "--strict", "--no-strict")
 
 
 def our_spelling(word: str, known: Collection[str]) -> str | None:

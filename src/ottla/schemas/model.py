@@ -84,7 +84,7 @@ class ParsedSchema(ABC):
         """Invert `decode`. `message` selects a Protobuf message other than the first. Raises `InvalidValue`."""
 
     def refuse_doubts(self, document: Any) -> None:
-        """Raise `InvalidValue` for JSON that may mean something else than `encode` stores. That only logs a warning."""
+        """Raise `InvalidValue` for JSON that may mean something else than `encode` stores. That only warns."""
         return
 
     def message_names(self, *, nested: bool = True) -> list[str]:

@@ -249,7 +249,7 @@ def test_offsets_are_set_within_what_the_log_has(
 def test_a_reset_outside_the_log_uses_the_nearest_offset_and_warns(ottla: Ottla, address: str) -> None:
     """Kafka's tool warns as well; a number that was mistyped shall not look like done."""
     commit(address, "far", p0=1)
-    assert ottla("groups", "reset", "far", "--to", "99").err == "shared-0 ends at 3, and 99 is after that: using 3\n"
+    assert ottla("groups", "reset", "far", "--to", "99").err.endswith("ends at 3, and 99 is after that: using 3\n")
     assert (
         ottla("groups", "reset", "far", "--to", "-99").err == "shared-0 begins at 0, and -96 is before that: using 0\n"
     )

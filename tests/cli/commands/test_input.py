@@ -92,7 +92,7 @@ def test_json_values_keep_their_text_and_unknown_fields_are_named_once(ottla, to
 
 
 def test_a_timestamp_in_seconds_is_questioned(ottla, topic):
-    assert "is it seconds?" in ottla("produce", topic, "-i", "json", stdin=b'{"value":1,"timestamp_ms":1700000000}').err
+    assert "like seconds" in ottla("produce", topic, "-i", "json", stdin=b'{"value":1,"timestamp_ms":1700000000}').err
 
 
 def test_keep_partition(ottla, topic):

@@ -32,6 +32,17 @@ def ottla(ottla_broker, capsys, monkeypatch, tmp_path):
     return lambda line, stdin="": run(*line.split(), stdin=stdin.encode())
 
 
+def test_proto_path_adds_to_the_default_directories(ottla):
+    Path("protos/shop/all.proto").write_text('syntax = "proto3"; import "shop.proto"; message All { shop.Id id = 1; }')
+    assert ottla("produce t -q --proto protos/shop/all.proto -I protos", '{"id":{"n":1}}\n') == (0, "", "")
+
+
+def test_a_missing_temporary_directory_is_named(ottla, monkeypatch, tmp_path):
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
+    failed = ottla(f"produce t {BOTH} --key 1", "{}\n")
+    assert (failed.code, "needs a writable temporary directory" in failed.err) == (1, True)
+
+
 def stored(broker, topic):
     return [(record.key, record.value) for record in broker.records(topic)]
 

@@ -301,19 +301,19 @@ def test_what_was_not_decoded_is_not_encoded_twice(ottla, ottla_broker):
     assert (refused.code, "was not decoded" in refused.err) == (1, True)
 
 
-def test_a_replay_warns_that_it_encodes_unless_it_is_told_to(ottla, ottla_broker):
+def test_a_decoded_copy_is_encoded_again_without_a_warning(ottla, ottla_broker):
     ottla("produce t --schema text.avsc", "hello")
     lines = ottla("consume t -u end --decode --json").out
-    assert ottla("produce c -i json -q", lines * 2).err.count("remove that field to store plain JSON") == 1
+    assert ottla("produce c -i json -q", lines * 2) == (0, "", "")
     assert ottla("produce c -i json -q --encode", lines) == (0, "", "")
     assert {each.value for each in ottla_broker.records("c")} == {ottla_broker.records("t")[0].value}
 
 
-def test_a_replay_that_keeps_an_old_schema_names_the_option_that_converts_it(ottla):
+def test_a_replay_keeps_an_old_schema_unless_a_version_is_named(ottla):
     ottla("produce t -i csv --schema order.avsc", CSV)
     lines = ottla("consume t -u end --decode --json").out
     ottla("schemas register t-value order2.avsc")
-    assert ottla("produce t -i json --encode", lines * 2).err.count("use --subject t-value:latest") == 1
+    assert ottla("produce t -i json --encode -q", lines * 2) == (0, "", "")
     assert ottla("produce t -i json -q --subject t-value:latest", lines) == (0, "", "")
     assert [each["value_schema"]["id"] for each in decoded(ottla)] == [1, 1, 1, 2]
 
@@ -342,7 +342,7 @@ def test_bytes_have_no_length_but_older_records_stay_readable(ottla, ottla_broke
     ottla("produce t --schema bytes.avsc", "hello")
     assert ottla_broker.records("t")[0].value == b"\0\0\0\0\x01hello"
     ottla_broker.produce("t", b"\0\0\0\0\x01\x06old")
-    assert "use --prefixed-bytes" in ottla("consume t -u end --decode").err
+    assert ottla("consume t -u end -q --decode") == (0, '"hello"\n"\\u0006old"\n', "")
     assert ottla("consume t -u end -q --prefixed-bytes") == (0, '"hello"\n"old"\n', "")
     reader = RegistryDeserializer(RegistryClient(ottla_broker.registry_url), prefixed_bytes=True)
     with sync.Consumer(ottla_broker.address, value_deserializer=reader, auto_offset_reset="earliest") as consumer:
@@ -404,7 +404,7 @@ def test_a_quoted_empty_cell_is_an_empty_string(ottla):
         ['"', None, "Prague", 5],
         ["", None, "Prague", 5],
     ]
-    assert "use --null ''" in ottla("produce t -i csv --encode", 'name,note\na,""').err
+    assert ottla("produce t -i csv --encode -q", 'name,note\na,""') == (0, "", "")
     assert ottla("produce t -i csv --encode -q --null=", 'name,note,city\na,"",""') == (0, "", "")
     assert decoded(ottla)[-1]["value"] == {"name": "a", "note": None, "city": "Prague", "n": 5}
 

@@ -1,13 +1,12 @@
 """`ottla produce` reports what was probably not meant, and a dry run what would be refused."""
 
-import asyncio
 import json
+import zlib
 
 import httpx
 import pytest
 
 from ottla.acls import CLUSTER_NAME, Acl, Operation, Resource
-from ottla.cli.commands.produce import doubts
 from ottla.client import sync
 from ottla.records.hashing import partition_for_key
 from tests.cli.harness import Ottla
@@ -19,8 +18,6 @@ PROTO = 'syntax = "proto3"; message A { int32 n = 1; } message B { int32 n = 1; 
 @pytest.fixture
 def ottla(ottla_broker, capsys, monkeypatch, tmp_path):
     monkeypatch.setenv("OTTLA_BOOTSTRAP", ottla_broker.address)
-    monkeypatch.setattr(doubts, "LOOKUP_SECONDS", 60)
-    monkeypatch.setattr("ottla.search.sampling.MAX_SECONDS", 60)
     monkeypatch.chdir(tmp_path)
     (tmp_path / "two.proto").write_text(PROTO)
     (tmp_path / "user.proto").write_text('syntax = "proto3"; import "two.proto"; message C { A a = 1; }')
@@ -34,19 +31,11 @@ def test_creating_a_topic_is_reported_unless_quiet(ottla):
     assert ottla("produce other -q", "a\n") == (0, "", "")
 
 
-def test_plain_values_in_a_topic_with_a_schema_are_sent_with_one_warning(ottla, ottla_broker, monkeypatch):
-    ottla_broker.produce("stored", b"\0\0\0\0\1\0")
-    assert (
-        ottla("produce stored -q --input json", ottla("consume stored -u end --json").out + '{"value":null}').err == ""
-    )
-    assert ottla("produce stored -q", "{}\n{}\n").err.count("seem to have a schema; see --encode") == 1
-    assert len(ottla_broker.records("stored")) == 5
+def test_the_first_of_several_messages_is_a_doubt(ottla, ottla_broker, monkeypatch):
     monkeypatch.setenv("OTTLA_REGISTRY", ottla_broker.registry_url)
-    ottla_broker.create_topic("empty")
-    ottla("schemas register empty-value two.proto")
-    assert "has a schema for empty-value" in ottla("produce empty -q", "{}\n").err
-    assert "written as the first, A" in ottla("produce empty -q --encode", "{}\n").err
-    assert ottla("produce empty -q --message A", "{}\n").err == ""
+    ottla("schemas register t-value two.proto")
+    assert ottla("produce t -q --encode", "{}\n{}\n").err.count("written as the first, A") == 1
+    assert ottla("produce t -q --message A", "{}\n").err == ""
 
 
 def test_a_copy_that_moves_a_key_within_its_topic_is_reported(ottla, ottla_broker):
@@ -62,33 +51,24 @@ def test_a_copy_that_moves_a_key_within_its_topic_is_reported(ottla, ottla_broke
         assert ottla(f"produce {words} -q --input json", line) == (0, "", "")
 
 
-def test_a_key_is_reported_if_the_topics_producers_hash_in_another_way(ottla, ottla_broker):
+def test_produce_reads_no_records_and_is_quiet_whatever_the_topic_holds(ottla, ottla_broker):
     ottla_broker.create_topic("t", partitions=6)
-    ottla_broker.produce("t", "v", key="ann", partition=5 - partition_for_key(b"ann", 6))
-    assert ottla("produce t -q --key ann --null -", "-\n-\n").err.count("see --partition") == 1
-    assert ottla("produce t -q --key ann --partition 0", "v\n") == ottla("produce t -q", "v\n") == (0, "", "")
+    ottla_broker.produce("t", b"\0\0\0\0\1\0", key="ann", partition=5 - partition_for_key(b"ann", 6))
+    assert ottla("produce t -q --strict --key ann", "v\n") == (0, "", "")
+    assert not ottla_broker.requests("Fetch") + ottla_broker.requests("ListOffsets")
+
+
+def test_a_copy_stays_in_its_partition_with_the_partitioner_that_wrote_it(ottla, ottla_broker):
+    ottla_broker.create_topic("t", partitions=7)
+    command = "produce t -q --strict -X partitioner=consistent_random"
+    assert ottla(f"{command} --key-separator :", "ann:1\nbob:2\n") == (0, "", "")
+    assert ottla(f"{command} --input json", ottla("consume t -u end --json").out) == (0, "", "")
+    assert all(record.partition == zlib.crc32(record.key) % 7 for record in ottla_broker.records("t"))
 
 
 def test_json_lines_that_are_sent_as_values_are_reported(ottla, ottla_broker):
     ottla_broker.produce("t", "v")
     assert "see --input json" in ottla("produce copy -q", ottla("consume t -u end --json").out).err
-
-
-def test_a_lookup_that_fails_or_never_ends_does_not_prevent_producing(ottla, ottla_broker, monkeypatch):
-    ottla_broker.create_topic("t")
-    monkeypatch.setattr(doubts, "LOOKUP_SECONDS", 0.05)
-    for lookup in (lambda *_: 1 / 0, lambda *_: asyncio.Event().wait()):
-        monkeypatch.setattr(doubts, "sample_topic", lookup)
-        assert ottla("produce t -q", "v\n") == (0, "", "")
-    assert len(ottla_broker.records("t")) == 2
-
-
-@pytest.mark.ottla({"authorizer.class.name": AUTHORIZER, "allow.everyone.if.no.acl.found": True})
-def test_a_user_who_may_only_write_sends_no_fetch(ottla, ottla_broker):
-    ottla_broker.produce("t", "v")
-    ottla("acls add ANONYMOUS write --topic t")
-    assert ottla("produce t -q", "v\n") == (0, "", "")
-    assert not ottla_broker.requests("Fetch")
 
 
 def assert_predicted(ottla, command, problem):

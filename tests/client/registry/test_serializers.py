@@ -224,8 +224,8 @@ def test_the_decoder_gives_reasons_and_does_not_ask_again_for_each_record():
         assert decode(number(2, 5)).value == 5
 
 
-@pytest.mark.parametrize(("prefixed_bytes", "price", "warnings"), [(False, "2641.34", 2), (True, "19.90", 0)])
-def test_a_decimal_that_starts_with_its_length_warns_once(ottla_broker, caplog, prefixed_bytes, price, warnings):
+@pytest.mark.parametrize(("prefixed_bytes", "price"), [(False, "2641.34"), (True, "19.90")])
+def test_a_decimal_loses_its_length_only_on_request(ottla_broker, caplog, prefixed_bytes, price):
     money = Schema('{"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}')
 
     async def work():
@@ -235,8 +235,8 @@ def test_a_decimal_that_starts_with_its_length_warns_once(ottla_broker, caplog, 
         reader = RegistryDeserializer(registry, as_json=True, prefixed_bytes=prefixed_bytes)
         decoder = RecordDecoder(registry, prefixed_bytes=prefixed_bytes)
         await reader.prepare(plain)
-        for data, expected, count in [(plain, "19.90", 0), (prefixed, price, warnings), (prefixed, price, warnings)]:
+        for data, expected in [(plain, "19.90"), (prefixed, price)]:
             assert reader.prepared(data)(data) == (await decoder.decode(data)).value == expected
-            assert caplog.text.count("pass prefixed_bytes=True") == count
+        assert not caplog.messages
 
     asyncio.run(work())

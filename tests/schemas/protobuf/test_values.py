@@ -182,6 +182,8 @@ def test_a_wrong_value_is_refused_with_its_field(shop, value, reason, from_json)
     ("value", "reason"),
     [
         ({"at": "yesterday"}, "Known.at: expected a google.protobuf.Timestamp"),
+        ({"at": "2026-03-04 10:15:00"}, "with a time zone"),
+        ({"at": "0001-01-01 00:00+01:00"}, "Known.at: expected a google.protobuf.Timestamp"),
         ({"at": 5}, "Known.at: expected a google.protobuf.Timestamp"),
         ({"detail": {"@type": 5}}, "Known.detail: expected a google.protobuf.Any"),
         ({"extra": reduce(lambda inner, _: {"a": inner}, range(40), {})}, "nested too deeply"),
@@ -190,6 +192,20 @@ def test_a_wrong_value_is_refused_with_its_field(shop, value, reason, from_json)
 def test_a_wrong_well_known_value_is_refused(shop, value, reason):
     with pytest.raises(InvalidValue, match=reason):
         shop.encode(value, from_json=True, message="Known")
+
+
+@pytest.mark.parametrize(
+    ("text", "standard"),
+    [
+        ("2026-03-04 10:15:00Z", "2026-03-04T10:15:00Z"),
+        ("2026-03-04 11:15 +01", "2026-03-04T10:15:00Z"),
+        ("20260304T101500+0000", "2026-03-04T10:15:00Z"),
+        ("1969-03-04 10:15:00,123456789+00", "1969-03-04T10:15:00.123456789Z"),
+    ],
+)
+def test_a_timestamp_has_the_spellings_of_avros(shop, caplog, text, standard):
+    given, expected = (shop.encode({"at": each}, from_json=True, message="Known") for each in (text, standard))
+    assert (given, caplog.messages) == (expected, [])
 
 
 @pytest.mark.parametrize("field", ["item_count", "total"])

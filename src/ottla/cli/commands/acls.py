@@ -33,6 +33,7 @@ from ottla.cli.common.output import (
     print_line,
     print_table,
     run,
+    say,
     warn,
 )
 from ottla.cli.common.safety import force_option, unless_forced
@@ -169,7 +170,7 @@ def add(
 ) -> None:
     """Allow or deny each OPERATION on each resource. The name `*` covers all resources of a type.
 
-    A denial that could never match is refused, and such a grant causes a warning.
+    A denial that could never match is refused, and such a grant is a likely mistake; see --strict.
     """
     if not resources:
         raise click.UsageError("name a resource, for example with --topic, --group or --cluster")
@@ -201,7 +202,7 @@ def list_(filters: Sequence[AclFilter], as_json: bool, bootstrap: str) -> None:
         found = await _find(filters, bootstrap)
         for acl in found:
             if acl.permission is Permission.DENY and (problem := next(acl_problems(acl), None)):
-                warn(f"{_sentence(acl)} may never match: {problem}")
+                warn(f"{_sentence(acl)} may never match: {problem}; replace it")
         rows = [_fields(acl) for acl in found]
         if as_json:
             print_json(rows)
@@ -309,7 +310,7 @@ async def _authorizer_settings(admin: Admin) -> dict[str, str]:
         entries = only(await admin.describe_configs([broker], keys))
         settings = {key: entry.value for key, entry in entries.items() if entry.value is not None}
     if hidden := [key for key in keys if key not in settings]:
-        warn(f"cannot read {' and '.join(hidden)}; assuming the default")
+        say(f"cannot read {' and '.join(hidden)}; assuming the default")
     return settings
 
 

@@ -25,6 +25,7 @@ from ottla.cli.common.options import (
     examples,
     json_option,
     producer_settings,
+    strict_option,
 )
 from ottla.cli.common.output import (
     DONE,
@@ -44,6 +45,7 @@ from ottla.cli.common.output import (
 from ottla.cli.common.process import drop_output
 from ottla.client.chunks import chunks
 from ottla.commitlog import DEFAULT_MAX_VALUE_BYTES, CommitLog, LogRecord, TornTail, check_log, read_log
+from ottla.doubts import doubt
 from ottla.errors import UnknownTopicOrPartition
 from ottla.model import TopicPartition
 
@@ -87,8 +89,11 @@ def commitlog() -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 @delimiter_option
 @encoding_option
+@strict_option
 def append(file: str, values: tuple[str, ...], as_json: bool, delimiter: bytes, encoding: str | None) -> None:
     """Append VALUEs, or lines of standard input, to FILE. Each offset is printed once its record is durable."""
+    if len(values) == 1 and os.path.isfile(values[0]):
+        doubt(f"the name {values[0]!r} is appended, not that file; to append its lines, make it the standard input")
 
     async def work() -> int:
         with CommitLog(file) as log:

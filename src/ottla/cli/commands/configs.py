@@ -18,7 +18,7 @@ from ottla.cli.common.output import (
     report_changes,
     run,
 )
-from ottla.cli.common.safety import force_option, unless_forced
+from ottla.cli.common.safety import check_retention, force_option, unless_forced
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
 from ottla.client.admin.rules import check_topic_settings
@@ -181,6 +181,8 @@ def _alter(
     if resource.type is ResourceType.TOPIC:
         with unless_forced(force):
             check_topic_settings(resource.name, changes)
+    if not force:
+        check_retention(changes)
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:

@@ -1,11 +1,13 @@
 """`ottla groups reset` and `forget`: change or delete a group's committed offsets.
 
-As in Kafka's tool, an out-of-range offset is clamped to the log, with a warning.
+As in Kafka's tool, an out-of-range offset is clamped to the log.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
 
 import click
 
@@ -20,6 +22,7 @@ from ottla.cli.common.options import (
     standard_position,
 )
 from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, report_changes, run, say
+from ottla.cli.common.safety import check_spelling
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.offset_reset import (
@@ -31,9 +34,12 @@ from ottla.client.admin.offset_reset import (
     plan_reset,
 )
 from ottla.clock import SystemClock
+from ottla.doubts import doubt
 from ottla.errors import GroupSubscribedToTopic, KafkaError, NonEmptyGroup
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey
+
+_SKIPS: Final = "the group would skip its unread records; to do that, use --to end"
 
 topic_option = click.option(
     "-t", "--topic", "topics", multiple=True, help="Only this topic, even if the group has no offsets for it."
@@ -89,7 +95,8 @@ def reset(
 ) -> None:
     """Reset a group's offsets. The group must have no members.
 
-    An offset outside the log is replaced by the nearest valid one, with a warning.
+    An offset outside the log is replaced by the nearest valid one. One past the end, or a time in the future, skips
+    unread records and is a likely mistake; see --strict.
     """
     to = _parse_target(where)
 
@@ -97,6 +104,7 @@ def reset(
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             try:
                 changes = await plan_reset(admin, name, to, topics, partitions)
+                await _check_plan(admin, name, to, changes)
                 offsets = {change.row.partition: change.offset for change in changes}
                 results = await (
                     _predict(admin, name, offsets, Operation.READ) if dry_run else apply_reset(admin, name, offsets)
@@ -114,10 +122,19 @@ def reset(
     run(work())
 
 
+async def _check_plan(admin: Admin, name: str, to: ResetTarget, changes: Sequence[PlannedOffset]) -> None:
+    if all(change.row.committed is None for change in changes):
+        with suppress(KafkaError):  # a reset does not require the permission to list groups
+            check_spelling("group", name, [one.group_id for one in await admin.groups.list_groups()])
+    for row, offset, remark in changes if to.timestamp_ms is None else ():
+        if remark and row.beginning != offset == row.high_watermark != row.committed:
+            doubt(f"{row.partition} {remark}, so {_SKIPS}", _SKIPS)
+
+
 def _parse_target(text: str) -> ResetTarget:
     """Raises `click.BadParameter`."""
     if text.startswith("@"):
-        return ResetTarget(text, parse_time(text[1:], SystemClock().wall_ms()))
+        return ResetTarget(text, parse_time(text[1:], SystemClock().wall_ms(), _SKIPS))
     number = text[1:] if text[:1] in ("+", "-") else text
     if text not in ("start", "end") and not number.isdecimal():
         raise click.BadParameter(f"expected start, end, OFFSET, +N, -N or @TIME, got {text!r}", param_hint="--to")

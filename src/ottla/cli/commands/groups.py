@@ -111,7 +111,8 @@ def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
                 _print_described(group, rows[group.group_id])
         for name, partitions in rows.items():
             if unavailable := [str(row.partition) for row in partitions if not row.is_available]:
-                warn(f"the lag of group {name!r} is unknown in unavailable partitions: {', '.join(unavailable)}")
+                problem = f"the lag of group {name!r} is unknown in unavailable partitions: {', '.join(unavailable)}"
+                warn(f"{problem}; see `ottla cluster`")
         return failed_rows(found.items())
 
     run(work())

@@ -8,7 +8,7 @@ from typing import Final
 import click
 
 from ottla.cli.common.client_config import warn_ignored
-from ottla.cli.common.options import examples, json_option, parse_settings
+from ottla.cli.common.options import examples, json_option, parse_settings, strict_option
 from ottla.cli.common.output import DONE, Refused, print_json, print_table, report_changes, run_blocking, warn
 from ottla.client.profiles import profile_names, profile_path, read_profile, write_profile
 from ottla.client.properties import PROPERTIES, ClientProperties, canonical_name, merge_properties
@@ -33,6 +33,7 @@ def profiles() -> None:
 )
 @click.option("-u", "--unset", multiple=True, metavar="KEY", help="Remove a property.")
 @json_option
+@strict_option
 def set_(name: str, settings: tuple[str, ...], file: str | None, unset: tuple[str, ...], as_json: bool) -> None:
     """Create a profile or change its properties. The profile's file is rewritten without comments.
 
@@ -52,7 +53,7 @@ def set_(name: str, settings: tuple[str, ...], file: str | None, unset: tuple[st
         for key in unset:
             if merged.pop(canonical_name(key), None) is None:
                 raise Refused(f"profile {name!r} has no property {key!r}")
-        warn_ignored(ClientProperties(merged))
+        warn_ignored(ClientProperties(merged), changes)
         write_profile(name, merged)
         return report_changes({name: None}, f"saved in {profile_path(name)}", as_json=as_json)
 

@@ -11,10 +11,12 @@ from typing import Any, Final
 import click
 
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option, parse_settings
-from ottla.cli.common.output import DONE, print_json, print_table, report_changes, run, warn
+from ottla.cli.common.output import DONE, print_json, print_table, report_changes, run
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.users import DEFAULT_ENTITY, QuotaEntity
 from ottla.config.quota_settings import IP_QUOTAS, USER_AND_CLIENT_QUOTAS
+from ottla.doubts import doubt
+from ottla.errors import KafkaError
 from ottla.security.acl_checks import user_problem
 
 _ENTITY_TYPES: Final = {"user": "user", "client_id": "client id", "ip": "IP address"}
@@ -66,7 +68,7 @@ def quotas() -> None:
 def set_(settings: Sequence[str], entity: QuotaEntity, as_json: bool, bootstrap: str) -> None:
     """Set the given quotas and keep all others."""
     if entity.user is not None and (problem := user_problem(entity.user)):
-        warn(f"the quota may apply to nobody: {problem}")
+        doubt(f"the quota may apply to nobody: {problem}")
     _alter(entity, {key: _parse_value(key, text) for key, text in parse_settings(settings).items()}, as_json, bootstrap)
 
 
@@ -121,6 +123,10 @@ def _alter(entity: QuotaEntity, changes: Mapping[str, float | None], as_json: bo
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
+            if None in changes.values():
+                with suppress(KafkaError):  # a change does not require the permission to read quotas
+                    if unset := changes.keys() - (await admin.users.quotas(entity)).get(entity, {}).keys():
+                        doubt(f"{_label(entity)} has no {min(unset)} to unset; see `ottla quotas list`")
             results = await admin.users.alter_quotas({entity: changes})
         return report_changes({_label(one): error for one, error in results.items()}, "changed", as_json=as_json)
 

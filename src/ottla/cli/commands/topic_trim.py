@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final
 
 import click
 
@@ -17,7 +16,7 @@ from ottla.cli.common.options import (
     parse_time,
     standard_position,
 )
-from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, run, say, warn
+from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, run, say
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.topic_settings import source_in, topic_settings
 from ottla.client.metadata import TopicInfo
@@ -27,10 +26,6 @@ from ottla.config.topic_settings import MIRROR
 from ottla.errors import InvalidTopicException, KafkaError, PolicyViolation
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 from ottla.protocol.apis import ApiKey
-from ottla.times import format_time
-
-MAX_AHEAD_MS: Final = 86_400_000
-"""How far a time may be in the future without a warning, which allows for time zones and wrong clocks."""
 
 
 @click.command(
@@ -65,9 +60,10 @@ def trim(name: str, before: str, partitions: tuple[int, ...], dry_run: bool, as_
     """Permanently delete the records before an offset or a time.
 
     Nothing is deleted if the offset is past the end of any selected partition. A time that is more than a day ahead
-    and later than every record deletes them all, with a warning.
+    is a likely mistake; see --strict.
     """
-    timestamp_ms = parse_time(before[1:], SystemClock().wall_ms()) if before.startswith("@") else None
+    harm = "records up to the present would be deleted; to delete all, use --before end"
+    timestamp_ms = parse_time(before[1:], SystemClock().wall_ms(), harm) if before.startswith("@") else None
     if timestamp_ms is None and before != "end" and not before.isdecimal():
         raise click.BadParameter(f"expected OFFSET, @TIME or end, got {before!r}", param_hint="--before")
 
@@ -139,8 +135,6 @@ async def _targets(
     ends = await _offsets(admin, partitions, LATEST_TIMESTAMP)
     if timestamp_ms is not None:
         found = await _offsets(admin, partitions, timestamp_ms)
-        if timestamp_ms > SystemClock().wall_ms() + MAX_AHEAD_MS and all(offset < 0 for offset in found.values()):
-            warn(f"{format_time(timestamp_ms)} is in the future, so every record is before it")
         return {partition: offset if offset >= 0 else ends[partition] for partition, offset in found.items()}
     if before == "end":
         return ends

@@ -32,7 +32,7 @@ from ottla.cli.common.output import (
     say,
     warn,
 )
-from ottla.cli.common.safety import force_option, unless_forced
+from ottla.cli.common.safety import check_names, check_retention, force_option, unless_forced
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin, CreatedTopic, NewTopic
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.rules import check_new_topic, check_not_internal, check_topic_settings
@@ -97,6 +97,9 @@ def create(
     with unless_forced(force):
         for name in names:
             check_new_topic(name, settings)
+    if not force:
+        check_names(names, "for a number of partitions, use --partitions")
+        check_retention(settings)
     wanted = [
         NewTopic(name, partitions or BROKER_DEFAULT, replication_factor or BROKER_DEFAULT, settings) for name in names
     ]
@@ -211,7 +214,7 @@ async def _offsets(admin: Admin, known: Sequence[TopicInfo], timestamps_ms: Sequ
         offsets = await available_offsets(admin.cluster, partitions, timestamp_ms)
         found |= {(partition, timestamp_ms): offset for partition, offset in offsets.items() if offset >= 0}
     if offline := [str(partition) for partition in partitions if admin.cluster.leader_of(partition) is None]:
-        warn(f"no offsets are shown for partitions without a leader: {', '.join(offline)}")
+        warn(f"no offsets are shown for partitions without a leader: {', '.join(offline)}; see `ottla cluster`")
     return found
 
 
@@ -292,6 +295,8 @@ def alter(
         raise click.UsageError("nothing to change; give -c KEY=VALUE or -u KEY")
     with unless_forced(force):
         check_topic_settings(name, changes)
+    if not force:
+        check_retention(changes)
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
@@ -332,6 +337,8 @@ def delete(names: tuple[str, ...], force: bool, as_json: bool, bootstrap: str) -
     with unless_forced(force):
         for name in names:
             check_not_internal(name, "deleting")
+    if not force:
+        check_names(names, "to empty one partition, use `ottla topics trim`")
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Final
 
@@ -22,6 +22,7 @@ from ottla.client.profiles import read_profile
 from ottla.client.properties import ClientProperties, canonical_name, similar_property
 from ottla.config.properties import read_properties, syntax_warnings
 from ottla.config.values import ConfigError
+from ottla.doubts import doubt
 
 _SOURCES: Final = "ottla.property_sources"
 _REPORTED_BY_COMMANDS: Final = (ClientProperties.__module__, "ottla.client.producer.router")
@@ -49,7 +50,7 @@ def load_properties(profile: str | None, files: Sequence[str], overrides: Mappin
     click.get_current_context().meta[_SOURCES] = sources
     sources.insert(0, _temporary_login(client_properties()))
     properties = client_properties()
-    warn_ignored(properties)
+    warn_ignored(properties, overrides)
     return properties
 
 
@@ -98,13 +99,16 @@ def is_given(parameter: str) -> bool:
     return click.get_current_context().get_parameter_source(parameter) is ParameterSource.COMMANDLINE
 
 
-def warn_ignored(properties: ClientProperties) -> None:
-    """Warn about each unused property. Raises `ConfigError` for a misspelled `security.protocol`."""
+def warn_ignored(properties: ClientProperties, typed: Iterable[str] = ()) -> None:
+    """Warn about each unused property. Raises `ConfigError` for a misspelled `security.protocol`.
+
+    A file may be shared with clients that know more properties, so only an unused one that was `typed` is a doubt.
+    """
     for name in properties.ignored:
         if similar_property(name) == "security.protocol":  # ignoring it would connect in plaintext
             raise ConfigError(f"unknown client property {name!r}; did you mean security.protocol?")
     for warning in properties.warnings:
-        warn(warning)
+        (doubt if any(repr(name) in warning for name in typed) else warn)(warning)
 
 
 @contextmanager

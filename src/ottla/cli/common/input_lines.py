@@ -9,8 +9,9 @@ from collections.abc import AsyncIterator
 from typing import BinaryIO, Final
 
 from ottla.cli.common.options import BINARY
-from ottla.cli.common.output import Refused, warn
+from ottla.cli.common.output import Refused
 from ottla.cli.common.pipes import blocking_descriptor, call_on_thread, wait_ready
+from ottla.doubts import doubt
 from ottla.errors import MessageTooLarge
 from ottla.system import IS_WINDOWS
 
@@ -132,7 +133,7 @@ def _check_first_line(line: bytes, source: str, delimiter: bytes, *, expects_nul
     if line.startswith(_COMPRESSED):
         raise Refused(f"{source} is a gzip or zip file; decompress it first, or use --encoding binary")
     if delimiter == b"\n" and b"\r" in line.rstrip(b"\r"):
-        warn(f"{source}, line 1 contains carriage returns; if they end its lines, use --delimiter '\\r'")
+        doubt(f"{source}, line 1 contains carriage returns; if they end its lines, use --delimiter '\\r'")
 
 
 async def _split(chunks: AsyncIterator[bytes], delimiter: bytes, max_bytes: int) -> AsyncIterator[list[bytes]]:

@@ -46,7 +46,7 @@ class LocalMessage:
 def load_messages(options: ProtoOptions) -> dict[str, LocalMessage]:
     """Return the messages for "key" and "value", as far as the options select them. Raises `click.ClickException`."""
     file = options.file
-    directories = [*map(Path, options.import_paths)] or [Path(file).parent, Path()]
+    directories = [*map(Path, options.import_paths), Path(file).parent, Path()]
     chosen = {"key": options.key_message} if options.key_message else {}
     try:
         require_extra()
@@ -59,7 +59,7 @@ def load_messages(options: ProtoOptions) -> dict[str, LocalMessage]:
             messages["value"] = LocalMessage(file, source, parsed, options.message)
     except (MissingExtra, Refused) as error:
         raise click.ClickException(str(error)) from None
-    except (InvalidSchema, InvalidValue) as error:
+    except (InvalidSchema, InvalidValue, OSError) as error:
         raise click.ClickException(f"{file}: {error}") from None
     return messages
 

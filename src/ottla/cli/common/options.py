@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 import re
+import sys
 from collections.abc import Callable, Iterable
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
@@ -14,6 +15,7 @@ import click
 from ottla import times
 from ottla.cli.habits import POSITIONS
 from ottla.config.redaction import without_value
+from ottla.doubts import Doubt, Doubts, doubt
 
 if TYPE_CHECKING:
     from ottla.client.cluster import ClusterSettings
@@ -61,7 +63,7 @@ class ClientOption(click.Option):
 
 
 def bootstrap_option(command: F) -> F:
-    """Add the client options: -b, -X, --config, --profile, --use-bootstrap-address and -v.
+    """Add the client options: -b, -X, --config, --profile, --use-bootstrap-address, -v and --strict.
 
     The command receives only `bootstrap`; the others take effect through `cluster_settings`.
     """
@@ -148,7 +150,26 @@ def _with_client_options(command: F, *file_flags: str) -> F:
         ),
         click.option("-v", "--verbose", cls=ClientOption, is_flag=True, help="Trace requests on standard error."),
     )
-    return with_options(cast(F, invoke), *options)
+    return with_options(strict_option(cast(F, invoke), ClientOption), *options)
+
+
+def strict_option(command: F, kind: type[click.Option] = click.Option) -> F:
+    """Add --strict, and decide what the command's doubts do. The command does not receive it."""
+
+    @wraps(command)
+    def invoke(*, strict: bool | None, **arguments: Any) -> Any:
+        from ottla.cli.common.output import warn
+
+        stops = sys.stderr.isatty() and not arguments.get("force") if strict is None else strict
+        try:
+            with Doubts(warn, way_on="--no-strict continues anyway" if stops else None).applied():
+                return command(**arguments)
+        except Doubt as error:
+            raise click.ClickException(str(error)) from None
+
+    text = "Stop at a likely mistake instead of warning; the default at a terminal."
+    option = click.option("--strict/--no-strict", cls=kind, default=None, envvar="OTTLA_STRICT", help=text)
+    return option(cast(F, invoke))
 
 
 def with_options(command: F, *options: Callable[[F], F]) -> F:
@@ -230,7 +251,7 @@ def proto_options(command: F) -> F:
             "import_paths",
             multiple=True,
             type=click.Path(exists=True, file_okay=False),
-            help="Where its imports are; by default beside it, or in the current directory.",
+            help="Look for its imports here first, then beside it and in the current directory.",
         ),
         click.option("--message", metavar="NAME", help="The Protobuf message of the values, if there are several."),
         click.option("--key-message", metavar="NAME", help="Keys are this message of --proto; values need --message."),
@@ -400,14 +421,16 @@ def parse_headers(pairs: Iterable[str]) -> tuple[tuple[str, bytes | None], ...]:
         name, equals, value = pair.partition("=")
         if not name:
             raise click.BadParameter(f"expected NAME=VALUE, got {pair!r}")
+        if ":" in name and not equals:
+            doubt(f"the header {pair!r} has no value; write NAME=VALUE")
         headers.append((name, value.encode("utf-8", "surrogateescape") if equals else None))
     return tuple(headers)
 
 
-def parse_time(text: str, now_ms: int) -> int:
+def parse_time(text: str, now_ms: int, if_future: str | None = None) -> int:
     """Like `ottla.times.parse_time`, but raises `click.BadParameter`."""
     try:
-        return times.parse_time(text, now_ms)
+        return times.parse_time(text, now_ms, if_future)
     except times.InvalidTime as error:
         raise click.BadParameter(str(error)) from None
 

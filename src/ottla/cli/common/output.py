@@ -17,6 +17,7 @@ from ottla.cli.common.process import drop_output
 from ottla.cli.common.signals import INTERRUPTED, StopSignals
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
 from ottla.config.redaction import hide_private_keys
+from ottla.doubts import Doubt
 from ottla.errors import KafkaError
 from ottla.system import new_event_loop
 
@@ -72,6 +73,9 @@ def run_blocking(work: Callable[[], int]) -> NoReturn:
         code = INTERRUPTED
     except Refused as error:
         code = error.exit_code
+        say_error(str(error))
+    except Doubt as error:
+        code = FAILED
         say_error(str(error))
     except KafkaError as error:
         code = code_of(error)

@@ -1,14 +1,16 @@
-"""The --force option, which overrides the rules in `ottla.client.admin.rules`."""
+"""Guards against slips in a command's arguments, and --force, which overrides `ottla.client.admin.rules`."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Final
 
 import click
 
 from ottla.client.admin.rules import UnsafeChange
+from ottla.doubts import doubt
 
 force_option: Final = click.option("--force", is_flag=True, help="Apply a change that is refused as a likely mistake.")
 
@@ -21,3 +23,36 @@ def unless_forced(force: bool) -> Iterator[None]:
     except UnsafeChange as error:
         if not force:
             raise click.UsageError(f"{error} (--force applies it anyway)") from None
+
+
+def check_spelling(noun: str, name: str, existing: Collection[str]) -> None:
+    """Doubt a new name that is one typing error from an existing one. Names in a series, such as `a-1`, are not."""
+
+    def variants(text: str) -> set[str]:
+        return {text[:index] + text[index + 1 :] for index in range(len(text) + 1)}
+
+    def stem(text: str) -> list[str]:
+        return re.findall(r"[^\W\d_]{3,}", text)
+
+    ours = variants(name.lower())
+    for other in () if name in existing else sorted(existing):
+        if stem(other) != stem(name) and len(other) > 4 and not ours.isdisjoint(variants(other.lower())):
+            doubt(f"there is no {noun} {name!r} yet; did you mean {other!r}?", name)
+
+
+def check_names(names: Sequence[str], remedy: str) -> None:
+    """Doubt a number that follows the name of a topic, where an option was probably left out."""
+    if names[-1].isdecimal() and not names[0].isdecimal():
+        doubt(f"{names[-1]} is taken as the name of another topic; {remedy}")
+
+
+def check_retention(settings: Mapping[str, str | None]) -> None:
+    """Doubt a limit that was probably meant in a larger unit, since the broker soon deletes what exceeds it."""
+    for name, text in settings.items():
+        if not (text := (text or "").strip()).isdecimal() or len(text) > 7:
+            continue
+        number, what = int(text), name.removeprefix("log.")
+        if what == "retention.ms" and number < 3_600_000 and (number % 60_000 or not number):
+            doubt(f"{name}={text} deletes records after {number / 1000:g} seconds; if that is meant, add --force")
+        if what in ("retention.bytes", "ottla.log.max.total.bytes") and number < 2**20:
+            doubt(f"{name}={text} keeps less than 1 MiB; if that is meant, add --force")

@@ -58,6 +58,8 @@ async def using(registry: RegistryClient) -> AsyncIterator[None]:
         async with registry:
             yield
     except RegistryUnavailable as error:
+        if error.status == HTTPStatus.INTERNAL_SERVER_ERROR:
+            raise Refused(str(error)) from None
         raise Unreachable(f"{error}. Is a registry running? Set its address with --registry URL") from None
     except RegistryError as error:
         hint = "; use -X basic.auth.user.info=USER:PASSWORD, or -X basic.auth.credentials.source=SASL_INHERIT"

@@ -10,8 +10,8 @@ from ottla.client.admin.controller import ask_controller
 from ottla.client.chunks import chunks
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
-from ottla.client.logs import client_logger
 from ottla.client.validation import checked_arguments
+from ottla.doubts import doubt
 from ottla.errors import KafkaError, error_for_code
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.create_acls import AclCreation, CreateAclsRequest, CreateAclsResponse
@@ -26,7 +26,6 @@ from ottla.protocol.messages.describe_acls import DescribeAclsRequest, DescribeA
 ITEMS_PER_REQUEST: Final = 1000
 """Brokers refuse more than 10,000 changes in one request."""
 
-_log = client_logger(__name__)
 
 FilterT = TypeVar("FilterT", DescribeAclsRequest, DeleteAclsFilter)
 
@@ -80,7 +79,7 @@ class Acls:
 
         acls = list(acls)
         for problem in dict.fromkeys(problem for acl in acls for problem in acl_problems(acl)):
-            _log.warning("an ACL may never match: %s", problem)
+            doubt(f"an ACL may never match: {problem}")
         errors: list[KafkaError | None] = []
         for chunk in chunks(acls, ITEMS_PER_REQUEST):
             request = CreateAclsRequest(creations=[_creation(acl) for acl in chunk])

@@ -9,7 +9,6 @@ from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
 from ottla.client.json_lines import Explained, json_field
-from ottla.client.logs import client_logger
 from ottla.client.registry.cache import Cache
 from ottla.client.registry.client import ReadySchema, RegistryClient, cached_schema, context_prefix, load_schema
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
@@ -19,8 +18,6 @@ from ottla.config.values import INT32_MAX
 from ottla.records.record import Headers, Record
 from ottla.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, SchemaType
 from ottla.schemas.wire import unframe
-
-_log = client_logger(__name__)
 
 NO_SCHEMA_ID: Final = "it has no schema id"
 
@@ -56,25 +53,6 @@ class _Reading(NamedTuple):
     decoded: Decoded
     schema: ParsedSchema
     payload: bytes
-
-
-class LengthWarning:
-    """Warns, once for each schema, of a value that may have the length that Ottla 0.3.0 wrote before Avro's "bytes".
-
-    Such a value is also valid without a length, as another number, so only the application can tell which is meant.
-    """
-
-    def __init__(self) -> None:
-        self._warned: set[int | str] = set()
-
-    def check(self, schema_id: int | str, schema: ParsedSchema, payload: bytes) -> None:
-        if len(schema.without_length(payload)) < len(payload) and schema_id not in self._warned:
-            self._warned.add(schema_id)
-            _log.warning(
-                "a value of schema %s starts with its own length; if Ottla 0.3.0 wrote it, it is read wrongly "
-                "unless you pass prefixed_bytes=True, or --prefixed-bytes to ottla consume",
-                schema_id,
-            )
 
 
 def named_schema(
@@ -129,7 +107,6 @@ class RecordDecoder:
         prefixed_bytes: bool = False,
     ) -> None:
         self._prefixed_bytes = prefixed_bytes
-        self._length_warning = LengthWarning()
         self._registry = registry
         self._context = context_prefix(context)
         self._retry_after = retry_after_ms / 1000
@@ -157,11 +134,7 @@ class RecordDecoder:
             The value, or the reason why there is none.
         """
         found = await self._read(data, headers, is_key)
-        if isinstance(found, Undecoded):
-            return found
-        if not self._prefixed_bytes:
-            self._length_warning.check(found.decoded.schema_id, found.schema, found.payload)
-        return found.decoded
+        return found if isinstance(found, Undecoded) else found.decoded
 
     async def _read(
         self, data: bytes | None, headers: Iterable[tuple[str, bytes | None]], is_key: bool
@@ -204,7 +177,7 @@ class RecordDecoder:
 
 
 async def explain(decoder: RecordDecoder, record: Record, warn: Callable[[str], None] = lambda _: None) -> Record:
-    """Make a record's key and value `Explained`, for `json_line`. `warn` gets what stays raw or may be wrong."""
+    """Make a record's key and value `Explained`, for `json_line`. `warn` gets what stays raw or is left out."""
     key = await _explain(decoder, "key", record.key, record.headers, warn)
     value = await _explain(decoder, "value", record.value, record.headers, warn)
     return Record(record.offset, record.timestamp, key, value, record.headers)
@@ -222,11 +195,9 @@ async def _explain(
         warn(f"the {name} is shown raw: {found.reason}")
         return Explained(data, len(data), {**json_field(name, data), f"{name}_error": found.reason})
     decoded, parsed, payload = found
-    if not decoder._prefixed_bytes and len(parsed.without_length(payload)) < len(payload):
-        warn(f"the {name} starts with its own length; if an earlier release of Ottla wrote it, use --prefixed-bytes")
     schema = {"id": decoded.schema_id, "type": decoded.schema_type.value}
     if parsed.has_unknown_fields(payload):
-        warn(f"the {name} has fields that schema {decoded.schema_id} lacks, which are left out")
+        warn(f"the {name} has fields that schema {decoded.schema_id} lacks, which are left out; omit --decode")
         schema["incomplete"] = True
     if message := parsed.message_of(payload):
         schema["message"] = message

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from ottla.client.registry.cache import Cache
 from ottla.client.registry.client import RegistryClient, context_of, context_prefix, load_schema, load_shape
-from ottla.client.registry.decoder import NO_SCHEMA_ID, LengthWarning, named_schema
+from ottla.client.registry.decoder import NO_SCHEMA_ID, named_schema
 from ottla.client.registry.errors import RegistryError
 from ottla.client.registry.model import Schema
 from ottla.client.serializers import Deserializer, PreparedDeserializer, PreparedSerializer
@@ -196,7 +196,6 @@ class RegistryDeserializer(PreparedDeserializer):
         prefixed_bytes: bool = False,
     ) -> None:
         self._prefixed_bytes = prefixed_bytes
-        self._length_warning = LengthWarning()
         self._registry = registry
         self._context = context_prefix(context)
         self._as_json = as_json
@@ -221,8 +220,6 @@ class RegistryDeserializer(PreparedDeserializer):
             return None
         if self._prefixed_bytes:
             payload = found.without_length(payload)
-        else:
-            self._length_warning.check(schema_id, found, payload)
         return lambda _: found.decode(payload, as_json=self._as_json)
 
     @hot_path

@@ -26,6 +26,7 @@ MEDIA_TYPE: Final = "application/vnd.schemaregistry.v1+json"
 MAX_RESPONSE_BYTES: Final = 64 << 20
 MAX_MESSAGE_CHARACTERS: Final = 8_000
 
+_UNREACHABLE: Final = "cannot reach the schema registry"
 _TEMPORARY: Final = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS, *range(500, 600))
 
 
@@ -64,7 +65,8 @@ class Transport:
                     self._endpoints = [*(other for other in self._endpoints if other is not endpoint), endpoint]
         last = failures[endpoints[-1].url]
         tried = "; ".join(f"{url} ({error})" for url, error in failures.items())
-        raise RegistryUnavailable(f"cannot reach the schema registry: tried {tried}", last.status, last.code)
+        what = "the schema registry failed" if last.status == HTTPStatus.INTERNAL_SERVER_ERROR else _UNREACHABLE
+        raise RegistryUnavailable(f"{what}: tried {tried}", last.status, last.code)
 
     async def _attempt(
         self, endpoint: RegistryEndpoint, method: str, path: str, query: Mapping[str, str], body: object

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Mapping
 from typing import Any, Final
 
 from avro.schema import make_avsc_object
 
+from ottla.doubts import Doubts
+from ottla.schemas.avro.logical import TRUNCATED
 from ottla.schemas.avro.scalars import Output, ValueForm, Writer, expected, scalar_writer, write_long
-from ottla.schemas.avro.unions import MINOR_DOUBTS, RECORDS, Union
+from ottla.schemas.avro.unions import RECORDS, Union
 from ottla.schemas.json_text import shortened, shown
 from ottla.schemas.limits import MAX_EXPANSION, MAX_VALUE_BYTES, MAX_VALUE_DEPTH
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue
-
-_log = logging.getLogger("ottla.client.schemas")  # only clients encode, and commands print their warnings
 
 _STRING: Final = make_avsc_object("string")
 _DEFAULT_CREDIT: Final = 8  # a large value may omit many fields with small defaults
@@ -30,10 +29,10 @@ class AvroEncoder:
         self._defaults: AvroEncoder = self if form is ValueForm.DEFAULT else AvroEncoder(ValueForm.DEFAULT)
         self._writers: dict[int, Writer] = {}
         self._unions: dict[int, Union] = {}
-        self._warned: set[str] = set()
+        self._doubts = Doubts()
 
     def encode(self, type_: Any, value: Any, *, refuses_doubts: bool = False) -> bytes:
-        """Return the encoding of `value`, with a warning if it may mean something else. Raises `InvalidValue`."""
+        """Return the encoding of `value`, and report where it may mean something else. Raises `InvalidValue`."""
         out = Output()
         try:
             self.writer(type_)(out, value, 0)
@@ -42,11 +41,9 @@ class AvroEncoder:
         except RecursionError:
             raise InvalidValue("the value is nested too deeply for this schema's unions") from None
         for kind, problem in out.doubts.items() if out.doubts else ():
-            if refuses_doubts and kind not in MINOR_DOUBTS:
+            if refuses_doubts and kind != TRUNCATED:
                 raise InvalidValue(problem)
-            if kind not in self._warned:
-                self._warned.add(kind)
-                _log.warning("%s; further %s get no warning", problem, kind)
+            self._doubts.report(problem, kind)
         return bytes(out)
 
     def writer(self, type_: Any) -> Writer:

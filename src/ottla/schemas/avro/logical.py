@@ -15,8 +15,11 @@ from uuid import UUID
 
 from avro.io import BinaryDecoder
 
+from ottla.doubts import Doubt
+from ottla.schemas.iso_times import parse_iso
 from ottla.schemas.json_text import exact, is_numeral, shown, usual_numeral
 from ottla.schemas.mismatch import Mismatch
+from ottla.times import ExactTime, is_plausible, is_plausible_field
 
 
 class _Moment(NamedTuple):
@@ -38,30 +41,12 @@ _MOMENTS: Final = {
     **dict.fromkeys(("timestamp-micros", "local-timestamp-micros"), _MICROS),
 }
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-# Python also reads "1230" as a time, "12.5" as half a second past noon, and any character as the T.
-_DAY: Final = r"\d{4}-?(?:\d\d-?\d\d|W\d\d-?\d)"
-_SECONDS: Final = r"(?:[.,](\d+))?"
-_ZONE: Final = r" ?(?:Z|[+-][\d:]+)?"
-_ISO: Final[dict[type, re.Pattern[str]]] = {
-    date: re.compile(_DAY),
-    time: re.compile(rf"(?:T?\d\d:\d\d|T?\d\d:\d\d:\d\d{_SECONDS}|T\d+)"),
-    datetime: re.compile(rf"{_DAY}(?:[Tt _]\d\d(?::?\d\d(?::?\d\d{_SECONDS})?)?{_ZONE})?"),
-}
 _MAX_PRECISION: Final = 1000  # PostgreSQL's; converting longer numbers takes quadratic time
 _MAX_DECIMAL_BYTES: Final = 512
-_BASIC_TIME: Final = re.compile(r"\d{4}|\d{6}(?:\.\d+)?")
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0e-\x1f]")
 _DIGIT: Final = re.compile(r"[0-9]")
 TRUNCATED: Final = "truncated times"
-
-
-class Doubtful(Exception):
-    """A value is written as `stored`, with a warning that is given once for each `kind` of doubt."""
-
-    def __init__(self, kind: str, problem: str, stored: Any) -> None:
-        super().__init__(problem)
-        self.kind = kind
-        self.stored = stored
+IMPLAUSIBLE: Final = "implausible times"
 
 
 def logical_type(type_: Any) -> str | None:
@@ -108,7 +93,7 @@ def _moment(name: str, value: Any, as_json: bool) -> Any:
 
 
 def converter(type_: Any, name: str, *, from_json: bool) -> Callable[[Any], Any]:
-    """Return a function from a logical value, or its text, to the stored one. It raises `Mismatch` or `Doubtful`.
+    """Return a function from a logical value, or its text, to the stored one. It raises `Mismatch` or `Doubt`.
 
     Other values pass unchanged, to be checked against the underlying type.
     """
@@ -139,38 +124,39 @@ class _Moments:
             return value.toordinal() - _EPOCH.toordinal()
         if self._kind is time and isinstance(value, time) and value.tzinfo is None:
             return (datetime.combine(_EPOCH, value, UTC) - _EPOCH) // self._unit
-        if self._from_json and self._kind is datetime and isinstance(value, int | float):
-            self._check_unit(value)
+        if self._from_json and self._kind is not time and isinstance(value, int | float) and abs(value) < 2**63 - 1:
+            self._check_number(value)
         return value
 
     def _parsed(self, text: str) -> date | time:
         try:
-            found = _ISO[self._kind].fullmatch(text)
-            if found is None and is_numeral(text) and not (self._kind is time and _BASIC_TIME.fullmatch(text)):
-                raise ValueError
-            moment = self._kind.fromisoformat(text)
+            moment, decimals = parse_iso(self._kind, text)
         except ValueError:
             raise Mismatch(f"expected a {self._name} in ISO 8601 format, got {shown(text)}") from None
-        if found is None:
+        if decimals is None:
             problem = f"{shown(text)} counts as {moment.isoformat()}; write it in that form"
-            raise Doubtful("unusual spellings of times", problem, self.stored(moment))
+            raise Doubt(problem, "unusual spellings of times", self.stored(moment))
         if self._is_local and isinstance(moment, datetime) and moment.utcoffset():
             problem = f"{shown(text)} has a time zone, which a {self._name} cannot keep; leave it out"
-            raise Doubtful("dropped time zones", problem, self.stored(moment))
+            raise Doubt(problem, "dropped time zones", self.stored(moment))
         digits = 3 if self._unit == _MILLISECOND else 6
-        if found.lastindex and found[1][digits:].strip("0"):
-            problem = f"a {self._name} keeps only {digits} decimals of {shown(text)}"
-            raise Doubtful(TRUNCATED, problem, self.stored(moment))
+        if decimals[digits:].strip("0"):
+            problem = f"a {self._name} keeps only {digits} decimals of {shown(text)}; leave the others out"
+            raise Doubt(problem, TRUNCATED, self.stored(moment))
         return moment
 
-    def _check_unit(self, number: float) -> None:
-        """YYYYMMDD, and the present in a coarser unit, would land in the first months of 1970."""
-        if 10**7 <= number < timedelta(seconds=10**7) // self._unit:
+    def _check_number(self, number: float) -> None:
+        if self._kind is date:
+            if abs(number) > 365 and not is_plausible(int(number) * 86_400_000):
+                problem = f"{shown(number)} does not look like days since 1970; write a date as 2026-03-04"
+                raise Doubt(problem, IMPLAUSIBLE, number)
+        elif not (isinstance(number, ExactTime) or is_plausible_field(int(number), _MILLISECOND // self._unit)):
+            is_early = 10**7 <= number < timedelta(seconds=10**7) // self._unit  # YYYYMMDD, or a coarser unit
             problem = (
-                f"as a {self._name}, {shown(number)} is in 1970; if it has another unit, use ISO 8601, "
-                "such as 2026-03-04T10:15:00Z"
+                f"as a {self._name}, {shown(number)} is {'in 1970' if is_early else 'implausible'}; if it has another "
+                "unit, use ISO 8601, such as 2026-03-04T10:15:00Z"
             )
-            raise Doubtful("times in 1970", problem, number)
+            raise Doubt(problem, "times in 1970" if is_early else IMPLAUSIBLE, number)
 
 
 def _stored_uuid(type_: Any, value: Any) -> Any:
@@ -198,7 +184,7 @@ class _Decimals:
             if (usual := usual_numeral(value)) is None:
                 return self._stored_bytes(value)
             problem = f"{shown(value)} counts as {shown(usual)}; write it in that form"
-            raise Doubtful("unusual numbers", problem, self.stored(usual))
+            raise Doubt(problem, "unusual numbers", self.stored(usual))
         try:
             number = Decimal(value) if isinstance(value, str) else exact(value)
             if not number.is_finite():
@@ -215,13 +201,11 @@ class _Decimals:
         return unscaled.to_bytes(size, signed=True)
 
     def _stored_bytes(self, text: str) -> str:
-        """Accept the stored bytes, as Avro's JSON encoding has them, unless they read as text such as "£19.90"."""
-        has_control, has_digit = _CONTROL.search(text), _DIGIT.search(text)
-        is_text = not has_control and (has_digit or text.isascii())
+        """Accept the stored bytes, as Avro's JSON encoding has them, unless they read as text such as "£"."""
         unscaled = int.from_bytes(text.encode("latin-1", "replace"), signed=True)
-        if is_text or max(text) > "\xff" or abs(unscaled) >= 10**self._precision:
+        if not _CONTROL.search(text) or max(text) > "\xff" or abs(unscaled) >= 10**self._precision:
             raise Mismatch(f"expected a decimal number, got {shown(text)}")
-        if has_digit or not has_control:
+        if _DIGIT.search(text):
             problem = f'{shown(text)} is not a number, so it counts as the bytes of a decimal; write one as "19.90"'
-            raise Doubtful("decimals in bytes", problem, text)
+            raise Doubt(problem, "decimals in bytes", text)
         return text

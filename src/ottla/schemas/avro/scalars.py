@@ -8,7 +8,8 @@ from collections.abc import Callable
 from decimal import Decimal
 from typing import Any, Final, TypeAlias
 
-from ottla.schemas.avro.logical import Doubtful, converter, logical_type
+from ottla.doubts import Doubt
+from ottla.schemas.avro.logical import converter, logical_type
 from ottla.schemas.floats import FLOAT, NOT_FINITE
 from ottla.schemas.json_text import exact, shortened, shown
 from ottla.schemas.limits import MAX_EXPANSION
@@ -85,8 +86,8 @@ def scalar_writer(type_: Any, form: ValueForm) -> Writer:
     def write_logical(out: Output, value: Any, depth: int) -> None:
         try:
             value = convert(value)
-        except Doubtful as doubt:
-            value, out.doubts = doubt.stored, {doubt.kind: str(doubt), **(out.doubts or {})}
+        except Doubt as doubt:
+            value, out.doubts = doubt.value, {doubt.kind: str(doubt), **(out.doubts or {})}
         write(out, value, depth)
 
     return write_logical

@@ -11,16 +11,13 @@ from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
-from ottla.schemas.avro.logical import TRUNCATED
+from ottla.schemas.avro.logical import IMPLAUSIBLE, TRUNCATED
 from ottla.schemas.avro.scalars import Output, ValueForm, Writer, WrongType, expected, label, long_bytes
 from ottla.schemas.json_text import Number, exact, shortened
 from ottla.schemas.mismatch import Mismatch
 
 RECORDS: Final = ("record", "error")
 _AMBIGUOUS: Final = "ambiguous values"
-_PASSED_OVER: Final = "values that an earlier branch might hold"
-MINOR_DOUBTS: Final = (TRUNCATED, _PASSED_OVER)
-"""The kinds of doubt for which a value is never refused."""
 _CONTAINERS: Final = (Mapping, list, tuple)
 # The types that hold a value without converting it.
 _EXACT: Final[dict[type, tuple[str, ...]]] = {
@@ -61,7 +58,7 @@ class _Interpretation(NamedTuple):
     @property
     def is_guess(self) -> bool:
         """Whether a time or a decimal in the value fits only with a doubt about its meaning."""
-        return self.doubts is not None and not self.doubts.keys() <= {_AMBIGUOUS, *MINOR_DOUBTS}
+        return self.doubts is not None and not self.doubts.keys() <= {_AMBIGUOUS, IMPLAUSIBLE, TRUNCATED}
 
 
 class Union:
@@ -173,10 +170,7 @@ class Union:
         for branch in self._candidates(value):
             is_open = not plain or (self._form is ValueForm.JSON and _is_rival(plain[0].branch, branch, value))
             if is_open and (reading := _attempt(out, branch, False, value, depth, errors)):
-                if reading.is_guess:
-                    guesses.append(reading)
-                else:
-                    plain.append(_instead_of(guesses[0], reading) if guesses else reading)
+                (guesses if reading.is_guess else plain).append(reading)
         if plain and len(named) == 1 and not self.selects(out, content, named[0].branch.type, depth):
             return named[0]  # there is no other way to write that, whereas the plain reading can be named
         if len(readings := plain + named or guesses) > 1:
@@ -219,12 +213,6 @@ def _attempt(
     finally:
         del out[start:]
         out.doubts = doubts
-
-
-def _instead_of(guess: _Interpretation, reading: _Interpretation) -> _Interpretation:
-    passed, taken = (shortened(label(each.branch.type)) for each in (guess, reading))
-    problem = f'a value is doubtful as {passed}, and counts as {taken}; name the branch, as in {{"{passed}": ...}}'
-    return reading._replace(doubts={_PASSED_OVER: problem, **(reading.doubts or {})})
 
 
 def _first_of(readings: Sequence[_Interpretation]) -> _Interpretation:

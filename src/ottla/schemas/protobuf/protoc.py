@@ -69,7 +69,11 @@ class Protoc:
         arguments = ["protoc", "--descriptor_set_out=output", "--include_imports", "--retain_options", root]
         # The files are numbered, so that no name from a schema becomes a path.
         names = {str(number): name for number, name in enumerate([root, *imports])}
-        with tempfile.TemporaryDirectory(prefix="ottla-protoc-") as path:
+        try:
+            temporary = tempfile.TemporaryDirectory(prefix="ottla-protoc-")
+        except OSError as error:
+            raise OSError(f"{error}; protoc needs a writable temporary directory: mount /tmp or set TMPDIR") from None
+        with temporary as path:
             directory = Path(path)
             for number, name in names.items():
                 content = imports.get(name, schema)

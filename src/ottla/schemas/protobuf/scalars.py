@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import contextlib
-import logging
 import math
 import reprlib
 import sys
@@ -15,11 +14,10 @@ from typing import Any, Final
 
 from google.protobuf.descriptor import EnumDescriptor, FieldDescriptor
 
+from ottla.doubts import Doubts
 from ottla.schemas.floats import FLOAT, json_float, shortest_float
 from ottla.schemas.json_text import exact, is_numeral, shown, usual_numeral
 from ottla.schemas.mismatch import Mismatch
-
-_log = logging.getLogger("ottla.client.schemas")  # only clients encode, and commands print their warnings
 
 _INTEGER_RANGES: Final = {
     FieldDescriptor.CPPTYPE_INT32: (-(1 << 31), (1 << 31) - 1),
@@ -61,10 +59,9 @@ def scalar_converter(field: FieldDescriptor, from_json: bool) -> Callable[[Any, 
     """Return a function from a value, and its depth, to what a message should hold. It raises `Mismatch`."""
     check = _checker(field, from_json)
     takes_numerals = from_json and field.cpp_type != FieldDescriptor.CPPTYPE_STRING
-    has_warned = False
+    doubts = Doubts()
 
     def convert(value: Any, depth: int) -> Any:
-        nonlocal has_warned
         try:
             return check(value)
         except ValueError as expected:
@@ -72,9 +69,8 @@ def scalar_converter(field: FieldDescriptor, from_json: bool) -> Callable[[Any, 
             if usual is None or is_numeral(value):
                 raise unexpected(expected, value) from None
         number = convert(usual, depth)
-        if not has_warned:
-            has_warned = True
-            _log.warning("%s: %s counts as %s; write it in that form", field.full_name, shown(value), shown(usual))
+        problem = f"{field.full_name}: {shown(value)} counts as {shown(usual)}; write it in that form"
+        doubts.report(problem, "unusual numbers")
         return number
 
     return convert

@@ -21,6 +21,7 @@ from ottla.cli.common.options import (
 )
 from ottla.cli.common.output import run, warn
 from ottla.clock import SystemClock
+from ottla.doubts import doubt
 from ottla.model import IsolationLevel
 
 if TYPE_CHECKING:
@@ -40,7 +41,7 @@ DEFAULT_POSITIONS: Final = {"start": "earliest", "end": "latest"}
         "ottla consume orders --from -10 --until end --keys",
         "ottla consume orders payments --from @-1h --until end --json",
         "ottla consume payments --decode --until end",
-        "ottla consume orders --where 'total > 100 and state != paid' --until end",
+        "ottla consume payments --decode --where 'id > 0 and item != tea' --until end",
         "ottla consume orders --group billing --until end",
         "ottla consume jobs --share-group workers",
         r"ottla consume orders --partition 0 --from 0 --until end --format '%t-%p %o %D %k: %s\n'",
@@ -201,13 +202,17 @@ def consume(
             assert member is not None
             if matching is not None and member.enable_auto_commit:
                 selector.committing_group = group_id
-                warn(f"group {group_id!r} also commits the records that do not match, and will not get them again")
+            if matching is not None and properties.get("enable.auto.commit") is None:
+                doubt(
+                    f"group {group_id!r} also commits the records that do not match, and will not get them again; "
+                    "decide with -X enable.auto.commit=true or false"
+                )
             fetch = replace(fetch, auto_offset_reset=reset)
             reader = GroupReader(bootstrap, fetch, member, wanted, write, selector, is_quiet=quiet)
             run(selector.reporting(reader.run(topics)))
         if group is not None:
             raise click.UsageError("--group cannot be used with --partition or an offset in --from")
-        warn("ignoring group.id, which does not apply with --partition, --until or an offset in --from")
+        warn("ignoring group.id with --partition, --until or an offset in --from; confirm with -X group.id=")
     from ottla.cli.commands.consume.standalone import StandaloneReader
 
     standalone = StandaloneReader(bootstrap, fetch, wanted, write, selector, is_quiet=quiet)
@@ -278,12 +283,14 @@ def _range(start: str, until: str | None, count: int | None) -> ReadRange:
     from ottla.cli.commands.consume.standalone import ReadRange
 
     now_ms = SystemClock().wall_ms()
-    start_ms = parse_time(start[1:], now_ms) if start.startswith("@") else None
+    start_ms = parse_time(start[1:], now_ms, "reading begins at the end") if start.startswith("@") else None
     if start_ms is None and start not in ("start", "end") and not start.removeprefix("-").isdecimal():
         raise click.BadParameter(f"expected start, end, OFFSET, -N or @TIME, got {start!r}", param_hint="--from")
     if until is not None and until != "end" and not until.startswith("@"):
         raise click.BadParameter(f"expected end or @TIME, got {until!r}", param_hint="--until")
     until_ms = parse_time(until[1:], now_ms) if until is not None and until != "end" else None
+    if start_ms is not None and until_ms is not None and until_ms < start_ms:
+        doubt(f"--until {until} is before --from {start}, so nothing is read; swap them")
     return ReadRange(start, start_ms, until == "end", until_ms, count)
 
 

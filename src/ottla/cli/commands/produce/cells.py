@@ -7,8 +7,10 @@ import re
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
+from ottla.doubts import Doubt
 from ottla.schemas.json_text import bounded_number, is_numeral, load_value, shown
 from ottla.schemas.shapes import Kind, Shape
+from ottla.times import ExactTime, is_plausible_field
 
 _BOOLEANS: Final = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
 _ONLY_TEXT: Final[list[Kind]] = [Kind.TEXT, Kind.TEXT | Kind.NULL, Kind(0)]
@@ -30,13 +32,7 @@ _GROUPED: Final = {
 }
 _AMBIGUOUS: Final = re.compile(r"[+-]?[1-9]\d{0,2}([.,])\d{3}")
 _ONE_NAME: Final = re.compile(r'\{\s*"([^"]*)"\s*:')
-_PER_SECOND: Final = {Kind.MILLISECONDS: 10**3, Kind.MICROSECONDS: 10**6, Kind.NANOSECONDS: 10**9}
-# From four months to 316 years away from 1970. No other unit gives such a number for the present.
-_PLAUSIBLE_SECONDS: Final = range(10**7, 10**10)
-_END_OF_TIME: Final = range(253_402_214_400, 253_402_300_800)  # 9999-12-31, which databases use for "no end"
-_DIGITS_OF_DATE: Final = re.compile(
-    r"(19|20)?\d\d(0[1-9]|1[0-2])(0[1-9]|[12]\d|3[01])([01]\d|2[0-3])[0-5]\d([0-5]\d+)?"
-)
+_PER_MS: Final = {Kind.MILLISECONDS: 1, Kind.MICROSECONDS: 10**3, Kind.NANOSECONDS: 10**6}
 _TIMESTAMPS: Final = Kind.MILLISECONDS | Kind.MICROSECONDS | Kind.NANOSECONDS
 
 
@@ -47,16 +43,8 @@ class Numbers(NamedTuple):
     separator: str = ","
 
 
-class DoubtfulTime(Exception):
-    """A number in a column of times is stored as `value`, but may have been meant in another way."""
-
-    def __init__(self, problem: str, value: int | str) -> None:
-        super().__init__(problem)
-        self.value = value
-
-
 def convert(text: str, shape: Shape, numbers: Numbers) -> Any:
-    """Return text as a value of that shape. Raises `ValueError` or `DoubtfulTime`."""
+    """Return text as a value of that shape. Raises `ValueError` or `Doubt`."""
     kinds, bare = shape.kinds, text.strip()
     if shape.branches and (found := _ONE_NAME.match(bare)) and found[1] in shape.branches:
         return load_value(bare)
@@ -75,8 +63,8 @@ def convert(text: str, shape: Shape, numbers: Numbers) -> Any:
     if kinds & _TIMESTAMPS and (grouped := _number(bare, Kind.INTEGER, numbers)) is not None:
         return _stored_timestamp(str(grouped), kinds)
     if Kind.TIME_OF_DAY in kinds and (whole := _INTEGER.fullmatch(bare)):
-        problem = f"{shown(bare)} is stored as a count of the field's units since midnight; write a time as 12:30:00"
-        raise DoubtfulTime(problem, int(whole[1]))
+        problem = f"{shown(bare)} counts as the field's units since midnight; write a time as 12:30:00"
+        raise Doubt(problem, value=int(whole[1]))
     if Kind.SYMBOL in kinds:
         return bare
     raise ValueError(f"expected {' or '.join(_NAMES[kind] for kind in kinds)}, got {shown(text)}")
@@ -89,16 +77,9 @@ def _stored_timestamp(text: str, kinds: Kind) -> int:
     problem = f"{shown(text)} does not look like {str(unit.name).lower()} since 1970"
     if whole is None:
         raise ValueError(problem + hint)
-    if unit not in _PER_SECOND or not _is_unmistakable(int(whole[1]), _PER_SECOND[unit]):
-        raise DoubtfulTime(f"{problem}, but is stored as such{hint}", int(whole[1]))
+    if unit not in _PER_MS or not is_plausible_field(int(whole[1]), _PER_MS[unit]):
+        raise Doubt(problem + (hint or "; convert it"), value=ExactTime(whole[1]))  # so that it is reported once
     return int(whole[1])
-
-
-def _is_unmistakable(number: int, per_second: int) -> bool:
-    seconds = number // per_second
-    if seconds < 10**9 and _DIGITS_OF_DATE.fullmatch(str(number)):  # such as YYYYMMDDhhmm
-        return False
-    return number == 0 or abs(seconds) in _PLAUSIBLE_SECONDS or seconds in _END_OF_TIME
 
 
 def _unless_text(text: str, kinds: Kind) -> Any:
@@ -110,7 +91,7 @@ def _unless_text(text: str, kinds: Kind) -> Any:
     if isinstance(value, bool):
         return value if Kind.BOOLEAN in kinds else text
     if isinstance(value, int) and kinds & _TIMESTAMPS and not kinds & (Kind.INTEGER | Kind.NUMBER):
-        raise DoubtfulTime(f'{shown(text)} is stored as text; write a timestamp as {{"long": {shown(value)}}}', text)
+        raise Doubt(f'{shown(text)} counts as text; write a timestamp as {{"long": {shown(value)}}}', value=text)
     if isinstance(value, int | float):
         wanted = Kind.NUMBER | (Kind.INTEGER if isinstance(value, int) else Kind(0))
         return value if kinds & wanted and json.dumps(value) == text and text[-1].isdigit() else text

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import time
 from collections.abc import Sequence
 from dataclasses import replace
@@ -39,6 +40,7 @@ from ottla.cli.common.output import (
     say_error,
 )
 from ottla.client.producer.producer import ACKS, Producer
+from ottla.doubts import doubt
 from ottla.errors import KafkaError, MessageTooLarge
 
 
@@ -46,16 +48,17 @@ from ottla.errors import KafkaError, MessageTooLarge
     epilog=examples(
         "printf 'one\\ntwo\\n' | ottla produce orders",
         "ottla produce orders orders.txt --key-separator : --header source=shop",
-        "ottla consume orders --until end --json | ottla produce payments --input json",
+        "ottla consume orders --until end --json | ottla produce archive --input json",
         "ottla produce orders --input whole picture.png --key picture --json",
         "ottla produce orders orders.csv --input csv --key-field id",
-        "ottla produce payments orders.csv --input csv --schema order.avsc",
+        "ottla produce payments orders.csv --input csv --schema order.avsc --strict",
         "ottla produce orders orders.txt --transactional-id loader",
     )
 )
 @click.argument("topic")
 @click.argument("files", nargs=-1, metavar="[FILE]...", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
-@click.option("-k", "--key-separator", metavar="TEXT", help="Split each line into key and value at TEXT.")
+@click.option("--key-separator", metavar="TEXT", help="Split each line into key and value at TEXT.")
+@click.option("-k", "short_separator", hidden=True, help="Like --key-separator. In kcat, -k gives the key itself.")
 @click.option("--key", metavar="TEXT", help="One key for all records.")
 @click.option(
     "--key-field",
@@ -92,6 +95,7 @@ def produce(
     topic: str,
     files: tuple[str, ...],
     key_separator: str | None,
+    short_separator: str | None,
     key: str | None,
     key_fields: tuple[str, ...],
     headers: tuple[str, ...],
@@ -111,14 +115,21 @@ def produce(
 ) -> None:
     """Send records to TOPIC from FILEs or standard input, by default one per line.
 
+    Plain JSON lines need no option: each line is a value. --input json is for the output of `consume --json`.
+
     An invalid line stops the command after all earlier lines are sent. A record may be as large as the topic allows, up
     to max.request.size (100,000,000 bytes). --json reports counts, sizes and each partition's first and last offset.
 
     A row of CSV becomes a JSON object of strings. With a schema, values are read as JSON, and cells are converted to
     the types of their fields. --registry alone implies --encode. What `consume --decode --json` printed is written
-    with the schema that it names. A warning reports a topic that is created on the way, and a value without a schema
-    in a topic that has one.
+    with the schema that it names.
     """
+    key_separator = short_separator if key_separator is None else key_separator
+    if short_separator and any(map(str.isalnum, _unescaped(short_separator).decode(errors="replace"))):
+        problem = f"-k splits each line at {short_separator!r}; use --key for a key, or --key-separator to confirm"
+        doubt(problem, "key separator")
+    if key is not None and re.fullmatch(rb"[\t :;,|=]?", _unescaped(key)):
+        doubt(f"--key gives every record the key {key!r}; to split lines, use --key-separator")
     if key_separator == "":
         raise click.BadParameter("the separator must not be empty", param_hint="--key-separator")
     if key_separator is not None and form != "lines":
@@ -162,13 +173,10 @@ def produce(
 
     async def work() -> int:
         source = reader
-        from ottla.cli.commands.produce.doubts import Doubts
-
         # First, so that a missing schema creates no topic.
         if schemas.key or schemas.value or schemas.proto or form == "json":
             source = replace(reader, conversion=await _conversion(topic, key_fields, schemas, is_json=form == "json"))
-        doubts = Doubts((source.conversion or Conversion()).encoded)
-        sender = TopicSender(bootstrap, topic, settings, doubts, is_quiet=quiet)
+        sender = TopicSender(bootstrap, topic, settings, is_quiet=quiet)
         report = ProduceReport(sender.producer, topic, as_json=as_json, is_quiet=quiet, is_atomic=is_atomic)
         try:
             async with sender:

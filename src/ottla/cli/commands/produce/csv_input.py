@@ -10,8 +10,9 @@ from dataclasses import dataclass
 from typing import BinaryIO, Final, NamedTuple
 
 from ottla.cli.common.input_lines import read_text_lines, too_large
-from ottla.cli.common.output import Refused, count_text, warn
+from ottla.cli.common.output import Refused, count_text, say
 from ottla.config.values import INT32_MAX
+from ottla.doubts import doubt
 
 SEPARATORS: Final = ",;\t|"
 
@@ -83,7 +84,7 @@ class _Table:
         if self._pending:
             raise Refused(f"{self._where()}: a quoted cell is never closed")
         if self._columns is None:
-            warn(f"{self._source} is empty; expected a header and rows")
+            doubt(f"{self._source} is empty; expected a header and rows")
 
     def _where(self) -> str:
         return f"{self._source}, line {self._number}"
@@ -154,7 +155,7 @@ class _Table:
             if len(self._columns) == 1 and self._columns[0].startswith(("# ", "```")):
                 raise Refused(f"{self._where()} looks like a comment instead of the header; use --skip-lines")
             if any(map(_NUMBER.fullmatch, self._columns)):
-                warn(f"{self._where()} is taken as the header; if the file has none, name the columns with --columns")
+                doubt(f"{self._where()} is taken as the header; if the file has none, name the columns with --columns")
             return None
         expected = len(self._columns)
         if len(cells) < expected or any(map(str.strip, cells[expected:])):
@@ -166,7 +167,7 @@ class _Table:
         if expected == 1 and self._is_guessed and (found := re.search(r"[;\t]", _QUOTED.sub("", line))):
             raise Refused(f"{self._where()}: the header has no {found[0]!r}; set --separator, or {_TITLE_HINT}")
         if _name(cells[0]) == self._columns[0] and list(map(_name, cells[:expected])) == self._columns:
-            warn(f"{self._where()} repeats the header and is skipped")
+            say(f"{self._where()} repeats the header and is skipped")
             return None
         return dict(zip(self._columns, cells, strict=False))
 

@@ -6,17 +6,18 @@ from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any, Final
 
-from ottla.cli.commands.produce.cells import DoubtfulTime, Numbers, convert
+from ottla.cli.commands.produce.cells import Numbers, convert
 from ottla.cli.commands.produce.csv_input import QuotedEmpty
 from ottla.cli.commands.produce.json_input import load_line
 from ottla.cli.commands.produce.options import SchemaChoice
 from ottla.cli.common.local_proto import load_messages
 from ottla.cli.common.options import ProtoOptions
-from ottla.cli.common.output import Refused, warn
+from ottla.cli.common.output import Refused
 from ottla.cli.common.schema_registry import read_schema, split_version, using
 from ottla.client.registry.client import RegistryClient, load_shape
 from ottla.client.registry.errors import RegistryError
 from ottla.client.registry.serializers import RegistrySerializer
+from ottla.doubts import Doubt, doubt
 from ottla.schemas.json_text import shown
 from ottla.schemas.model import SchemaType
 from ottla.schemas.shapes import Kind, Shape, shape_of
@@ -27,19 +28,18 @@ _UNDECLARED: Final = Shape(Kind.TEXT, is_optional=True)
 class SchemaEncoder:
     """Encodes a topic's keys or values. Each method raises `ValueError` for input that does not match.
 
-    `doubt` is a warning to give when the schema is first used.
+    `problem` is a doubt to report when the schema is first used.
     """
 
     def __init__(
-        self, encoding: Callable[[Any], bytes], shape: Shape, decimal_mark: str | None, doubt: str = ""
+        self, encoding: Callable[[Any], bytes], shape: Shape, decimal_mark: str | None, problem: str = ""
     ) -> None:
         self.encoding = encoding
-        self._doubt = doubt
+        self._problem = problem
         self._shape = shape
         self._numbers = Numbers(decimal_mark)
         self._by_spelling = {_spelling(name): name for name in shape.fields}
         self._is_timestamp = bool(shape.kinds & (Kind.MILLISECONDS | Kind.MICROSECONDS)) and not _takes_text(shape)
-        self._warned: set[str | None] = set()
 
     @property
     def is_scalar(self) -> bool:
@@ -91,24 +91,17 @@ class SchemaEncoder:
         return self._encode(record)
 
     def _convert(self, text: str, shape: Shape, numbers: Numbers, column: str | None = None) -> Any:
-        if isinstance(text, QuotedEmpty) and (shape.is_optional or Kind.NULL in shape.kinds):
-            self._warn_once(column, "\"\" is sent as an empty string; if it means no value, use --null ''")
         try:
             return convert(text, shape, numbers)
-        except DoubtfulTime as doubt:
-            self._warn_once(column, str(doubt))
-            return doubt.value
+        except Doubt as found:
+            place = "" if column is None else f"column {shown(column)}: "
+            doubt(f"{place}{found}", place or "cells")
+            return found.value
 
     def _encode(self, value: Any) -> bytes:
-        if self._doubt:
-            warn(self._doubt)
-            self._doubt = ""
+        if self._problem:
+            doubt(self._problem)
         return self.encoding(value)
-
-    def _warn_once(self, column: str | None, problem: str) -> None:
-        if column not in self._warned:
-            self._warned.add(column)
-            warn(problem if column is None else f"column {shown(column)}: {problem}")
 
     def _field_of(self, column: str) -> str:
         fields = self._shape.fields
@@ -170,12 +163,12 @@ async def _load_encoder(
         ) from None
     if choice.message is not None and encoding.schema.type is not SchemaType.PROTOBUF:
         raise Refused(f"--message requires a Protobuf schema, but that of {subject} is {encoding.schema.type}")
-    names, doubt = (await registry.parse(encoding.schema, subject=subject)).message_names(nested=False), ""
-    if choice.message is None and len(names) > 1:
-        doubt = f"{subject} declares {len(names)} messages, and {'keys' if is_key else 'values'} are written as the "
-        doubt += f"first, {names[0]}" + ("" if is_key else "; name the intended one with --message")
+    names, problem = (await registry.parse(encoding.schema, subject=subject)).message_names(nested=False), ""
+    if choice.message is None and len(names) > 1 and not is_key:
+        problem = f"{subject} declares {len(names)} messages, and values are written as the first, {names[0]}"
+        problem += "; name the intended one with --message"
     shape = await load_shape(registry, encoding.schema, subject, choice.message)
-    return SchemaEncoder(encoding, shape, decimal_mark, doubt)
+    return SchemaEncoder(encoding, shape, decimal_mark, problem)
 
 
 def local_encoders(proto: ProtoOptions, decimal_mark: str | None) -> dict[str, SchemaEncoder]:

@@ -10,21 +10,22 @@ from uuid import UUID
 
 from ottla.cli.commands.produce.sending import InputRecord
 from ottla.cli.common.options import MAX_PARTITIONS, MAX_TIMESTAMP_MS
-from ottla.cli.common.output import Refused, warn
+from ottla.cli.common.output import Refused
 from ottla.config.values import INT32_MAX
+from ottla.doubts import doubt
 from ottla.model import NO_TIMESTAMP_MS, TopicPartition
 from ottla.records.record import Headers
 from ottla.schemas.json_text import InvalidJson, Number, Repeating, compact, load_value
 from ottla.schemas.model import SchemaType
 from ottla.schemas.wire import unframe
+from ottla.times import doubt_about
 
 _RECORD_FIELDS: Final = frozenset(
     {"key", "key_base64", "value", "value_base64", "headers", "timestamp_ms", "topic", "partition", "offset"}
     | {"key_schema", "value_schema"}
 )
 _HEADER_FIELDS: Final = frozenset({"name", "value", "value_base64"})
-_MAX_WARNED_FIELDS: Final = 20
-_LIKELY_SECONDS: Final = range(10**9, 10**10)
+_PLAIN_JSON: Final = "to send each line as a value, omit --input json"
 
 
 class WriterSchema(NamedTuple):
@@ -68,7 +69,6 @@ class JsonParser:
         self._headers = headers
         self._partition = partition
         self._keep_partition = keep_partition
-        self._warned: set[str] = set()
 
     def parse(self, line: bytes, where: str) -> DecodedRecord | None:
         """Return the record, or None for a blank line. Raises `Refused` for an invalid one."""
@@ -87,19 +87,20 @@ class JsonParser:
         raise Refused(f"{where}: invalid JSON record ({reason})")
 
     def _record(self, parsed: object, where: str) -> DecodedRecord:
+        if not isinstance(parsed, dict):
+            raise ValueError(f"a record must be an object; {_PLAIN_JSON}")
         fields = fields_of(parsed, "a record")
         if "value" not in fields and "value_base64" not in fields:  # a typo must not write a tombstone
-            raise ValueError('it has no "value"; use null for a tombstone')
-        self._warn_unknown(fields, _RECORD_FIELDS, where)
+            raise ValueError(f'it has no "value"; use null for a tombstone, or {_PLAIN_JSON}')
+        _check_known(fields, _RECORD_FIELDS, where, f"remove them, or {_PLAIN_JSON}")
         schemas = self._take_schemas(fields, where)
         headers = fields.get("headers") or []
         if not isinstance(headers, list):
             raise ValueError('"headers" must be a list of {"name": ..., "value": ...}')
         partition = _integer(fields, "partition", 0, MAX_PARTITIONS) if self._keep_partition else None
         timestamp_ms = _integer(fields, "timestamp_ms", NO_TIMESTAMP_MS, MAX_TIMESTAMP_MS)
-        if timestamp_ms is not None and timestamp_ms in _LIKELY_SECONDS and "timestamp_ms" not in self._warned:
-            self._warned.add("timestamp_ms")
-            warn(f"{where}: timestamp_ms {timestamp_ms} is in 1970, so retention may delete the record; is it seconds?")
+        if timestamp_ms is not None and timestamp_ms > 0 and (problem := doubt_about(str(timestamp_ms))):
+            doubt(f"{where}: timestamp_ms {timestamp_ms} {problem}; retention depends on it", "timestamp_ms")
         record = DecodedRecord(
             where,
             _bytes(fields, "key") if "key" in fields or "key_base64" in fields else self._key,
@@ -137,11 +138,9 @@ class JsonParser:
             elif self._replays:
                 schemas[name] = _writer_schema(schema, f'"{label}"')
                 fields[name] = compact(fields[name])  # a decoded string is a value, not the text of a document
-            elif label not in self._warned:
-                self._warned.add(label)
-                warn(
-                    f"{where}: the {name} is sent as JSON, not with the schema in {label}; set --registry to encode it"
-                )
+            else:
+                problem = f"the {name} is sent as JSON, not with the schema in {label}; set --registry to encode it"
+                doubt(f"{where}: {problem}, or remove {label}", label)
         return schemas
 
     def _header(self, parsed: object, where: str) -> tuple[str, bytes | None]:
@@ -150,15 +149,14 @@ class JsonParser:
         if not isinstance(name, str):
             raise ValueError('the "name" of a header must be a string')
         name.encode()  # rejects lone surrogates, which JSON escapes allow
-        self._warn_unknown(fields, _HEADER_FIELDS, where)
+        _check_known(fields, _HEADER_FIELDS, where, "remove them")
         return name, _bytes(fields, "value")
 
-    def _warn_unknown(self, fields: dict[str, object], known: Set[str], where: str) -> None:
-        unknown = fields.keys() - known - self._warned
-        if unknown and len(self._warned) < _MAX_WARNED_FIELDS:
-            self._warned |= unknown
-            names = ", ".join(map(repr, sorted(unknown)[:_MAX_WARNED_FIELDS]))
-            warn(f"{where}: ignoring unknown fields {names}; expected {', '.join(sorted(known))}")
+
+def _check_known(fields: dict[str, object], known: Set[str], where: str, remedy: str) -> None:
+    if unknown := fields.keys() - known:
+        names, expected = ", ".join(map(repr, sorted(unknown)[:20])), ", ".join(sorted(known))
+        doubt(f"{where}: ignoring unknown fields {names}; expected {expected}; {remedy}", remedy)
 
 
 def load_line(text: str, *, verbatim: bool = False) -> Any:
@@ -197,7 +195,7 @@ def _writer_schema(parsed: object, what: str) -> WriterSchema:
 
 
 def _origin(fields: dict[str, object]) -> TopicPartition | None:
-    """These fields only serve a warning, so any value is accepted."""
+    """These fields only serve a doubt, so any value is accepted."""
     topic, partition = fields.get("topic"), fields.get("partition")
     if isinstance(topic, str) and isinstance(partition, Number) and 0 <= partition <= MAX_PARTITIONS:
         return TopicPartition(topic, int(partition))

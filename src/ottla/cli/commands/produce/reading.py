@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import re
 import sys
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
@@ -15,11 +16,13 @@ from ottla.cli.commands.produce.sending import InputRecord
 from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.input_lines import read_lines, read_whole
 from ottla.cli.common.output import Refused
+from ottla.doubts import Doubt, doubt
 from ottla.records.record import Headers
 
 _JSON_BYTES_PER_BYTE: Final = len(r"\u0000")
 _JSON_ENVELOPE_BYTES: Final = 4096
 _RECORDS_AHEAD: Final = 100
+_JSON_LINE: Final = re.compile(rb'\{"topic":"[^"]+","partition":\d+,"offset":\d+,"timestamp_ms":')
 
 R = TypeVar("R", bound=InputRecord)
 
@@ -101,6 +104,8 @@ class InputReader:
     def _parse_line(self, line: bytes, where: str) -> InputRecord | None:
         if self.conversion is not None and self.conversion.reads_values and not line.strip():
             return None
+        if line.startswith(b'{"topic":') and _JSON_LINE.match(line):
+            doubt(f"{where}: a whole line of `consume --json` is sent as the value; see --input json", "JSON lines")
         key, value = self.key, line
         if self.key_separator is not None:
             key, separator, value = line.partition(self.key_separator)
@@ -108,6 +113,8 @@ class InputReader:
                 if not line.strip():
                     return None
                 raise Refused(f"{where}: no key separator {self.key_separator.decode(errors='replace')!r} found")
+            if key.startswith(b'{"') and key.count(b"{") > key.count(b"}"):
+                doubt(f"{where}: the key separator cuts a JSON object in two; see --key-field", "key separator")
         return InputRecord(where, key, None if value == self.null else value, self.headers, self.partition)
 
 
@@ -120,7 +127,7 @@ async def _replayed(records: Iterable[DecodedRecord], conversion: Conversion) ->
             if len(ready) == _RECORDS_AHEAD:
                 yield ready
                 ready = []
-    except Refused:
+    except (Refused, Doubt):
         yield ready
         raise
     yield ready

@@ -11,13 +11,14 @@ import click
 
 from ottla.cli.commands.produce.json_input import WriterSchema
 from ottla.cli.commands.produce.options import SchemaChoice, SchemaOptions
-from ottla.cli.common.output import Refused, warn
+from ottla.cli.common.output import Refused
 from ottla.cli.common.schema_registry import split_version, using
 from ottla.client.registry.cache import Cache
 from ottla.client.registry.client import RegistryClient, context_of, context_prefix, unless_missing
 from ottla.client.registry.errors import INVALID_SCHEMA, RegistryError
 from ottla.client.registry.model import Schema
 from ottla.client.registry.serializers import Encoding
+from ottla.doubts import doubt
 from ottla.schemas.json_text import load_value
 from ottla.schemas.model import ParsedSchema
 from ottla.schemas.wire import frame, frame_in_header
@@ -52,7 +53,6 @@ class Replayer:
         self._choices = {"key": options.key, "value": options.value}
         self._prepared = prepared
         self._targets: Cache[tuple[str, WriterSchema], _TargetSchema] = Cache(_CAPACITY)
-        self._warned: set[str] = set()
 
     async def encode(self, name: str, text: str, writer: WriterSchema) -> tuple[bytes, tuple[str, bytes] | None]:
         """Return the "key" or "value", and the header that it needs, if any. Raises `InvalidValue` or `Refused`."""
@@ -77,19 +77,6 @@ class Replayer:
                 schema_id, schema = self._prepared[name].schema_id, self._prepared[name].schema
             else:
                 schema_id, schema = await _choose(registry, name, subject, writer)
-            if self._choices[name] is None and name not in self._warned:  # Ottla 0.3.0 stored such a line as JSON
-                self._warned.add(name)
-                warn(
-                    f"the {name} is encoded with the {schema.type} schema in {name}_schema; remove that field to "
-                    f"store plain JSON, or confirm with {'--encode-key' if name == 'key' else '--encode'}"
-                )
-            latest = self._prepared.get(name)
-            if latest and latest.schema_id != schema_id and name not in self._warned:  # 0.3.0 converted the line
-                self._warned.add(name)
-                warn(
-                    f"the {name} keeps the schema in {name}_schema, which is not the latest; to convert it, "
-                    f"use {'--key-subject' if name == 'key' else '--subject'} {subject}:latest"
-                )
             return _TargetSchema(schema_id, schema, await registry.parse(schema, subject=subject))
 
 
@@ -100,7 +87,10 @@ async def _choose(registry: RegistryClient, name: str, subject: str, writer: Wri
     if named is not None and (version := await _if_usable(registry.lookup(subject, named, deleted=True))):
         return writer.id if isinstance(writer.id, int) else version.id, named
     if latest := await unless_missing(registry.version(subject)):
-        warn(f"subject {subject!r} lacks the input's schema {writer.id}, so its version {latest.version} is used")
+        doubt(
+            f"subject {subject!r} lacks the input's schema {writer.id}, so its version {latest.version} is used; "
+            f"confirm with {'--key-subject' if name == 'key' else '--subject'} {subject}:latest"
+        )
         return latest.id, latest.schema
     if named is None:
         raise Refused(

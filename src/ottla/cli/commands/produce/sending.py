@@ -6,16 +6,18 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, Protocol, Self
+from typing import Final, Self
 
 from ottla.cli.common.options import MAX_TIMESTAMP_MS, cluster_settings
-from ottla.cli.common.output import Refused, warn
+from ottla.cli.common.output import Refused, say, warn
+from ottla.cli.common.safety import check_spelling
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.errors import CommitOutcomeUnknown
-from ottla.client.metadata import TopicInfo
+from ottla.client.partitioner import KEY_PLACEMENTS
 from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.clock import SystemClock
+from ottla.doubts import Doubt, doubt
 from ottla.errors import (
     InvalidProducerEpoch,
     InvalidRecord,
@@ -58,14 +60,6 @@ class InputRecord:
     origin: TopicPartition | None = None
 
 
-class RecordCheck(Protocol):
-    """Looks at each record before it is sent."""
-
-    async def prepare(self, admin: Admin, name: str, topic: TopicInfo | None) -> None: ...
-
-    def check(self, record: InputRecord) -> None: ...
-
-
 class _TopicRules:
     """Predicts which records a topic may reject. Kafka's defaults stand in for settings that cannot be read."""
 
@@ -96,21 +90,13 @@ class TopicSender:
         max_record_bytes: No larger record can be delivered, so readers need not buffer more.
     """
 
-    def __init__(
-        self,
-        bootstrap: str,
-        topic: str,
-        settings: ProducerSettings,
-        checks: RecordCheck | None = None,
-        *,
-        is_quiet: bool = False,
-    ) -> None:
+    def __init__(self, bootstrap: str, topic: str, settings: ProducerSettings, *, is_quiet: bool = False) -> None:
         self.producer = Producer(bootstrap, settings=settings, cluster=cluster_settings(allow_auto_create_topics=True))
         self.max_record_bytes = settings.max_request_size
         self._bootstrap = bootstrap
         self._topic = topic
         self._settings = settings
-        self._checks = checks
+        self._partition_count = 0
         self._is_quiet = is_quiet
         self._rules = _TopicRules({})
         self._sending: asyncio.Task[None] | None = None
@@ -131,19 +117,19 @@ class TopicSender:
 
     async def _check_topic(self, admin: Admin) -> None:
         found = (await admin.describe_topics([self._topic])).get(self._topic)  # unlike the producer, it creates none
+        if isinstance(found, UnknownTopicOrPartition):
+            check_spelling("topic", self._topic, [one.name for one in await admin.list_topics()])
         with suppress(UnknownTopicOrPartition):
             await self.producer.partitions_of(self._topic, patience_ms=AUTO_CREATE_TIMEOUT_MS)
         try:  # a slow response to the request that created the topic may have used up the timeout
-            await self.producer.partitions_of(self._topic, patience_ms=0)
+            self._partition_count = len(await self.producer.partitions_of(self._topic, patience_ms=0))
         except UnknownTopicOrPartition:
             raise Refused(
                 f"topic {self._topic!r} does not exist and was not created automatically; "
                 f"try: ottla topics create {self._topic}"
             ) from None
         if isinstance(found, UnknownTopicOrPartition) and not self._is_quiet:
-            warn(f"topic {self._topic!r} did not exist and was created automatically")
-        if self._checks is not None:
-            await self._checks.prepare(admin, self._topic, found if isinstance(found, TopicInfo) else None)
+            say(f"topic {self._topic!r} did not exist and was created automatically")
 
     async def _load_rules(self, admin: Admin) -> None:
         resource = ConfigResource.topic(self._topic)
@@ -189,7 +175,7 @@ class TopicSender:
             warn(f"{_ABORTED}; it exceeded -X transaction.timeout.ms={timeout_ms}, or another client fenced its id")
             return error
         except (Refused, KafkaError) as error:
-            warn(_ABORTED)
+            say(_ABORTED)
             return error
         except asyncio.CancelledError:
             check = f"ottla transactions describe {self._settings.transactional_id}"
@@ -208,20 +194,23 @@ class TopicSender:
             return MessageTooLarge(
                 f"{str(error).rstrip('.')}; see the topic's max.message.bytes and -X max.request.size"
             )
+        except Doubt as error:
+            return Refused(str(error))
         except (Refused, KafkaError) as error:
             return error
         return None
 
     async def _send(self, records: Iterable[InputRecord]) -> None:
         for record in records:
-            if self._checks is not None:
-                self._checks.check(record)
-            # A rejected record fails its whole batch while later batches succeed, so send a doubtful one on its own.
-            is_doubtful = self._rules.may_reject(record)
-            if is_doubtful:
+            if record.origin is not None and record.key is not None and record.partition is None:
+                self._check_placement(record.where, record.key, record.origin)
+            # A rejected record fails its whole batch while later batches succeed, so send a risky one on its own.
+            is_risky = self._rules.may_reject(record)
+            if is_risky:
                 await self.producer.flush()
                 if str(self._settings.acks) == "0":
-                    warn(f"{record.where}: the topic may reject this record, which acks=0 does not report")
+                    problem = "the topic may reject this record, which acks=0 does not report; use --acks all"
+                    doubt(f"{record.where}: {problem}", problem)
             try:
                 delivery = await self.producer.send(
                     self._topic,
@@ -231,11 +220,20 @@ class TopicSender:
                     headers=record.headers,
                     timestamp_ms=record.timestamp_ms,
                 )
-                if is_doubtful:
+                if is_risky:
                     await self.producer.flush()
                     await delivery
             except (MessageTooLarge, InvalidRecord, InvalidTimestamp, UnknownTopicOrPartition) as error:
                 raise type(error)(f"{record.where}: {error}") from None
+
+    def _check_placement(self, where: str, key: bytes, origin: TopicPartition) -> None:
+        new = KEY_PLACEMENTS[self._settings.partitioner](key, self._partition_count)
+        if origin.topic == self._topic and new not in (None, origin.partition):
+            doubt(
+                f"{where}: the record is from partition {origin.partition}, but its key sends it to partition {new}, "
+                "where it does not replace or delete the original; add --keep-partition to prevent that",
+                "moved keys",
+            )
 
     async def _drain(self) -> None:
         async def finish() -> None:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from ottla.cli.commands.produce.json_input import DecodedRecord, fields_of, load_line
 from ottla.cli.commands.produce.sending import InputRecord
 from ottla.cli.common.output import Refused
+from ottla.doubts import Doubt
 from ottla.records.record import Headers
 from ottla.schemas.json_text import compact
 from ottla.schemas.wire import KEY_HEADER, VALUE_HEADER
@@ -57,7 +58,7 @@ class Conversion:
                 record.key = _encode("key", self.key_encoder, record.key)
             if self.value_encoder is not None and record.value is not None and "value" not in decoded:
                 record.value = _encode("value", self.value_encoder, record.value)
-        except (ValueError, RecursionError) as error:
+        except (ValueError, RecursionError, Doubt) as error:
             raise _refused(record.where, error) from None
         return self._without_schema_headers(record)
 
@@ -76,7 +77,7 @@ class Conversion:
                 data, header = await self.replayer.encode(name, getattr(record, name).decode(), writer)
             except ValueError as error:
                 raise Refused(f"{record.where}: the {name} does not match its schema: {error}") from None
-            except Refused as error:
+            except (Refused, Doubt) as error:
                 raise type(error)(f"{record.where}: {error}") from None
             setattr(record, name, data)
             record.headers = (*_without(record.headers, [name]), *([header] if header else []))
@@ -96,7 +97,7 @@ class Conversion:
             record.value = (
                 _ENCODER.encode(cells).encode() if encoder is None else encoder.from_row(cells, row.separator)
             )
-        except ValueError as error:
+        except (ValueError, Doubt) as error:
             raise _refused(record.where, error) from None
         return self._without_schema_headers(record)
 

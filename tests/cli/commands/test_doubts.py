@@ -1,0 +1,152 @@
+"""A likely mistake stops a strict command before the harm, and otherwise draws one warning."""
+
+import json
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.cli.harness import Ottla
+from tests.client.registry.scripted import scripted_registry
+
+AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+VISIT = {
+    "type": "record",
+    "name": "Visit",
+    "fields": [{"name": "at", "type": {"type": "long", "logicalType": "timestamp-millis"}}],
+}
+FUTURE_TRIM = "topics trim orders --before @2162-05-04"
+
+
+@pytest.fixture
+def ottla(ottla_broker, capsys, monkeypatch, tmp_path):
+    """The topic `orders` has three records, of which the group `billing` has read one."""
+    monkeypatch.setenv("OTTLA_BOOTSTRAP", ottla_broker.address)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    Path("visit.avsc").write_text(json.dumps(VISIT))
+    ottla_broker.create_topic("orders", partitions=1)
+    harness = Ottla(capsys, monkeypatch)
+
+    def run(line, stdin=""):
+        return harness(*line.split(), stdin=stdin.encode())
+
+    run("produce orders", "a\nb\nc\n")
+    run("groups reset billing --to 1 --topic orders")
+    return run
+
+
+def state(ottla):
+    commands = ("topics list", "topics describe orders", "groups list", "groups describe billing", "quotas list")
+    others = ("configs get broker default", "acls list", "profiles list")
+    return [ottla(f"{command} --json").out for command in commands + others], sorted(Path().iterdir())
+
+
+SLIPS = [
+    ("topics trim orders --before @0226-05-04", "", "in the year 226"),
+    ("topics alter orders -c retention.ms=604800", "", "after 604.8 seconds"),
+    ("configs set topic orders retention.bytes=0", "", "less than 1 MiB"),
+    ("configs set broker default log.retention.ms=86400", "", "after 86.4 seconds"),
+    ("topics create audit -c retention.ms=7", "", "add --force"),
+    ("topics create payments 3", "", "use --partitions"),
+    ("topics delete orders 0", "", "ottla topics trim"),
+    ("groups reset billing --to 1000", "", "use --to end"),
+    ("groups reset billing --to @2162-05-04", "", "use --to end"),
+    ("groups reset biling --to start --topic orders", "", "did you mean 'billing'"),
+    ("consume orders --until end --group billing --filter z", "", "enable.auto.commit"),
+    ("consume orders --from @-1h --until @-2h", "", "nothing is read"),
+    (FUTURE_TRIM, "", "use --before end"),
+    ("produce ordres", "d\n", "did you mean 'orders'"),
+    ("produce orders -k 42", '{"order":42,"paid":true}\n' * 2, "use --key for a key"),
+    ("produce orders --key-separator :", '{"order":42}\n' * 2, "cuts a JSON object"),
+    ("produce orders --key :", "ann:1\n", "use --key-separator"),
+    ("produce orders -H source:shop", "d\n", "NAME=VALUE"),
+    ("produce orders -X akcs=1", "d\n", "unsupported client property"),
+    ("produce orders", "d\re\r", "--delimiter"),
+    ("produce orders -i csv", "1,2\n3,4\n", "--columns"),
+    ("produce orders -i json", '{"sensor":"a","value":1}\n' * 2, "omit --input json"),
+    ("produce orders -i json", '{"value":1,"timestamp_ms":1772619300}\n' * 2, "looks like seconds"),
+    ("quotas unset --user alice producer_byte_rate", "", "ottla quotas list"),
+    ("acls add alice read --topic orders*", "", "may never match"),
+    ("commitlog append values.log visit.avsc", "", "standard input"),
+    ("profiles set local linger.sm=5", "", "did you mean linger.ms"),
+]
+
+
+@pytest.mark.ottla({"authorizer.class.name": AUTHORIZER, "super.users": "User:ANONYMOUS"})
+def test_a_strict_command_stops_at_a_slip_and_changes_nothing(ottla):
+    before = state(ottla)
+    for command, stdin, remedy in SLIPS:
+        stopped = ottla(f"{command} --strict", stdin)
+        assert (stopped.code, remedy in stopped.err, "--no-strict" in stopped.err) == (1, True, True), stopped
+    assert state(ottla) == before
+
+
+@pytest.mark.ottla({"authorizer.class.name": AUTHORIZER, "super.users": "User:ANONYMOUS"})
+def test_a_script_continues_with_one_warning(ottla):
+    for command, stdin, remedy in SLIPS:
+        if not command.startswith("topics delete"):
+            done = ottla(command, stdin)
+            assert (done.code, remedy in done.err, done.err.count("warning")) == (0, True, 1), (command, done)
+
+
+def test_a_terminal_is_strict_unless_the_user_says_otherwise(ottla, ottla_broker, monkeypatch):
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    assert (ottla(FUTURE_TRIM).code, len(ottla_broker.records("orders"))) == (1, 3)
+    assert (ottla(f"{FUTURE_TRIM} --no-strict").code, len(ottla_broker.records("orders"))) == (0, 0)
+
+
+def test_the_environment_makes_a_whole_script_strict(ottla, monkeypatch):
+    monkeypatch.setenv("OTTLA_STRICT", "1")
+    assert ottla(FUTURE_TRIM).code == 1
+
+
+def test_what_is_meant_passes_without_a_warning(ottla):
+    for command, stdin in (
+        ("topics trim orders --before @2020-01-01", ""),
+        ("topics alter orders -c retention.ms=600000 -c retention.bytes=-1", ""),
+        ("topics alter orders -c retention.ms=90000 --force", ""),
+        ("groups reset billing --to -100", ""),
+        ("groups reset billing2 --to 3 --topic orders", ""),
+        ("consume orders --until end --group billing --filter z -X enable.auto.commit=true", ""),
+        ("produce orders-2", "d\n"),
+        (r"produce orders -k \t", "ann\t1\n"),
+        ("produce orders --key-separator SEP", "annSEP1\n"),
+        ("produce orders --key-separator |", '{"id":1}|{"paid":true}\n'),
+        ("produce orders -i json", '{"value":1,"timestamp_ms":1000}\n'),
+    ):
+        done = ottla(f"--strict {command}", stdin)
+        assert (done.code, "warning" in done.err) == (0, False), (command, done)
+
+
+@pytest.mark.parametrize(
+    ("form", "template"), [("csv", "at\n1772619300000\n%s\n0\n"), ("lines", '{"at":0}\n{"at":%s}\n')]
+)
+def test_a_strict_import_sends_the_lines_before_a_doubtful_time_and_no_other(ottla, ottla_broker, form, template):
+    for count, number in enumerate((1772619300, 20261227, 46383), 1):
+        command = f"produce visits -i {form} --schema visit.avsc --registry {ottla_broker.registry_url} --strict"
+        stopped = ottla(command, template % number)
+        assert (stopped.code, f"line {3 if form == 'csv' else 2}: " in stopped.err) == (1, True), stopped
+        assert len(ottla_broker.records("visits")) == count
+
+
+def test_a_misspelled_subject_is_a_doubt(ottla, ottla_broker, monkeypatch):
+    monkeypatch.setenv("OTTLA_REGISTRY", ottla_broker.registry_url)
+    ottla("schemas register visits-value visit.avsc")
+    for verb in ("register {} visit.avsc", "check {} visit.avsc", "compatibility {} --set none"):
+        assert "did you mean 'visits-value'" in ottla(f"schemas {verb.format('visit-value')} --strict").err
+    assert "visit-value" not in ottla("schemas list").out
+
+
+def test_a_registry_that_fails_is_not_taken_for_a_missing_one(ottla):
+    with scripted_registry() as server:
+        server.failure = 500, {"error_code": 500, "message": "The registry cannot run protoc"}
+        failed = ottla(f"schemas list --registry {server.url} -X max.retries=0")
+    assert (failed.code, "cannot run protoc" in failed.err) == (1, True)
+    assert "cannot reach" not in failed.err and "running?" not in failed.err
+
+
+def test_plain_json_lines_are_refused_with_the_remedy(ottla):
+    for line in ('{"id":1}', "[1]"):
+        refused = ottla("produce orders --input json", line)
+        assert (refused.code, "omit --input json" in refused.err) == (1, True)
