@@ -80,7 +80,7 @@ class ProblemKind(StrEnum):
     """Warning: the check for corruption cannot start, or cannot read a segment."""
     SIZE_CAP = "size-cap"
     """Warning: the [cap on the total size](../operations/disks.md#cap-the-total-size) cannot be met, or its check
-    fails. Ends when the logs fit."""
+    fails. Ends when the logs fit. In a cluster, [producers wait](../cluster-sizing.md#cap-the-size) meanwhile."""
 
     # The broker
     CERTIFICATE = "certificate"
@@ -117,7 +117,7 @@ class ProblemKind(StrEnum):
     """Outage in a cluster: a partition has been loading or draining for 15 s, or cannot be restored. For the latter,
     put the object back or run `ottla cluster accept-loss`."""
     MAINTENANCE = "maintenance"
-    """Warning in a cluster: a background task keeps failing, or the database's disk has no room for the reserve."""
+    """Warning in a cluster: a background task keeps failing."""
 
 
 class Problem(NamedTuple):

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 
 import asyncpg
 import pytest
@@ -49,6 +49,77 @@ def show(url, setting):
 )
 def test_each_host_gets_its_own_url(url, hosts):
     assert list(parse_database_url(url).host_urls) == [f"postgresql://{one}/d?application_name=ottla" for one in hosts]
+
+
+@pytest.mark.parametrize(
+    ("rest", "name"),
+    [
+        ("u:p@a:6/d?host=b", "host"),
+        ("u:p@a,b/d?host=a", "host"),
+        (":6/d?host=b", "host"),
+        ("a:6/d?port=7", "port"),
+        ("a:6,b/d?port=7", "port"),
+        ("a:6/d?port=", "port"),
+        ("a/d?dbname=e", "dbname"),
+        ("a/?dbname=e", "dbname"),
+        ("a/d?dbname=", "dbname"),
+        ("u@a/d?user=v", "user"),
+        ("u:hunter1@a/d?password=hunter2", "password"),
+        ("u@a/d?password=hunter+2", "password"),
+        ("u@a/d?passfile=/a+b", "passfile"),
+        ("u:p+q@a:6/d+e?host=a&port=6&user=u&password=p%2Bq&dbname=d%2Be&application_name=a+b", None),
+        ("[::1],b:6?host=::1,b&port=6&user=u&password=p%20q&dbname=d", None),
+        ("/d?host=a,b&port=6,7", None),
+    ],
+)
+def test_a_url_that_libpq_reads_differently_is_ambiguous(rest, name):
+    found = parse_database_url(f"postgresql://{rest}").ambiguities
+    assert [name in one and "hunter" not in one for one in found] == ([True] if name else [])
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "ottla@127.0.0.1:{port}/postgres?dbname=template1",
+        "ottla@127.0.0.1:{port}/?dbname=template1",
+        "ottla@127.0.0.1:{port}?dbname=template1",
+        "ottla@127.0.0.1:{port}/postgres?dbname=postgres&user=ottla",
+        "ottla@127.0.0.1:{port}/postgres?user=pg_monitor",
+        "127.0.0.1:{port}/postgres?user=ottla",
+        "ottla@127.0.0.1:{port}/postgres?port={closed}",
+        "ottla@127.0.0.1:{closed}/postgres?port={port}",
+        "ottla@127.0.0.1/postgres?port={port}",
+        "ottla@127.0.0.1:{port}/postgres?host={folder}",
+        "ottla@/postgres?host=127.0.0.1&port={port}",
+        "ottla@127.0.0.1:{port}/postgres?options=-cottla.x%3Da+-cottla.y%3Db",
+        "ottla@127.0.0.1:{port}/postgres?options=-cottla.x%3Da%2Bb",
+    ],
+)
+def test_a_url_is_ambiguous_exactly_if_psql_gets_another_session(postgres, url):
+    url = "postgresql://" + url.format(port=postgres.port, closed=find_free_port(), folder=postgres.directory)
+    session = "select concat(current_database(), '/', session_user, '/', current_setting('ottla.x', true))"
+    ours = theirs = None
+    with suppress(DatabaseError):
+        ours = run(url, lambda database: query(database.session(), session))
+    with suppress(RuntimeError):
+        theirs = postgres.sql(session, url)
+    assert ours or theirs
+    assert bool(parse_database_url(url).ambiguities) == (ours != theirs)
+
+
+@pytest.mark.parametrize(
+    ("parameters", "schema"),
+    [
+        ("options=-csearch_path%3Dstaging", "staging"),
+        ("options=-c%20SEARCH_PATH%3D%22staging%22,ottla%20-cwork_mem%3D9MB", "staging"),
+        ("options=--search-path%3Dstaging", "staging"),
+        ("search_path=staging", "staging"),
+        ("options=-csearch_path%3Dottla,public", None),
+        ("options=-cwork_mem%3D9MB", None),
+    ],
+)
+def test_another_schema_is_recognised_in_any_spelling(parameters, schema):
+    assert parse_database_url(f"postgresql://a/d?{parameters}").other_schema == schema
 
 
 @pytest.mark.parametrize("parameter", ["channel_binding=require", "require_auth=md5", "connect_timeout=soon"])

@@ -33,6 +33,20 @@ def test_a_backup_role_needs_no_new_grant_for_the_reserve(postgres, urls):
         assert postgres.sql(f"select has_table_privilege('public', 'ottla.{table}', 'select')", urls[0]) == "t"
 
 
+def test_the_reserve_of_the_previous_release_is_freed_for_good(postgres, database_url, tmp_path, monkeypatch):
+    fill = "begin; insert into ottla.reserve select '' from generate_series(1, 100); rollback"
+    with monkeypatch.context() as previous_release:
+        names = list(migrations.MIGRATIONS)
+        earlier = {name: migrations.MIGRATIONS[name] for name in names[: names.index("empty-the-reserve")]}
+        previous_release.setattr(migrations, "MIGRATIONS", earlier)
+        asyncio.run(open_services(database_url, tmp_path.as_uri()))
+    postgres.sql(fill, database_url)
+    asyncio.run(open_services(database_url, tmp_path.as_uri()))
+    assert postgres.sql("select pg_relation_size('ottla.reserve')", database_url) == "0"
+    with pytest.raises(RuntimeError, match="stays_empty"):
+        postgres.sql(fill, database_url)
+
+
 def test_a_failed_migration_leaves_nothing_behind(postgres, urls, monkeypatch):
     monkeypatch.setitem(migrations.MIGRATIONS, "next", f"{ADD_COLUMN}; select 1 / 0")
     with pytest.raises(DatabaseError, match="division by zero"):

@@ -91,6 +91,32 @@ def test_the_database_and_the_store_must_belong_together(postgres, seaweedfs, da
     assert "belongs to cluster same" in refusal(database_url, store_url, cluster_id="other")
 
 
+def test_an_ambiguous_database_creates_no_cluster_and_keeps_an_existing_one(postgres, database_url, store_url, caplog):
+    ambiguous = f"{database_url}?dbname=postgres"
+    assert "psql prefers the parameter dbname" in refusal(ambiguous, store_url)
+    assert not has_schema(postgres, database_url)
+    created = asyncio.run(open_services(database_url, store_url))
+    assert asyncio.run(open_services(ambiguous, store_url)).store_id == created.store_id
+    assert f"the database {database_url.rpartition('/')[2]!r}" in caplog.text
+
+
+def test_a_failed_login_names_a_plus_sign_in_the_password(database_url, store_url):
+    assert "%2B" in refusal(database_url.replace("ottla@", "eve@") + "?password=hunter+2", store_url)
+
+
+def test_an_overridden_endpoint_creates_no_cluster_and_keeps_an_existing_one(
+    postgres, seaweedfs, database_url, store_url, monkeypatch, caplog
+):
+    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", seaweedfs.endpoint)
+    ambiguous = store_url.replace(f":{seaweedfs.port}", f":{free_ports(1)[0]}")
+    assert "AWS_ENDPOINT_URL_S3 overrides" in refusal(database_url, ambiguous)
+    assert not has_schema(postgres, database_url) and asyncio.run(keys(store_url)) == []
+    created = asyncio.run(open_services(database_url, store_url))
+    assert not caplog.text
+    assert asyncio.run(open_services(database_url, ambiguous)).store_id == created.store_id
+    assert caplog.text.rstrip().endswith(f"at {seaweedfs.endpoint}")
+
+
 def test_a_newer_schema_is_refused(postgres, database_url, store_url):
     asyncio.run(open_services(database_url, store_url))
     postgres.sql("update ottla.cluster set format_version = 99", database_url)

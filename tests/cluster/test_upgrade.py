@@ -7,6 +7,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from ottla.client import sync
+from ottla.client.admin.configs import ConfigResource
 from ottla.cluster.migrations import MIGRATIONS
 from ottla.cluster.services import open_services
 from ottla.cluster.tools.check import check_cluster
@@ -125,9 +126,27 @@ def test_a_release_without_the_database_store_serves_the_objects_once_they_are_m
         assert without_new_fields(contents(broker, recorded), recorded) == recorded
 
 
+def hold_reserve(postgres, database_url, *, is_released):
+    """Make brokers of 0.5.0 fill their reserve, or release it as on a full disk."""
+    if is_released:
+        refuse = "create function refuse() returns trigger language plpgsql as 'begin raise disk_full; end'"
+        postgres.sql(
+            f"{refuse}; create trigger refuse before insert on ottla.reserve execute function refuse()", database_url
+        )
+    change = f"size_bytes = {16 << 20}, is_released = {is_released}"
+    postgres.sql(f"update ottla.reserve_state set {change}", database_url)
+    if is_released:
+        reported = "select count(*) from ottla.report where content like '%has filled up%'"
+        wait_until(lambda: postgres.sql(reported, database_url) == "3", "the limit on records")
+    else:
+        wait_until(lambda: postgres.sql("select pg_relation_size('ottla.reserve')", database_url) != "0", "the reserve")
+
+
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(("version", "store"), UPGRADES)
-def test_a_rolling_upgrade_under_load_loses_nothing(request, postgres, database_url, store, previous_source, tmp_path):
+def test_a_rolling_upgrade_under_load_loses_nothing(
+    request, postgres, database_url, version, store, previous_source, tmp_path
+):
     def wait_for_writes():
         """Wait until all brokers lead partitions, and have sealed a segment of each."""
         sealed = """select count(distinct lease), count(distinct number)
@@ -153,8 +172,13 @@ def test_a_rolling_upgrade_under_load_loses_nothing(request, postgres, database_
         clients = [spawn(cleanup, work, cluster.addresses) for work in (numbers.write, numbers.verify)]
         wait_for_writes()
 
+        if version == "0.5.0":
+            hold_reserve(postgres, database_url, is_released=store == "database")
         replace(first, first.stop, None)
         assert applied_migrations(postgres, database_url) == set(MIGRATIONS)
+        with sync.Admin(first.address) as admin:  # earlier releases must tolerate the setting
+            cap = {"ottla.cluster.max.total.bytes": str(1 << 40)}
+            assert not any(admin.alter_configs({ConfigResource.broker(None): cap}).values())
         replace(first, first.kill, previous_source)  # old brokers fence a new one, and one starts on the new tables
         for node in cluster.nodes:
             replace(node, node.stop, None)
@@ -164,4 +188,5 @@ def test_a_rolling_upgrade_under_load_loses_nothing(request, postgres, database_
             client.join()
             assert client.exitcode == 0
         numbers.verify(cluster.addresses)
+    assert postgres.sql("select pg_relation_size('ottla.reserve')", database_url) == "0"
     assert findings(database_url, store_url) == []

@@ -224,6 +224,8 @@ SHAPES: Final[dict[str, Shape]] = {
         "has_synchronous_standby": "yes/no",
         **dict.fromkeys(("segments", "segment_bytes", "wal_rows", "garbage_objects"), "number"),
         "warnings": ["text"],
+        "cap_bytes": "number?",
+        **dict.fromkeys(("size_bytes", "occupied_bytes", "table_bytes"), "number"),
     },
     "cluster check": {
         **dict.fromkeys(("partitions", "objects", "unreferenced_objects"), "number"),

@@ -11,7 +11,6 @@ from typing import Final, NamedTuple
 
 import asyncpg
 
-from ottla.cluster.allowance import REMEDY, Allowance
 from ottla.cluster.connector import DRIVER_ERRORS, Connection, Connector, describe_error
 from ottla.cluster.database_url import parse_database_url
 from ottla.cluster.errors import ClusterError, DatabaseError, DatabaseFull, ServiceError
@@ -39,7 +38,7 @@ class Database:
 
     def __init__(self, url: str, format_version: int = FORMAT_VERSION) -> None:
         """Leases are granted only while the cluster has this version. Raises `ClusterError` for a malformed URL."""
-        parsed = parse_database_url(url)
+        self.url = parsed = parse_database_url(url)
         self.on_commit: Callable[[float], None] = lambda seconds: None
         """Receives the duration of each fenced commit."""
         self.name = parsed.name
@@ -47,7 +46,6 @@ class Database:
         self.sessions: set[DatabaseSession] = set()
         """Those that have been used and not closed."""
         self.connector = Connector(parsed, format_version)
-        self.allowance = Allowance()
         self._retried: dict[object, ServiceError] = {}
         self._host = self.connector.current_host
 
@@ -176,8 +174,7 @@ class DatabaseSession:
             was_closed = connection.is_closed()
             self._disconnect()
             if isinstance(error, asyncpg.DiskFullError):
-                self.database.allowance.has_met_full_disk = True
-                raise DatabaseFull(f"{self.database.name} is full ({describe_error(error)}); {REMEDY}") from None
+                raise DatabaseFull(f"{self.database.name} is full ({describe_error(error)}); add space") from None
             if isinstance(error, DRIVER_ERRORS):
                 self._raise_problem(describe_error(error))
             # asyncpg raises arbitrary errors if the connection closes between two steps of a query.

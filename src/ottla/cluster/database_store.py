@@ -11,11 +11,9 @@ import asyncio
 import secrets
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AbstractContextManager, nullcontext
 from time import perf_counter
 from typing import Any, Final
 
-from ottla.cluster.allowance import REMEDY
 from ottla.cluster.database import Connection, Database
 from ottla.cluster.errors import CorruptData, DatabaseError, DatabaseFull, MissingObject, StoreError, StoreFull
 from ottla.cluster.store import Store, StoredObject
@@ -71,17 +69,10 @@ class DatabaseStore(Store):
         self._idle = deque((database.session(is_background=True), secrets.randbits(63)) for _ in range(CONNECTIONS))
         """Sessions with the keys of their locks. The last is used first, so that an idle broker opens only one."""
         self._turns = asyncio.Semaphore(CONNECTIONS)
-        self._database = database
-
-    def claiming_space(self, size_bytes: int) -> AbstractContextManager[None]:
-        if not self._database.allowance.allows("chunk", size_bytes):
-            raise StoreFull(f"{self._database.name} is full; {REMEDY}")
-        return self._database.allowance.spending("chunk", size_bytes)
 
     async def put(self, key: str, data: bytes | AsyncIterator[bytes]) -> None:
         started_at = perf_counter()
-        with self.claiming_space(len(data)) if isinstance(data, bytes) else nullcontext():
-            await self._write(key, data)
+        await self._write(key, data)
         self.on_upload(perf_counter() - started_at)
 
     async def replace(self, key: str, data: bytes) -> None:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import re
 import ssl
+from collections.abc import Iterator
+from itertools import cycle
 from typing import Final, NamedTuple
-from urllib.parse import parse_qsl, quote, urlencode
+from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from ottla.cluster.errors import ClusterError
 
@@ -55,6 +57,10 @@ class DatabaseUrl(NamedTuple):
     host_urls: tuple[str, ...]
     connect_seconds: float
     host_names: tuple[str, ...]
+    ambiguities: list[str]
+    """Where libpq reads the URL differently. Our reading stays, because existing clusters depend on it."""
+    other_schema: str | None
+    """The first entry of the URL's `search_path`, unless that is `ottla`. It has no effect."""
 
 
 def parse_database_url(url: str) -> DatabaseUrl:
@@ -77,7 +83,42 @@ def parse_database_url(url: str) -> DatabaseUrl:
         tuple(f"postgresql://{parts['login']}{host}{parts['path']}?{urlencode(parameters)}" for host in hosts),
         int(timeout) if int(timeout) > 0 else CONNECT_SECONDS,
         tuple(f"postgresql://{host}{parts['path']}" for host in hosts),
+        list(_find_ambiguities(parts)),
+        _find_other_schema(parameters),
     )
+
+
+def _find_ambiguities(parts: dict[str, str]) -> Iterator[str]:
+    """In libpq a parameter overrides the rest of the URL, even if it is empty, and a plus sign is not a space."""
+    pairs = (pair.partition("=") for pair in parts["query"].split("&") if pair)
+    for_libpq = {unquote(name): unquote(value) for name, _, value in pairs}
+    ours = dict(parse_qsl(parts["query"]))
+    user, _, password = parts["login"].removesuffix("@").partition(":")
+    stated = {name: [unquote(value)] for name, value in (("user", user), ("password", password)) if value}
+    if parts["path"]:
+        stated["dbname"] = [unquote(parts["path"][1:])]
+    if parts["hosts"]:
+        hosts = [_split_port(host) for host in parts["hosts"].split(",")]
+        stated["host"] = [unquote(name).strip("[]") for name, _ in hosts]
+        stated["port"] = [port for _, port in hosts]
+    for name, value in for_libpq.items():
+        values = value.split(",") if name in ("host", "port") else [value]
+        if name == "port":  # one port applies to all hosts, and we use it for those that have none
+            is_ignored = any(own not in ("", port) for own, port in zip(stated.get(name, ()), cycle(values)))
+        else:
+            is_ignored = stated.get(name, values) != values
+        if is_ignored:
+            yield f"psql prefers the parameter {name} to the rest of the URL, but Ottla ignores it; state it only once"
+        elif ours.get(name, "") != value and not name.endswith("application_name"):
+            remedy = "write a plus sign as %2B and a space as %20" if "+" in value else "state it only once"
+            yield f"psql and Ottla read the parameter {name!a} differently; {remedy}"
+
+
+def _find_other_schema(parameters: dict[str, str]) -> str | None:
+    in_options = re.findall(r"(?i)search[_-]path=((?:\\.|\S)*)", parameters.get("options", ""))
+    paths = [*in_options, *(value for name, value in parameters.items() if name.lower() == "search_path")]
+    schema = paths[-1].partition(",")[0].strip('\\" ') if paths else ""
+    return None if schema.lower() in ("", "ottla") else schema
 
 
 def _translate(parameters: dict[str, str]) -> None:
@@ -108,9 +149,14 @@ def _take_hosts(authority: str, parameters: dict[str, str]) -> list[str]:
     ports *= len(hosts) if len(ports) == 1 else 1
     results = []
     for host, port, address in zip(hosts, ports, addresses.split(",") if addresses else [""] * len(hosts), strict=True):
-        name, *own_port = re.split(r":(?=\d+$)", host)
-        results.append(f"{_quote_host(address) or name}:{own_port[0] if own_port else port}".removesuffix(":"))
+        name, own_port = _split_port(host)
+        results.append(f"{_quote_host(address) or name}:{own_port or port}".removesuffix(":"))
     return results
+
+
+def _split_port(host: str) -> tuple[str, str]:
+    name, *port = re.split(r":(?=\d+$)", host)
+    return name, "".join(port)
 
 
 def _quote_host(host: str) -> str:

@@ -1,8 +1,8 @@
 """Changes to the tables of `schema.py`, applied by the first process that knows them.
 
-Brokers of the previous release keep running during an upgrade and may be started again, so a migration only adds:
-tables, triggers, and trailing columns that have a default. It must also be quick, because its locks hold up commits.
-Never edit a released migration; append another.
+Brokers of the previous release keep running during an upgrade and may be started again, so a migration removes
+nothing that they need. It may add tables, triggers, and trailing columns that have a default. It must also be quick,
+because its locks hold up commits. Never edit a released migration; append another.
 """
 
 from __future__ import annotations
@@ -79,8 +79,8 @@ MIGRATIONS: Final[dict[str, str]] = {
         end $$;
         create trigger check_format before insert on lease for each row execute function check_format()
     """,
-    # See `data/reserve.py`. Each row of `reserve` takes a page. The grant keeps a backup role working that was
-    # given the earlier tables one by one.
+    # Only 0.5.0 uses these tables, to hold back disk space. The grant keeps a backup role working that was given the
+    # earlier tables one by one.
     "reserve-space": """
         create unlogged table reserve (filler char(480)) with (fillfactor = 10, vacuum_truncate = false);
         create table reserve_state (
@@ -91,6 +91,13 @@ MIGRATIONS: Final[dict[str, str]] = {
             tried_at timestamptz not null default '-infinity');
         insert into reserve_state default values;
         grant select on reserve, reserve_state to public
+    """,
+    # Brokers of 0.5.0 need both tables to start, but without the row they neither keep a reserve nor limit records.
+    # The constraint stops one that has just decided to fill it.
+    "empty-the-reserve": """
+        truncate reserve;
+        alter table reserve add constraint stays_empty check (false);
+        delete from reserve_state
     """,
 }
 """The statements of each migration by name, in order. The table `migration` lists those that were applied."""

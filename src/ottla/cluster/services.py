@@ -7,6 +7,7 @@ and then leaves that state, so any broker can finish an interrupted creation.
 from __future__ import annotations
 
 import json
+import logging
 from typing import Final, NamedTuple
 from uuid import UUID, uuid4
 
@@ -22,6 +23,8 @@ from ottla.model import format_uuid
 from ottla.random_ids import random_uuid
 
 MARKER_KEY: Final = "ottla-cluster.json"
+
+_log = logging.getLogger(__name__)
 
 
 class Services(NamedTuple):
@@ -55,11 +58,12 @@ async def open_services(
         create_as: The state in which to create a missing cluster. With None it must exist.
 
     Raises:
-        ClusterError: A service is unusable, belongs to another cluster or has a newer format.
+        ClusterError: A service is unusable, belongs to another cluster or has a newer format, or the URLs of a new
+            cluster are ambiguous.
     """
     database = Database(database_url, format_version(is_in_database=store_url == DATABASE_STORE))
     store = open_store(database, store_url)
-    session = database.session()
+    session, ambiguities = database.session(), _describe_ambiguities(database, store)
     try:
         await database.find_primary()
         await rule_out_second_primary(database)
@@ -68,12 +72,20 @@ async def open_services(
             if services is None or services.state == CREATING:
                 if create_as is None:
                     raise ClusterError(f"{database.name} contains no Ottla cluster")
+                if ambiguities:
+                    raise ClusterError("no cluster was created")
                 services = await _create(session, database, store, cluster_id or format_uuid(random_uuid()), create_as)
             if cluster_id and cluster_id != services.cluster_id:
                 raise ClusterError(
                     f"{database.name} belongs to cluster {services.cluster_id} (expected {cluster_id!a})"
                 )
             await migrate(session)
+        if ambiguities:
+            await _warn_of_ambiguities(session, store, ambiguities)
+    except ClusterError as error:
+        if not ambiguities:
+            raise
+        raise type(error)(f"{error}; {ambiguities}") from None  # they may be the cause
     finally:
         database.close()
     _require_marker(services)
@@ -101,6 +113,22 @@ async def check_marker(services: Services) -> None:
     """Raise `StoreError` unless the store still has the cluster's marker."""
     if await _read_marker(services.store) != _marker(services):
         raise StoreError(f"{services.store.name} has lost this cluster's {MARKER_KEY}; was it emptied or replaced?")
+
+
+def _describe_ambiguities(database: Database, store: Store) -> str:
+    found = [f"ottla.cluster.database is ambiguous: {one}" for one in database.url.ambiguities]
+    if store.ambiguity:
+        found.append(f"ottla.cluster.store is ambiguous: {store.ambiguity}")
+    return "; ".join(found)
+
+
+async def _warn_of_ambiguities(session: DatabaseSession, store: Store, ambiguities: str) -> None:
+    async with session.use() as connection:
+        ((name, role),) = await connection.fetch("select current_database(), session_user")
+    _log.warning(
+        "%s. Keep what the cluster uses: the database %a at %s as %a, and the store %s",
+        *(ambiguities, name, session.database.connector.current_name, role, store.address),
+    )
 
 
 async def _find(session: DatabaseSession, database: Database, store: Store) -> Services | None:

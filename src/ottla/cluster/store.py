@@ -9,7 +9,7 @@ import socket
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
+from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
 from time import perf_counter
@@ -27,7 +27,8 @@ PART_BYTES: Final = 8 << 20
 
 _S3_URL: Final = r"(?P<name>s3://(?P<bucket>[A-Za-z0-9._-]+)(?P<prefix>/[^?#@\s]*)?)(?:\?(?P<query>[^#@]*))?"
 _ENDPOINT: Final = r"https?://(?:\[[0-9a-fA-F:]+\]|[A-Za-z0-9._-]+)(?::(?P<port>[0-9]{1,5}))?(?:/[A-Za-z0-9._/-]*)?"
-_ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
+_OVERRIDING_VARIABLE: Final = "AWS_ENDPOINT_URL_S3"
+_ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 _HEADER_VARIABLES: Final = ("AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION")
 _REASONS: Final = {
     "NoSuchBucket": "the bucket does not exist",
@@ -61,14 +62,12 @@ class Store(ABC):
         self.name = name
         self.address = address
         """`name` with the host or endpoint that it is relative to."""
+        self.ambiguity: str | None = None
+        """Set if the URL names another server than the one that is used."""
         self.on_upload: Callable[[float], None] = lambda seconds: None
         self.requests: Counter[str] = Counter()
         """The number of operations so far: `put`, `get`, `list` and `delete`."""
         self.failure_count = 0
-
-    def claiming_space(self, size_bytes: int) -> AbstractContextManager[None]:
-        """Surround the `put` of an iterator. Raises `StoreFull` rather than let it fail halfway."""
-        return nullcontext()
 
     @abstractmethod
     async def put(self, key: str, data: bytes | AsyncIterator[bytes]) -> None:
@@ -117,6 +116,8 @@ class ObjectStore(Store):
             options = dict(parse_qsl(match["query"] or ""))
             super().__init__(match["name"], f"{match['name']} at {_endpoint(options) or 'AWS'}")
             self._store = _open_bucket(match["bucket"], match["prefix"] or "", options)
+            if options.get("endpoint", _endpoint(options)).rstrip("/") != _endpoint(options).rstrip("/"):
+                self.ambiguity = f"{_OVERRIDING_VARIABLE} overrides the URL's endpoint; remove one of the two"
         else:
             raise ClusterError(
                 "ottla.cluster.store is not a valid URL; expected database, file:///PATH, or s3://BUCKET/PREFIX with "
@@ -228,7 +229,9 @@ def _open_bucket(bucket: str, prefix: str, options: dict[str, Any]) -> S3Store:
 
 
 def _endpoint(options: dict[str, str]) -> str:
-    return options.get("endpoint") or next(filter(None, map(os.environ.get, _ENDPOINT_VARIABLES)), "")
+    """Return the endpoint that obstore chooses. Of two general variables, it takes the later in the environment."""
+    general = [value for name, value in os.environ.items() if name in _ENDPOINT_VARIABLES]
+    return next(filter(None, (os.environ.get(_OVERRIDING_VARIABLE), options.get("endpoint"), *reversed(general))), "")
 
 
 def _describe(message: str) -> str:

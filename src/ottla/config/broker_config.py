@@ -68,6 +68,12 @@ def parse_connection_overrides(text: str) -> dict[str, int]:
     return limits
 
 
+SINGLE_CAP_IN_CLUSTER: Final = "ottla.log.max.total.bytes has no effect in a cluster; set ottla.cluster.max.total.bytes"
+CLUSTER_CAP_ON_SINGLE: Final = (
+    "ottla.cluster.max.total.bytes has no effect on a single broker; set ottla.log.max.total.bytes"
+)
+
+
 class BrokerConfig:
     """A validated configuration.
 
@@ -338,6 +344,8 @@ class BrokerConfig:
             missing, present = ("store", "database") if self.is_clustered else ("database", "store")
             raise ConfigError(f"ottla.cluster.{missing}: required together with ottla.cluster.{present}")
         if not self.is_clustered:
+            if self.integer("ottla.cluster.max.total.bytes") >= 0:
+                self.warnings.append(CLUSTER_CAP_ON_SINGLE)
             return
         if sys.platform == "win32":
             raise ConfigError("ottla.cluster.database: cluster mode does not run on Windows; use WSL or a container")
@@ -351,7 +359,7 @@ class BrokerConfig:
                     f"listeners: {listener} cannot redirect its clients to a cluster's leaders; remove it"
                 )
         if self.integer("ottla.log.max.total.bytes") >= 0:
-            self.warnings.append("ottla.log.max.total.bytes: a cluster has no cap on its size; use retention.bytes")
+            self.warnings.append(SINGLE_CAP_IN_CLUSTER)
         if len(self.log_dirs) > 1:
             self.warnings.append("log.dirs: a cluster broker uses only the first directory, as its cache")
         from importlib.util import find_spec

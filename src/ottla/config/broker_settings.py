@@ -849,6 +849,10 @@ OTTLA_SETTINGS: Final = table(
     Setting("ottla.cluster.lease.ms", INT, 10_000, at_least(500), MEDIUM, READ_ONLY,
             doc="Milliseconds without a heartbeat after which the other brokers of a cluster take over this broker's "
                 "partitions."),
+    Setting("ottla.cluster.max.total.bytes", LONG, -1, at_least(-1), HIGH, CLUSTER_WIDE,
+            doc="The most that the segments of all topics may take in a cluster. Above it, the oldest segments of "
+                "topics with the `delete` policy are deleted early, and producers wait if that is not enough. -1 means "
+                "no limit."),
     Setting("ottla.cluster.peer.port", INT, 0, between(0, 65_535), MEDIUM, READ_ONLY,
             doc="The port on which the brokers of a cluster call this one; 0 selects a free port. The host is that "
                 "of `inter.broker.listener.name`, or of the first listener."),
@@ -890,7 +894,8 @@ OTTLA_SETTINGS: Final = table(
                 "separately."),
     Setting("ottla.log.max.total.bytes", LONG, -1, at_least(-1), MEDIUM, CLUSTER_WIDE,
             doc="The most that the segments of all topics may take on a single broker. Above it, the oldest segments "
-                "of topics with the `delete` policy are deleted early. -1 means no limit."),
+                "of topics with the `delete` policy are deleted early. -1 means no limit. A cluster uses "
+                "`ottla.cluster.max.total.bytes` instead."),
     Setting("ottla.log.scrub.bytes.per.second", INT, 1_048_576, at_least(0), LOW, READ_ONLY,
             doc="The rate at which a single broker checks its segments for corruption, after startup and then weekly. "
                 "0 disables the check."),

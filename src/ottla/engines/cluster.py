@@ -19,7 +19,7 @@ from ottla.cluster.failover import naming_missing_standby
 from ottla.cluster.schema import IMPORTING
 from ottla.cluster.services import Services, open_services
 from ottla.cluster.stalled_sessions import ending_stalled_sessions
-from ottla.config.broker_config import BrokerConfig
+from ottla.config.broker_config import SINGLE_CAP_IN_CLUSTER, BrokerConfig
 from ottla.engine import Offload
 from ottla.engines.base import EngineParts, ObserverFactory, StartError
 from ottla.health import Health
@@ -27,6 +27,7 @@ from ottla.records.compression import Codec
 
 if TYPE_CHECKING:
     from ottla.broker.adapters.jafka_topics import ByteLogs
+    from ottla.storage.remote import CapUsage
 
 SHORT_DELAY_MS: Final = 86_400_000
 """With a shorter delete delay, even the latest of daily backups can lack objects."""
@@ -48,6 +49,7 @@ class ClusterEngine:
         self._offload = offload
         self._is_read_only = is_read_only
         self._cleanup = AsyncExitStack()
+        self._ignored_cap = config.integer("ottla.log.max.total.bytes")
         self.health = Health()
 
     async def open(self) -> EngineParts:
@@ -101,14 +103,20 @@ class ClusterEngine:
 
     def start_background_tasks(self) -> None:
         self.control.metadata.settings.watch(self.log.apply_settings)
+        self.control.metadata.settings.watch(self._warn_of_ignored_cap)
         self.log.start_maintenance()
+
+    def _warn_of_ignored_cap(self, settings: BrokerConfig) -> None:
+        previous, self._ignored_cap = self._ignored_cap, settings.integer("ottla.log.max.total.bytes")
+        if self._ignored_cap not in (previous, -1):
+            _log.warning("%s", SINGLE_CAP_IN_CLUSTER)
 
     def observe_durations(self, observer_for: ObserverFactory) -> None:
         self.services.database.on_commit = observer_for("commit")
         self.services.store.on_upload = observer_for("upload")
 
-    def cap_usage(self) -> None:
-        return None
+    def cap_usage(self) -> CapUsage:
+        return self.log.cap_usage
 
     def jafka_logs(self) -> ByteLogs:
         raise StartError("a cluster cannot serve Jafka's protocol")

@@ -41,8 +41,11 @@ STALLS: Final = Family("ottla_stalls_total", "Times that one piece of work block
 STALL_TIME: Final = Family("ottla_stall_seconds_total", "The duration of those stalls.", ("cause",))
 DISK_SIZE: Final = Family("ottla_disk_size_bytes", "Size of a log directory's volume.", ("directory",))
 DISK_FREE: Final = Family("ottla_disk_free_bytes", "Usable space on a log directory's volume.", ("directory",))
-CAP: Final = Family("ottla_log_cap_bytes", "The value of `ottla.log.max.total.bytes`; absent without a cap.")
+CAP: Final = Family("ottla_log_cap_bytes", "The cap on the size of the broker or cluster; absent without one.")
 CAP_USED: Final = Family("ottla_log_cap_used_bytes", "Size of all segments at the cap's last check.")
+CAP_OCCUPIED: Final = Family(
+    "ottla_cluster_cap_occupied_bytes", "The same with copies and space not yet freed. Producers wait at twice the cap."
+)
 CAP_DELETED: Final = Family("ottla_log_cap_deleted_bytes_total", "Bytes that the cap deleted early.", ("topic",))
 STORAGE: Final[dict[StorageOperation, Family]] = {
     "flush": Family("ottla_flush_duration_seconds", "Duration of an fsync of a partition or the journal."),
@@ -134,6 +137,8 @@ class BrokerMetrics:
         if usage.limit_bytes >= 0:
             scrape.add(CAP, usage.limit_bytes)
             scrape.add(CAP_USED, usage.size_bytes)
+            if usage.occupied_bytes is not None:
+                scrape.add(CAP_OCCUPIED, usage.occupied_bytes)
         for topic, size_bytes in usage.deleted_bytes.items():
             scrape.add(CAP_DELETED, size_bytes, topic)
 

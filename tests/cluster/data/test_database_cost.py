@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 
+import asyncpg
 import pytest
 
 from ottla.cluster.data import collector, old_snapshots, packer, sealer, vacuum, wal, writer
@@ -172,6 +173,25 @@ async def test_a_snapshot_that_is_regularly_replaced_is_not_old(cluster):
                 await node.jobs.check_snapshots()
                 assert not node.jobs.sealer.has_old_snapshot
                 cluster.clock.advance(10)
+
+
+@on_loop
+async def test_a_transaction_in_another_database_is_no_old_snapshot_and_hides_none(cluster):
+    async def is_old():
+        for _ in range(2):
+            await node.jobs.check_snapshots()
+            cluster.clock.advance(old_snapshots.MIN_SECONDS)
+        return node.jobs.sealer.has_old_snapshot
+
+    node = await cluster.start(TP)
+    neighbour = await asyncpg.connect(cluster.database_url, database="postgres")
+    try:
+        await neighbour.execute("begin; select txid_current()")
+        async with old_snapshot(cluster):
+            assert await is_old()
+        assert not await is_old()
+    finally:
+        await neighbour.close()
 
 
 @on_loop

@@ -97,29 +97,6 @@ async def collection(scene):
     await scene.run_job(scene.victim, lambda _: collector.collect())
 
 
-async def space(scene):
-    """The disk has filled. The victim releases the reserve, uploads a small record, and then finds added space."""
-    await scene.fetch("update ottla.reserve_state set size_bytes = 65536")
-    await scene.run_job(scene.victim, lambda jobs: jobs.space.check())
-    allowance = scene.victim.control.leadership.log.leadership.maintenance.space._allowance
-    limit = allowance.limit
-    allowance.limit = lambda _, *rest: limit({"chunk": 1 << 30}, *rest)  # also after a fault has ended the checks
-    allowance.has_met_full_disk = True
-    yield
-    for _ in ("announce", "release"):
-        await scene.run_job(scene.victim, lambda jobs: jobs.space.check())
-    await scene.try_write(scene.victim)
-    while allowance.is_limited:
-        await scene.run_job(scene.victim, _find_space)
-        await asyncio.sleep(0.01)  # it may have no lease
-
-
-async def _find_space(jobs):
-    async with jobs._session.use() as connection:
-        await connection.execute("update reserve_state set tried_at = '-infinity'")
-    await jobs.space.check()
-
-
 async def metadata(scene):
     yield
     request = CreateTopicsRequest(topics=[CreatableTopic(name="new", num_partitions=1, replication_factor=1)])
@@ -179,7 +156,6 @@ OPERATIONS = {
         compact,
         retention,
         collection,
-        space,
         metadata,
         renewal,
         handover,

@@ -51,8 +51,6 @@ def hurry(patch):
     patch.setattr("ottla.cluster.control.monitor.MAX_INTERVAL_SECONDS", 0.4)
     patch.setattr("ottla.cluster.control.plane.RETRY_SECONDS", 0.1)
     patch.setattr("ottla.cluster.stalled_sessions.STALL_SECONDS", STALL_SECONDS)
-    patch.setattr("ottla.cluster.data.space.NOTICE_SECONDS", 0)
-    patch.setattr("ottla.cluster.data.space.PAUSE_FACTOR", 0)
     patch.setattr(Maintenance, "start", lambda *_: None)
 
 

@@ -55,7 +55,6 @@ def test_the_cluster_survives_a_fault_at_each_message(sweep, operation, fault):
         ("compact", "refuse", "insert into segment", "Bind"),
         ("retention", "pause", "begin", "Query"),
         ("collection", "cut before", "delete from garbage", "Sync"),
-        ("space", "cut after", APPEND, "Sync"),
         ("metadata", "pause", "insert into metadata", "Sync"),
         ("renewal", "pause", "update lease set beat = beat +", "Sync"),
         ("handover", "cut after", "commit", "Query"),

@@ -56,6 +56,11 @@ async def health(settings: Mapping[str, str], as_json: bool) -> int:
             f"store: {count_text(found.segment_bytes, 'byte')} in {count_text(found.segments, 'sealed segment')}, "
             f"{count_text(found.garbage_objects, 'object')} awaiting deletion"
         )
+        cap = "no cap" if found.cap_bytes is None else f"a cap of {found.cap_bytes:,}"
+        print_line(
+            f"size: {count_text(found.size_bytes, 'byte')} with {cap}; {found.occupied_bytes:,} occupied, "
+            f"{found.table_bytes:,} in the files of its tables"
+        )
     for warning in found.warnings:
         warn(warning)
     for problem in found.problems:

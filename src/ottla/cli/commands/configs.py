@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 import click
@@ -17,6 +18,7 @@ from ottla.cli.common.output import (
     print_table,
     report_changes,
     run,
+    warn,
 )
 from ottla.cli.common.safety import check_retention, force_option, unless_forced
 from ottla.client.admin.admin import Admin
@@ -36,6 +38,9 @@ _DYNAMIC_SOURCES: Final = (
 )
 """Sources of dynamic values, which can be unset."""
 
+_SINGLE_CAP: Final = "ottla.log.max.total.bytes"
+_CLUSTER_CAP: Final = "ottla.cluster.max.total.bytes"
+_STORE: Final = "ottla.cluster.store"
 _KIND: Final = click.Choice(["topic", "broker", "group", "logger"])
 
 
@@ -188,9 +193,26 @@ def _alter(
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             await check_are_set(admin, resource, [key for key, value in changes.items() if value is None])
             results = await admin.alter_configs({resource: changes})
+            if resource.type is ResourceType.BROKER and not any(results.values()):
+                await _warn_of_ignored_cap(admin, changes)
         return report_changes({_label(row): result for row, result in results.items()}, "altered", as_json=as_json)
 
     run(work())
+
+
+async def _warn_of_ignored_cap(admin: Admin, changes: Mapping[str, str | None]) -> None:
+    """Both kinds of broker accept both caps, but each applies only its own."""
+    caps = {name for name in (_SINGLE_CAP, _CLUSTER_CAP) if changes.get(name) not in (None, "-1")}
+    if not caps:
+        return
+    from ottla.config.broker_config import CLUSTER_CAP_ON_SINGLE, SINGLE_CAP_IN_CLUSTER
+
+    with suppress(KafkaError, Refused):  # the change was made, and the user may not be allowed to read settings
+        for broker in (await admin.describe_cluster()).brokers[:1]:
+            store = (await describe(admin, ConfigResource.broker(broker.node_id), [_STORE])).get(_STORE)
+            is_cluster = store is not None and bool(store.value)
+            if (_SINGLE_CAP if is_cluster else _CLUSTER_CAP) in caps:
+                warn(SINGLE_CAP_IN_CLUSTER if is_cluster else CLUSTER_CAP_ON_SINGLE)
 
 
 async def describe(

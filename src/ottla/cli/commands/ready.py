@@ -19,8 +19,9 @@ from ottla.cli.common.options import MAX_SECONDS, Amount, bootstrap_option, clus
 from ottla.cli.common.output import DONE, code_of, describe_error, print_json, run, say, say_error
 from ottla.cli.supervisor import READY, read_health_socket
 from ottla.client.admin.admin import Admin, NewTopic
-from ottla.client.admin.configs import ConfigEntry, ConfigResource
-from ottla.client.errors import ClusterUnreachable
+from ottla.client.admin.configs import ConfigEntry, ConfigResource, ResourceType
+from ottla.client.connection import Connection
+from ottla.client.errors import ClusterUnreachable, ConnectionLost
 from ottla.config.replication import OFFSETS_FACTOR, REPLICATION_FACTORS, replication_problems
 from ottla.errors import (
     BrokerNotAvailable,
@@ -32,6 +33,11 @@ from ottla.errors import (
 from ottla.health import OUTAGES_ENTRY
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
+from ottla.protocol.messages.describe_configs import (
+    DescribeConfigsRequest,
+    DescribeConfigsResource,
+    DescribeConfigsResponse,
+)
 
 FENCED_BROKERS_VERSION: Final = 2
 PROBE_TOPIC: Final = "ottla-ready-probe"
@@ -114,10 +120,31 @@ async def _first_failure(bootstrap: str, timeout_seconds: float) -> KafkaError |
         await admin.acquire_producer_id()
         with suppress(UnsupportedVersion):  # brokers before 2.6 cannot filter, and listing all groups is expensive
             await admin.groups.list_groups(states=[NO_GROUPS_STATE])
+    except (ConnectionLost, ClusterUnreachable) as error:
+        return await _explain_disconnect(admin) or error
     except KafkaError as error:
         return error
     finally:
         await admin.close()
+    return None
+
+
+async def _explain_disconnect(admin: Admin) -> KafkaError | None:
+    """Return the outages of a broker that has lost its database, which disconnects clients that request metadata."""
+    with suppress(KafkaError):
+        connection = await admin.cluster.any_connection()
+        # Which of these brokers it is, only its response shows.
+        resources = [
+            DescribeConfigsResource(
+                resource_type=ResourceType.BROKER, resource_name=str(node_id), configuration_keys=[OUTAGES_ENTRY]
+            )
+            for node_id in await _registered_brokers(connection)
+        ]
+        request = DescribeConfigsRequest(resources=resources)
+        for result in (await connection.call(ApiKey.DESCRIBE_CONFIGS, request, DescribeConfigsResponse)).results:
+            for entry in result.configs:
+                if entry.name == OUTAGES_ENTRY and entry.value:
+                    return BrokerNotAvailable(entry.value)
     return None
 
 
@@ -136,22 +163,21 @@ async def _check_brokers(admin: Admin) -> None:
                 )
     described = [await _describe_broker(admin, node_id) for node_id in sorted(live)]
     factors = _replication_factors(described[0])
-    if problems := replication_problems(
-        factors, await _count_registered(admin) or len(live), {topic.name for topic in topics}
-    ):
+    registered = await _registered_brokers(await admin.cluster.any_connection())
+    if problems := replication_problems(factors, len(registered or live), {topic.name for topic in topics}):
         raise InvalidReplicationFactor(problems[0])
     for entries in described:
         if OUTAGES_ENTRY in entries and (outages := entries[OUTAGES_ENTRY].value):
             raise BrokerNotAvailable(outages)
 
 
-async def _count_registered(admin: Admin) -> int:
-    """Count the brokers that can be replicas, which include stopped ones. Returns 0 if the cluster cannot say."""
-    connection = await admin.cluster.any_connection()
+async def _registered_brokers(connection: Connection) -> list[int]:
+    """Return the brokers that can be replicas, which include stopped ones; none if the cluster cannot say."""
     if connection.versions.get(ApiKey.DESCRIBE_CLUSTER, (0, 0))[1] < FENCED_BROKERS_VERSION:
-        return 0
+        return []
     request = DescribeClusterRequest(include_fenced_brokers=True)
-    return len((await connection.call(ApiKey.DESCRIBE_CLUSTER, request, DescribeClusterResponse)).brokers)
+    response = await connection.call(ApiKey.DESCRIBE_CLUSTER, request, DescribeClusterResponse)
+    return [broker.broker_id for broker in response.brokers]
 
 
 async def _describe_broker(admin: Admin, node_id: int) -> dict[str, ConfigEntry]:

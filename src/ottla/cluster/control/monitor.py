@@ -42,6 +42,9 @@ class MonitoredBroker(Protocol):
     @property
     def is_member(self) -> bool: ...
 
+    @property
+    def cap_bytes(self) -> int | None: ...
+
     def on_storage_failure(self, reason: str) -> None: ...
 
     async def find_unreachable_peers(self) -> list[str]: ...
@@ -178,7 +181,8 @@ class Monitor:
         warnings = [problem.message for problem in self._health.problems() if not problem.is_outage]
         can_lead = self._member.is_member and not self._faults
         problems = self._health.outages() + warnings[:MAX_LISTED]
-        report = Report(can_lead, problems, self._access_settings, self._factors, self._services.store.address)
+        address = self._services.store.address
+        report = Report(can_lead, problems, self._access_settings, self._factors, address, self._member.cap_bytes)
         self._has_reported = True
         try:
             async with self._session.use(QUERY_SECONDS) as connection:

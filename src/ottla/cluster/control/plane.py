@@ -34,10 +34,11 @@ from ottla.cluster.control.monitor import Monitor
 from ottla.cluster.control.peer_identity import PeerIdentity
 from ottla.cluster.control.peer_network import PeerNetwork
 from ottla.cluster.control.peers import ClusterPeers
-from ottla.cluster.control.startup import rule_out_copy, rule_out_store_copy
-from ottla.cluster.data.space import limit_if_full
+from ottla.cluster.control.startup import check_search_path, rule_out_copy, rule_out_store_copy
 from ottla.cluster.data.tasks import Tasks
+from ottla.cluster.data.usage import CAP_SETTING
 from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, ServiceError
+from ottla.cluster.neighbours import describe_publications
 from ottla.cluster.ownership import LeaseListener
 from ottla.cluster.services import Services
 from ottla.cluster.stalled_sessions import ending_stalled_sessions
@@ -118,6 +119,11 @@ class ControlPlane:
     def is_member(self) -> bool:
         return self._lease.incarnation_id is not None
 
+    @property
+    def cap_bytes(self) -> int | None:
+        cap_bytes = self.metadata.settings.values.integer(CAP_SETTING)
+        return None if cap_bytes < 0 else cap_bytes
+
     def problems(self) -> list[str]:
         """Return why this broker cannot serve; an empty list if it can."""
         if not self.is_member:
@@ -139,6 +145,10 @@ class ControlPlane:
         await rule_out_copy(self._services, self._session)
         await rule_out_store_copy(self._services, self._session, trusts_address=True)
         await self.metadata.load()
+        check_search_path(self._services, self._view)
+        async with self._session.use() as connection:
+            for warning in await describe_publications(connection):
+                _log.warning("%s", warning)
 
     def advertise_peer(self, host: str, port: int) -> None:
         self._peer = self.network.secrets.identity(host, port)
@@ -199,7 +209,6 @@ class ControlPlane:
     async def _join(self, *, is_startup: bool = False) -> None:
         await self._keeper.release()
         await self._monitor.claim_store()
-        await limit_if_full(self._session)
         lease_id, self._final_seq = uuid4(), 0
         await self._keeper.acquire(lease_id, self._peer)
         self.metadata.lease_id = lease_id
@@ -215,12 +224,11 @@ class ControlPlane:
         self._on_replayed(TopicChanges())
 
     def _decide_join(self, lease_id: UUID) -> Decision[None]:
-        is_full = self._session.database.allowance.is_limited  # a handover would wait for space, and stop retention
         return decide_join(
             self._view,
             self._identity._replace(incarnation_id=lease_id.bytes),
             broker_epoch=self.metadata.end_offset,
-            balances=self._config.boolean("auto.leader.rebalance.enable") and not is_full,
+            balances=self._config.boolean("auto.leader.rebalance.enable"),
         )
 
     async def _wait_for_predecessor(self, *, is_startup: bool) -> None:

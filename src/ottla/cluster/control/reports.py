@@ -20,6 +20,7 @@ class Report(NamedTuple):
     access_settings: dict[str, str]
     replication_factors: dict[str, int]
     store_address: str
+    cap_bytes: int | None
 
 
 async def publish_report(connection: Connection, node_id: int, report: Report, valid_seconds: float) -> None:

@@ -8,6 +8,7 @@ import time
 from typing import Final
 from uuid import UUID
 
+from ottla.broker.metadata.image import MetadataView
 from ottla.cluster.control.halt import skip_ids
 from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.monitor import MAX_INTERVAL_SECONDS, PROBE_SECONDS, ROUNDS
@@ -24,6 +25,20 @@ _POLL_SECONDS: Final = 0.25
 _RUNNING: Final = "select true from lease where not fenced and id <> all($1::uuid[])"
 
 _log = logging.getLogger(__name__)
+
+
+def check_search_path(services: Services, metadata: MetadataView) -> None:
+    """Raise `ClusterError` for a new broker that seems to be meant for a second cluster in the same database."""
+    if (schema := services.database.url.other_schema) is None:
+        return
+    message = (
+        f"ottla.cluster.database names the search_path {schema!a}, but a database holds only one cluster, in the "
+        f"schema ottla; remove search_path to use cluster {services.cluster_id}, or give another cluster its own "
+        "database"
+    )
+    if any(metadata.brokers()) and metadata.broker(metadata.node_id) is None:
+        raise ClusterError(message)
+    _log.warning("%s", message)
 
 
 async def rule_out_copy(services: Services, session: DatabaseSession) -> None:

@@ -23,15 +23,17 @@ from ottla.config.broker_config import BrokerConfig
 DELETE_DELAY: Final = "ottla.cluster.delete.delay.ms"
 DATABASE_DELAY_MS: Final = 60_000
 """The default for objects in the database. Its backups contain them, so the delay only protects readers."""
+SHORT_DELAY_MS: Final = 5000
+"""Replaces that default while the cap is short of space."""
 _PAGE: Final = 1000
 _OBJECTS_PER_VACUUM: Final = 4
 _MAX_DELAY_MS: Final = 1000 * 365 * 86_400_000
 """Keeps dates within the range of PostgreSQL."""
 
 
-def delete_delay_ms(config: BrokerConfig, store: Store) -> int:
+def delete_delay_ms(config: BrokerConfig, store: Store, *, is_urgent: bool = False) -> int:
     if store.is_in_database and config.explicit(DELETE_DELAY) is None:
-        return DATABASE_DELAY_MS
+        return SHORT_DELAY_MS if is_urgent else DATABASE_DELAY_MS
     return config.integer(DELETE_DELAY)
 
 
@@ -50,9 +52,9 @@ class Collector:
         self._session = session
         self._lease = lease
         self._vacuum = vacuum
-        self._delete_delay_ms = min(delete_delay_ms, _MAX_DELAY_MS)
+        self._delete_delay_ms = delete_delay_ms
 
-    async def collect(self) -> None:
+    async def collect(self, delay_ms: int | None = None) -> None:
         """Remove dead WAL rows, finished leases, the segments of deleted topics and expired garbage."""
         await self.collect_wal(self._lease)
         if not await self._has_shared_work():
@@ -63,7 +65,7 @@ class Collector:
             await self.collect_wal(lease)
             await self._collect_lease(lease)
         await self._collect_segments()
-        await self._delete_garbage()
+        await self._delete_garbage(self._delete_delay_ms if delay_ms is None else delay_ms)
 
     async def find_orphans(self) -> None:
         """List the store, and mark objects as garbage that were uploaded but can never be committed."""
@@ -133,7 +135,7 @@ class Collector:
                     _PAGE,
                 )
 
-    async def _delete_garbage(self) -> None:
+    async def _delete_garbage(self, delay_ms: int) -> None:
         while True:
             async with self._session.use() as connection:
                 # A plain read could see rows that a database failover takes back. A lock is replicated like an
@@ -141,7 +143,7 @@ class Collector:
                 rows = await connection.fetch(
                     """select object_key from garbage where since <= now() - $1::bigint * interval '1 millisecond'
                        order by since limit $2 for update""",
-                    self._delete_delay_ms,
+                    min(delay_ms, _MAX_DELAY_MS),
                     _PAGE,
                 )
                 if not rows:

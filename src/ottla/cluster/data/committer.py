@@ -10,6 +10,7 @@ If the database is the store, a large flush of one partition gets no row. It is 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Iterable
 from contextlib import ExitStack, suppress
 from typing import Final
@@ -83,6 +84,7 @@ class Committer:
 
     def __init__(self, resources: Resources, writer: LeaseWriter, sealer: Sealer, tasks: Tasks) -> None:
         self._loop = asyncio.get_running_loop()
+        self.accepted_bytes = 0
         self.uncommitted_bytes = 0
         self.budget = InlineBudget(resources.inline_bytes_per_second, self._loop.time)
         self.sealer = sealer
@@ -104,12 +106,14 @@ class Committer:
         self._upload_wanted = asyncio.Event()
         self._upload_wanted_at = 0.0
         self._is_held = False
+        self._max_accepted_bytes = math.inf
         self._backpressure: Ticket | None = None
         tasks.spawn(self._flush_inline())
         tasks.spawn(self._start_uploads())
 
     def add(self, partition: LedPartition, size_bytes: int, batches: int, is_urgent: bool) -> None:
         """Schedule appended batches. Urgent ones, which coordinators wait for, go inline before all others."""
+        self.accepted_bytes += size_bytes
         self.uncommitted_bytes += size_bytes
         is_large = size_bytes > batches * INLINE_BATCH_BYTES
         if is_urgent:
@@ -139,8 +143,13 @@ class Committer:
         self._is_held = is_held
         self._release(0)
 
+    def accept_up_to(self, total_bytes: float) -> None:
+        """Apply backpressure once `accepted_bytes` reaches this total."""
+        self._max_accepted_bytes = total_bytes
+        self._release(0)
+
     def close(self) -> None:
-        self._is_held = False
+        self._is_held, self._max_accepted_bytes = False, math.inf
         self._release(self.uncommitted_bytes)
 
     # ---- inline
@@ -303,7 +312,11 @@ class Committer:
         self._release(flush.size_bytes)
 
     def _is_full(self) -> bool:
-        return self._is_held or self.uncommitted_bytes > MAX_UNCOMMITTED_BYTES
+        return (
+            self._is_held
+            or self.uncommitted_bytes > MAX_UNCOMMITTED_BYTES
+            or self.accepted_bytes >= self._max_accepted_bytes
+        )
 
     def _release(self, size_bytes: int) -> None:
         self.uncommitted_bytes -= size_bytes

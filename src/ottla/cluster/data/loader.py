@@ -182,8 +182,6 @@ class Loader:
             return
         if isinstance(result, LedPartition):
             result.log.configure(cache_config(self._resources.known[load.partition].config))  # it may have changed
-            if self._resources.services.database.allowance.is_limited:
-                result.log.roll()  # or a write that waits for space would keep the tail from being deleted
             self._serving[load.partition] = result
             del self._loads[load.partition]
             load.ticket.settle()

@@ -39,7 +39,7 @@ from ottla.health import Problem
 from ottla.model import NO_LEADER_EPOCH, NO_TIMESTAMP_MS, AppendOrigin, TopicId, TopicPartition, TxnMarker
 from ottla.records.compression import Codec
 from ottla.records.validation import ValidatedBatch
-from ottla.storage.remote import LocalStateStore, PartitionLog, cache_context, describe_producer, marker_batch
+from ottla.storage.remote import CapUsage, LocalStateStore, PartitionLog, cache_context, describe_producer, marker_batch
 
 
 class ClusterLog:
@@ -94,6 +94,10 @@ class ClusterLog:
         yield from self.blocks.problems()
         if self.leadership is not None:
             yield from self.leadership.maintenance.problems()
+
+    @property
+    def cap_usage(self) -> CapUsage:
+        return self._resources.cap_usage
 
     def apply_settings(self, settings: BrokerConfig) -> None:
         self._resources.settings = settings
@@ -156,6 +160,7 @@ class ClusterLog:
 
     def delete(self, partition: TopicPartition) -> None:
         self._known.pop(partition, None)
+        self.cap_usage.deleted_bytes.pop(partition.topic, None)
         if self.leadership is not None:
             self.leadership.drop(partition, UnknownTopicOrPartition(f"{partition} was deleted"))
 

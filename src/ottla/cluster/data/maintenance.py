@@ -16,7 +16,7 @@ from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.resources import Resources
 from ottla.cluster.data.retention import apply_retention
 from ottla.cluster.data.sealer import EARLY_SEAL_BYTES, MAX_TAIL_BYTES
-from ottla.cluster.data.space import SpaceKeeper
+from ottla.cluster.data.size_cap import ClusterCap
 from ottla.cluster.data.tasks import LoggedBackoff, Tasks
 from ottla.cluster.data.vacuum import PromptVacuum
 from ottla.cluster.data.writer import LeaseWriter
@@ -63,7 +63,7 @@ class Maintenance:
         self._packer = Packer(writer, services.store, self._session)
         self._compactor = Compactor(writer, services.store, pager, resources.context, resources.cache)
         self._old_snapshots = OldSnapshots(self._session, self._clock)
-        self.space = SpaceKeeper(self._session, self._clock, partitions)
+        self.cap = ClusterCap(resources, self._session, writer, committer, pager, partitions)
         self._vacuums = [PromptVacuum(self._session, self._clock, table) for table in ("wal", "chunk")]
         delay_ms = delete_delay_ms(settings, services.store)
         self.collector = Collector(services, self._session, writer.lease, delay_ms, self.vacuum)
@@ -76,7 +76,8 @@ class Maintenance:
             "sealing": (self.seal, lambda: 0),
             "the backlog check": (self._limit_backlog, lambda: 0),
             "the inline budget check": (self.adjust_budget, lambda: BUDGET_INTERVAL_MS),
-            "the space check": (self.space.check, lambda: 0),
+            "the size cap": (self.cap.check_if_due, lambda: 0),
+            "freeing space": (self.free_space, lambda: 0),
             "packing": (self.pack, lambda: 0 if self._packer.is_behind else PACK_INTERVAL_MS),
             "summarising old segments": (self.summarise, lambda: SUMMARY_INTERVAL_MS),
             "retention": (self.apply_retention, lambda: retention_ms),
@@ -96,7 +97,7 @@ class Maintenance:
         self._session.close()
 
     def problems(self) -> Iterator[Problem]:
-        yield from self.space.problems()
+        yield from self.cap.problems()
         for name, (since, error) in self._failures.items():
             if self._clock.monotonic() - since >= REPORT_AFTER_SECONDS:
                 yield Problem(ProblemKind.MAINTENANCE, name, f"{name} keeps failing: {error}")
@@ -122,6 +123,15 @@ class Maintenance:
             return
         for table in self._vacuums:
             await table.run_if_due()
+
+    async def free_space(self) -> None:
+        """Collect and vacuum ahead of schedule if producers would otherwise have to wait for the cap."""
+        resources = self._resources
+        if self.cap.needs_space:
+            await self.collector.collect(delete_delay_ms(resources.settings, resources.services.store, is_urgent=True))
+            if not self.sealer.has_old_snapshot:
+                for table in self._vacuums:
+                    await table.run()
 
     async def check_snapshots(self) -> None:
         self.sealer.has_old_snapshot = await self._old_snapshots.exist()

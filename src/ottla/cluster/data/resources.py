@@ -10,7 +10,7 @@ from ottla.cluster.services import Services
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.model import TopicId, TopicPartition
-from ottla.storage.remote import LogContext
+from ottla.storage.remote import CapUsage, LogContext
 
 
 class KnownPartition(NamedTuple):
@@ -27,6 +27,7 @@ class Resources:
     """The current settings, including dynamic changes."""
     known: dict[TopicPartition, KnownPartition] = field(default_factory=dict)
     """All partitions of the cluster."""
+    cap_usage: CapUsage = field(default_factory=CapUsage)
 
     @property
     def inline_bytes_per_second(self) -> int:

@@ -44,8 +44,7 @@ async def upload_segment(
             yield block
 
     if segment.size_bytes > PART_BYTES:
-        with store.claiming_space(sealed.object_bytes):
-            await store.put(key, stream())
+        await store.put(key, stream())
     else:
         await store.put(key, b"".join([block async for block in stream()]))
     return sealed._replace(object_key=key, checksums=bytes(checksums))

@@ -37,13 +37,20 @@ class PromptVacuum:
         self._clock = clock
         self._table = table
         self._position = 0
-        self._paused_until = clock.monotonic()
+        self._paused_until = self._blocked_until = clock.monotonic()
 
     async def run_if_due(self) -> None:
         if self._clock.monotonic() >= self._paused_until:
             async with self._session.use() as connection:
                 if not await self._run_if_due(connection):
                     self._paused_until = self._clock.monotonic() + PAUSE_SECONDS
+
+    async def run(self) -> None:
+        """Vacuum for the space that this frees, on any server."""
+        if self._clock.monotonic() >= self._blocked_until:
+            async with self._session.use() as connection:
+                if not await _vacuum(connection, self._table):
+                    self._blocked_until = self._clock.monotonic() + PAUSE_SECONDS
 
     async def _run_if_due(self, connection: Connection) -> bool:
         """Return whether it is worth trying again soon."""
@@ -58,16 +65,16 @@ class PromptVacuum:
         if abs(position - self._position) < max(MIN_LOG_BYTES, table_bytes * INDEX_SHARE):
             return True
         self._position = position
-        return await vacuum(connection, self._table)
+        return await _vacuum(connection, self._table)
 
 
-async def vacuum(connection: Connection, table: str, *options: str) -> bool:
+async def _vacuum(connection: Connection, table: str) -> bool:
     """Return False if it ran out of time or space. Skips a table that is locked or belongs to another role."""
     has_finished = False
     # Skipping a table draws a warning. Any other error closes the connection, and these settings end with it.
     await connection.execute(f"set client_min_messages = error; set statement_timeout = '{MAX_SECONDS}s'")
     with suppress(asyncpg.QueryCanceledError, asyncpg.DiskFullError):
-        await connection.execute(f"vacuum ({', '.join(('skip_locked', *options))}) {table}")
+        await connection.execute(f"vacuum (skip_locked) {table}")
         has_finished = True
     await connection.execute("set client_min_messages = warning; set statement_timeout = 0")
     return has_finished

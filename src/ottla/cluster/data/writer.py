@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import ExitStack, asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from time import perf_counter
 from typing import Final
 from uuid import UUID
@@ -20,15 +20,7 @@ from ottla.cluster.data.tasks import LoggedBackoff
 from ottla.cluster.data.wal import RUN_BYTES
 from ottla.cluster.database import Connection
 from ottla.cluster.database_store import has_object
-from ottla.cluster.errors import (
-    ClusterError,
-    CommitsLost,
-    DatabaseError,
-    DatabaseFull,
-    LeaseLost,
-    StoreError,
-    StoreFull,
-)
+from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, DatabaseFull, LeaseLost
 from ottla.cluster.services import Services
 from ottla.cluster.store import StoredObject
 
@@ -84,27 +76,17 @@ class LeaseWriter:
         return min(self._open_objects, default=self._next_object)
 
     async def append(self, directory: bytes, payload: bytes | StoredObject) -> None:
-        """Commit a WAL row after those of earlier calls. An inline payload takes one round trip.
-
-        If a full database has no room for it in `wal`, it is uploaded instead: retention frees space only in the store.
-        """
+        """Commit a WAL row after those of earlier calls. An inline payload takes one round trip."""
         upload, inline = (None, payload) if isinstance(payload, bytes) else (payload, None)
-        allowance, spare_key = self._services.database.allowance, ""
 
         async def attempt(seq: int) -> bool:
-            nonlocal upload, inline, spare_key
-            if inline is not None and not allowance.allows("wal", len(inline)):
-                spare_key = spare_key or keys.enter_context(self.new_object())
-                upload, inline = await self._upload_instead(spare_key, inline), None
-            with allowance.spending("wal", len(directory) + len(inline or b"")):
-                async with self._session.use() as connection:
-                    await self._check_upload(connection, upload)
-                    key = None if upload is None else upload.key
-                    return bool(await connection.fetch(_APPEND, self.lease, seq, directory, key, inline))
+            async with self._session.use() as connection:
+                await self._check_upload(connection, upload)
+                key = None if upload is None else upload.key
+                return bool(await connection.fetch(_APPEND, self.lease, seq, directory, key, inline))
 
-        with ExitStack() as keys:
-            async with self._append_order:
-                await self._commit_in_turn(attempt, lambda: True)
+        async with self._append_order:
+            await self._commit_in_turn(attempt, lambda: True)
         self.appended_runs += len(directory) // RUN_BYTES
         self.inline_bytes += len(inline or b"")
 
@@ -150,15 +132,6 @@ class LeaseWriter:
     def close(self) -> None:
         self._session.close()
 
-    async def _upload_instead(self, key: str, payload: bytes) -> StoredObject:
-        try:
-            await self._services.store.put(key, payload)
-        except StoreFull as error:
-            raise DatabaseFull(str(error)) from None
-        except StoreError as error:
-            raise DatabaseFull(f"{self._services.database.name} is full, and the store failed: {error}") from None
-        return StoredObject(key, len(payload))
-
     async def _check_upload(self, connection: Connection, upload: StoredObject | None) -> None:
         """An upload into the database is no numbered commit, so only this check reveals that a failover lost it."""
         if upload is not None and self._services.store.is_in_database and not await has_object(connection, *upload):
@@ -166,7 +139,7 @@ class LeaseWriter:
             raise CommitsLost(f"the database has lost the object {upload.key}; {_CAUSES}")
 
     async def _commit_in_turn(self, attempt: Callable[[int], Awaitable[bool]], is_valid: Callable[[], bool]) -> bool:
-        """While the database is full, let other commits pass, because those of retention free its space."""
+        """While the database is full, let other commits pass, such as those of retention, which may still fit."""
         backoff = LoggedBackoff("a commit")
         with self._services.database.retrying() as note_failure:
             while True:

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from contextlib import suppress
 from typing import Final, NamedTuple
 from uuid import UUID
 
 from ottla.broker.metadata.image import BrokerImage
+from ottla.cluster.connector import UNAVAILABLE_FUNCTION
 from ottla.cluster.control.halt import check_active
 from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.metadata_log import load_state
 from ottla.cluster.control.reports import read_reports, wait_for_new_reports
+from ottla.cluster.data.usage import CAP_SETTING, read_usage
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.failover import explain_silent_leases, find_missing_standby
+from ottla.cluster.neighbours import describe_publications
 from ottla.cluster.schema import ACTIVE
 from ottla.cluster.services import Services
 from ottla.cluster.store_owner import is_known, not_owner, read_claim
@@ -43,7 +47,7 @@ class BrokerHealth(NamedTuple):
 
 
 class ClusterHealth(NamedTuple):
-    """The cluster is healthy without `problems`, even if it has `warnings`."""
+    """The cluster is healthy without `problems`, even if it has `warnings`. `usage.Usage` explains the sizes."""
 
     cluster_id: str
     state: str
@@ -56,6 +60,10 @@ class ClusterHealth(NamedTuple):
     wal_rows: int
     garbage_objects: int
     warnings: list[str]
+    cap_bytes: int | None
+    size_bytes: int
+    occupied_bytes: int
+    table_bytes: int
 
 
 async def read_health(services: Services) -> ClusterHealth:
@@ -67,7 +75,12 @@ async def read_health(services: Services) -> ClusterHealth:
         live = {lease for (lease,) in await connection.fetch("select id from lease where not fenced")} - silent
         reports = await read_reports(connection)
         totals = await connection.fetchrow(_TOTALS)
-        old_snapshots = await connection.fetch(_OLD_SNAPSHOT, OLD_LEASE_VERSIONS * max(len(live), 1))
+        warnings = await describe_publications(connection)
+        with suppress(*UNAVAILABLE_FUNCTION):  # the server may hide its sessions
+            old_snapshots = await connection.fetch(_OLD_SNAPSHOT, OLD_LEASE_VERSIONS * max(len(live), 1))
+            warnings += [_describe_old_snapshot(process_id) for (process_id,) in old_snapshots]
+    async with session.transaction(SCAN_SECONDS, is_snapshot=True) as connection:
+        usage = await read_usage(connection, is_in_database=services.store.is_in_database)
     led = Counter(one.leader for topic in metadata.topics() for one in topic.partitions)
     brokers = sorted(_describe(broker, live, led[broker.node_id]) for broker in metadata.brokers())
     problems = _find_problems(services.state, brokers, led.total())
@@ -78,9 +91,17 @@ async def read_health(services: Services) -> ClusterHealth:
         problems.insert(0, str(not_owner(services)))
     if missing_standby := await find_missing_standby(services.database, session):
         problems.insert(0, missing_standby)
-    warnings = [_describe_old_snapshot(process_id) for (process_id,) in old_snapshots]
+    caps = [report.cap_bytes for report in reports.values() if report.cap_bytes is not None]
+    if len({report.cap_bytes for report in reports.values()}) > 1:
+        warnings.append(f"the brokers differ in {CAP_SETTING}, so they do not keep to it; give all the same value")
     return ClusterHealth(
-        services.cluster_id, services.state, brokers, led.total(), problems, **totals, warnings=warnings
+        *(services.cluster_id, services.state, brokers, led.total(), problems),
+        **totals,
+        warnings=warnings,
+        cap_bytes=min(caps, default=None),
+        size_bytes=usage.size_bytes,
+        occupied_bytes=usage.occupied_bytes,
+        table_bytes=usage.table_bytes,
     )
 
 

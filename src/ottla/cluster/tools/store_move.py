@@ -46,6 +46,8 @@ async def move_store(services: Services, target_url: str, start_progress: StartP
     """
     check_active(services.state)
     target = services._replace(store=open_store(services.database, target_url))
+    if target.store.ambiguity:
+        raise ClusterError(f"the target is ambiguous: {target.store.ambiguity}")
     if target.store.is_in_database == services.store.is_in_database:
         raise ClusterError(
             "the cluster keeps its objects in its database already"

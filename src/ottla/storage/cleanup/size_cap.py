@@ -7,6 +7,8 @@ deleted at once instead.
 
 A check adds up sizes in memory. Only if they exceed the cap does it need the segments' times, for which it scans the
 directories that have changed, on a thread.
+
+The functions here make the decisions, for a cluster too (`cluster/data/size_cap.py`).
 """
 
 from __future__ import annotations
@@ -64,6 +66,19 @@ class CapUsage:
     size_bytes: int = 0
     deleted_bytes: Counter[str] = field(default_factory=Counter)
     """By topic."""
+    occupied_bytes: int | None = None
+    """Only in a cluster: the size with second copies, and with deleted data whose space cannot be reused yet."""
+
+    def note_deletion(
+        self, log: PartitionLog, start_offset: int, segments: int, size_bytes: int, setting: str = SETTING
+    ) -> None:
+        """Count and log the loss of the records from `start_offset` to the log's new start."""
+        self.deleted_bytes[log.partition.topic] += size_bytes
+        self.size_bytes -= size_bytes
+        _log.warning(
+            "%s: deleted offsets %d to %d (%d segments, %d bytes) before their retention ended, due to %s",
+            *(log.partition, start_offset, log.log_start_offset - 1, segments, size_bytes, setting),
+        )
 
 
 class CappedLogs(RetentionTargets, Protocol):
@@ -98,7 +113,7 @@ def choose_oldest(
             if segment.size_bytes:
                 yield -age_ms(segment, now_ms), candidate.partition, segment
 
-    is_reachable = excess_bytes <= _size_of(candidates)
+    is_reachable = excess_bytes <= size_of(candidates)
     chosen: dict[TopicPartition, int] = {}
     for _, partition, segment in heapq.merge(*map(by_age, candidates)):  # keeps each log's own order
         if excess_bytes <= 0:
@@ -279,10 +294,10 @@ class SizeCap:
             for target in batch:
                 take(target)
         candidates = [one for one in candidates if one.partition not in self._forgotten]
-        excess_bytes = self._measure(targets) - _size_of(expired) - limit_bytes
-        if _size_of(expired):
+        excess_bytes = self._measure(targets) - size_of(expired) - limit_bytes
+        if size_of(expired):
             self._retention.apply_retention()
-        if (missing_bytes := excess_bytes - _size_of(candidates)) > 0:
+        if (missing_bytes := excess_bytes - size_of(candidates)) > 0:
             self._report(
                 "size",
                 f"{limit_bytes + missing_bytes} bytes cannot be deleted, which exceeds the cap of {limit_bytes}; "
@@ -312,20 +327,10 @@ class SizeCap:
 
     def _delete(self, log: PartitionLog, doomed: Sequence[Segment]) -> None:
         """Delete a log's oldest segments, unless they are all empty."""
-        partition, start_offset = log.partition, log.log_start_offset
+        start_offset = log.log_start_offset
         if size_bytes := sum(segment.size_bytes for segment in doomed):
             self._retention.remove_now(log, len(doomed))
-            self.usage.deleted_bytes[partition.topic] += size_bytes
-            self.usage.size_bytes -= size_bytes
-            _log.warning(
-                "%s: deleted offsets %d to %d (%d segments, %d bytes) before their retention ended, due to %s",
-                partition,
-                start_offset,
-                log.log_start_offset - 1,
-                len(doomed),
-                size_bytes,
-                SETTING,
-            )
+            self.usage.note_deletion(log, start_offset, len(doomed), size_bytes)
 
     def _report(self, subject: str, message: str) -> None:
         self._context.health.report(Problem(ProblemKind.SIZE_CAP, subject, f"{SETTING}: {message}"), _log)
@@ -342,5 +347,5 @@ def _is_outdated(scan: Scan | None, log: PartitionLog, now_ms: int) -> bool:
     return scan.infos[-1].size_bytes != log.active.size_bytes and not 0 < log.active.max_timestamp_ms <= now_ms
 
 
-def _size_of(candidates: Sequence[Candidate]) -> int:
+def size_of(candidates: Sequence[Candidate]) -> int:
     return sum(segment.size_bytes for candidate in candidates for segment in candidate.segments)

@@ -12,6 +12,7 @@ The engine moves bytes; this package knows how they become a log:
 
 from ottla.storage.cleanup.eligibility import Eligible, assess
 from ottla.storage.cleanup.retention import SegmentInfo, find_expired
+from ottla.storage.cleanup.size_cap import Candidate, CapUsage, choose_oldest, choose_rolls, may_delete_early, size_of
 from ottla.storage.kraft.snapshots import ControlBodies
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
@@ -30,6 +31,8 @@ from ottla.storage.state_store import LocalStateStore
 from ottla.storage.worker import Worker
 
 __all__ = [
+    "Candidate",
+    "CapUsage",
     "ControlBodies",
     "CorruptStoredLog",
     "Eligible",
@@ -55,6 +58,8 @@ __all__ = [
     "assess",
     "cache_context",
     "check_checkpoint",
+    "choose_oldest",
+    "choose_rolls",
     "describe_producer",
     "describe_segment",
     "find_aborted",
@@ -63,10 +68,12 @@ __all__ = [
     "finish_exported_log",
     "log_path",
     "marker_batch",
+    "may_delete_early",
     "offset_for_timestamp",
     "open_source_log",
     "restore_log",
     "salvage_sealed",
     "segment_stem",
+    "size_of",
     "take_checkpoint",
 ]

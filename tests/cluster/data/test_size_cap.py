@@ -1,0 +1,183 @@
+"""The cap on a cluster's size, check by check. `test_full_database.py` has one on a real disk."""
+
+import pytest
+
+from ottla.cluster.data import size_cap, usage
+from ottla.config.broker_config import BrokerConfig
+from ottla.config.log_config import LogConfig
+from tests.cluster.data.harness import OTHER, TP, on_loop, topic_id
+from tests.support.polling import until
+
+VALUE = bytes(100_000)
+COMPACTED = LogConfig(cleanup_policy=frozenset({"compact"}))
+
+
+@pytest.fixture(params=["database", "folder"])
+def store_url(request, tmp_path):
+    (tmp_path / "store").mkdir()
+    return "database" if request.param == "database" else (tmp_path / "store").as_uri()
+
+
+@pytest.fixture(autouse=True)
+def small_headroom(monkeypatch):
+    monkeypatch.setattr(size_cap, "MIN_HEADROOM_BYTES", 0)
+
+
+def cap_of(values):
+    return {usage.CAP_SETTING: str(int(values * len(VALUE)))}
+
+
+def set_cap(node, values):
+    node.log.apply_settings(BrokerConfig.from_properties(cap_of(values) | {"ottla.cluster.delete.delay.ms": "0"}))
+
+
+async def two_brokers(cluster, values):
+    first, second = (
+        await cluster.start(TP, settings=cap_of(values)),
+        await cluster.start(OTHER, settings=cap_of(values)),
+    )
+    first.log.create(OTHER, topic_id(OTHER), cluster.config)
+    second.log.create(TP, topic_id(TP), cluster.config)
+    return first, second
+
+
+async def write_segments(node, count, partition=TP, **options):
+    for _ in range(count):
+        node.cluster.clock.advance(1)
+        await node.write(VALUE, partition=partition, **options)
+        await node.seal(partition)
+
+
+def start_of(node, partition=TP):
+    return node.log.offsets(partition).log_start_offset
+
+
+def is_waiting(node):
+    return node.log.backpressure() is not None
+
+
+def problems(node):
+    return " ".join(problem.message for problem in node.jobs.problems())
+
+
+@on_loop
+async def test_the_oldest_segments_of_the_whole_cluster_are_deleted_however_often_a_broker_checks(cluster, caplog):
+    first, second = await two_brokers(cluster, 4.5)
+    await write_segments(first, 2)
+    await write_segments(second, 3, OTHER)
+    await write_segments(first, 2)
+    for node in (second, second, first, second, first):
+        await node.jobs.cap.check()
+    assert (start_of(first), start_of(second, OTHER)) == (2, 1)
+    assert f"t-0: deleted offsets 0 to 1 (2 segments, {first.log.cap_usage.deleted_bytes['t']} bytes)" in caplog.text
+    assert first.log.cap_usage.size_bytes == first.log.size_bytes(TP) + second.log.size_bytes(OTHER)
+    assert await (await cluster.fail_over(first)).values() == [VALUE] * 2
+
+
+@on_loop
+async def test_a_log_with_more_old_segments_than_one_check_loads_costs_the_others_nothing(cluster, monkeypatch):
+    monkeypatch.setattr(usage, "OLDEST_ROWS", 0)
+    node = await cluster.start(TP, OTHER, settings=cap_of(3.5))
+    await write_segments(node, 6)
+    await write_segments(node, 2, OTHER)
+    for expected in (2, 4, 5, 5):
+        await node.jobs.cap.check()
+        assert (start_of(node), start_of(node, OTHER)) == (expected, 0)
+
+
+@on_loop
+async def test_an_active_segment_is_rolled_first_and_deleted_by_the_next_check(cluster):
+    node = await cluster.start(TP, settings=cap_of(2))
+    await node.write(VALUE, VALUE * 3)  # inline and uploaded
+    await node.jobs.cap.check()
+    assert (start_of(node), node.log.cap_usage.size_bytes) == (0, node.log.size_bytes(TP))
+    await node.write(b"newest")
+    await node.jobs.cap.check()
+    assert await node.values() == [b"newest"]
+
+
+@on_loop
+async def test_what_retention_is_about_to_delete_counts_as_free(cluster):
+    first, second = await two_brokers(cluster, 3.5)
+    await write_segments(first, 3)
+    await write_segments(second, 2, OTHER)
+    for node in (first, second):
+        node.log.configure(OTHER, LogConfig(retention_ms=1000))
+    cluster.clock.advance(2)
+    for node in (first, second):
+        await node.jobs.cap.check()
+    assert (start_of(first), start_of(second, OTHER), second.log.cap_usage.deleted_bytes) == (0, 2, {})
+
+
+@on_loop
+async def test_producers_wait_while_nothing_may_be_deleted_until_the_cap_is_raised_or_removed(cluster):
+    cluster.config = COMPACTED
+    node = await cluster.start(TP, settings=cap_of(2.5))
+    await write_segments(node, 3, key=b"k")
+    await node.jobs.collector.collect()
+    for values, must_wait in [(2.5, True), (20, False), (2.5, True), (-1 / len(VALUE), False)]:
+        set_cap(node, values)
+        await node.jobs.cap.check_if_due()
+        assert (is_waiting(node), "cannot be deleted" in problems(node), start_of(node)) == (must_wait, must_wait, 0)
+
+
+@on_loop
+async def test_a_compacted_log_is_rolled_so_that_compaction_can_make_room(cluster):
+    cluster.config = COMPACTED
+    node = await cluster.start(TP, settings=cap_of(3.5))
+    await node.write(*[VALUE] * 4, key=b"k")
+    await node.jobs.cap.check()
+    assert is_waiting(node)
+    await node.jobs.seal()
+    await node.jobs.compact()
+    await until(lambda: has_room_after_freeing(node))
+    assert await node.values() == [VALUE]
+
+
+async def has_room_after_freeing(node):
+    """This can take several rounds, because the server's statistics lag."""
+    await node.jobs.seal()
+    await node.jobs.free_space()
+    await node.jobs.cap.check()
+    return not is_waiting(node)
+
+
+@on_loop
+async def test_producers_wait_between_two_checks_once_they_have_used_their_share(cluster):
+    first, _ = await two_brokers(cluster, 5)
+    await first.jobs.cap.check()
+    await first.write(VALUE, VALUE)
+    assert not is_waiting(first)
+    await first.write(VALUE)
+    assert is_waiting(first)
+    await first.jobs.cap.check_if_due()
+    assert not is_waiting(first)
+
+
+@on_loop
+async def test_a_dump_makes_producers_wait_until_it_ends(cluster):
+    node = await cluster.start(TP, settings=cap_of(5))
+    async with cluster.services.database.session().transaction(600, is_snapshot=True) as dump:
+        await dump.execute("set idle_in_transaction_session_timeout = 0; select from wal")
+        for _ in range(12):
+            await write_segments(node, 1)
+            await has_room_after_freeing(node)
+        assert is_waiting(node)
+        cluster.clock.advance(size_cap.REPORT_AFTER_SECONDS)
+        assert not await has_room_after_freeing(node)
+        assert "end any dump" in problems(node)
+    await until(lambda: has_room_after_freeing(node))
+    assert not problems(node)
+
+
+@on_loop
+async def test_a_quiet_partition_does_not_keep_the_wal_rows_that_it_shares(cluster):
+    node = await cluster.start(TP, OTHER, settings=cap_of(3))
+    for _ in range(7):
+        node.append(b"quiet", OTHER)
+        await write_segments(node, 1)
+    await node.jobs.collector.collect()
+    await node.jobs.cap.check()
+    assert is_waiting(node)
+    await until(lambda: has_room_after_freeing(node))
+    assert not await cluster.count("wal")
