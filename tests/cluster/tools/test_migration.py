@@ -151,6 +151,17 @@ def test_an_import_resumes_and_notices_changes_to_its_source(source, tmp_path, t
     assert "already contains cluster" in tool("import", source, code=1)
 
 
+def test_an_import_that_another_has_replaced_commits_nothing(source, tool, sql):
+    async def upload_while_fenced(*arguments):
+        await asyncio.to_thread(sql, "update lease set fenced = true")
+        return await upload(*arguments)
+
+    upload = importer.upload_segment
+    with patch.object(importer, "upload_segment", upload_while_fenced):
+        assert "has replaced this one" in tool("import", source, code=1)
+    assert sql("select count(*) from segment") == "0"
+
+
 def test_an_export_resumes_and_replaces_damaged_files(source, tmp_path, tool):
     out = tmp_path / "out"
     tool("import", source)

@@ -1,10 +1,12 @@
 """`accept-loss` keeps every intact record at its offset and lists the rest."""
 
+import asyncio
 from contextlib import closing
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
+from ottla.cluster.tools import salvage
 from tests.cluster.brokers import Cluster
 from tests.cluster.tools.harness import contents, serve
 from tests.support.transactions import KIP_98, WireProducer, committed, find_coordinators, retrying
@@ -42,6 +44,25 @@ def flip(path, position):
     data = bytearray(path.read_bytes())
     data[position] ^= 1
     path.write_bytes(data)
+
+
+def test_a_salvage_that_another_has_replaced_commits_nothing(
+    tmp_path, tool, sql, objects, cluster_settings, monkeypatch
+):
+    async def write(broker):
+        await broker.create("t")
+        await broker.append("t", bytes(LARGE))
+
+    async def upload_while_fenced(self):
+        await upload(self)
+        await asyncio.to_thread(sql, "update lease set fenced = true")
+
+    serve(tmp_path / "cache", write, cluster_settings)
+    objects("wal")[0].unlink()
+    upload = salvage._Salvage.upload
+    monkeypatch.setattr(salvage._Salvage, "upload", upload_while_fenced)
+    assert "has replaced this one" in tool("accept-loss", "--yes", code=1)
+    assert sql("select max(sealed_end) from partition") == "0"
 
 
 def test_intact_records_survive_on_both_sides_of_every_kind_of_damage(tmp_path, tool, objects, cluster_settings):

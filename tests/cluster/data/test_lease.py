@@ -1,0 +1,88 @@
+"""Whatever the data plane commits, or reads in order to act on it, depends on a lease that is not fenced."""
+
+import pytest
+
+from ottla.cluster.errors import LeaseLost
+from ottla.config.log_config import LogConfig
+from ottla.errors import NotLeaderOrFollower
+from tests.cluster.data.harness import LARGE, TP, completed, on_loop, use_small_pages
+
+pytestmark = pytest.mark.usefixtures("database_store")
+
+
+async def stored(cluster):
+    tables = ("partition", "segment", "garbage", "(select seq from wal)")
+    return [await cluster.sql(f"select array_agg(row::text order by row::text) from {one} as row") for one in tables]
+
+
+@pytest.mark.parametrize("values", [(), (b"v",)], ids=["empty", "with a tail"])
+@on_loop
+async def test_a_fenced_leader_does_not_serve_what_it_has_loaded(cluster, values):
+    old, new = await cluster.start(TP), await cluster.start()
+    await old.write(*values)
+    await cluster.fence(old)
+    await cluster.fence(new)
+    with pytest.raises(NotLeaderOrFollower):
+        await new.lead(TP)
+    assert new.events == ["fenced"]
+
+
+@on_loop
+async def test_a_fenced_leader_does_not_use_the_segment_rows_that_it_reads(cluster, monkeypatch):
+    use_small_pages(monkeypatch)
+    old = await cluster.start(TP)
+    for _ in range(3):
+        await old.write(b"v")
+        await old.seal()
+    new = await cluster.fail_over(old)
+    await cluster.fence(new)
+    with pytest.raises(LeaseLost):
+        await new.jobs.summarise()
+
+
+@on_loop
+async def test_a_fenced_leader_does_not_pack_the_rows_that_it_reads(cluster):
+    node = await cluster.start(TP)
+    await node.write(b"v")
+    await cluster.fence(node)
+    with pytest.raises(LeaseLost):
+        await node.jobs.pack()
+    assert not node.store.requests["put"]
+
+
+@pytest.mark.parametrize("value", [b"inline", LARGE, LARGE * 3], ids=["inline", "uploaded", "sealed directly"])
+@on_loop
+async def test_a_fenced_leader_commits_no_record(cluster, value):
+    node = await cluster.start(TP)
+    before = await stored(cluster)
+    await cluster.fence(node)
+    with pytest.raises(NotLeaderOrFollower):
+        await node.write(value)
+    assert (await stored(cluster), node.events) == (before, ["fenced"])
+
+
+@pytest.mark.parametrize("change", ["seal", "retention", "compaction", "cap", "DeleteRecords"])
+@on_loop
+async def test_a_fenced_leader_changes_no_segment(cluster, change):
+    configs = {
+        "retention": LogConfig(retention_bytes=1),
+        "compaction": LogConfig(cleanup_policy=frozenset({"compact"})),
+    }
+    cluster.config = configs.get(change, LogConfig())
+    node = await cluster.start(TP, settings={"ottla.cluster.max.total.bytes": "100"})
+    for _ in range(2):
+        await node.write(b"v", key=b"k")
+        await node.seal()
+    await node.write(b"v", key=b"k")
+    before = await stored(cluster)
+    await cluster.fence(node)
+    work = {
+        "seal": node.seal,
+        "retention": node.jobs.apply_retention,
+        "compaction": node.jobs.compact,
+        "cap": node.jobs.cap.check,
+        "DeleteRecords": lambda: completed(node.log.delete_records, TP, 1),
+    }
+    with pytest.raises((LeaseLost, NotLeaderOrFollower)):
+        await work[change]()
+    assert await stored(cluster) == before
