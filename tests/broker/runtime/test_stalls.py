@@ -49,6 +49,12 @@ def test_nested_work_is_blamed_once(caplog, outer, inner, blamed):
     assert (loop.stalls.counts, len(caplog.records)) == ({blamed: 1}, 1)
 
 
+def test_short_nested_work_does_not_hide_the_cpu_time_of_a_stall(caplog):
+    loop = Loop()
+    loop.work("outer", 0.0, then=lambda: [loop.work("inner", 0.0625) for _ in range(32)])
+    assert caplog.messages == ["outer stalled all clients for 2000 ms (2000 ms of CPU time)"]
+
+
 def test_a_callback_is_named_by_its_function():
     loop = Loop()
     loop.stalls.report_callback(0.0, partial(loop.work, "any"))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Final, final
@@ -14,6 +15,8 @@ WAITING_SECONDS: Final = 1.0
 WARN_EVERY_SECONDS: Final = 60.0
 SAMPLE_SECONDS: Final = 0.02
 """How often CPU time is read, which takes a system call."""
+MAX_SAMPLES: Final = 3_000
+"""Measurements within a stall take samples too, and the one from its start must survive them. This lasts a minute."""
 MAX_CLIENT_CHARACTERS: Final = 200
 
 _log = logging.getLogger(__name__)
@@ -25,11 +28,10 @@ class Stalls:
 
     __slots__ = (
         "_cpu",
-        "_cpu_seconds",
-        "_earlier_cpu_seconds",
         "_now",
         "_reported_until",
         "_sampled_at",
+        "_samples",
         "_warned_at",
         "counts",
         "is_logged",
@@ -42,7 +44,7 @@ class Stalls:
         self._now = now
         self._cpu = cpu
         self._sampled_at = self._reported_until = now()
-        self._cpu_seconds = self._earlier_cpu_seconds = cpu()
+        self._samples = deque([(self._sampled_at, cpu())], MAX_SAMPLES)  # real time and CPU time
         self._warned_at: dict[str, float] = {}
         self.is_logged = True
         """False in test brokers, whose warnings must not depend on the machine's load."""
@@ -55,8 +57,7 @@ class Stalls:
         now = self._now()
         if now - self._sampled_at >= SAMPLE_SECONDS:
             self._sampled_at = now
-            self._earlier_cpu_seconds = self._cpu_seconds
-            self._cpu_seconds = self._cpu()
+            self._samples.append((now, self._cpu()))
         return now
 
     def is_stall(self, started_at: float) -> bool:
@@ -67,12 +68,13 @@ class Stalls:
     def report(self, started_at: float, cause: str, client: str = "") -> None:
         """Record a stall that ends now. `cause` becomes a metric label, so no client may choose it."""
         now = self._now()
-        seconds = now - max(started_at, self._reported_until)
-        self._reported_until = now
+        started_at = max(started_at, self._reported_until)
+        seconds, cpu_now = now - started_at, self._cpu()
+        cpu_seconds = min(seconds, cpu_now - self._cpu_at(started_at))
+        self._sampled_at = self._reported_until = now
+        self._samples.append((now, cpu_now))
         self.counts[cause] = count = self.counts.get(cause, 0) + 1
         self.seconds[cause] = self.seconds.get(cause, 0.0) + seconds
-        cpu_before = self._earlier_cpu_seconds if self._sampled_at > started_at else self._cpu_seconds
-        cpu_seconds = min(seconds, self._cpu() - cpu_before)
         is_serious = self.is_logged and (cpu_seconds >= STALL_SECONDS or seconds >= WAITING_SECONDS)
         if is_serious and (cause not in self._warned_at or now - self._warned_at[cause] >= WARN_EVERY_SECONDS):
             self._warned_at[cause] = now
@@ -83,6 +85,13 @@ class Stalls:
                 cpu_seconds * 1000,
                 extra={"stalls": count, "client": client[:MAX_CLIENT_CHARACTERS]} if client else {"stalls": count},
             )
+
+    def _cpu_at(self, moment: float) -> float:
+        """Return the CPU time of the last sample that is not later than `moment`."""
+        for sampled_at, cpu_seconds in reversed(self._samples):
+            if sampled_at <= moment:
+                return cpu_seconds
+        return self._samples[0][1]
 
     def report_callback(self, started_at: float, callback: object) -> None:
         """Record a stall under the name of the function that caused it."""
