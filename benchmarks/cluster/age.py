@@ -1,9 +1,9 @@
 """Failover time and memory when every partition has sealed a segment each hour for a long time.
 
-python -m benchmarks.cluster.age [--partitions 1000] [--days 365]
+python -m benchmarks.cluster.age [--partitions 1000] [--days 365] [--scale 1]
 
 The rows are generated in the order of their hours and have no objects. Two of three brokers are killed together, so the
-survivor leads all partitions.
+survivor leads all partitions. The internal topics have the history of `benchmarks.history` at the given scale.
 """
 
 from __future__ import annotations
@@ -11,11 +11,14 @@ from __future__ import annotations
 import argparse
 import signal
 import time
+from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
 from benchmarks.cluster.brokers import NODES, Brokers
+from benchmarks.history import BUSY_GROUPS, WIDTH, call, write_coordinator_history
+from benchmarks.wire import Connection
 from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
 from tests.cluster.services import Postgres
 from tests.support.polling import wait_until
@@ -41,15 +44,38 @@ def led_bytes(brokers: Brokers, node: int) -> int:
     return sum(one.partition_size for topic in directory.topics for one in topic.partitions)
 
 
-def fail_over(brokers: Brokers, count: int, hours: int) -> None:
+def add_history(brokers: Brokers, scale: int) -> None:
+    brokers.create_topic("orders", WIDTH)
+    brokers.create_topic("payments", 1)
+    with ExitStack() as stack:
+        connections = {node: stack.enter_context(brokers.connect(node)) for node in NODES}
+
+        def route(topic: str, partition: int) -> Connection:
+            return next(connections[node] for node, led in brokers.leaders(topic).items() if partition in led)
+
+        write_coordinator_history(connections[1], route, scale)
+
+
+def wait_for_groups(brokers: Brokers, started: float) -> None:
+    with brokers.connect(1) as connection:
+        for group in BUSY_GROUPS:
+            wait_until(lambda it=group: not call(connection, "OFFSET_FETCH", 7, group_id=it, topics=None).error_code)
+        print(f"the busy groups are served after {time.monotonic() - started:.1f} s")
+        wait_until(lambda: not call(connection, "LIST_GROUPS", 4, states_filter=["Dead"]).error_code)
+        print(f"all groups are served after {time.monotonic() - started:.1f} s")
+
+
+def fail_over(brokers: Brokers, count: int, hours: int, scale: int) -> None:
     brokers.start(*NODES)
     brokers.wait_until_balanced("old")
     brokers.write_to_each("old", set(range(count)))
+    add_history(brokers, scale)
     started = time.monotonic()
     for node in NODES[1:]:
         brokers.processes[node].stop(signal.SIGKILL)
     brokers.write_to_each("old", set(range(count)))
     print(f"all partitions accept writes after {time.monotonic() - started:.1f} s")
+    wait_for_groups(brokers, started)
     wait_until(lambda: led_bytes(brokers, 1) >= count * hours * SEGMENT_BYTES, "the summaries", seconds=600)
     print(f"all sizes are known after {time.monotonic() - started:.1f} s")
     time.sleep(30)  # for the first retention pass and collection
@@ -60,6 +86,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--partitions", type=int, default=1000)
     parser.add_argument("--days", type=int, default=365)
+    parser.add_argument("--scale", type=int, default=1)
     arguments = parser.parse_args()
     count, hours = arguments.partitions, arguments.days * 24
     with Postgres() as postgres, TemporaryDirectory() as store, TemporaryDirectory() as folder:
@@ -72,7 +99,7 @@ def main() -> None:
                 server.stop()
             postgres.sql(_AGE.format(hours=hours, partitions=count, size=SEGMENT_BYTES), url)
             print("table:", postgres.sql("select pg_size_pretty(pg_total_relation_size('ottla.segment'))", url))
-            fail_over(brokers, count, hours)
+            fail_over(brokers, count, hours, arguments.scale)
 
 
 if __name__ == "__main__":
