@@ -96,6 +96,10 @@ class Pending(Exception):
         self.ticket = ticket
 
 
+class SegmentReplaced(Exception):
+    """The cause of a failed `StateStore.load` that compaction or retention overtook. The load can be repeated."""
+
+
 class FileSpan(Protocol):
     """A leased byte range of a segment file. The file stays open until `release`, even if it is deleted."""
 
@@ -433,7 +437,11 @@ class StateStore(Protocol):
     """The durable log behind each of the broker's state machines."""
 
     def load(self, shard: Shard) -> Iterator[StateBatch]:
-        """Yield the latest snapshot and all later batches. Control batches are skipped, except transaction markers."""
+        """Yield the latest snapshot and all later batches. Control batches are skipped, except transaction markers.
+
+        Batches that compaction could remove may be skipped too. Meanwhile an empty batch is yielded now and then, so
+        that the caller can pause.
+        """
 
     def append(self, shard: Shard, records: Sequence[StateRecord], epoch: int) -> Ticket:
         """Append the records as one batch. Raises `KafkaStorageError`."""

@@ -56,8 +56,14 @@ class Server:
         filesystem: FileSystem | None = None,
         is_read_only: bool = False,
         with_metrics: bool = False,
+        loads_in_background: bool = False,
     ) -> None:
-        """With `is_read_only` the log directories are served without being modified."""
+        """With `is_read_only` the log directories are served without being modified.
+
+        With `loads_in_background`, `start` does not wait for the coordinators' shards. Requests wait for them, but
+        code that reads the coordinators directly has to do so itself.
+        """
+        self._loads_in_background = loads_in_background
         self.config = config
         self.clock: Clock = clock if clock is not None else SystemClock()
         self._is_read_only = is_read_only
@@ -161,6 +167,8 @@ class Server:
         self._broker.load()
         if self.control is not None:
             self.control.leadership.start(self._broker)
+        if not self._loads_in_background:
+            await run_steps(self._broker.time_slices, self._broker.coordinators.background.finish())
         if not self._is_read_only:
             await self._prepare_credentials(self._broker)
         review_security(self._broker.metadata)

@@ -79,7 +79,9 @@ class Machine:
     async def _serve(self):
         world, process = self._world, self.process
         config = BrokerConfig.from_properties({name: str(value) for name, value in world.settings.items()})
-        process.server = Server(config, clock=world.loop, filesystem=self.disk, with_metrics=world.has_metrics)
+        process.server = Server(
+            config, clock=world.loop, filesystem=self.disk, with_metrics=world.has_metrics, loads_in_background=True
+        )
         # Stalls are measured in real time. Each adds a series to a scrape, which then takes more simulated time.
         process.server.timers.stalls = Stalls(now=lambda: 0.0, cpu=lambda: 0.0)
         await process.server.start()

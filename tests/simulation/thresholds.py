@@ -1,10 +1,13 @@
 """The sizes at which the broker changes its method. A run's data is tiny, so seeds shrink them to cross them all."""
 
 THRESHOLDS = {
+    "broker.groups.offset_commits.GROUPS_PER_STEP": (1,),
     "broker.groups.offset_commits.RECORDS_PER_BATCH": (1, 2),
+    "broker.groups.offset_commits.RECORDS_PER_STEP": (1,),
     "broker.metadata.controller.MANY_PARTITIONS": (1,),
     "broker.metadata.controller.PARTITIONS_PER_BATCH": (2,),
     "broker.metadata.producer_ids.PRODUCER_IDS_PER_BLOCK": (1, 3),
+    "broker.runtime.background.BURST_SECONDS": (0.0,),
     "broker.runtime.shards.RECORDS_PER_STEP": (1, 5),
     "broker.runtime.waiting.TASKS_PER_STEP": (1,),
     "broker.share.log_reader.FIRST_READ_BYTES": (100,),

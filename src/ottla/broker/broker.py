@@ -27,7 +27,7 @@ from ottla.broker.runtime.peers import Peers
 from ottla.broker.runtime.purgatory import Purgatory
 from ottla.broker.runtime.response_memory import ENTRY_BYTES, ResponseMemory
 from ottla.broker.runtime.stalls import Stalls
-from ottla.broker.runtime.time_slices import TimeSlices
+from ottla.broker.runtime.time_slices import Steps, TimeSlices
 from ottla.broker.security.authorizer import Authorizer
 from ottla.broker.topics import Topic, Topics
 from ottla.clock import Clock, Timers
@@ -338,6 +338,10 @@ class Broker:
         if not partition.is_epoch_written or self._expected_retries.includes(partition, batches[0]):
             return ()  # a prefix has only one producer
         return partition.append_together(batches, self.clock.wall_ms(), inflate_limit=inflate_limit)
+
+    def wait_for_groups(self, partition: int) -> Steps[None]:
+        """Wait for the group shard of a partition of the offsets topic, without which it cannot take a marker."""
+        return self.coordinators.wait_for_groups(partition)
 
     def append_marker(self, partition: Partition, marker: TxnMarker, done: Callable[[KafkaError | None], None]) -> None:
         """Append a marker and call `done` when it is durable or lost. Raises if it is not appended.

@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from ottla.broker.leadership import Leadership
+from ottla.broker.runtime.background import BackgroundWork
 from ottla.broker.runtime.peers import Peers
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably, wait_for
@@ -40,7 +41,8 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-COORDINATOR_TOPICS: Final = (OFFSETS_TOPIC, TRANSACTION_TOPIC, SHARE_GROUP_STATE_TOPIC)
+COORDINATOR_TOPICS: Final = (TRANSACTION_TOPIC, OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC)
+"""In the order of loading. Transactions come first, because an unfinished one blocks consumers."""
 
 
 class Coordinators:
@@ -57,6 +59,7 @@ class Coordinators:
         self._groups: GroupCoordinator | None = None
         self._transactions: TransactionCoordinator | None = None
         self._share_state: ShareCoordinator | None = None
+        self.background = BackgroundWork(broker.time_slices, broker.timers, broker.clock)
         self.is_closed = False
 
     @property
@@ -136,14 +139,21 @@ class Coordinators:
         if name not in self._topics.by_name:
             committed = yield from self._metadata.create_internal_topic(name)
             yield from self._leadership.wait_until_loaded(self._broker.partitions_of(name))  # saves the client a retry
+            yield from self.shards_of(name).wait_for_all()
             yield from wait_for(committed.ticket)
 
     def load(self) -> None:
         """Open the shards of every coordinator topic that is not open yet."""
-        for name in COORDINATOR_TOPICS:
-            topic = self._topics.by_name.get(name)
-            if topic is not None and not self.is_closed:
-                self._leadership.open_shards(self.shards_of(name), topic.partitions)
+        topics = [] if self.is_closed else filter(None, map(self._topics.by_name.get, COORDINATOR_TOPICS))
+        # All imports come first: a transaction must not resume while the groups' shards would miss its markers.
+        for shards, topic in [(self.shards_of(topic.name), topic) for topic in topics]:
+            self._leadership.open_shards(shards, topic.partitions)
+
+    def wait_for_groups(self, partition: int | None = None) -> Steps[None]:
+        """Wait while this broker replays the group shard of a partition, by default of any."""
+        if self._groups is not None:
+            shards = self._groups.shards
+            yield from shards.wait_for_all() if partition is None else shards.wait_for(partition)
 
     def on_topics_changed(self, deleted: Sequence[str], *, are_new: bool) -> None:
         """Follow a metadata change. With `are_new`, topics or partitions were created."""
@@ -162,6 +172,8 @@ class Coordinators:
         """Unload all shards for good."""
         self.is_closed = True
         self._retries.close()
+        if self._groups is not None:
+            self._groups.write_tombstones()
         for name in COORDINATOR_TOPICS:
             if name in self._topics.by_name:
                 self.shards_of(name).close()
@@ -175,6 +187,7 @@ class Coordinators:
             broker.timers,
             broker.clock,
             broker.time_slices,
+            self.background,
             broker.health,
             self._prepare_append,
             self._leadership.lease,

@@ -46,7 +46,10 @@ class SoleLeadership:
         pass
 
     def open_shards(self, shards: ShardSet[Any], partitions: Sequence[Partition]) -> None:
-        shards.load_all([partition.leader_epoch for partition in partitions])
+        if not shards.partition_count:
+            shards.open(len(partitions))
+            for number, partition in enumerate(partitions):
+                shards.load(number, partition.leader_epoch)
 
     def wait_until_loaded(self, partitions: Sequence[Partition]) -> Steps[None]:
         yield from ()

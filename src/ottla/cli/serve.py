@@ -156,7 +156,12 @@ async def _serve_until(stopped: asyncio.Event, config: BrokerConfig, options: ar
     limit = raise_descriptor_limit()
     if limit < LOW_DESCRIPTOR_LIMIT:
         _log.warning("the open file limit is low; raise it (LimitNOFILE, ulimit -Hn)", extra={"limit": limit})
-    server = Server(config, is_read_only=options.read_only is not None, with_metrics=options.http is not None)
+    server = Server(
+        config,
+        is_read_only=options.read_only is not None,
+        with_metrics=options.http is not None,
+        loads_in_background=True,
+    )
     try:
         async with AsyncExitStack() as stack:
             ports = await _open_ports(stack, server, options)

@@ -175,7 +175,7 @@ class LocalEngine:
         self._is_recovered = False
 
     def resign_coordinators(self, broker: Broker) -> None:
-        """At shutdown, leave the shards that have open transactions without a leader.
+        """At shutdown, leave the shards that have open transactions, or are still loading, without a leader.
 
         Kafka would otherwise resume them before it has registered. Its registration briefly leaves all partitions
         without a leader, and it then completes a transaction without markers, taking the partitions for deleted.
@@ -184,9 +184,10 @@ class LocalEngine:
         if topic is None or self._is_read_only or not self._is_recovered:
             return
         with suppress(KafkaStorageError):  # a failed disk must not prevent the shutdown
-            for shard in broker.transactions.shards.loaded():
-                if shard.open_transactions():
-                    self._metadata.resign(topic.topic_id, shard.log.shard.partition)
+            shards = broker.transactions.shards
+            unfinished = [shard.log.shard.partition for shard in shards.loaded() if shard.open_transactions()]
+            for partition in (*unfinished, *shards.replaying()):
+                self._metadata.resign(topic.topic_id, partition)
 
     async def close(self) -> None:
         if self._is_recovered:

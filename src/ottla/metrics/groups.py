@@ -31,11 +31,16 @@ LAG_SUM: Final = Family("kafka_consumergroup_lag_sum", "Sum of the partitions' l
 LAG_SECONDS: Final = Family("ottla_consumergroup_lag_seconds", "Age of the next unconsumed record.", _PARTITION)
 SHARE_STATE_SECONDS: Final = 2.0
 """How long a scrape waits for share coordinators in total."""
+LOADING_SECONDS: Final = 2.0
+"""How long it waits for group shards that are loading. After that, their groups are left out."""
 
 
 async def collect_groups(scrape: Scrape, broker: Broker, reader: LagReader) -> None:
     if broker.find_topic(OFFSETS_TOPIC) is None:
         return
+    with suppress(TimeoutError):
+        async with asyncio.timeout(LOADING_SECONDS):
+            await run_steps(broker.time_slices, broker.coordinators.wait_for_groups())
     shares = await _share_progress(broker)
     reader.begin_scrape()
     for group in list(broker.groups.groups()):

@@ -1,16 +1,17 @@
 """The local `engine.StateStore` for internal topics such as `__consumer_offsets` and `__transaction_state`.
 
-Each append is one batch, and loading reads the whole log. Compaction takes the place of snapshots. A corrupt log is not
-loaded at all, because the latest value of any key could be missing. `__cluster_metadata` has its own store in `kraft`.
+Each append is one batch. Compaction takes the place of snapshots, so a load checks the whole log, but decodes only the
+batches that `live_batches` finds. A corrupt log is not loaded at all, because the latest value of any key could be
+missing. `__cluster_metadata` has its own store in `kraft`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from typing import Final, Protocol
 
 from ottla.clock import Clock
-from ottla.engine import Offload, RecordLog, Shard, StateBatch, StateRecord, Ticket
+from ottla.engine import Offload, RecordLog, SegmentReplaced, Shard, StateBatch, StateRecord, Ticket
 from ottla.errors import CorruptMessage, KafkaError, KafkaStorageError
 from ottla.model import (
     NO_OFFSET,
@@ -27,11 +28,16 @@ from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from ottla.records.control import ControlType, marker_of
 from ottla.records.legacy import LegacyBatch, split_any
+from ottla.storage.live_batches import LiveBatches
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import Segment
 
 LOAD_BYTES: Final = 1024 * 1024
 """How much is read at once while loading (Kafka's `offsets.load.buffer.size` is 5 MB)."""
+
+_PAUSE: Final = StateBatch(NO_OFFSET, NO_TIMESTAMP_MS, ())
+
+_Range = tuple[Segment, int, int]
 
 
 class LocalLogs(RecordLog, Protocol):
@@ -54,7 +60,7 @@ class LocalStateStore:
         self._offsets_codec = offsets_codec
 
     def load(self, shard: Shard) -> Iterator[StateBatch]:
-        """Yield a shard's batches in offset order. A missing log is empty.
+        """Yield a shard's batches in offset order, as `StateStore.load` describes. A missing log is empty.
 
         Raises `KafkaStorageError`, with file and position for a corrupt batch. A load that is suspended also fails if
         compaction replaces a segment that it still needs, and must then be repeated.
@@ -65,12 +71,15 @@ class LocalStateStore:
         reader = _SegmentReader()
         try:
             log = self._logs.log(partition)
-            for segment in list(log.segments):
-                for batch in reader.batches(log, segment):
+            ranges = [(segment, 0, segment.size_bytes) for segment in log.segments]
+            if log.config.is_compacted and sum(end for _, _, end in ranges) > LOAD_BYTES:
+                ranges = yield from reader.find_live(log, ranges)
+            for segment, start, end in ranges:
+                for batch in reader.batches(log, segment, start, end):
                     loaded = _state_batch(batch, log.log_start_offset)
                     if loaded is not None:
                         yield loaded
-        except _SegmentReplaced as error:
+        except SegmentReplaced as error:
             raise KafkaStorageError(f"{partition} was compacted while it was being read") from error
         except (KafkaError, OSError) as error:
             message = f"{partition} cannot be loaded: {reader.location}{error}"
@@ -140,10 +149,6 @@ class ReadOnlyStateStore:
         """There is nothing to store."""
 
 
-class _SegmentReplaced(Exception):
-    """The segment has left its log, so its path names another file or none."""
-
-
 class _SegmentReader:
     """Reads segments and tracks the position for error messages."""
 
@@ -158,14 +163,39 @@ class _SegmentReader:
         """The current file and position, as a message prefix."""
         return f"{self._path}, byte {self._position}: " if self._path else ""
 
-    def batches(self, log: PartitionLog, segment: Segment) -> Iterator[RecordBatch | LegacyBatch]:
-        """Yield a segment's batches. Raises `CorruptMessage` for an incomplete one, `_SegmentReplaced`, `OSError`."""
-        self._path, self._position = segment.file.path, 0
+    def find_live(self, log: PartitionLog, whole: list[_Range]) -> Generator[StateBatch, None, list[_Range]]:
+        """Narrow whole segments down to the ranges that must be decoded. Raises as `batches`."""
+        live = LiveBatches()
+        for segment, _, end in whole:
+            self._path, self._position = segment.file.path, 0
+            chunk_bytes = LOAD_BYTES
+            while self._position < end:
+                data = self._read(log, segment, min(chunk_bytes, end - self._position))
+                taken = live.take(data)
+                if taken < 0:
+                    return whole
+                self._position += taken
+                chunk_bytes = LOAD_BYTES if taken else self._full_batch_size(data, segment)
+                yield _PAUSE
+            if segment.has_torn_end:
+                return whole
+        found, segments, base = [], iter(whole), 0
+        segment, _, size = next(segments)
+        for start, end in live.ranges():
+            while end > base + size:  # a range may span segments
+                if start < base + size:
+                    found.append((segment, max(start - base, 0), size))
+                base += size
+                segment, _, size = next(segments)
+            found.append((segment, max(start - base, 0), end - base))
+        return found
+
+    def batches(self, log: PartitionLog, segment: Segment, start: int, end: int) -> Iterator[RecordBatch | LegacyBatch]:
+        """Yield a range's batches. Raises `CorruptMessage` for an incomplete one, `SegmentReplaced`, `OSError`."""
+        self._path, self._position = segment.file.path, start
         chunk_bytes = LOAD_BYTES
-        while self._position < segment.size_bytes:
-            if segment not in log.segments:
-                raise _SegmentReplaced
-            data = segment.file.get().pread(min(chunk_bytes, segment.size_bytes - self._position), self._position)
+        while self._position < end:
+            data = self._read(log, segment, min(chunk_bytes, end - self._position))
             begin = self._position
             for batch in split_any(data):
                 yield batch
@@ -173,6 +203,11 @@ class _SegmentReader:
             chunk_bytes = LOAD_BYTES if self._position > begin else self._full_batch_size(data, segment)
         if segment.has_torn_end:
             raise CorruptMessage("incomplete batch")
+
+    def _read(self, log: PartitionLog, segment: Segment, size_bytes: int) -> bytes:
+        if segment not in log.segments:  # its path names another file or none
+            raise SegmentReplaced
+        return segment.file.get().pread(size_bytes, self._position)
 
     def _full_batch_size(self, data: bytes, segment: Segment) -> int:
         """Return the size of a batch that did not fit into `data`."""

@@ -197,6 +197,7 @@ class BrokerHost:
         """As `call`, for work that may wait."""
 
         async def complete(broker: Broker) -> T:
+            await run_steps(broker.time_slices, broker.coordinators.background.finish())  # such as loading a shard
             return await run_steps(broker.time_slices, steps(broker))
 
         with self.lock:

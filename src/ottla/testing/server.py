@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
+from ottla.broker.runtime.loop import run_steps
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.values import ConfigError
 from ottla.dialects.kafka.dialect import KafkaDialect
@@ -88,6 +89,7 @@ class ControlledServer(Server):
             quiet = 0 if self.timers.run_due(self.clock.monotonic()) else quiet + 1
             if quiet == QUIET_ITERATIONS:
                 break
+            await run_steps(self.broker.time_slices, self.broker.coordinators.background.finish())
             await self._local_engine.wait_until_idle()
             await asyncio.sleep(0)
 

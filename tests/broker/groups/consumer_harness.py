@@ -27,7 +27,7 @@ from ottla.config.current_config import CurrentConfig
 from ottla.config.resource_type import ResourceType
 from ottla.errors import KafkaError
 from ottla.testing.clock import ManualClock
-from tests.broker.groups.harness import GroupHarness, MemoryShards, shard_services
+from tests.broker.groups.harness import GroupHarness, MemoryShards, load_shards, shard_services
 from tests.broker.metadata.harness import LEVEL, NODE_ID, state_of, topic_id
 from tests.support.turns import start
 
@@ -60,7 +60,7 @@ class ConsumerHarness(GroupHarness):
             share_calls=None,
             metadata=self.metadata,
         )
-        self.coordinator.shards.load_all([5] * 4)
+        load_shards(self.coordinator, 4)
 
     def restarted(self, **settings: str) -> ConsumerHarness:
         """Another coordinator on the same records and topics."""

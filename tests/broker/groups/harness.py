@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 
 from ottla.broker.groups.classic.group import ClassicGroup
 from ottla.broker.groups.classic.rebalance import GroupServices
@@ -20,7 +21,9 @@ from ottla.broker.groups.classic.requests import (
 from ottla.broker.groups.coordinator import GroupCoordinator
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offsets import OffsetToCommit
+from ottla.broker.leadership import SoleLeadership
 from ottla.broker.metadata.records import TopicRecord
+from ottla.broker.runtime.background import BackgroundWork
 from ottla.broker.runtime.shards import ShardServices
 from ottla.broker.runtime.time_slices import TimeSlices
 from ottla.clock import Timers
@@ -187,7 +190,14 @@ class Member:
 
 
 def shard_services(store, timers, clock):
-    return ShardServices(store, timers, clock, TimeSlices(timers, clock), Health(), prepare_append=lambda shard: None)
+    time_slices = TimeSlices(timers, clock)
+    background = BackgroundWork(time_slices, timers, clock)
+    return ShardServices(store, timers, clock, time_slices, background, Health(), prepare_append=lambda shard: None)
+
+
+def load_shards(coordinator, count, epoch=5):
+    """Load as a single broker does. That ends at once, because the clock stands still."""
+    SoleLeadership().open_shards(coordinator.shards, [SimpleNamespace(leader_epoch=epoch)] * count)
 
 
 def make_coordinator(
@@ -212,7 +222,7 @@ class GroupHarness:
         named = {name.replace("_", "."): value for name, value in settings.items()}
         self.settings = CurrentConfig(BrokerConfig.from_properties({**SETTINGS, **named}))
         self.coordinator = make_coordinator(self.store, self.timers, self.clock, self.settings)
-        self.coordinator.shards.load_all([5] * PARTITIONS)
+        load_shards(self.coordinator, PARTITIONS)
 
     def restart(self, **settings: str) -> GroupHarness:
         """Another coordinator on the same records, at the same time."""

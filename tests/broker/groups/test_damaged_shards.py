@@ -18,7 +18,7 @@ from ottla.engine import Shard, StateBatch
 from ottla.errors import CorruptMessage, KafkaError, KafkaStorageError, NotCoordinator
 from ottla.model import OFFSETS_TOPIC, TopicPartition
 from tests.broker.groups.consumer_harness import ConsumerHarness, first_heartbeat
-from tests.broker.groups.harness import PARTITIONS, GroupHarness, MemoryShards
+from tests.broker.groups.harness import PARTITIONS, GroupHarness, MemoryShards, load_shards
 from tests.support.turns import start
 
 LOST = "group-0"
@@ -118,7 +118,7 @@ def test_groups_of_other_partitions_are_served() -> None:
 
 def test_a_corrupt_shard_is_logged_once_with_its_cause(caplog: pytest.LogCaptureFixture) -> None:
     harness = committed_harness()
-    harness.coordinator.shards.load_all([5] * PARTITIONS)  # as with every change of topics
+    load_shards(harness.coordinator, PARTITIONS)  # as with every change of topics
     (line,) = caplog.records
     assert line.levelno == logging.ERROR
     assert line.getMessage().startswith(PROBLEM)

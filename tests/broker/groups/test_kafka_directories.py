@@ -20,7 +20,7 @@ from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment
 from ottla.protocol.internal.framing import CoordinatorRecord, decode_group_record, decode_versioned
 from ottla.storage.state_store import LocalStateStore
 from ottla.testing.clock import ManualClock
-from tests.broker.groups.harness import make_coordinator
+from tests.broker.groups.harness import load_shards, make_coordinator
 from tests.broker.kafka_directories import DIRECTORIES, expectation
 from tests.storage.harness import start_manager
 
@@ -53,7 +53,7 @@ def coordinator(case: str, store: LocalStateStore) -> GroupCoordinator:
     settings = CurrentConfig(BrokerConfig.from_properties({}))
     topic_ids = set(store._logs.partitions().values())
     made = make_coordinator(store, Timers(), ManualClock(), settings, topic_ids)
-    made.shards.load_all([0] * shard_count(case))
+    load_shards(made, shard_count(case), epoch=0)
     return made
 
 

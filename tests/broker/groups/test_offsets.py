@@ -196,6 +196,32 @@ def test_deleting_a_topic_deletes_its_offsets_in_every_group(harness: GroupHarne
         assert coordinator.committed("simple") == {}
 
 
+def test_tombstones_that_are_written_late_spare_a_newer_commit(harness: GroupHarness) -> None:
+    for group_id in ("g", "idle"):
+        harness.commit(("t", 0, 1), ("t", 1, 1), group_id=group_id)
+    harness.store.failure = KafkaStorageError()
+    harness.coordinator.forget_topics(["t"])
+    assert harness.committed() == harness.committed("idle") == {}
+    harness.store.failure = None
+    harness.commit(("t", 0, 2))
+    harness.advance(MINUTE)
+    assert (harness.restart().committed(), harness.restart().committed("idle")) == ({("t", 0): 2}, {})
+
+
+@pytest.mark.parametrize("cause", ["topic deletion", "expiry"])
+def test_the_offsets_of_many_groups_are_deleted_in_small_batches(cause: str) -> None:
+    harness = GroupHarness(offsets_retention_minutes=RETENTION_MINUTES)
+    for number in range(200):
+        harness.commit(*(("t", partition, 1) for partition in range(20)), group_id=f"g{number}")
+    if cause == "expiry":
+        harness.advance(60 * MINUTE)
+    else:
+        harness.coordinator.forget_topics(["t"])
+    assert max(len(batch.records) for batches in harness.store.batches.values() for batch in batches) < 400
+    restarted = harness.restart()
+    assert not any(restarted.committed(f"g{number}") for number in range(200))
+
+
 # -- expiry -----------------------------------------------------------------------------------------------------------
 
 
@@ -339,4 +365,3 @@ def test_offsets_that_wait_for_a_transaction_do_not_expire() -> None:
     replay(offsets, 5, 1, producer_id=1)
     assert list(offsets.expirable("g")) == []
     assert offsets.partitions_of("g") == [PARTITION]
-    assert offsets.groups_with("t") == ["g"]

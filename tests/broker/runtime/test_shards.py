@@ -5,8 +5,9 @@ import pytest
 from ottla.broker.runtime.shards import RECORDS_PER_STEP, ShardSet
 from ottla.broker.runtime.waiting import Promise, wait_for
 from ottla.clock import Timers
-from ottla.engine import Shard, StateBatch, StateRecord
+from ottla.engine import SegmentReplaced, Shard, StateBatch, StateRecord
 from ottla.errors import CoordinatorLoadInProgress, KafkaStorageError, NotCoordinator, NotLeaderOrFollower
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.groups.consumer_harness import ConsumerHarness
 from tests.broker.groups.harness import MemoryShards, shard_services
 from tests.broker.metadata.harness import new_ticket
@@ -37,13 +38,20 @@ class Runtime:
         self.shards.open(1)
         self.shards.load(0, 3)
         self.results = []
+        if not batches:
+            self.idle()
 
     def run(self, steps):
         self.services.time_slices.run(steps, self.results.append, lambda error: self.results.append(type(error)))
 
     def idle(self):
+        self.services.time_slices.run(self.services.background.finish(), lambda _: None, pytest.fail)
         while self.timers.run_due(self.clock.monotonic()):
             pass
+
+    def wait(self, partition):
+        yield from self.shards.wait_for(partition)
+        return partition, len(self.shards.get(partition).seen)
 
 
 @pytest.mark.parametrize(("error", "result"), [(None, None), (KafkaStorageError(), KafkaStorageError)])
@@ -71,14 +79,72 @@ def test_a_large_shard_loads_in_slices():
     runtime = Runtime(20 * RECORDS_PER_STEP)
     with pytest.raises(CoordinatorLoadInProgress):
         runtime.shards.for_key("key")
+    runtime.run(runtime.wait(0))
     runtime.idle()
-    assert len(runtime.shards.for_key("key").seen) == 20 * RECORDS_PER_STEP
+    assert runtime.results == [(0, 20 * RECORDS_PER_STEP)]
+
+
+def test_a_load_that_no_request_waits_for_leaves_most_of_the_time_to_others():
+    clock, timers = ManualClock(START_WALL_MS), Timers()
+
+    def work():
+        for _ in range(100):
+            clock.advance(0.001)
+            yield
+
+    started_at = clock.monotonic()
+    shard_services(None, timers, clock).background.add(work())
+    while (deadline := timers.next_deadline()) is not None:
+        clock.advance(max(deadline - clock.monotonic(), 1e-9))
+        timers.run_due(clock.monotonic())
+    assert 0.4 < clock.monotonic() - started_at < 0.6
+
+
+def test_a_request_waits_for_no_other_shard_than_its_own():
+    runtime = Runtime(20 * RECORDS_PER_STEP)
+    runtime.shards.load(1, 3)
+    runtime.shards.load(2, 3)
+    for partition in (0, 2):
+        runtime.run(runtime.wait(partition))
+    runtime.idle()
+    assert runtime.results == [(2, 0), (0, 20 * RECORDS_PER_STEP)]
+
+
+def fail_once(runtime, error):
+    """Make the next load fail after its last batch."""
+
+    def load(shard):
+        del runtime.store.load
+        yield from runtime.store.load(shard)
+        raise error
+
+    runtime.store.load = load
+    runtime.shards.load(0, 4)
+    runtime.run(runtime.wait(0))
+    runtime.idle()
+
+
+@pytest.mark.parametrize("error", [KafkaStorageError(), KeyError()])
+def test_a_failed_load_ends_the_wait_for_it(error):
+    runtime = Runtime(20 * RECORDS_PER_STEP)
+    fail_once(runtime, error)
+    assert runtime.results == [NotCoordinator]
+    assert len(runtime.services.health.outages()) == 1
+
+
+def test_a_load_that_compaction_overtakes_starts_again_unnoticed(caplog):
+    runtime, error = Runtime(20 * RECORDS_PER_STEP), KafkaStorageError()
+    error.__cause__ = SegmentReplaced()
+    fail_once(runtime, error)
+    assert (runtime.results, caplog.messages) == ([(0, 20 * RECORDS_PER_STEP)], [])
 
 
 def test_unloading_abandons_a_load():
     runtime = Runtime(20 * RECORDS_PER_STEP)
+    runtime.run(runtime.wait(0))
     runtime.shards.unload(0)
     runtime.idle()
+    assert runtime.results == [NotCoordinator]
     with pytest.raises(NotCoordinator):
         runtime.shards.get(0)
 
@@ -91,6 +157,7 @@ def test_a_new_epoch_ends_all_activity_of_the_old_one():
     runtime.run(old.wait_durable())
     runtime.run(old.sleep(10_000))
     runtime.shards.load(0, 4)
+    runtime.idle()
     assert (runtime.results, len(runtime.timers)) == ([NotCoordinator, NotCoordinator], 0)
     with pytest.raises(NotCoordinator):
         old.append([RECORD])

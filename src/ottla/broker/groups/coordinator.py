@@ -10,6 +10,7 @@ with the shard.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from ottla.broker.groups.classic.group import ClassicGroup
@@ -43,7 +44,7 @@ from ottla.broker.groups.streams.service import StreamsProtocol
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.read_only import refuse_change
 from ottla.broker.runtime.shards import ShardLog, ShardServices, ShardSet
-from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.runtime.time_slices import Steps, run_to_completion
 from ottla.errors import (
     GroupIdNotFound,
     InconsistentGroupProtocol,
@@ -353,7 +354,13 @@ class GroupCoordinator:
 
     def forget_topics(self, topics: Iterable[str]) -> None:
         """Delete all groups' offsets for deleted topics."""
-        names = list(topics)
+        names = frozenset(topics)
         for protocols in self.shards.loaded():
             protocols.offset_commits.forget_topics(names)
             protocols.share.forget_deleted_topics()
+
+    def write_tombstones(self) -> None:
+        """Store the deletion of all forgotten offsets now, before a shutdown."""
+        for protocols in self.shards.loaded():
+            with suppress(KafkaError):  # the next load forgets them again
+                run_to_completion(protocols.offset_commits.write_tombstones())

@@ -7,8 +7,8 @@ once durable.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Sequence
-from typing import Final
+from collections.abc import Callable, Iterable, Sequence, Set
+from typing import Final, TypeVar
 
 from ottla.broker.groups.classic.rebalance import GroupServices
 from ottla.broker.groups.group import Group, GroupType, MemberClaim
@@ -20,9 +20,12 @@ from ottla.broker.groups.offsets import (
     OffsetToCommit,
     offset_record,
     offset_tombstone,
+    stored_tombstones,
 )
 from ottla.broker.groups.shard import GroupShard
+from ottla.broker.runtime.shards import RECORDS_PER_STEP
 from ottla.broker.runtime.time_slices import Steps
+from ottla.engine import StateRecord
 from ottla.errors import (
     GroupIdNotFound,
     GroupSubscribedToTopic,
@@ -42,7 +45,9 @@ _log = logging.getLogger(__name__)
 MAX_LOGGED_TOPICS: Final = 20
 RECORDS_PER_BATCH: Final = 5_000
 """The most tombstones per batch during cleanup."""
+GROUPS_PER_STEP: Final = 16
 
+T = TypeVar("T")
 Outcomes = list[KafkaError | None]
 
 
@@ -55,7 +60,8 @@ class OffsetCommits:
         self._shard = shard
         self._services = services
         self._topics = topics
-        self._unwritten: list[CoordinatorRecord] = []  # tombstones of offsets that are already gone from memory
+        self._unwritten: dict[str, list[tuple[str, Iterable[int]]]] = {}
+        """By group, the topics and partitions whose offsets are gone from memory but have no tombstones yet."""
         self._expiry = shard.log.deadline(self._expire)
 
     # -- requests ---------------------------------------------------------------------------------------------------
@@ -95,6 +101,7 @@ class OffsetCommits:
                 outcomes[index] = UnknownTopicOrPartition()
         now_ms = self._services.clock.wall_ms()
         self._commit(
+            group_id,
             [
                 offset_record(
                     group_id,
@@ -118,11 +125,12 @@ class OffsetCommits:
         ]
         known = set(self._shard.offsets.partitions_of(group.group_id))
         self._commit(
+            group.group_id,
             [
                 offset_tombstone(group.group_id, partition)
                 for partition, refusal in zip(partitions, outcomes, strict=True)
                 if refusal is None and partition in known
-            ]
+            ],
         )
         return outcomes
 
@@ -131,11 +139,15 @@ class OffsetCommits:
         group.check_delete()
         partitions = self._shard.offsets.partitions_of(group.group_id)
         tombstones = [offset_tombstone(group.group_id, partition) for partition in partitions]
-        self._commit([*tombstones, *group.tombstones()])
+        self._commit(group.group_id, [*tombstones, *group.tombstones()])
 
-    def _commit(self, records: Sequence[CoordinatorRecord], producer: ProducerIdentity | None = None) -> None:
+    def _commit(
+        self, group_id: str, records: Sequence[CoordinatorRecord], producer: ProducerIdentity | None = None
+    ) -> None:
         """Append a request's records. Raises the error to return to the client."""
-        self._write_tombstones(self._unwritten)  # written later, they could delete these offsets
+        if group_id in self._unwritten:  # written later, they could delete these offsets
+            _write_in_batches(self._tombstones_of(group_id), self._shard.log.append)
+            del self._unwritten[group_id]
         try:
             if producer is None:
                 self._shard.commit(records)
@@ -146,39 +158,49 @@ class OffsetCommits:
 
     # -- cleanup ----------------------------------------------------------------------------------------------------
 
-    def forget_topics(self, topics: Iterable[str]) -> None:
-        """Delete all groups' offsets for deleted topics."""
-        offsets = self._shard.offsets
-        self._discard(
-            [
-                (group_id, partition)
-                for topic in topics
-                for group_id in offsets.groups_with(topic)
-                for partition in offsets.partitions_of(group_id, topic)
-            ]
-        )
+    def forget_topics(self, topics: Set[str]) -> None:
+        """Forget the offsets of deleted topics at once, even on a full disk: a new topic must not inherit them."""
+        for group_id, topic, partitions in self._shard.offsets.remove_topics(topics):
+            self._unwritten.setdefault(group_id, []).append((topic, partitions))
+        self._schedule_tombstones()
 
     def forget_missing_topics(self) -> Steps[None]:
-        """Delete the offsets of topic ids that no longer exist."""
+        """Like `forget_topics`, for the topic ids that no longer exist. A loading shard has missed their deletion."""
         version = None
         while version != self._topics.version:  # a topic may be deleted between steps
             version = self._topics.version
             for group_id in list(self._shard.groups):
-                partitions = self._shard.offsets.of_deleted_topics(group_id, self._is_deleted)
-                self._discard([(group_id, partition) for partition in partitions])
+                for partition in self._shard.offsets.of_deleted_topics(group_id, self._is_deleted):
+                    self._shard.offsets.remove(group_id, partition)
+                    self._unwritten.setdefault(group_id, []).append((partition.topic, [partition.partition]))
                 yield
+        self._schedule_tombstones()
 
     def _is_deleted(self, topic_id: bytes) -> bool:
         return topic_id != ZERO_TOPIC_ID and self._topics.name_of(topic_id) is None
 
-    def _discard(self, keys: Sequence[tuple[str, TopicPartition]]) -> None:
-        """Forget offsets at once, even on a full disk: a new topic of the same name must not inherit them."""
-        for group_id, partition in keys:
-            self._unwritten.append(offset_tombstone(group_id, partition))
-            self._shard.offsets.replay(self._unwritten[-1])
-        if keys:
-            task = f"delete the offsets of deleted topics in {self._shard.log}"
-            self._shard.log.retries.run(task, lambda: self._write_tombstones(self._unwritten))
+    def _schedule_tombstones(self) -> None:
+        if self._unwritten:
+            log = self._shard.log
+            log.run_in_background(f"delete the offsets of deleted topics in {log}", self.write_tombstones)
+
+    def write_tombstones(self) -> Steps[None]:
+        """Store the deletion of the forgotten offsets. Raises `KafkaError`."""
+        while self._unwritten:
+            group_ids, records = [], []
+            for group_id in self._unwritten:
+                group_ids.append(group_id)
+                records += self._tombstones_of(group_id)
+                if len(records) >= RECORDS_PER_STEP:
+                    break
+            _write_in_batches(records, self._shard.log.append)
+            for group_id in group_ids:
+                del self._unwritten[group_id]
+            yield
+
+    def _tombstones_of(self, group_id: str) -> list[StateRecord]:
+        found = (one for entry in self._unwritten[group_id] for one in stored_tombstones(group_id, *entry))
+        return list(dict.fromkeys(found))  # a partition may have had both a committed and a pending offset
 
     def schedule_expiry(self) -> None:
         """Schedule the next periodic check for expired offsets."""
@@ -188,14 +210,21 @@ class OffsetCommits:
         """Delete expired offsets, and empty groups that have none left."""
         self.schedule_expiry()
         if self._shard.groups:
-            self._shard.log.retries.run(f"delete expired offsets in {self._shard.log}", self._delete_expired)
+            self._shard.log.run_in_background(f"delete expired offsets in {self._shard.log}", self._expire_all)
 
-    def _delete_expired(self) -> None:
+    def _expire_all(self) -> Steps[None]:
+        group_ids = list(self._shard.groups)
+        for start in range(0, len(group_ids), GROUPS_PER_STEP):
+            self._delete_expired(filter(None, map(self._shard.groups.get, group_ids[start : start + GROUPS_PER_STEP])))
+            yield
+
+    def _delete_expired(self, groups: Iterable[Group]) -> None:
         retention_ms = self._services.integer("offsets.retention.minutes") * MINUTE_MS
         rule = ExpiryRule(retention_ms, self._services.clock.wall_ms())
-        found = [(group, self._expired_offsets(group, rule)) for group in self._shard.groups.values()]
+        found = [(group, self._expired_offsets(group, rule)) for group in groups]
         try:
-            self._write_tombstones([record for group, expired in found for record in self._tombstones(group, expired)])
+            records = [record for group, expired in found for record in self._tombstones(group, expired)]
+            _write_in_batches(records, self._shard.commit)
         finally:  # some batches may have been written before an error
             for group, expired in found:
                 self._log_expiry(group, expired)
@@ -235,15 +264,16 @@ class OffsetCommits:
         if group_id not in self._shard.groups:
             _log.info("deleted a group without members or offsets", extra={"group": group_id})
 
-    def _write_tombstones(self, records: list[CoordinatorRecord]) -> None:
-        """Append records in batches that fit into a segment, removing them from the list. Raises `KafkaError`."""
-        count = RECORDS_PER_BATCH
-        while records:
-            try:
-                self._shard.commit(records[:count])
-            except RecordListTooLarge:
-                if count == 1:
-                    raise
-                count //= 2
-            else:
-                del records[:count]
+
+def _write_in_batches(records: list[T], write: Callable[[list[T]], object]) -> None:
+    """Write records in batches that fit into a segment, removing them from the list. Raises `KafkaError`."""
+    count = RECORDS_PER_BATCH
+    while records:
+        try:
+            write(records[:count])
+        except RecordListTooLarge:
+            if count == 1:
+                raise
+            count //= 2
+        else:
+            del records[:count]

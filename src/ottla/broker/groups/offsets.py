@@ -1,15 +1,16 @@
-"""`CommittedOffsets`: the committed offsets of one shard, changed only by replay.
+"""`CommittedOffsets`: the committed offsets of one shard, changed by replay and when topics are deleted.
 
 Offsets committed in a transaction stay pending until its marker arrives (KIP-447).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from typing import Final, NamedTuple
 
+from ottla.engine import StateRecord
 from ottla.model import NO_LEADER_EPOCH, NO_OFFSET, NO_PRODUCER_ID, TopicPartition
-from ottla.protocol.internal.framing import CoordinatorRecord
+from ottla.protocol.internal.framing import CoordinatorRecord, encode_coordinator_key
 from ottla.protocol.internal.group_records import OffsetCommitKey, OffsetCommitValue
 from ottla.protocol.internal.stored_offset import StoredOffset
 
@@ -59,6 +60,12 @@ def offset_tombstone(group_id: str, partition: TopicPartition) -> CoordinatorRec
     return CoordinatorRecord(_key(group_id, partition), None, -1)
 
 
+def stored_tombstones(group_id: str, topic: str, partitions: Iterable[int]) -> list[StateRecord]:
+    """Return many encoded `offset_tombstone` records quickly. Their keys differ only in the partition at the end."""
+    prefix = encode_coordinator_key(_key(group_id, TopicPartition(topic, 0)))[:-4]
+    return [StateRecord(prefix + number.to_bytes(4, signed=True), None) for number in partitions]
+
+
 def _key(group_id: str, partition: TopicPartition) -> OffsetCommitKey:
     return OffsetCommitKey(group=group_id, topic=partition.topic, partition=partition.partition)
 
@@ -87,19 +94,23 @@ class CommittedOffsets:
         """Return whether an open transaction has committed an offset for this partition."""
         return any(partition in groups.get(group_id, {}).get(topic, {}) for groups in self._pending.values())
 
-    def groups_with(self, topic: str) -> list[str]:
-        """Return the groups with a committed or pending offset for `topic`."""
-        tables = [self._by_group, *self._pending.values()]
-        return list(dict.fromkeys(group for table in tables for group, topics in table.items() if topic in topics))
+    def remove_topics(self, topics: Set[str]) -> Iterator[tuple[str, str, TopicOffsets]]:
+        """Remove all offsets of these topics, and yield them with group and topic. Takes no time per partition."""
+        for table in (self._by_group, *self._pending.values()):
+            for group_id in [group_id for group_id, offsets in table.items() if not topics.isdisjoint(offsets)]:
+                offsets = table[group_id]
+                for topic in [topic for topic in offsets if topic in topics]:
+                    yield group_id, topic, offsets.pop(topic)
+                if not offsets:
+                    del table[group_id]
 
-    def partitions_of(self, group_id: str, topic: str | None = None) -> list[TopicPartition]:
-        """Return the partitions with a committed or pending offset, optionally of one topic."""
+    def partitions_of(self, group_id: str) -> list[TopicPartition]:
+        """Return the partitions with a committed or pending offset."""
         tables = [self._by_group, *self._pending.values()]
         found = (
             TopicPartition(name, partition)
             for table in tables
             for name, partitions in table.get(group_id, {}).items()
-            if topic is None or name == topic
             for partition in partitions
         )
         return list(dict.fromkeys(found))
@@ -134,7 +145,7 @@ class CommittedOffsets:
         assert isinstance(key, OffsetCommitKey)
         partition = TopicPartition(key.topic, key.partition)
         if value is None:
-            self._delete(key.group, partition)
+            self.remove(key.group, partition)
             return
         assert isinstance(value, OffsetCommitValue)
         committed = CommittedOffset(
@@ -176,7 +187,8 @@ class CommittedOffsets:
                             table[partition] = committed
         return list(pending)
 
-    def _delete(self, group_id: str, partition: TopicPartition) -> None:
+    def remove(self, group_id: str, partition: TopicPartition) -> None:
+        """Remove a partition's committed and pending offsets."""
         for table in (self._by_group, *self._pending.values()):
             topics = table.get(group_id)
             if topics is None or partition.topic not in topics:

@@ -3,26 +3,27 @@
 `ShardSet` maps keys to shards, and loads and unloads them as leadership changes. Every load creates a new state machine
 with a new `ShardLog`, which is valid for one leader epoch. The state machine appends, waits and sets timers only
 through that log, so unloading stops all of its activity and no state survives into the next epoch.
+
+Loading is background work. A request for a shard that is still loading waits for it, and moves it ahead of the others.
 """
 
 from __future__ import annotations
 
-import gc
 import logging
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar
 from weakref import WeakSet
 
+from ottla.broker.runtime.background import BackgroundWork
 from ottla.broker.runtime.deadlines import Deadline
 from ottla.broker.runtime.lease import Lease
-from ottla.broker.runtime.time_slices import Steps, TimeSlices, run_to_completion
+from ottla.broker.runtime.time_slices import Steps, TimeSlices
 from ottla.broker.runtime.waiting import Promise
 from ottla.clock import Clock, Timer, Timers
-from ottla.engine import CoordinatorStore, Shard, StateBatch, StateRecord, Ticket
+from ottla.engine import CoordinatorStore, SegmentReplaced, Shard, StateBatch, StateRecord, Ticket
 from ottla.errors import (
     CoordinatorLoadInProgress,
     CorruptMessage,
@@ -56,6 +57,7 @@ class ShardServices:
     timers: Timers
     clock: Clock
     time_slices: TimeSlices
+    background: BackgroundWork
     health: Health
     prepare_append: Callable[[Shard], None]
     """Called before each append. Raises if this broker cannot write to the partition."""
@@ -78,6 +80,7 @@ class ShardLog:
         self._waiters: deque[tuple[Ticket, Done]] = deque()
         self._calls: dict[Promise[Any], None] = {}  # a dict as an ordered set
         self._deadlines: WeakSet[Deadline] = WeakSet()
+        self._background: dict[str, Steps[None]] = {}  # by task
 
     def __str__(self) -> str:
         return f"{self.shard.topic}-{self.shard.partition}"
@@ -91,8 +94,11 @@ class ShardLog:
         """Pass every stored batch to `apply`, in order. Raises `KafkaStorageError`."""
         count = 0
         for batch in self._services.store.load(self.shard):
-            apply(batch)
-            count += len(batch.records) or 1
+            if batch.records or batch.is_commit is not None:
+                apply(batch)
+                count += len(batch.records) or 1
+            else:
+                count = RECORDS_PER_STEP  # the store has skipped many obsolete batches
             if count >= RECORDS_PER_STEP:
                 count = 0
                 yield
@@ -184,17 +190,37 @@ class ShardLog:
     def spawn_retrying(self, task: str, attempt: Callable[[], Steps[None]]) -> None:
         """Like `spawn`, but start again after a `KafkaError`. `task` is as for `TaskRetries`."""
 
-        def run() -> Steps[None]:
-            self.retries.cancel(task)
-            try:
-                yield from attempt()
-            except KafkaError as error:
-                self.check_open()
-                self.retries.schedule(task, error, partial(self.spawn_retrying, task, attempt))
-            else:
-                self.retries.resolve(task)
+        self.spawn(self._attempt(task, attempt, self.spawn_retrying))
 
-        self.spawn(run())
+    def run_in_background(self, task: str, attempt: Callable[[], Steps[None]]) -> None:
+        """Like `spawn_retrying`, as `BackgroundWork`. Does nothing while an earlier attempt at `task` has not ended."""
+
+        def run() -> Steps[None]:
+            try:
+                yield from self._attempt(task, attempt, self.run_in_background)
+            except Exception as error:
+                self._log_failure(error)
+            if self.is_open:
+                del self._background[task]
+
+        if task not in self._background:
+            self._background[task] = run()
+            self._services.background.add(self._background[task])
+
+    def hurry(self) -> None:
+        """Give this shard's background work priority, because a request waits for it."""
+        for steps in self._background.values():
+            self._services.background.hurry(steps)
+
+    def _attempt(self, task: str, attempt: Callable[[], Steps[None]], again: Callable[..., None]) -> Steps[None]:
+        self.retries.cancel(task)
+        try:
+            yield from attempt()
+        except KafkaError as error:
+            self.check_open()
+            self.retries.schedule(task, error, partial(again, task, attempt))
+        else:
+            self.retries.resolve(task)
 
     def _while_open(self, steps: Steps[None]) -> Steps[None]:
         for wait in steps:
@@ -210,6 +236,9 @@ class ShardLog:
         """Cancel all timers and fail all waiters with `NotCoordinator`."""
         self.is_open = False
         self.retries.close()
+        for steps in self._background.values():
+            self._services.background.cancel(steps)
+        self._background.clear()
         for deadline in list(self._deadlines):
             deadline.cancel()
         while self._waiters:
@@ -253,6 +282,7 @@ class ShardSet(Generic[StateT]):
         self._loaded: dict[int, StateT] = {}
         self._unreadable: dict[int, Timer | None] = {}  # with the next attempt to load
         self._expected: set[int] = set()
+        self._waiting: dict[int, list[Promise[None]]] = {}  # requests, by the loading shard that they need
 
     def open(self, partition_count: int) -> None:
         """Note that the topic exists, without loading any shard."""
@@ -263,56 +293,49 @@ class ShardSet(Generic[StateT]):
         self._expected.add(partition)
 
     def load(self, partition: int, epoch: int) -> None:
-        """Start loading a shard in time slices, unless it is already held at this leader epoch or a later one."""
+        """Queue a shard for loading, unless it is already held at this leader epoch or a later one."""
         current = self._logs.get(partition)
         if current is None or current.epoch < epoch:
             self.unload(partition)
-            log = self._open_log(partition, epoch)
-            log.spawn(self._load(log))
+            self._begin_load(partition, epoch, RETRY_SECONDS)
 
-    def load_all(self, epochs: Sequence[int]) -> None:
-        """Open the topic and load every shard before returning, as a single broker does. Idempotent."""
-        if self.partition_count:
-            return
-        self.open(len(epochs))
-        with _collector_paused():
-            for partition, epoch in enumerate(epochs):
-                run_to_completion(self._load(self._open_log(partition, epoch)))
-
-    def _open_log(self, partition: int, epoch: int) -> ShardLog:
+    def _begin_load(self, partition: int, epoch: int, retry_seconds: float) -> None:
         log = ShardLog(Shard(self.topic, partition), epoch, self._services, partial(self.unload, partition))
         self._logs[partition] = log
-        return log
+        log.run_in_background(f"load {log}", partial(self._load, log, retry_seconds))
 
-    def _load(self, log: ShardLog, retry_seconds: float = RETRY_SECONDS) -> Steps[None]:
+    def _load(self, log: ShardLog, retry_seconds: float) -> Steps[None]:
         partition = log.shard.partition
-        state = self._create(log)
         try:
+            state = self._create(log)
             yield from state.load()
-        except (KafkaStorageError, DecodeError) as error:
-            self._fail_load(log, error, retry_seconds)
+            if self._on_load is not None:
+                yield from self._on_load(state)
+        except Exception as error:  # whatever went wrong, the waiting requests need a response
+            log.check_open()
+            self._discard(partition)
+            if isinstance(error.__cause__, SegmentReplaced):
+                self._begin_load(partition, log.epoch, retry_seconds)
+            else:
+                self._fail_load(log, error, retry_seconds)
             return
-        if self._on_load is not None:
-            yield from self._on_load(state)
         log.check_open()
         self._loaded[partition] = state
         self._forget_failure(partition)
+        self._wake(partition)
 
-    def _fail_load(self, log: ShardLog, error: KafkaStorageError | DecodeError, retry_seconds: float) -> None:
+    def _fail_load(self, log: ShardLog, error: Exception, retry_seconds: float) -> None:
         """Report the outage, and try again unless the stored bytes are at fault."""
         partition, services = log.shard.partition, self._services
-        self._discard(partition)
-
-        def load_again() -> None:
-            reopened = self._open_log(partition, log.epoch)
-            reopened.spawn(self._load(reopened, min(2 * retry_seconds, MAX_RELOAD_SECONDS)))
-
-        if isinstance(error, DecodeError) or isinstance(error.__cause__, CorruptMessage):
+        if not isinstance(error, KafkaError | DecodeError):
+            _log.error("loading %s failed unexpectedly", log, exc_info=error)
+        if not isinstance(error, KafkaError) or isinstance(error.__cause__, CorruptMessage):
             self._unreadable[partition], remedy = None, "it is repaired"
         else:
-            timer = services.timers.call_at(services.clock.monotonic() + retry_seconds, load_again)
+            again = partial(self._begin_load, partition, log.epoch, min(2 * retry_seconds, MAX_RELOAD_SECONDS))
+            timer = services.timers.call_at(services.clock.monotonic() + retry_seconds, again)
             self._unreadable[partition], remedy = timer, "a retry succeeds"
-        reason = f"{log} cannot be loaded: {error}" if isinstance(error, DecodeError) else error
+        reason = error if isinstance(error, KafkaStorageError) else f"{log} cannot be loaded: {error}"
         message = f"{reason}. Its keys have no coordinator until {remedy}; other partitions are served"
         services.health.report(
             Problem(ProblemKind.COORDINATOR, TopicPartition(*log.shard), message, is_outage=True), _log
@@ -335,6 +358,28 @@ class ShardSet(Generic[StateT]):
             log.close()
         if state is not None:
             state.close()
+        self._wake(partition)
+
+    def _wake(self, partition: int) -> None:
+        for waiter in self._waiting.pop(partition, ()):
+            self._services.background.wake(waiter)
+
+    def wait_for(self, partition: int) -> Steps[None]:
+        """Wait while this broker replays a shard. Call `get` afterwards, because the load may fail."""
+        while partition in self._logs and partition not in self._loaded:
+            self._logs[partition].hurry()
+            self._waiting.setdefault(partition, []).append(ended := Promise[None]())
+            yield from ended.wait()
+
+    def wait_for_key(self, key: str) -> Steps[None]:
+        """Like `wait_for`, for the shard that owns a key."""
+        if self.is_replaying:
+            yield from self.wait_for(self.partition_of(key))
+
+    def wait_for_all(self) -> Steps[None]:
+        """Like `wait_for`, for one shard after another."""
+        while self.is_replaying:
+            yield from self.wait_for(self.replaying()[0])
 
     def close(self) -> None:
         """Unload all shards, because the broker is stopping or the topic was deleted."""
@@ -369,6 +414,14 @@ class ShardSet(Generic[StateT]):
         """Return the loaded shards."""
         return list(self._loaded.values())
 
+    def replaying(self) -> list[int]:
+        """Return the partitions whose shards are being replayed, or are queued for that."""
+        return [partition for partition in self._logs if partition not in self._loaded]
+
+    @property
+    def is_replaying(self) -> bool:
+        return len(self._logs) > len(self._loaded)
+
     @property
     def is_loading(self) -> bool:
         """Whether a shard is still loading, so that a listing would be incomplete."""
@@ -377,15 +430,3 @@ class ShardSet(Generic[StateT]):
     def _is_lease_expired(self) -> bool:
         lease = self._services.lease
         return lease is not None and not lease.is_valid()
-
-
-@contextmanager
-def _collector_paused() -> Iterator[None]:
-    """Pause the garbage collector: scanning the long-lived objects of a load would double its time."""
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-    finally:
-        if was_enabled:
-            gc.enable()

@@ -39,6 +39,7 @@ class ShareCoordinator:
                 if call.operation is not StateOperation.INITIALIZE:
                     return self._check(call, None)
                 yield from self._create_topic()
+            yield from self.shards.wait_for_key(call.key.coordinator_key)
             shard = self.shards.for_key(call.key.coordinator_key)
             state = self._apply(shard, call, self._check(call, shard.find(call.key)))
             yield from shard.log.wait_durable()

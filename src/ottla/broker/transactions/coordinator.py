@@ -1,7 +1,7 @@
 """`TransactionCoordinator`: validates transactional requests and runs them on the shard that owns their id.
 
-Every operation returns only durable results. Each can fail with `NotCoordinator` or `CoordinatorLoadInProgress`, and
-with `InvalidRequest` for an empty transactional id.
+Every operation waits for its shard to load, and returns only durable results. Each can fail with `NotCoordinator` or
+`CoordinatorLoadInProgress`, and with `InvalidRequest` for an empty transactional id.
 """
 
 from __future__ import annotations
@@ -53,7 +53,8 @@ class TransactionCoordinator:
         if not 0 < timeout_ms <= self._services.integer("transaction.max.timeout.ms"):
             raise InvalidTransactionTimeout
         transition = partial(transitions.init_producer, timeout_ms=timeout_ms, expected=expected)
-        transaction = yield from self._writable_shard(transactional_id).apply(transactional_id, transition)
+        shard = yield from self._writable_shard(transactional_id)
+        transaction = yield from shard.apply(transactional_id, transition)
         if transaction.status in PREPARED:
             raise ConcurrentTransactions
         return transaction.producer
@@ -70,7 +71,8 @@ class TransactionCoordinator:
             )
 
         try:
-            transaction = yield from self._writable_shard(transactional_id).apply(transactional_id, transition)
+            shard = yield from self._writable_shard(transactional_id)
+            transaction = yield from shard.apply(transactional_id, transition)
         except KafkaError as error:
             return dict.fromkeys(partitions, error)
         return {one: TransactionAbortable() for one in partitions if one not in transaction.partitions}
@@ -88,7 +90,7 @@ class TransactionCoordinator:
             InvalidTxnState: No transaction is ongoing, or it ended the other way.
             ConcurrentTransactions: The previous transaction is still being completed.
         """
-        shard = self._writable_shard(transactional_id)
+        shard = yield from self._writable_shard(transactional_id)
         transition = partial(transitions.end, producer=producer, is_commit=is_commit, version=version)
         transaction = yield from shard.apply(transactional_id, transition)
         yield from shard.wait_for_completion(transactional_id)
@@ -97,6 +99,7 @@ class TransactionCoordinator:
     def describe(self, transactional_id: str) -> Steps[Transaction]:
         """Return the state of an id. Raises `TransactionalIdNotFound`."""
         _check_id(transactional_id)
+        yield from self.shards.wait_for_key(transactional_id)
         shard = self.shards.for_key(transactional_id)
         transaction = shard.transactions.get(transactional_id)
         yield from shard.log.wait_durable()
@@ -106,6 +109,7 @@ class TransactionCoordinator:
 
     def select(self, matches: Callable[[str, Transaction], bool]) -> Steps[dict[str, Transaction]]:
         """Return the matching ids of all shards on this broker, with their states."""
+        yield from self.shards.wait_for_all()
         if self.shards.is_loading:
             raise CoordinatorLoadInProgress
         selected = {}
@@ -118,10 +122,11 @@ class TransactionCoordinator:
             yield from shard.log.wait_durable()
         return selected
 
-    def _writable_shard(self, transactional_id: str) -> TransactionShard:
+    def _writable_shard(self, transactional_id: str) -> Steps[TransactionShard]:
         _check_id(transactional_id)
         if self._services.is_read_only:
             raise refuse_change()
+        yield from self.shards.wait_for_key(transactional_id)
         return self.shards.for_key(transactional_id)
 
 

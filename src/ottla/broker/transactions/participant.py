@@ -29,7 +29,7 @@ from ottla.errors import (
     ProducerFenced,
     UnsupportedForMessageFormat,
 )
-from ottla.model import NO_OFFSET, ProducerIdentity, TopicPartition, TxnMarker
+from ottla.model import NO_OFFSET, OFFSETS_TOPIC, ProducerIdentity, TopicPartition, TxnMarker
 
 PARTITIONS_PER_STEP: Final = 32
 
@@ -44,6 +44,8 @@ class Leader(Protocol):
     def config(self) -> BrokerConfig: ...
 
     def partition(self, topic: str, number: int) -> Partition: ...
+
+    def wait_for_groups(self, partition: int) -> Steps[None]: ...
 
     def append_marker(
         self, partition: Partition, marker: TxnMarker, done: Callable[[KafkaError | None], None]
@@ -182,6 +184,8 @@ class Participant:
             return dict.fromkeys(partitions, InvalidRequest("a marker needs a producer id and epoch"))
         outcomes: dict[TopicPartition, Promise[KafkaError | None]] = {}
         for count, key in enumerate(partitions, 1):
+            if key.topic == OFFSETS_TOPIC:
+                yield from self._leader.wait_for_groups(key.partition)
             self._invalidate_guards(marker.producer.producer_id, key)
             outcome = outcomes[key] = Promise()
             try:

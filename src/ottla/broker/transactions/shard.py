@@ -81,7 +81,7 @@ class TransactionShard:
             partial(log.spawn_retrying, f"abort timed-out transactions in {log}", self._abort_timed_out)
         )
         self._expiry_check = log.deadline(
-            partial(log.spawn_retrying, f"expire transactional ids in {log}", self._expire_ids)
+            partial(log.run_in_background, f"expire transactional ids in {log}", self._expire_ids)
         )
 
     def load(self) -> Steps[None]:

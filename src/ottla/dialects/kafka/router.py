@@ -6,10 +6,12 @@ that serving them later depends neither on a free file descriptor nor on files t
 
 from __future__ import annotations
 
+from functools import partial
 from importlib import import_module
 from typing import NamedTuple
 
 from ottla.dialects.kafka.admission import Admission
+from ottla.dialects.kafka.group_requests import handle_when_loaded, names_groups
 from ottla.dialects.kafka.handlers import api_versions
 from ottla.dialects.kafka.responses import Handler
 from ottla.dialects.kafka.served_apis import SERVED_APIS
@@ -46,11 +48,12 @@ class Router:
         if api_key not in self.known and api_key in SERVED_APIS:
             api, served = API[api_key], SERVED_APIS[api_key]
             module, _, function = served.handler_name.rpartition(".")
+            handle = getattr(import_module(module), function)
             self.known[api_key] = Route(
                 api.request,
                 api.min_version,
                 min(api.max_version, api.announced[1]),
-                getattr(import_module(module), function),
+                partial(handle_when_loaded, handle) if names_groups(api.request) else handle,
                 served.is_pipelined or self.pipelines_all,
             )
         return self.known.get(api_key)

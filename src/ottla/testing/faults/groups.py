@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from copy import copy
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from ottla.dialects.kafka.error_responses import error_response
+from ottla.dialects.kafka.group_requests import GROUP_FIELDS, group_id_of, names_groups
 from ottla.dialects.kafka.handlers.find_coordinator import GROUP
 from ottla.errors import KafkaError
 from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
@@ -15,12 +16,11 @@ from ottla.protocol.schema import Message, StructType
 from ottla.testing.faults.patches import Patch
 from ottla.testing.faults.targets import arrays
 
-GROUP_FIELDS: Final = ("group_id", "groups", "group_ids", "groups_names")
 _KEY_FIELDS: Final = ("key", "coordinator_keys")
 
 
 def can_name_group(struct: StructType) -> bool:
-    return struct is FindCoordinatorRequest or any(field.name in GROUP_FIELDS for field in struct.SCHEMA.fields)
+    return struct is FindCoordinatorRequest or names_groups(struct)
 
 
 def request_groups(request: Message) -> set[str]:
@@ -28,7 +28,7 @@ def request_groups(request: Message) -> set[str]:
     groups: set[str] = set()
     for field in _group_fields(request):
         if value := getattr(request, field, None):
-            groups.update(map(_name_of, value if isinstance(value, list) else [value]))
+            groups.update(map(group_id_of, value if isinstance(value, list) else [value]))
     return groups
 
 
@@ -59,15 +59,11 @@ def _group_fields(request: Message) -> tuple[str, ...]:
     return GROUP_FIELDS
 
 
-def _name_of(entry: Any) -> str:
-    return entry if isinstance(entry, str) else entry.group_id
-
-
 def _part(request: Message, fields: Sequence[str], matches: Callable[[str], bool]) -> Message:
     part = copy(request)
     for field in fields:
         if isinstance(entries := getattr(request, field, None), list):
-            setattr(part, field, [entry for entry in entries if matches(_name_of(entry))])
+            setattr(part, field, [entry for entry in entries if matches(group_id_of(entry))])
     return part
 
 

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from ottla.dialects.kafka.admission import Exchange
 from ottla.dialects.kafka.error_responses import error_response
+from ottla.dialects.kafka.group_requests import GROUP_FIELDS
 from ottla.dialects.kafka.handlers.find_coordinator import TRANSACTION
 from ottla.errors import NotCoordinator
 from ottla.protocol.apis import ApiKey
@@ -14,7 +15,7 @@ from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest, Fin
 from ottla.protocol.messages.list_groups import ListGroupsResponse
 from ottla.protocol.messages.list_transactions import ListTransactionsResponse
 from ottla.protocol.schema import Message
-from ottla.testing.faults.groups import GROUP_FIELDS, fail_entries
+from ottla.testing.faults.groups import fail_entries
 from ottla.testing.faults.patches import PatchingInterceptor
 from ottla.testing.nodes.topology import CoordinatorKey, NodeTopology
 

@@ -24,7 +24,7 @@ from ottla.model import OFFSETS_TOPIC, parse_uuid
 from ottla.protocol.internal.framing import CoordinatorRecord, decode_group_record
 from ottla.storage.state_store import LocalStateStore
 from ottla.testing.clock import START_WALL_MS, ManualClock
-from tests.broker.groups.harness import shard_services
+from tests.broker.groups.harness import load_shards, shard_services
 from tests.broker.metadata.harness import state_of
 from tests.storage.harness import GOLDEN, start_manager
 
@@ -58,7 +58,7 @@ def coordinator(listed: Mapping[str, Any], store: LocalStateStore) -> GroupCoord
         share_calls=None,
         metadata=state_of(*topics, served),
     )
-    made.shards.load_all([0] * len(listed["topics"][OFFSETS_TOPIC]["partitions"]))
+    load_shards(made, len(listed["topics"][OFFSETS_TOPIC]["partitions"]), epoch=0)
     return made
 
 

@@ -35,6 +35,7 @@ def handle(request: DeleteTopicsRequest, context: RequestContext) -> Steps[Settl
     error = _refusal(request, references, context)
     if error is not None:
         return _refused(references, error)
+    yield from context.broker.coordinators.wait_for_groups()  # a load cannot recognize old offsets without a topic id
     unique = dict.fromkeys(references)
     results = yield from map_in_steps(unique, partial(_rejection, context))
     rejected = {one: result for one, result in zip(unique, results, strict=True) if result is not None}

@@ -1,0 +1,98 @@
+"""`BackgroundWork`: long work on the event loop that no client is waiting for, such as loading a shard.
+
+Time slices limit the longest pause, but work that fills every slice would still take most of the loop from the clients.
+So background tasks run one after another, in short bursts with longer pauses between them.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import Final
+
+from ottla.broker.runtime.time_slices import Steps, TimeSlices
+from ottla.broker.runtime.waiting import Promise
+from ottla.clock import Clock, Timers
+
+_log = logging.getLogger(__name__)
+
+BURST_SECONDS: Final = 0.003
+PAUSE_FACTOR: Final = 4
+"""A pause is this many times as long as the burst before it."""
+MAX_PAUSE_SECONDS: Final = 0.1
+
+
+class BackgroundWork:
+    """A queue of tasks. A task is `Steps` that never wait. Its exceptions are logged."""
+
+    def __init__(self, time_slices: TimeSlices, timers: Timers, clock: Clock) -> None:
+        self._time_slices = time_slices
+        self._timers = timers
+        self._clock = clock
+        self._queued: dict[Steps[None], None] = {}  # dicts as ordered sets
+        self._hurried: dict[Steps[None], None] = {}
+        self._finishing: list[Promise[None]] = []
+        self._pause: Promise[None] = Promise()
+        self._burst_seconds = 0.0
+        self._is_running = False
+
+    def add(self, task: Steps[None]) -> None:
+        """Queue a task. If there is no other, it starts before this returns."""
+        self._queued[task] = None
+        if not self._is_running:
+            self._is_running = True
+            self._time_slices.run(self._run(), lambda _: None, _log_failure)
+
+    def cancel(self, task: Steps[None]) -> None:
+        self._queued.pop(task, None)
+        self._hurried.pop(task, None)
+
+    def hurry(self, task: Steps[None]) -> None:
+        """Run a task ahead of the others and without pauses, because a client now waits for it."""
+        if task in self._queued:
+            self._hurried[task] = self._queued.pop(task)
+            self.wake(self._pause)
+
+    def finish(self) -> Steps[None]:
+        """Run all tasks without pauses, and wait until none is left."""
+        if self._is_running:
+            self._finishing.append(finished := Promise[None]())
+            self.wake(self._pause)
+            yield from finished.wait()
+
+    def wake(self, waiter: Promise[None]) -> None:
+        """Resume a waiter in a later time slice, so that it does not run in the middle of the caller's work."""
+        self._time_slices.wait(partial(waiter.resolve, None))
+
+    def _run(self) -> Steps[None]:
+        while self._hurried or self._queued:
+            self._step()
+            if self._burst_seconds >= BURST_SECONDS and not (self._hurried or self._finishing):
+                seconds = min(PAUSE_FACTOR * self._burst_seconds, MAX_PAUSE_SECONDS)
+                self._pause, self._burst_seconds = Promise(), 0.0
+                yield from self._pause.wait_until(self._timers, self._clock.monotonic() + seconds, None)
+            else:
+                yield
+        self._is_running = False
+        while self._finishing:
+            self.wake(self._finishing.pop())
+
+    def _step(self) -> None:
+        task, started_at = next(iter(self._hurried or self._queued)), self._clock.monotonic()
+        is_hurried = task in self._hurried
+        if is_hurried:  # they take turns, so that a short one does not wait for a long one
+            self._hurried[task] = self._hurried.pop(task)
+        try:
+            wait = next(task)
+            assert wait is None, "a background task must not wait"
+        except StopIteration:
+            self.cancel(task)
+        except Exception as error:
+            self.cancel(task)
+            _log_failure(error)
+        if not is_hurried:
+            self._burst_seconds += self._clock.monotonic() - started_at
+
+
+def _log_failure(error: Exception) -> None:
+    _log.error("a background task failed", exc_info=error)
