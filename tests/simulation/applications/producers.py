@@ -67,7 +67,8 @@ class Writer(Application):
         for _ in range(self.random.randint(1, 6)):
             partition = self.random.choice([one for topic in self.stage.writable for one in topic.partitions])
             self.in_progress.append(partition)
-            write = partition.new_write(self.loop.wall_ms(), None, self, transaction)
+            key = self.random.choice((b"a", b"a", b"b", b"c", None)) if self.stage.has_keys else None
+            write = partition.new_write(self.loop.wall_ms(), key, self, transaction)
             sent.append((partition, write, await send(producer, partition, write)))
             self.unconfirmed.append(write)
         return sent
@@ -129,7 +130,7 @@ def new_producer(application, **settings):
 
 
 async def send(producer, partition, write):
-    return await producer.send(partition.topic.name, b"%d" % write.serial, partition=partition.index)
+    return await producer.send(partition.topic.name, b"%d" % write.serial, key=write.key, partition=partition.index)
 
 
 def confirm(writes):

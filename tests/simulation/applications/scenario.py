@@ -8,6 +8,7 @@ from tests.simulation.applications import cluster, network
 from tests.simulation.applications.members import Group, Loner, Member
 from tests.simulation.applications.pipelines import Copier, Pipeline
 from tests.simulation.applications.process import Service
+from tests.simulation.applications.processors import Processor, Workshop
 from tests.simulation.applications.producers import TransactionalWriter, Writer
 from tests.simulation.applications.stage import FICKLE, LATE, STEADY, Stage
 from tests.simulation.applications.topics import Operator
@@ -16,6 +17,7 @@ from tests.simulation.faults import Faults
 from tests.simulation.model import require
 
 SUBSCRIPTIONS = ([STEADY], [STEADY, LATE], [LATE], [STEADY, FICKLE], [FICKLE])
+KINDS = ("group",) * 4 + ("workshop",) * 2 + ("pipeline",) * 2 + ("queue",) * 2 + ("loner",)
 
 
 class Scenario:
@@ -27,7 +29,7 @@ class Scenario:
         self.operator = Operator(self.stage)
         self.faults = Faults(world, excluded)
         self.network_faults = [name for name in network.KINDS if world.chance(0.5) and name not in excluded]
-        self.kind = self.random.choice(("group",) * 5 + ("pipeline",) * 3 + ("queue",) * 2 + ("loner",))
+        self.kind = self.random.choice(KINDS)
         self.cluster = self.stage.network.cluster = self._choose_cluster(excluded)
         if not self.cluster and world.chance(0.3):
             world.settings["max.incremental.fetch.session.cache.slots"] = 0
@@ -74,6 +76,9 @@ class Scenario:
             self.groups.append(Group(stage, kind, random.choice(SUBSCRIPTIONS)))
             create = partial(Member, self.groups[-1])
             self._choose_versions(self.groups[-1])
+        elif kind == "workshop":
+            self.groups.append(Workshop(stage, kind, random.choice(SUBSCRIPTIONS)))
+            create = partial(Processor, self.groups[-1])
         elif kind == "loner":
             self.groups.append(Group(stage, kind, [STEADY]))
             create, count = partial(Loner, self.groups[-1]), 1

@@ -37,6 +37,8 @@ class Stage:
         self.network = Network(world)
         self.is_wild = True
         """Whether applications stall, fail and exit."""
+        self.has_keys = False
+        """Whether writers give most records one of a few keys."""
         self.disturbed_until = -1
         self.processes = []
         self.topics = []

@@ -1,0 +1,266 @@
+"""Applications that use `Consumer.process`, and the rules for the order of their handlers and for their commits."""
+
+import asyncio
+from collections import defaultdict
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from ottla.client import Consumer, FetchSettings, GroupSettings, RebalanceListener, Retry, Skip, TopicPartition
+from ottla.errors import KafkaError
+from ottla.model import ZERO_TOPIC_ID, IsolationLevel
+from ottla.protocol.messages.offset_commit import OffsetCommitRequest
+from tests.simulation.applications.front import DOOMED
+from tests.simulation.applications.members import PROTOCOLS, Gap, Member
+from tests.simulation.applications.process import Application, Bug
+from tests.simulation.applications.stage import MAX_POLL_SECONDS, SESSION_SECONDS
+from tests.simulation.model import require
+
+DIVERGENCE = "those that replace them are skipped"
+
+
+class Workshop:
+    """A group whose members process records. Logs are keyed by topic id and partition."""
+
+    def __init__(self, stage, name, topics):
+        self.name = name
+        self.topics = topics
+        self.protocol = stage.world.random.choice((*PROTOCOLS, "cooperative", "consumer"))
+        self.is_static = stage.world.chance(0.3)
+        stage.has_keys = True
+        stage.world.trace("group:", vars(self))
+        self.members = []
+        self.finished = defaultdict(set)
+        """The offsets whose handlers have returned on a member that owned the partition."""
+        self.requested = defaultdict(int)
+        """The highest offset that any member has tried to commit."""
+
+
+@dataclass(eq=False)
+class Tenure:
+    """One member's ownership of one partition."""
+
+    last: dict = field(default_factory=dict)
+    """For each lane, the offset that started last in this call of `process`."""
+    unfinished: dict = field(default_factory=dict)
+    """For each lane, the record that has started and is not finished."""
+    finished: set = field(default_factory=set)
+    """The log and offset of each finished record."""
+    sent: dict = field(default_factory=dict)
+    """For each log, the offset in the last commit request."""
+
+
+class Processor(Application, RebalanceListener):
+    """Its handlers are slow, hang, fail and close the consumer, with options that the seed chooses."""
+
+    EXPECTED_ERRORS = Member.EXPECTED_ERRORS
+
+    def __init__(self, group, stage, name):
+        super().__init__(stage, name)
+        choose = self.random.choice
+        self.group = group
+        self.options = {
+            "concurrency": choose((1, 3, 16)),
+            "order": choose(("key", "key", "partition", "none")),
+            "on_error": choose((None, self.on_error, self.on_error)),
+            "max_pending_records": choose((2, 6, 1000)),
+            "drain_timeout_ms": choose((0, 2000, 30_000)),
+        }
+        self.consumer = None
+        self.tenures = {}
+        self.failure = None
+        """The error that the current call of `process` must raise."""
+        self._handlers = {}
+        """For the task of each running handler: its tenure, its lane, and its log and offset."""
+        self._last_handler = None
+        self._is_closing = False
+        self._started_at = self.loop.now
+        group.members.append(self)
+
+    def new_consumer(self):
+        choose, group = self.random.choice, self.group
+        settings = GroupSettings(
+            group_id=group.name,
+            group_instance_id=self.name if group.is_static else None,
+            session_timeout_ms=SESSION_SECONDS * 1000,
+            heartbeat_interval_ms=2500,
+            max_poll_interval_ms=MAX_POLL_SECONDS * 1000,
+            enable_auto_commit=self.world.chance(0.7),
+            auto_commit_interval_ms=choose((300, 5000, 20_000)),
+            **PROTOCOLS[group.protocol],
+        )
+        fetching = FetchSettings(
+            fetch_max_wait_ms=5000,
+            max_partition_fetch_bytes=choose((200, 8000)),
+            fetch_max_bytes=16_000,
+            max_buffered_bytes=choose((3000, 1 << 20)),
+            isolation_level=IsolationLevel.READ_COMMITTED,
+            auto_offset_reset="earliest",
+        )
+        return Consumer(self.address, settings=fetching, group=settings, cluster=self.cluster, clock=self.loop)
+
+    async def main(self):
+        self.trace("uses", {**self.options, "on_error": bool(self.options["on_error"])})
+        async with self.new_consumer() as self.consumer:
+            await self.consumer.subscribe(self.group.topics, listener=self)
+            while not self.is_stopping and not self._is_closing:
+                await self._process()
+
+    async def _process(self):
+        began, until_end, self.failure = self.loop.now, self.misbehaves(0.3), None
+        for tenure in self.tenures.values():
+            tenure.last, tenure.unfinished = {}, {}
+        self.trace("processes", "until the end" * until_end)
+        try:
+            await self.consumer.process(self.handle, until_end=until_end, **self.options)
+        except KafkaError as error:
+            require(until_end or not error.retriable, "gave up in an outage", self, error)
+            self.tolerate(error, began - 2 * MAX_POLL_SECONDS)
+        except (Bug, SystemExit) as error:
+            require(error is self.failure, "wrong error", self, error)
+            if self.world.chance(0.5):
+                raise
+        else:
+            require(self.failure is None, "swallowed error", self, self.failure)
+            require(until_end or self._is_closing, "returned early", self)
+        require(not self._handlers, "handler outlives the call", self, *self._handlers.values())
+        if not self._is_closing:
+            await asyncio.sleep(1)
+
+    def stop(self):
+        """Like a signal handler."""
+        super().stop()
+        if self.consumer is not None:
+            self.call_soon(lambda: self.loop.spawn(self._close()))
+
+    async def _close(self):
+        self.trace("closes its consumer")
+        self._is_closing = True
+        with suppress(KafkaError):
+            await self.consumer.close()
+
+    # ---- handlers
+
+    async def handle(self, record):
+        task = asyncio.current_task()
+        self._handlers[task] = self.checked(self._begin, record)
+        try:
+            await self._work()
+        except (Bug, SystemExit) as error:
+            if self.options["on_error"] is None or isinstance(error, SystemExit):
+                self.failure = self.failure or error
+            raise
+        except asyncio.CancelledError:
+            self.trace("cancelled", record.topic, record.partition, record.offset)
+            if not self.misbehaves(0.3):
+                raise
+        else:
+            self._finish(self._handlers[task])
+        finally:
+            self._last_handler = self._handlers.pop(task)
+
+    async def _work(self):
+        seconds = self.random.choice((0, 0, 0.001, 0.3, 1))
+        if self.misbehaves(0.08):
+            seconds = self.random.choice((3, SESSION_SECONDS + 4, MAX_POLL_SECONDS + 15))
+        if seconds:
+            await asyncio.sleep(seconds)
+        if self.misbehaves(0.005):
+            await self._close()
+        if self.misbehaves(0.03):
+            with suppress(KafkaError):
+                await self.consumer.commit()
+        self.maybe_fail(0.04)
+
+    def on_error(self, failed):
+        decision = self.random.choice((Retry(0), Retry(4000), Retry(4000), Skip(), None))
+        self.trace("decides", decision, "for offset", failed.record.offset)
+        if decision is None:
+            self.failure = self.failure or failed.error
+        elif isinstance(decision, Skip):
+            self._finish(self._last_handler)
+        return decision
+
+    def _begin(self, record):
+        partition, is_doomed = TopicPartition(record.topic, record.partition), record.key == DOOMED
+        self.trace("starts", partition, record.offset, record.key)
+        require(partition in self.tenures, "record without an assignment", self, partition)
+        require(self.failure is None, "start after an error", self, partition, record.offset)
+        require(not self._is_closing, "start after close", self, partition, record.offset)
+        require(len(self._handlers) < self.options["concurrency"], "too many handlers", self)
+        source = None if is_doomed else self.stage.source_of(*partition, record)
+        log = None if is_doomed else (source.topic.topic_id, source.index)
+        tenure, place = self.tenures[partition], (log, record.offset)
+        lane = {"key": record.key, "partition": True, "none": None}[self.options["order"]] or place
+        is_retry = tenure.unfinished.get(lane) == place
+        require(is_retry or lane not in tenure.unfinished, "overtaking", self, partition, record.offset)
+        if not is_doomed:  # those are replaced by real records with the same offsets
+            require(is_retry or record.offset > tenure.last.get(lane, -1), "disorder", self, partition, record.offset)
+            require(all(one[2] != place for one in self._handlers.values() if one[0] is tenure), "runs twice", self)
+            tenure.last[lane] = record.offset
+            self._check_other_owners(log)
+        tenure.unfinished[lane] = place
+        return tenure, lane, place
+
+    def _check_other_owners(self, log):
+        for other in self.group.members:
+            if other is not self and other.is_alive and other.cancellations < 2:
+                is_working = any(place[0] == log for _, _, place in other._handlers.values())
+                require(not is_working or self.stage.was_disturbed(other._started_at), "two owners", self, other, log)
+
+    def _finish(self, handler):
+        tenure, lane, (log, offset) = handler
+        tenure.unfinished.pop(lane, None)
+        if tenure in self.tenures.values() and log is not None:
+            self.group.finished[log].add(offset)
+            tenure.finished.add((log, offset))
+
+    # ---- the listener
+
+    async def on_assigned(self, partitions):
+        self.trace("is assigned", *partitions)
+        self.tenures |= {partition: Tenure() for partition in partitions}
+
+    async def on_revoked(self, partitions):
+        self.trace("must give up", *partitions)
+        for partition in partitions:
+            self.checked(self._check_handover, self.tenures.pop(partition))
+
+    def _check_handover(self, tenure):
+        """Each handler has ended or is cancelled, and the commit has stopped only at an unfinished record."""
+        running = [one for task, one in self._handlers.items() if one[0] is tenure and not task.cancelling()]
+        require(not running, "revoked while running", self, running)
+        is_silent = not any("commit failed" in warning for warning in self.warnings)
+        for log, offset in tenure.sent.items() if is_silent and not self.cancellations else ():
+            is_current = log in self.stage.logs(only_writable=True) and not self.stage.was_disturbed(self._started_at)
+            require((log, offset) not in tenure.finished or not is_current, "uncommitted work", self, log, offset)
+
+    async def on_lost(self, partitions):
+        self.trace("lost", *partitions)
+        self.checked(require, self.stage.was_disturbed(self._started_at), "lost partitions", self, partitions)
+        for partition in partitions:
+            del self.tenures[partition]
+
+    # ---- commits
+
+    def on_request(self, request):
+        """An offset that is committed without being finished must hold no record, or one that was trimmed."""
+        for topic in request.topics if isinstance(request, OffsetCommitRequest) else ():
+            topic_id = self.stage.topic_id(topic.name) if topic.topic_id == ZERO_TOPIC_ID else topic.topic_id
+            name = topic.name or next((one.name for one in self.stage.topics if one.topic_id == topic_id), None)
+            for row in topic.partitions:
+                log = topic_id, row.partition_index
+                self._check_commit(log, self.stage.surviving(log, row.committed_offset, row.committed_leader_epoch))
+                if (tenure := self.tenures.get(TopicPartition(name, row.partition_index))) is not None:
+                    tenure.sent[log] = row.committed_offset
+
+    def _check_commit(self, log, offset):
+        self.trace("commits", log[1], offset)
+        group = self.group
+        started = {one for tenure in self.tenures.values() for other, one in tenure.unfinished.values() if other == log}
+        unfinished = [one for one in started - group.finished[log] if group.requested[log] <= one < offset]
+        require(not unfinished, "commit past unfinished work", self, log, offset, unfinished)
+        is_divergent = any(DIVERGENCE in warning for one in group.members for warning in one.warnings)
+        for passed in sorted(set(range(group.requested[log], offset)) - group.finished[log]):
+            gap = Gap(self, self.loop.now, log, range(passed, passed + 1), False, True, is_divergent=is_divergent)
+            self.stage.gaps.append(gap)
+        group.requested[log] = max(offset, group.requested[log])
