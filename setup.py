@@ -49,6 +49,7 @@ COMPILED: Final = (
     "storage/loader.py",
     "storage/log/context.py",
     "storage/log/index.py",
+    "storage/log/index_cache.py",
     "storage/log/journal_link.py",
     "storage/log/leader_epochs.py",
     "storage/log/partition_log.py",

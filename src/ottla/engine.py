@@ -250,10 +250,14 @@ class LogDirectoryInfo(NamedTuple):
 class ReadLimit:
     """The size and offset limits of a read. With `prefers_span`, even a small result should stay in its file."""
 
-    __slots__ = ("at_least_one_batch", "max_bytes", "prefers_span", "up_to_offset")
+    __slots__ = ("at_least_one_batch", "defers_cold", "lists_aborted", "max_bytes", "prefers_span", "up_to_offset")
 
     def __init__(self, max_bytes: int, up_to_offset: int, at_least_one_batch: bool, prefers_span: bool = False) -> None:
         self.prefers_span = prefers_span
+        self.lists_aborted = True
+        """False if the caller ignores the result's `aborted_transactions`."""
+        self.defers_cold = False
+        """True to get `Pending` instead of waiting for a local disk. Finding that out costs system calls."""
         self.max_bytes = max_bytes
         self.up_to_offset = up_to_offset
         self.at_least_one_batch = at_least_one_batch
@@ -326,6 +330,7 @@ class RecordLog(Protocol):
 
         Raises:
             OffsetOutOfRange: `offset` is below the log start offset or above the log end offset.
+            Pending: With `limit.defers_cold`, data is being loaded from the disk.
         """
 
     def aborted_transactions(

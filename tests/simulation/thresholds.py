@@ -1,6 +1,8 @@
 """The sizes at which the broker changes its method. A run's data is tiny, so seeds shrink them to cross them all."""
 
 THRESHOLDS = {
+    "broker.fetch.reader.SLOW_READ_SECONDS": (0.0,),
+    "broker.fetch.reader.WAKES_PER_STEP": (1,),
     "broker.groups.offset_commits.GROUPS_PER_STEP": (1,),
     "broker.groups.offset_commits.RECORDS_PER_BATCH": (1, 2),
     "broker.groups.offset_commits.RECORDS_PER_STEP": (1,),
@@ -35,13 +37,14 @@ THRESHOLDS = {
     "storage.loader.DEFERRED_BYTES": (300,),
     "storage.log.corruption._COPY_BYTES": (100,),
     "storage.log.index._WARM_ENTRIES": (2,),
+    "storage.log.index_cache.CAPACITY_BYTES": (0, 1_000),
+    "storage.log.index_cache.PAGE_BYTES": (8,),
     "storage.log.partition_log._MAX_UNFLUSHED_SEGMENTS": (1, 2),
     "storage.log.producer_state._SNAPSHOT_CHUNK_BYTES": (50,),
     "storage.log.resume_points.INTERVAL_BYTES": (1, 300),
     "storage.log.scan._SEARCH_BYTES": (100,),
     "storage.log.segment._TAIL_BATCHES": (1, 2),
     "storage.log.segment._WALK_BYTES": (100,),
-    "storage.log.segment_list._WARM_SEGMENTS": (1,),
     "storage.partitions.creation.MAX_INLINE_CREATIONS": (1,),
     "storage.partitions.future_log.REMAINDER_BYTES": (100,),
     "storage.partitions.moves.CHUNK_BYTES": (150,),

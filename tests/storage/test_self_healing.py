@@ -182,17 +182,6 @@ def test_aborts_only_append_to_the_transaction_index():
     assert [len(data) for data in log.files(".txnindex").values()] == [20 * 34]
 
 
-def test_only_a_few_segments_keep_their_indexes_in_memory():
-    log = SimulatedPartition(internal_segment_bytes=100)
-    for _ in range(20):
-        log.append(b"value")
-    for _ in ("after rolls", "after a search"):
-        log.logs.offset_for_timestamp(TP, START_WALL_MS + 1)
-        assert sum(segment.has_indexes for segment in log.manager.log(TP).segments) <= 5
-        log.stop()
-        log.start()
-
-
 @pytest.mark.parametrize("failing_calls", [("write",), ("write", "rename")])
 def test_a_failed_fsync_is_recorded_although_its_marker_cannot_be_written(failing_calls):
     log = SimulatedPartition()

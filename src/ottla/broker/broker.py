@@ -127,6 +127,7 @@ class Broker:
             self.topics.resolve,
             Purgatory(timers),
             clock,
+            self.time_slices,
             self.config.fetch_max_bytes,
             self.responses,
         )

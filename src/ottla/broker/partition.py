@@ -294,10 +294,11 @@ class Partition:
         *,
         at_least_one_batch: bool,
         prefers_span: bool = False,
+        defers_cold: bool = False,
     ) -> PartitionRead:
         """Read whole batches from the one that holds `offset`, as far as `isolation` allows.
 
-        A negative `max_bytes` counts as 0. Raises `OffsetOutOfRange`, `KafkaStorageError`.
+        A negative `max_bytes` counts as 0. Raises as `RecordLog.read`.
         """
         offsets = self._log.offsets(self.topic_partition)
         read = PartitionRead(offsets)
@@ -310,6 +311,7 @@ class Partition:
             read.is_caught_up = True
             return read
         limit = ReadLimit(max(max_bytes, 0), end, at_least_one_batch, prefers_span)
+        limit.lists_aborted, limit.defers_cold = is_committed_only, defers_cold
         result = self._log.read(self.topic_partition, offset, limit)
         read.is_caught_up = offset > end
         read.spans = result.spans

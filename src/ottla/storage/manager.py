@@ -54,6 +54,7 @@ from ottla.storage.fs.file_names import is_log_file
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.journal.journals import Journals
 from ottla.storage.loader import LogLoader
+from ottla.storage.log.cold_read import find_cold_read
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import REMEDY
 from ottla.storage.log.partition_log import PartitionLog
@@ -430,6 +431,8 @@ class LogManager:
 
     def read(self, partition: TopicPartition, offset: int, limit: ReadLimit) -> ReadResult:
         log = self.loader.log(partition)
+        if limit.defers_cold and log.log_start_offset <= offset < limit.up_to_offset:
+            self._defer_if_cold(log, offset)
         try:
             return log.read(offset, limit)
         except OSError as error:
@@ -442,6 +445,20 @@ class LogManager:
             message = f"{partition} is corrupt near offset {offset}: {error}; {REMEDY}"
             self.health.report(Problem(ProblemKind.CORRUPTION, partition, message), _log)
             raise
+
+    def _defer_if_cold(self, log: PartitionLog, offset: int) -> None:
+        """Errors are ignored here, because the read itself reports them."""
+        try:
+            load = find_cold_read(self._context.filesystem, log.segment_at(offset), offset)
+        except OSError:
+            return
+        if load is not None and not self._background.is_stopping:
+            loaded = self._new_ticket()
+            self._background.submit(load, lambda _: loaded.settle())
+            raise Pending(loaded)
+
+    def _new_ticket(self) -> Ticket:
+        return Ticket(self._context.offload, NO_OFFSET, NO_OFFSET, NO_TIMESTAMP_MS, NO_OFFSET, is_durable=False)
 
     def _read_again(self, partition: TopicPartition, offset: int, limit: ReadLimit) -> None:
         with suppress(OffsetOutOfRange):  # retention has deleted it
@@ -469,9 +486,8 @@ class LogManager:
                 return offset_for_timestamp(log, timestamp_ms)
         except OSError as error:
             raise KafkaStorageError(f"{partition} cannot be searched by timestamp: {error}") from error
-        offload = self._context.offload
-        next_iteration = Ticket(offload, NO_OFFSET, NO_OFFSET, NO_TIMESTAMP_MS, NO_OFFSET, is_durable=False)
-        offload.call_soon(next_iteration.settle)
+        next_iteration = self._new_ticket()
+        self._context.offload.call_soon(next_iteration.settle)
         raise Pending(next_iteration)
 
     def end_offset_for_epoch(self, partition: TopicPartition, leader_epoch: int) -> EpochEndOffset:

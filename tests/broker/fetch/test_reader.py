@@ -195,7 +195,8 @@ def test_the_read_that_ends_a_wait_is_reused_for_the_response() -> None:
             return running.broker.partition(TOPIC, wanted.partition)
 
         purgatory: Purgatory[FetchPlan] = Purgatory(running.broker.timers)
-        fetching = FetchReader(running.broker.node_id, find, purgatory, running.broker.clock, 1 << 30)
+        broker = running.broker
+        fetching = FetchReader(broker.node_id, find, purgatory, broker.clock, broker.time_slices, 1 << 30)
         responses: list[Reads] = []
         assert isinstance(fetching.fetch(plan(entry(0), min_bytes=2 * SIZE), responses.append), Waiting)
         for number in (1, 2):
@@ -360,7 +361,7 @@ def test_a_follower_fetch_with_a_leader_epoch_gets_unknown_leader_epoch() -> Non
 def test_an_append_during_a_fetch_in_steps_satisfies_min_bytes() -> None:
     async def test(running: RunningBroker) -> None:
         wanted = plan(*(entry(0, partition=number) for number in range(300)), max_wait_ms=30_000)
-        steps = running.broker.fetches.fetch_in_steps(wanted, lambda: None)
+        steps = running.broker.fetches.fetch_in_steps(running.broker.fetches.begin(wanted), lambda: None)
 
         next(steps)
         append(running, b"one")
@@ -376,7 +377,7 @@ def test_a_fetch_in_steps_waits_if_appends_during_it_stay_below_min_bytes() -> N
     async def test(running: RunningBroker) -> None:
         wanted = plan(*(entry(0, partition=number) for number in range(300)), min_bytes=2 * SIZE)
         ready: list[bool] = []
-        steps = running.broker.fetches.fetch_in_steps(wanted, lambda: ready.append(True))
+        steps = running.broker.fetches.fetch_in_steps(running.broker.fetches.begin(wanted), lambda: ready.append(True))
 
         next(steps)
         append(running, b"one")

@@ -1,13 +1,14 @@
-"""Segments in order: which holds an offset, and how many keep their indexes in memory."""
+"""Segments in order: which holds an offset, and which have aborted transactions."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 from ottla.config.log_config import LogConfig
-from ottla.engine import ReadLimit
+from ottla.storage.log.index_cache import IndexCache
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment_list import SegmentList
+from ottla.storage.log.txn_index import AbortedTxn
 from tests.storage.harness import make_batch, open_log
 
 
@@ -24,31 +25,32 @@ def log_of(directory: Path, segments: int) -> PartitionLog:
 
 
 def test_an_offset_is_in_the_last_segment_that_does_not_begin_above_it(tmp_path: Path) -> None:
-    found = SegmentList(list(log_of(tmp_path, 4).segments))
+    found = SegmentList(list(log_of(tmp_path, 4).segments), IndexCache())
     assert [segment.base_offset for segment in found.holding(3)] == [2, 4, 6]
     assert [segment.base_offset for segment in found.holding(4)] == [4, 6]
     assert [segment.base_offset for segment in found.holding(100)] == [6]
 
 
-def test_a_few_old_segments_keep_their_indexes_and_the_active_one_always_does(tmp_path: Path) -> None:
-    log = log_of(tmp_path, 9)
-    for segment in log.segments:
-        log.keep_warm(segment)
-        segment.read(segment.base_offset + 1, limit=_everything())
-    assert [segment.base_offset for segment in log.segments if segment.has_indexes] == [8, 10, 12, 14, 16]
+def test_aborted_transactions_are_found_across_rolls_and_deletions(tmp_path: Path) -> None:
+    first, second, third, fourth = log_of(tmp_path, 4).segments
+    found = SegmentList([first, second], IndexCache())
+    second.txn_index.append(AbortedTxn(7, 1, 3, 4))
+    found.add(third)
+    found.add(fourth)
+    for _ in ("before", "after"):
+        assert [found.has_aborted_from(offset) for offset in (1, 3, 4, 7)] == [True, True, False, False]
+        assert (found.aborted_transactions(2, 8), found.aborted_transactions(4, 8)) == ([(7, 1)], [])
+        if first in found.all:
+            found.replace([first], [])
 
 
 def test_replaced_segments_are_closed_and_removed(tmp_path: Path) -> None:
     log = log_of(tmp_path, 4)
-    found = SegmentList(list(log.segments))
+    found = SegmentList(list(log.segments), IndexCache())
     first, second, third, active = found.all
     for segment in (first, second):
-        found.keep_warm(segment)
+        found.open_indexes(segment)
     found.replace([first, second], [])
     assert found.all == [third, active]
     assert [segment.base_offset for segment in found.holding(0)] == [4, 6]
     assert not first.file.is_open
-
-
-def _everything() -> ReadLimit:
-    return ReadLimit(1_000_000, 1_000_000, at_least_one_batch=True)

@@ -12,6 +12,10 @@ Small reads are copied, which is faster than sending them from their files. A sl
 memory, so past a quarter of its allowance a response gets spans, and at the allowance it ends.
 
 A pending read (`engine.ReadResult.pending`) counts as empty and is repeated when its data has been loaded.
+
+Reads from the page cache are fastest on the event loop, so they are only timed. After a slow one, the next reads first
+check the page cache, and a thread loads what is missing. A fetch that waits for that, or has used up a time slice,
+continues in steps.
 """
 
 from __future__ import annotations
@@ -24,8 +28,9 @@ from ottla.broker.fetch.plan import ChangeTracker, FetchEntry, FetchPlan
 from ottla.broker.partition import NO_OFFSETS, Partition, PartitionRead, unknown_read
 from ottla.broker.runtime.purgatory import Purgatory, Waiting
 from ottla.broker.runtime.response_memory import SPAN_BYTES, ResponseMemory
-from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.runtime.time_slices import SLICE_SECONDS, Steps, TimeSlices
 from ottla.clock import Clock
+from ottla.engine import Pending, Ticket
 from ottla.errors import InconsistentTopicId, KafkaError, NotLeaderOrFollower, UnknownLeaderEpoch
 from ottla.model import NO_LEADER_EPOCH, IsolationLevel
 
@@ -33,6 +38,12 @@ UNLIMITED: Final = 1 << 40
 READS_PER_STEP: Final = 32
 IDLE_PER_READ: Final = 64
 """How many idle entries count as one read when a step is measured out."""
+SLOW_READ_SECONDS = 0.001  # not `Final`: the simulation lowers it
+CHECKED_READS: Final = 256
+"""How many reads check the page cache after one that was slow or had to wait for a thread."""
+MAX_LOADS: Final = 2
+"""For a segment's indexes and then its records. The read then proceeds, even if they were evicted again."""
+WAKES_PER_STEP = 128  # not `Final`: the simulation lowers it
 
 FindPartition = Callable[[FetchEntry], Partition]
 """Returns the partition that an entry names, or raises the `KafkaError` to report for it."""
@@ -41,7 +52,7 @@ Reply = Callable[[list[PartitionRead]], None]
 
 
 @final
-class _Pass:
+class FetchPass:
     """One pass over a plan: the reads so far, the remaining byte limit and whether the response is due."""
 
     __slots__ = (
@@ -51,9 +62,12 @@ class _Pass:
         "has_records",
         "is_due",
         "left_bytes",
+        "loading",
+        "loads",
         "memory_bytes",
         "plan",
         "reads",
+        "step_seconds",
     )
 
     def __init__(self, plan: FetchPlan, allowance: int, *, may_wait: bool) -> None:
@@ -63,6 +77,11 @@ class _Pass:
         self.reads: list[PartitionRead] = []
         self.left_bytes = plan.max_bytes
         self.available_bytes = 0
+        self.step_seconds = 0.0
+        self.loading: Ticket | None = None
+        """What the next read waits for."""
+        self.loads = 0
+        """How often it has waited."""
         self.has_records = False
         self.has_known = False
         self.is_due = not may_wait or plan.max_wait_ms <= 0 or plan.min_bytes <= 0
@@ -76,6 +95,7 @@ class _Pass:
 
     def add(self, entry: FetchEntry, read: PartitionRead) -> None:
         self.reads.append(read)
+        self.loads = 0
         if read.is_unknown and not isinstance(read.error, InconsistentTopicId):
             return
         self.has_known = True
@@ -111,7 +131,7 @@ class DelayedFetch:
 
     __slots__ = ("_on_finish", "_reader", "_sizes", "_total_bytes")
 
-    def __init__(self, reader: FetchReader, first: _Pass, on_finish: Callable[[], None]) -> None:
+    def __init__(self, reader: FetchReader, first: FetchPass, on_finish: Callable[[], None]) -> None:
         self._reader = reader
         self._on_finish = on_finish
         self._total_bytes = first.available_bytes
@@ -146,6 +166,7 @@ class FetchReader:
     """Reads plans, and delays those that find too little data."""
 
     __slots__ = (
+        "_checked_reads",
         "_clock",
         "_find_partition",
         "_long_passes",
@@ -153,6 +174,8 @@ class FetchReader:
         "_memory",
         "_node_id",
         "_purgatory",
+        "_time_slices",
+        "_wakes_left",
         "_watches",
     )
 
@@ -162,6 +185,7 @@ class FetchReader:
         find_partition: FindPartition,
         purgatory: Purgatory[FetchPlan],
         clock: Clock,
+        time_slices: TimeSlices,
         max_bytes: int,
         memory: ResponseMemory | None = None,
     ) -> None:
@@ -173,24 +197,44 @@ class FetchReader:
         self._find_partition = find_partition
         self._purgatory = purgatory
         self._clock = clock
+        self._time_slices = time_slices
+        self._checked_reads = 0
+        self._wakes_left = WAKES_PER_STEP
         # A watch fires once and is renewed by the next read, so an abandoned session adds nothing to later appends.
         self._watches: dict[Partition, _Watch] = {}
 
     def fetch(self, plan: FetchPlan, reply: Reply) -> list[PartitionRead] | Waiting[FetchPlan]:
         """Return the reads if the response is due; otherwise return the wait, after which `reply` receives them."""
-        self._begin(plan)
-        first = self._read(self._new_pass(plan, may_wait=True))
+        return self.settle(self._read(self.begin(plan)), reply)
+
+    def begin(self, plan: FetchPlan) -> FetchPass:
+        """Start a fetch. Continue with `settle` if `read_quickly` completes it, and otherwise with `fetch_in_steps`."""
+        plan.max_bytes = min(plan.max_bytes, self._max_bytes)
+        plan.min_bytes = min(plan.min_bytes, plan.max_bytes)
+        plan.tracker.begin(plan)
+        return self._new_pass(plan, may_wait=True)
+
+    def read_quickly(self, first: FetchPass) -> bool:
+        """Read for at most a time slice, without waiting for a thread. Returns whether the pass is complete."""
+        while self._read_step(first, may_pause=True):
+            if first.loading is not None or first.step_seconds >= SLICE_SECONDS:
+                return False
+        return True
+
+    def settle(self, first: FetchPass, reply: Reply) -> list[PartitionRead] | Waiting[FetchPlan]:
+        """As `fetch`, for a complete pass."""
+        plan = first.plan
         if first.must_wait:
             return self._wait(plan, DelayedFetch(self, first, partial(self._reply, plan, reply)))
         plan.close()
         return first.reads
 
     def fetch_in_steps(
-        self, plan: FetchPlan, ready: Callable[[], None]
+        self, first: FetchPass, ready: Callable[[], None]
     ) -> Steps[list[PartitionRead] | Waiting[FetchPlan]]:
-        """As `fetch`, for long plans. After a wait, `ready` is called and must run `read_in_steps`."""
-        self._begin(plan)
-        first = yield from self._read_long(plan, may_wait=True)
+        """As `fetch`, for a long or slow pass. After a wait, `ready` is called and must run `read_in_steps`."""
+        plan = first.plan
+        yield from self._read_long(first)
         if not first.must_wait:
             plan.close()
             return first.reads
@@ -201,18 +245,14 @@ class FetchReader:
 
     def read_in_steps(self, plan: FetchPlan) -> Steps[list[PartitionRead]]:
         """Return the reads of a long plan whose wait has ended."""
-        last = yield from self._read_long(plan, may_wait=False)
+        last = self._new_pass(plan, may_wait=False)
+        yield from self._read_long(last)
         plan.close()
         return last.reads
 
     def finish_all(self) -> None:
         """Respond to every waiting fetch with what is available now."""
         self._purgatory.finish_all()
-
-    def _begin(self, plan: FetchPlan) -> None:
-        plan.max_bytes = min(plan.max_bytes, self._max_bytes)
-        plan.min_bytes = min(plan.min_bytes, plan.max_bytes)
-        plan.tracker.begin(plan)
 
     def _wait(self, plan: FetchPlan, delayed: DelayedFetch) -> Waiting[FetchPlan]:
         waiting = self._purgatory.wait(delayed, (plan,), self._clock.monotonic() + plan.max_wait_ms / 1000)
@@ -226,32 +266,31 @@ class FetchReader:
 
     # -- reading --------------------------------------------------------------------------------------------------
 
-    def _new_pass(self, plan: FetchPlan, *, may_wait: bool) -> _Pass:
+    def _new_pass(self, plan: FetchPlan, *, may_wait: bool) -> FetchPass:
         allowance = UNLIMITED if self._memory is None else self._memory.allowance(1 + self._long_passes)
-        return _Pass(plan, allowance, may_wait=may_wait)
+        return FetchPass(plan, allowance, may_wait=may_wait)
 
-    def _read_long(self, plan: FetchPlan, *, may_wait: bool) -> Steps[_Pass]:
-        current = self._new_pass(plan, may_wait=may_wait)
+    def _read_long(self, current: FetchPass) -> Steps[None]:
         self._long_passes += 1
         try:
-            while self._read_step(current):
-                yield
+            while current.loading is not None or self._read_step(current, may_pause=True):
+                loading, current.loading, current.step_seconds = current.loading, None, 0.0
+                yield None if loading is None else loading.on_done
         finally:
             self._long_passes -= 1
-        return current
 
-    def _read(self, current: _Pass) -> _Pass:
-        while self._read_step(current):
+    def _read(self, current: FetchPass) -> FetchPass:
+        while self._read_step(current, may_pause=False):
             pass
         return current
 
-    def _read_step(self, current: _Pass) -> bool:
+    def _read_step(self, current: FetchPass, *, may_pause: bool) -> bool:
         """Read the next entries of a pass, and return whether any remain."""
         plan = current.plan
         entries = plan.entries
         budget = READS_PER_STEP * IDLE_PER_READ
         for index in range(len(current.reads), len(entries)):
-            if budget <= 0:
+            if budget <= 0 or (may_pause and current.step_seconds >= SLICE_SECONDS):
                 return True
             entry = entries[index]
             if entry.idle_read is not None:
@@ -261,19 +300,43 @@ class FetchReader:
                 current.add(entry, plan.probe)  # it was read with the same limits
                 plan.probe = None
             else:
-                max_bytes = min(entry.max_bytes, current.left_bytes)
-                prefers_span = 4 * current.memory_bytes >= current.allowance
-                read = self.read_entry(entry, plan, max_bytes, not current.has_records, prefers_span)
+                try:
+                    read = self._read_timed(current, entry, may_pause)
+                except Pending as pending:
+                    current.loading = pending.ticket
+                    current.loads += 1
+                    self._checked_reads = CHECKED_READS
+                    return True
                 current.add(entry, read)
                 if plan.has_session or not current.is_due:
                     self.watch(entry, plan, read)
                 budget -= IDLE_PER_READ
         return False
 
+    def _read_timed(self, current: FetchPass, entry: FetchEntry, may_pause: bool) -> PartitionRead:
+        max_bytes = min(entry.max_bytes, current.left_bytes)
+        prefers_span = 4 * current.memory_bytes >= current.allowance
+        defers_cold = may_pause and self._checked_reads > 0 and current.loads < MAX_LOADS
+        started_at = self._clock.monotonic()
+        read = self.read_entry(entry, current.plan, max_bytes, not current.has_records, prefers_span, defers_cold)
+        seconds = self._clock.monotonic() - started_at
+        current.step_seconds += seconds
+        if seconds >= SLOW_READ_SECONDS:
+            self._checked_reads = CHECKED_READS
+        elif defers_cold and not read.is_caught_up:
+            self._checked_reads -= 1
+        return read
+
     def read_entry(
-        self, entry: FetchEntry, plan: FetchPlan, max_bytes: int, at_least_one_batch: bool, prefers_span: bool = False
+        self,
+        entry: FetchEntry,
+        plan: FetchPlan,
+        max_bytes: int,
+        at_least_one_batch: bool,
+        prefers_span: bool = False,
+        defers_cold: bool = False,
     ) -> PartitionRead:
-        """Read one partition. Errors are returned in the result."""
+        """Read one partition. Errors are returned in the result. Raises `Pending` only with `defers_cold`."""
         try:
             partition = self._find_partition(entry)
         except KafkaError as error:  # a denial takes precedence, so that it does not reveal which topics exist
@@ -304,6 +367,7 @@ class FetchReader:
                 plan.isolation,
                 at_least_one_batch=at_least_one_batch,
                 prefers_span=prefers_span,
+                defers_cold=defers_cold,
             )
         except KafkaError as error:
             read = PartitionRead(NO_OFFSETS, error.with_traceback(None))
@@ -346,8 +410,22 @@ class FetchReader:
                     entry.watchers = None
                     tracker.mark_changed(entry)
                     plans += tracker.plans
-        for plan in plans:
-            self._purgatory.wake(plan)
+        self._wake(plans, 0)
+
+    def _wake(self, plans: list[FetchPlan], start: int) -> None:
+        """One record can complete thousands of fetches. The count spans calls, as one flush advances many logs."""
+        for index in range(start, len(plans)):
+            if self._wakes_left <= 0:
+                if self._time_slices.is_over():
+                    self._time_slices.wait(partial(self._resume_wakes, plans, index))
+                    return
+                self._wakes_left = WAKES_PER_STEP
+            self._wakes_left -= 1
+            self._purgatory.wake(plans[index])
+
+    def _resume_wakes(self, plans: list[FetchPlan], start: int) -> None:
+        self._wakes_left = WAKES_PER_STEP
+        self._wake(plans, start)
 
 
 def _denial(entry: FetchEntry, plan: FetchPlan) -> KafkaError | None:

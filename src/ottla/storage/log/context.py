@@ -13,6 +13,7 @@ from ottla.retries import Retries
 from ottla.storage.flush.flusher import Flushable
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import FileSystem
+from ottla.storage.log.index_cache import IndexCache
 
 
 class LogContext:
@@ -23,6 +24,7 @@ class LogContext:
         "defer_flush",
         "filesystem",
         "health",
+        "index_cache",
         "offload",
         "on_advance",
         "open_files",
@@ -49,6 +51,7 @@ class LogContext:
         self.health = Health() if health is None else health
         self.retries = Retries(self.health, clock)
         self.filesystem = filesystem
+        self.index_cache = IndexCache()
         self.offload = offload
         self.open_files = open_files
         self.schedule_flush = schedule_flush

@@ -7,7 +7,7 @@ Both hold fixed-width big-endian entries in increasing order:
 
 Entries are kept in memory and written when the segment is rolled or closed, so appending needs no system call. Files
 are not preallocated; recovery rebuilds them. They are trusted after a clean shutdown and must be synced before it
-(`take_unsynced`).
+(`take_unsynced`). An inactive segment's entries are read through `index_cache`, so a lookup can raise `OSError`.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from mypy_extensions import i32, i64
 
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.storage.fs.files import FileSystem
+from ottla.storage.log.index_cache import IndexCache, PagedEntries
 
 _OFFSET_ENTRY_BYTES: Final = 8
 _TIME_ENTRY_BYTES: Final = 12
@@ -60,6 +61,7 @@ class _IndexFile(ABC):
         "_is_dirty",
         "_is_synced",
         "_last_offset",
+        "_paged",
         "_stored",
         "max_entries",
         "path",
@@ -76,6 +78,7 @@ class _IndexFile(ABC):
         self._entry_bytes = entry_bytes
         self._stored = b""
         self._added: BytesWriter | None = None  # entries after `_stored`; cheaper to append to
+        self._paged: PagedEntries | None = None  # replaces both
         self._is_dirty = False
         self._count = 0
         self._last_offset = base_offset
@@ -91,6 +94,7 @@ class _IndexFile(ABC):
     @property
     def _entries(self) -> bytes:
         """All entries in file format. This may copy them, so lookups use `_int32_at`."""
+        assert self._paged is None, "the entries are not in memory"
         if self._added is not None:
             self._stored += self._added.getvalue()
             self._added = None
@@ -98,6 +102,8 @@ class _IndexFile(ABC):
 
     def _int32_at(self, at: i64) -> i64:
         """Return the signed number at a position in the entries."""
+        if self._paged is not None:
+            return self._paged.int32_at(self.path, at)
         added = self._added
         if added is None or at < len(self._stored):
             return i64(read_i32_be(self._stored, at))
@@ -108,6 +114,7 @@ class _IndexFile(ABC):
     def _replace(self, entries: bytes) -> None:
         self._stored = entries
         self._added = None
+        self._paged = None
         self._note_entries()
 
     def _relative(self, offset: int) -> int:
@@ -173,8 +180,20 @@ class _IndexFile(ABC):
         self._is_dirty = False
         self._replace(b"")
 
+    def page_out(self, cache: IndexCache) -> None:
+        """Free the entries, which must be stored and final. Lookups then read the file through the cache."""
+        if self._paged is None and self._count:
+            self._paged, self._stored = PagedEntries(self._filesystem, cache, self._entries), b""
+
+    @property
+    def is_stale(self) -> bool:
+        """True after a lookup has raised `StaleIndex`, until the next `load`."""
+        return self._paged is not None and self._paged.is_stale
+
     def store(self) -> None:
         """Write the file if it is missing or out of date."""
+        if self._paged is not None:
+            return
         is_there = self._filesystem.exists(self.path)
         if self._is_dirty or not is_there:
             try:

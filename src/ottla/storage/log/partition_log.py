@@ -35,6 +35,7 @@ from ottla.storage.fs.files import may_exist
 from ottla.storage.fs.rename_lock import RenameLock
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.failed_close import resolve_close_error
+from ottla.storage.log.index_cache import StaleIndex
 from ottla.storage.log.journal_link import JournalLink
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.pending_flush import PendingFlush
@@ -144,7 +145,7 @@ class PartitionLog:
         self.pending_flush = PendingFlush()
         self._context = context
         self._syncs_appends = context.syncs(partition)
-        self._segments = SegmentList(segments)
+        self._segments = SegmentList(segments, context.index_cache)
         self._guard = WriteGuard(context, partition, str(partition), _log)
         self._flushing: FlushWork | None = None
         self._recovered_offset = 0
@@ -440,8 +441,6 @@ class PartitionLog:
         self.active = new
         if self.on_roll is not None:
             self.on_roll(old)
-        else:
-            self._segments.add_warm(old)
         self._roll_limits = RollLimits(self.active, self.config)
         if self._syncs_appends or len(self.pending_flush.rolled) >= _MAX_UNFLUSHED_SEGMENTS:
             context.schedule_flush(self)
@@ -624,11 +623,17 @@ class PartitionLog:
             raise OffsetOutOfRange(
                 f"offset {offset} of {self.partition} is not in [{self.log_start_offset}, {self.log_end_offset}]"
             )
-        return read_segments(self._segments, offset, limit)
+        try:
+            return read_segments(self._segments, offset, limit)
+        except StaleIndex:
+            return read_segments(self._segments, offset, limit)
 
-    def keep_warm(self, segment: Segment) -> None:
-        """Register a segment whose indexes are about to be loaded. May evict another's."""
-        self._segments.keep_warm(segment)
+    def segment_at(self, offset: int) -> Segment:
+        return self._segments.at(offset)
+
+    def open_indexes(self, segment: Segment) -> None:
+        """See `SegmentList.open_indexes`."""
+        self._segments.open_indexes(segment)
 
     def aborted_transactions(self, first_offset: int, up_to_offset: int) -> Sequence[AbortedTransaction]:
         """Return the aborted transactions that overlap [first_offset, up_to_offset), in marker order."""

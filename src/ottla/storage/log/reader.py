@@ -40,8 +40,8 @@ def _read_from(segments: SegmentList, segment: Segment, offset: int, limit: Read
         return None
     if found.is_first_batch_partial or not found.size_bytes:
         return ReadResult((), 0, None if found.is_first_batch_partial else (), found.available_bytes)
-    span = _span(segment.file, found, limit.prefers_span)
-    aborted = _aborted_in(segments, segment, offset, found)
+    aborted = _aborted_in(segments, segment, offset, found) if limit.lists_aborted else ()
+    span = _span(segment.file, found, limit.prefers_span)  # last, because nothing may fail after its lease
     return ReadResult((span,), found.size_bytes, aborted, found.available_bytes)
 
 

@@ -23,6 +23,7 @@ from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
 from ottla.storage.fs.file_names import OFFSET_DIGITS
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.log.index import MAX_RELATIVE_OFFSET, CorruptIndex, OffsetIndex, TimeIndex, is_relative_offset
+from ottla.storage.log.index_cache import IndexCache
 from ottla.storage.log.producer_state import BatchMetadata
 from ottla.storage.log.txn_index import TransactionIndex
 
@@ -366,12 +367,13 @@ class Segment:
 
     @property
     def has_indexes(self) -> bool:
-        return self._has_indexes
+        return self._has_indexes and not self.offset_index.is_stale and not self.time_index.is_stale
 
     def load_indexes(self) -> None:
         """Load the indexes, rebuilding missing or corrupt ones from the log. Raises `OSError`."""
-        if self._has_indexes:
+        if self.has_indexes:
             return
+        self._has_indexes = False
         try:
             self.offset_index.load()
             self.offset_index.check_order(self.size_bytes)
@@ -443,6 +445,15 @@ class Segment:
         if self.max_timestamp_ms == NO_TIMESTAMP_MS and not self._has_indexes:
             self.load_indexes()
             self.unload_indexes()
+
+    def page_out_indexes(self, cache: IndexCache) -> None:
+        """Read an inactive segment's loaded indexes through the cache from now on, unless they cannot be written."""
+        try:
+            self.store_indexes()
+        except OSError:
+            return
+        self.offset_index.page_out(cache)
+        self.time_index.page_out(cache)
 
     def unload_indexes(self) -> None:
         """Free the memory of an inactive segment's indexes, unless they cannot be written."""

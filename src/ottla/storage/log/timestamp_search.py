@@ -24,6 +24,7 @@ from ottla.model import (
 from ottla.records.batch import RecordBatch
 from ottla.records.cursor import RecordCursor
 from ottla.records.legacy import LegacyBatch
+from ottla.storage.log.index_cache import StaleIndex
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import CURRENT_MAGIC, BatchSpan, Segment
 
@@ -144,9 +145,14 @@ def offset_for_timestamp(log: PartitionLog, timestamp_ms: int) -> TimestampOffse
         return TimestampOffset(NO_TIMESTAMP_MS, log.log_end_offset, log.epochs.latest_epoch)
     if timestamp_ms in (LATEST_TIERED_TIMESTAMP, EARLIEST_PENDING_UPLOAD_TIMESTAMP):
         return TimestampOffset(NO_TIMESTAMP_MS, NO_OFFSET, NO_LEADER_EPOCH)
-    if timestamp_ms == MAX_TIMESTAMP:
-        return _find_newest_in_log(log)
-    return _find_first(log, timestamp_ms)
+    try:
+        return _search(log, timestamp_ms)
+    except StaleIndex:
+        return _search(log, timestamp_ms)
+
+
+def _search(log: PartitionLog, timestamp_ms: int) -> TimestampOffset | None:
+    return _find_newest_in_log(log) if timestamp_ms == MAX_TIMESTAMP else _find_first(log, timestamp_ms)
 
 
 def _earliest_epoch(log: PartitionLog) -> int:
@@ -161,14 +167,14 @@ def _find_newest_in_log(log: PartitionLog) -> TimestampOffset | None:
     for segment in log.segments:
         segment.load_timestamps()
     newest = max(log.segments, key=lambda segment: segment.max_timestamp_ms)
-    log.keep_warm(newest)
+    log.open_indexes(newest)
     found = find_max_timestamp(newest)
     if found is None or found.offset >= log.log_start_offset:
         return found
     candidates: list[TimestampOffset | None] = []
     for segment in log.segments:
         if segment.next_offset > log.log_start_offset:
-            log.keep_warm(segment)
+            log.open_indexes(segment)
             candidates.append(find_max_timestamp(segment, log.log_start_offset))
     return max(filter(None, candidates), key=lambda candidate: candidate.timestamp_ms, default=None)
 
@@ -178,7 +184,7 @@ def _find_first(log: PartitionLog, timestamp_ms: int) -> TimestampOffset | None:
     for segment in log.segments:
         segment.load_timestamps()
         if segment.max_timestamp_ms >= timestamp_ms:
-            log.keep_warm(segment)
+            log.open_indexes(segment)
             found = find_timestamp(segment, timestamp_ms, log.log_start_offset)
             if found is not None:
                 return found

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ottla.errors import KafkaStorageError
@@ -84,7 +85,11 @@ class FutureLog:
         for segment in log.segments:
             copied = self._sizes.get(segment.base_offset, 0)
             if copied < segment.size_bytes:
-                reached = segment.upper_bound_offset(copied) if copied else None
+                reached = None
+                if copied:
+                    with suppress(OSError):
+                        log.open_indexes(segment)
+                        reached = segment.upper_bound_offset(copied)
                 return log.log_end_offset - (segment.base_offset if reached is None else reached)
         return 0
 

@@ -1,7 +1,7 @@
 """Fetch v4 to v18: resolve the session, read or wait, and respond with the record bytes untouched.
 
 Topics are identified by name up to v12 and by id from v13. An incremental response omits unchanged partitions
-(KIP-227). There are no follower replicas, so a replica's fetch is rejected. Large requests are processed in steps.
+(KIP-227). There are no follower replicas, so a replica's fetch is rejected. Large or slow ones are processed in steps.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import Final, final
 from ottla.acls import Operation, Resource
 from ottla.broker.fetch.fetch_sessions import FetchContext, PartitionKey
 from ottla.broker.fetch.plan import FetchEntry, FetchPlan
+from ottla.broker.fetch.reader import FetchPass
 from ottla.broker.partition import PartitionRead, unknown_read
 from ottla.broker.runtime.purgatory import Waiting
 from ottla.broker.runtime.response_memory import ENTRY_BYTES
@@ -96,7 +97,8 @@ def serve_fetch(
     if context.quota is not None:
         plan.max_bytes = context.quota.limit_fetch(plan.max_bytes)
     fetch = _Fetch(context, plan, fetch_context, correlation_id)
-    return fetch.run_in_steps() if plan.is_long else fetch.run()
+    first = broker.fetches.begin(plan)
+    return fetch.run(first) if not plan.is_long and broker.fetches.read_quickly(first) else fetch.run_in_steps(first)
 
 
 def _denial(context: RequestContext, is_follower: bool, entry: FetchEntry) -> KafkaError | None:
@@ -125,8 +127,8 @@ class _Fetch:
         self._api_version = request.api_version
         self._deferred = DeferredResponse()
 
-    def run(self) -> Settled:
-        result = self._broker.fetches.fetch(self._plan, self._complete)
+    def run(self, first: FetchPass) -> Settled:
+        result = self._broker.fetches.settle(first, self._complete)
         if not isinstance(result, list):
             return self._defer(result)
         response = self._respond(result)
@@ -135,8 +137,8 @@ class _Fetch:
         self._deferred.complete(None)
         return self._deferred
 
-    def run_in_steps(self) -> Steps[Settled]:
-        result = yield from self._broker.fetches.fetch_in_steps(self._plan, self._resume)
+    def run_in_steps(self, first: FetchPass) -> Steps[Settled]:
+        result = yield from self._broker.fetches.fetch_in_steps(first, self._resume)
         if isinstance(result, list):
             return (yield from self._respond_in_steps(result))
         return self._defer(result)
