@@ -85,18 +85,21 @@ def _measure(server: Running, data: Path, address: str) -> dict[str, float]:
         check=True,
         capture_output=True,
     )
+    used = memory_mb = 0.0
     while _clean_offset(data) < end:
+        # Ottla's child process counts only while it exists.
+        used, memory_mb = max(used, server.cpu_seconds() - cpu), max(memory_mb, server.resident_mb())
         if time.monotonic() - begin > TIMEOUT_S:
             raise TimeoutError(f"not clean after {TIMEOUT_S:g} s: {server.log_tail()}")
         time.sleep(0.02)
-    seconds, used = time.monotonic() - begin, server.cpu_seconds() - cpu
+    seconds, used = time.monotonic() - begin, max(used, server.cpu_seconds() - cpu)
     return {
         "seconds": round(seconds, 1),
         "MB/s": round(before / 1e6 / seconds),
         "CPU seconds": round(used, 1),
         "MB before": round(before / 1e6),
         "MB after": round(_size(data) / 1e6, 1),
-        "memory, MB": round(server.resident_mb()),
+        "memory, MB": round(memory_mb),
     }
 
 

@@ -38,6 +38,7 @@ from ottla.storage.logdir.checkpoint_files import (
 from ottla.storage.logdir.directory import (
     LocalLogDirectory,
 )
+from ottla.storage.pacer import Pacer
 from ottla.storage.partitions.location import Creation, PartitionLocation
 from ottla.storage.partitions.registry import PartitionRegistry
 
@@ -59,6 +60,7 @@ class LogLoader:
         "_deferred",
         "_expiration_ms",
         "_flusher",
+        "_pacer",
         "_recovery_threads",
         "_synced",
         "journals",
@@ -79,6 +81,7 @@ class LogLoader:
         self.opened: dict[TopicPartition, PartitionLog] = {}
         self._context = context
         self._flusher = flusher
+        self._pacer = Pacer(context.clock, context.offload)
         self._expiration_ms = config.integer("producer.id.expiration.ms")
         self._recovery_threads = config.integer("num.recovery.threads.per.data.dir")
         self._synced: set[str] = set()
@@ -122,14 +125,17 @@ class LogLoader:
         return large
 
     def recover_deferred(self) -> None:
-        """Recover one deferred log in each event-loop iteration, until none is left."""
+        """Recover the deferred logs one at a time, with pauses for requests."""
         while self._deferred:
             partition = self._deferred.pop()
             location = self.registry.by_partition.get(partition)
             if location is not None and not location.is_clean and location.has_kafka_format:
-                self._context.offload.call_soon(self.recover_deferred)
-                with suppress(KafkaStorageError):  # already logged
-                    self.log(partition)
+                started_at = self._context.clock.monotonic()
+                try:
+                    with suppress(KafkaStorageError):  # already logged
+                        self.log(partition)
+                finally:
+                    self._pacer.continue_with(self.recover_deferred, started_at)
                 return
         self.record_boot()
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 
 from ottla.config.log_config import LogConfig
-from ottla.storage.cleanup.retention import Expired, SegmentInfo, find_expired
+from ottla.storage.cleanup.retention import Expired, RetentionTarget, SegmentInfo, find_expired, scan_segments
+from ottla.storage.fs.files import LocalFileSystem
+from tests.storage.harness import TP, make_batch, open_log
 
 NOW_MS = 1_000_000
 CONFIG = LogConfig(retention_ms=1_000, retention_bytes=-1)
@@ -91,3 +93,14 @@ def test_a_compacted_log_loses_only_segments_below_its_start_offset() -> None:
 
 def test_unlimited_retention_expires_nothing() -> None:
     assert expired(segments(10**9, 10**9), LogConfig(retention_ms=-1, retention_bytes=-1)).segments == 0
+
+
+@pytest.mark.parametrize(("start_offset", "retention_bytes", "scanned"), [(0, -1, 3), (5, -1, 6), (0, 1, 9)])
+def test_a_scan_ends_at_the_first_segment_that_must_stay(tmp_path, start_offset, retention_bytes, scanned):
+    log = open_log(tmp_path)
+    for offset in range(8):
+        log.append(make_batch(timestamp_ms=NOW_MS - (2000 if offset < 2 else 0)), 0)
+        log.roll()
+    config = LogConfig(retention_ms=1000, retention_bytes=retention_bytes)
+    scan = scan_segments(LocalFileSystem(), RetentionTarget(TP, str(tmp_path), config, start_offset, None), NOW_MS)
+    assert (scan.bases, len(scan.infos)) == (list(range(scanned)), scanned)

@@ -221,7 +221,8 @@ class RetentionManager:
         batch = [self._queue.popleft() for _ in range(min(_LOGS_PER_STEP, len(self._queue)))]
         scans: list[Scan] = []
         self._background.submit(
-            partial(scan_all, self._context.filesystem, batch, scans), partial(self._apply_all, scans)
+            partial(scan_all, self._context.filesystem, batch, scans, self._context.clock.wall_ms()),
+            partial(self._apply_all, scans),
         )
 
     def _apply_all(self, scans: Sequence[Scan], error: BaseException | None) -> None:
@@ -372,11 +373,13 @@ def describe_segments(log: PartitionLog, scan: Scan, now_ms: int) -> list[Segmen
     return [_merge(segment, known.get(segment.base_offset), now_ms) for segment in log.segments]
 
 
-def scan_all(filesystem: FileSystem, targets: Iterable[RetentionTarget], scans: list[Scan]) -> None:
+def scan_all(
+    filesystem: FileSystem, targets: Iterable[RetentionTarget], scans: list[Scan], now_ms: int | None = None
+) -> None:
     """Scan directories on a thread, skipping logs that were deleted or have no segment yet."""
     for target in targets:
         try:
-            scans.append(scan_segments(filesystem, target))
+            scans.append(scan_segments(filesystem, target, now_ms))
         except FileNotFoundError:
             continue
         except OSError as error:
@@ -384,8 +387,11 @@ def scan_all(filesystem: FileSystem, targets: Iterable[RetentionTarget], scans: 
                 scans.append(Scan(target, [], [], error))
 
 
-def scan_segments(filesystem: FileSystem, target: RetentionTarget) -> Scan:
-    """Read segment sizes and times from a log's directory. Raises `OSError`, also if it has no segment."""
+def scan_segments(filesystem: FileSystem, target: RetentionTarget, now_ms: int | None) -> Scan:
+    """Read segment sizes and times from a log's directory. Raises `OSError`, also if it has no segment.
+
+    With `now_ms`, the scan ends at the first segment that is certain to stay, since all later ones stay too.
+    """
     names = filesystem.list(target.directory)
     bases = file_offsets(names, LOG_SUFFIX)
     if not bases:
@@ -397,7 +403,15 @@ def scan_segments(filesystem: FileSystem, target: RetentionTarget) -> Scan:
         end_offset = base_offset + bool(size_bytes) if following is None else following
         newest_ms = _newest_timestamp(filesystem, path + TIME_INDEX_SUFFIX)
         infos.append(SegmentInfo(end_offset, size_bytes, newest_ms, filesystem.modified_ms(path + LOG_SUFFIX)))
-    return Scan(target, bases, infos)
+        if now_ms is not None and _is_retained(target, infos[-1], now_ms):
+            break
+    return Scan(target, bases[: len(infos)], infos)
+
+
+def _is_retained(target: RetentionTarget, segment: SegmentInfo, now_ms: int) -> bool:
+    config, start = target.config, (target.log or target).log_start_offset
+    is_young = config.retention_ms < 0 or age_ms(segment, now_ms) <= config.retention_ms
+    return is_young and config.retention_bytes < 0 and segment.size_bytes > 0 and segment.end_offset > start
 
 
 def _newest_timestamp(filesystem: FileSystem, path: str) -> int:

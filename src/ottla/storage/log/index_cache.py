@@ -10,7 +10,7 @@ from collections import deque
 from typing import Final
 
 from librt.strings import BytesWriter, read_i32_be, write_i32_be
-from mypy_extensions import i32, i64
+from mypy_extensions import i32, i64, mypyc_attr
 
 from ottla.records.crc32c import crc32c
 from ottla.storage.fs.files import FileSystem
@@ -21,6 +21,7 @@ _PAGE_OVERHEAD_BYTES: Final = 256
 _CHECKSUM_BYTES: Final = 4
 
 
+@mypyc_attr(native_class=False)
 class StaleIndex(OSError):
     """An index file has changed or disappeared since it was validated. The next read loads or rebuilds it."""
 
