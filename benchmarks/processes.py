@@ -21,7 +21,9 @@ def process_tree(root: int) -> list[int]:
     """Return the ids of a process and of everything that it started."""
     pids = [root]
     for pid in pids:
-        pids += [int(child) for child in _read(Path(f"/proc/{pid}/task/{pid}/children")).split()]
+        with suppress(OSError):  # the process has exited
+            for task in Path(f"/proc/{pid}/task").iterdir():  # each thread lists the children that it started
+                pids += map(int, _read(task / "children").split())
     return pids
 
 
