@@ -5,7 +5,7 @@ import pytest
 from ottla.cluster.data import size_cap, usage
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
-from tests.cluster.data.harness import OTHER, TP, on_loop, topic_id
+from tests.cluster.data.harness import OTHER, TP, completed, on_loop, topic_id
 from tests.support.polling import until
 
 VALUE = bytes(100_000)
@@ -181,3 +181,13 @@ async def test_a_quiet_partition_does_not_keep_the_wal_rows_that_it_shares(clust
     assert is_waiting(node)
     await until(lambda: has_room_after_freeing(node))
     assert not await cluster.count("wal")
+
+
+@on_loop
+async def test_a_tail_that_was_trimmed_to_its_end_is_freed(cluster):
+    node = await cluster.start(TP, settings=cap_of(2))
+    await node.write(*[VALUE] * 5)
+    await completed(node.log.delete_records, TP, 5)
+    await node.jobs.cap.check()
+    assert is_waiting(node)
+    await until(lambda: has_room_after_freeing(node))

@@ -159,7 +159,8 @@ class ClusterCap:
             return
         chosen = choice.doomed.get(log.partition, ()) if may_delete_early(log.partition, log.config) else ()
         active_base = log.active.base_offset
-        if any(active_base < one.end_offset for one in (*chosen, *(stored.tail if must_roll else ()))):
+        was_rolled = bool(stored.tail) and stored.tail[-1].end_offset <= active_base
+        if (must_roll and not was_rolled) or any(active_base < one.end_offset for one in chosen):
             log.roll()
         if log.partition in choice.expired:
             await apply_retention(self._writer, self._pager, partition, self._clock.wall_ms())
@@ -180,11 +181,11 @@ class ClusterCap:
 def _choose_rolls(usage: Usage, keys: Mapping[TopicPartition, PartitionKey], limit_bytes: int) -> set[TopicPartition]:
     """Unlike on a single broker, any log may be rolled: producers may be waiting for its compaction.
 
-    A WAL row stays until all its records are sealed, so quiet partitions can keep much that is obsolete.
+    A WAL row stays until all its records are sealed, so quiet or trimmed partitions can keep much that is obsolete.
     """
-    active_bytes = {name: tail[-1].size_bytes for name, key in keys.items() if (tail := usage.logs[key].tail)}
     if 2 * usage.obsolete_wal_bytes > max(limit_bytes, MIN_HEADROOM_BYTES):
-        return set(active_bytes)
+        return set(keys)
+    active_bytes = {name: tail[-1].size_bytes for name, key in keys.items() if (tail := usage.logs[key].tail)}
     return choose_rolls(active_bytes, limit_bytes)
 
 
