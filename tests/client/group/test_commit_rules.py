@@ -1,0 +1,221 @@
+"""When a consumer commits by itself, and what it says if that fails."""
+
+import asyncio
+
+import pytest
+
+from ottla.client import Consumer, GroupSettings, OffsetAndMetadata, RebalanceListener, TopicPartition
+from ottla.errors import IllegalGeneration, OffsetMetadataTooLarge, RebalanceInProgress
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.offset_commit import OffsetCommitRequest
+from tests.client.scripted import BOOTSTRAP, T0, TOPIC, settings, silence
+from tests.client.scripted_consumer import values
+from tests.client.scripted_group import GroupCluster
+
+T1 = TopicPartition(TOPIC, 1)
+
+
+@pytest.fixture
+def cluster():
+    cluster = GroupCluster(brokers=2, partitions=2)
+    cluster.fill(0, b"a", b"b", b"c")
+    return cluster
+
+
+def consumer_of(reset="earliest", **group):
+    return Consumer(BOOTSTRAP, group=GroupSettings(group_id="g", **group), auto_offset_reset=reset, cluster=settings())
+
+
+def scripted(cluster, work, **options):
+    """Run `work(consumer)`, close the consumer, and return the group's offset of the first partition."""
+
+    async def run():
+        async with consumer_of(**options) as consumer:
+            await work(consumer)
+
+    cluster.run(run)
+    return cluster.committed.get(0, (None,))[0]
+
+
+def refusing(error):
+    def respond(broker, request):
+        before = dict(broker.cluster.committed)
+        response = broker.usual(request)
+        response.topics[0].partitions[0].error_code = error.code
+        broker.cluster.committed = before
+        return response
+
+    return respond
+
+
+@pytest.mark.parametrize(
+    ("stored", "is_late", "expected"), [(2, False, 2), (2, True, 1), (None, False, 1)], ids=["first", "late", "new"]
+)
+def test_only_a_first_seek_away_from_a_committed_offset_turns_auto_commit_off(
+    cluster, caplog, stored, is_late, expected
+):
+    cluster.committed = {} if stored is None else {0: (stored, -1)}
+
+    async def work(consumer):
+        await consumer.assign([T0])
+        await values(consumer, is_late)
+        consumer.seek(T0, 0)
+        consumer.seek(T0, 0)
+        await values(consumer, 1)
+
+    assert scripted(cluster, work) == expected
+    assert len(caplog.messages) == (expected == 2)
+
+
+@pytest.mark.parametrize(("resume", "first", "expected"), [(False, b"a", 2), (True, b"c", 3)])
+def test_resume_decides_whether_assign_uses_the_groups_offsets(cluster, resume, first, expected):
+    cluster.committed[0] = (2, -1)
+
+    async def work(consumer):
+        await consumer.assign([T0], resume=resume)
+        assert await values(consumer, 1) == [first]
+
+    assert scripted(cluster, work) == expected
+
+
+def test_assign_commits_the_partitions_that_it_removes(cluster):
+    async def work(consumer):
+        await consumer.assign([T0])
+        await values(consumer, 2)
+        await consumer.assign([T1])
+
+    assert scripted(cluster, work) == 2
+
+
+def test_a_former_member_that_assigns_and_never_polls_commits_nothing(cluster):
+    async def work(consumer):
+        await consumer.subscribe(TOPIC)
+        await values(consumer, 1)
+        await consumer.unsubscribe()
+        await consumer.assign([T0])
+        consumer.seek(T0, 3)
+
+    assert scripted(cluster, work) == 1
+
+
+def test_a_former_member_commits_assigned_partitions_as_a_non_member(cluster):
+    async def work(consumer):
+        await consumer.subscribe(TOPIC)
+        await values(consumer, 1)
+        await consumer.unsubscribe()
+        assert consumer.group_metadata().member.epoch == 1
+        await consumer.assign([T0])
+        assert consumer.group_metadata().member.epoch == -1
+
+    scripted(cluster, work, enable_auto_commit=False)
+
+
+def test_a_consumer_whose_offsets_go_into_transactions_does_not_auto_commit(cluster):
+    async def work(consumer):
+        await consumer.assign([T0])
+        consumer.group_metadata()
+        await values(consumer, 1)
+        await consumer.subscribe(TOPIC)
+        with pytest.raises(ValueError, match="enable_auto_commit=False"):
+            consumer.group_metadata()
+
+    assert scripted(cluster, work) is None
+
+
+def test_a_commit_that_became_due_during_the_work_is_sent_at_the_next_poll(cluster):
+    async def work(consumer):
+        await consumer.subscribe(TOPIC)
+        await values(consumer, 1)
+        await asyncio.sleep(6)
+        assert not cluster.committed
+        await values(consumer, 1)
+        await asyncio.sleep(1)
+        assert cluster.committed[0][0] == 1
+
+    scripted(cluster, work)
+
+
+def test_a_partition_without_a_position_does_not_keep_others_from_being_committed(cluster):
+    async def work(consumer):
+        await consumer.assign([T1, T0])
+        consumer.seek(T0, 2)
+        await consumer.commit()
+
+    assert scripted(cluster, work, reset="none", enable_auto_commit=False) == 2
+
+
+@pytest.mark.parametrize("is_periodic", [False, True])
+def test_a_refused_auto_commit_is_logged_and_not_repeated_at_once(cluster, caplog, is_periodic):
+    async def work(consumer):
+        await consumer.subscribe(TOPIC)
+        await values(consumer, 3)
+        cluster.reply(ApiKey.OFFSET_COMMIT, refusing(OffsetMetadataTooLarge))
+        await consumer.next_record(6000 if is_periodic else 0)
+
+    assert scripted(cluster, work) == (3 if is_periodic else None)
+    assert caplog.text.count("auto-commit failed") == 1
+
+
+def test_closing_gives_up_a_commit_that_gets_no_response(cluster, caplog):
+    async def work(consumer):
+        await consumer.subscribe(TOPIC)
+        await values(consumer, 3)
+        cluster.reply(ApiKey.OFFSET_COMMIT, *[silence] * 100)
+
+    assert scripted(cluster, work) is None
+    assert "not confirmed within 25 s" in caplog.text
+
+
+def test_a_commit_of_a_partition_that_the_member_does_not_own_is_not_retried(cluster):
+    async def work(consumer):
+        await consumer.assign([T0])
+        cluster.reply(ApiKey.OFFSET_COMMIT, refusing(IllegalGeneration))
+        with pytest.raises(IllegalGeneration):
+            await consumer.commit({T0: 1})
+
+    assert scripted(cluster, work) is None
+
+
+def test_a_listeners_commit_that_the_rebalance_overtakes_is_logged(cluster, caplog):
+    class Late(RebalanceListener):
+        async def on_revoked(self, partitions):
+            raise RebalanceInProgress
+
+    async def work(consumer):
+        await consumer.subscribe(TOPIC)
+        await values(consumer, 1)
+        await consumer.subscribe(TOPIC, listener=Late())  # replaces only the listener
+
+    scripted(cluster, work)
+    assert "a commit during a rebalance of group g failed" in caplog.text
+
+
+def test_a_given_leader_epoch_is_committed_as_it_is(cluster):
+    cluster.logs[0].move(1)
+    cluster.fill(0, b"d")
+
+    async def work(consumer):
+        await consumer.assign([T0])
+        await values(consumer, 4)
+        await consumer.commit({T0: OffsetAndMetadata(4, 0)})
+
+    scripted(cluster, work, enable_auto_commit=False)
+    assert cluster.sent(OffsetCommitRequest)[0][1].topics[0].partitions[0].committed_leader_epoch == 0
+
+
+def test_seek_to_committed_without_an_offset_returns_to_the_first_position(cluster):
+    async def work(consumer):
+        await consumer.subscribe(TOPIC)
+        assert await consumer.next_record(1000) is None
+        cluster.fill(0, b"d")
+        assert await values(consumer, 1) == [b"d"]
+        await consumer.seek_to_committed()
+        assert await values(consumer, 1) == [b"d"]
+
+    scripted(cluster, work, reset="latest", enable_auto_commit=False)
+
+
+@pytest.mark.parametrize(("options", "message"), [({}, "nothing to subscribe to"), ({"pattern": "("}, "is invalid")])
+def test_an_impossible_subscription_is_refused(cluster, options, message):
+    with pytest.raises(ValueError, match=message):
+        scripted(cluster, lambda consumer: consumer.subscribe(**options))
