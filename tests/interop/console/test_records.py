@@ -17,7 +17,7 @@ from ottla.console.pages import records
 records.PROGRESS_SECONDS = 0
 main()
 """
-"""Searches eight offsets per request, however fast the machine is."""
+"""Searches one offset per request, however fast the machine is."""
 
 
 def is_within_screen(locator):
@@ -58,6 +58,23 @@ def test_a_search_runs_to_the_end_and_can_be_stopped(page, console, producer, to
         expect(page.get_by_role("status")).to_have_text("Search complete")
         expect(column(page, 1)).to_have_text(["39", "20", "0"])
         expect(page.locator("#results footer")).to_have_text("3 shown, newest first")
+
+
+def test_warnings_add_up_over_the_requests_of_a_search(page, console, producer, topic):
+    producer.send_many(topic, [b'{"early": 0}', b'{"at": 1}', b'{"at": 2}', b'{"late": 0}'])
+    with launched([sys.executable, "-c", SLOW_CONSOLE, "console", "-b", console.address, "--listen", FREE]) as slow:
+        url = slow.wait_for_output(r"console on (\S+)\n")[1]
+        page.goto(f"{url}/topics/{topic}?where=at>2026-01-01 or early=1 or late=1 or never=1")
+        expect(page.get_by_role("status")).to_have_text("Search complete")
+        expect(page.locator("#unexamined")).to_contain_text("2 records could not be examined")
+        expect(page.locator("#unexamined a")).to_have_text("partition 0, offset 2")
+        expect(page.locator("#absent code")).to_have_text(["never"])
+        expect(page.locator("#absent")).to_be_visible()
+        page.screenshot(path="/tmp/s_search.png")
+        page.goto(f"{url}/topics/{topic}/tail?where=at>2026-01-01 or never=1")
+        producer.send(topic, b'{"at": 3}')
+        expect(page.locator("#unexamined")).to_contain_text("1 record could not be examined")
+        page.screenshot(path="/tmp/s_tail.png")
 
 
 def test_the_live_tail_follows_open_transactions(page, console, producer, topic):

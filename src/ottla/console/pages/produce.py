@@ -29,12 +29,12 @@ from ottla.search.sampling import Sample, sample_topic
 RAW: Final = "raw"
 MAX_EXAMPLES: Final = 50
 _OTHER_PARTITIONER: Final = (
-    "Leave empty to choose by key, with Java's hash. This topic has keys that were placed in another way, so enter the "
-    "key's partition if this record is to replace or delete an earlier one."
+    "Leave empty to choose by key, with Java's hash. This topic has keys that were placed in another way or before it "
+    "grew, so enter the key's partition if this record is to replace or delete an earlier one."
 )
 _MAY_MISS_KEY: Final = (
-    " This topic has keys that were not placed with Java's hash, so this key's earlier records may be in another "
-    "partition, where it does not replace or delete them."
+    " This topic has keys that were placed with another hash or before it grew, so this key's earlier records may be "
+    "in another partition, where it does not replace or delete them."
 )
 _WRAPPERS: Final = {ENVELOPE: "in Connect's envelope", MESSAGE_PACK: "as MessagePack"}
 PARTITION: Final = FormField("partition", "Partition", "number", hint="Leave empty to choose by key.")

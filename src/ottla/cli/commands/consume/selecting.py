@@ -115,7 +115,8 @@ class RecordSelector:
             reset = ["groups", "reset", group, "-t", partition.topic, "-p", str(partition.partition)]
             raise Refused(
                 f"1 record could not be examined, in {UnexaminedRecord(partition, offset, reason)}. The group stopped "
-                f"before it. To skip it, run `ottla {shlex.join(reset)} --to {offset + 1}`"
+                f"before it. Remove the cause and try again, or skip it with "
+                f"`ottla {shlex.join(reset)} --to {offset + 1}`"
             )
         self._unexamined.add(partition, offset, reason)
         if self._is_following and self._unexamined.count == 1:  # the end may never come
