@@ -70,11 +70,9 @@ def test_warnings_add_up_over_the_requests_of_a_search(page, console, producer, 
         expect(page.locator("#unexamined a")).to_have_text("partition 0, offset 2")
         expect(page.locator("#absent code")).to_have_text(["never"])
         expect(page.locator("#absent")).to_be_visible()
-        page.screenshot(path="/tmp/s_search.png")
         page.goto(f"{url}/topics/{topic}/tail?where=at>2026-01-01 or never=1")
         producer.send(topic, b'{"at": 3}')
         expect(page.locator("#unexamined")).to_contain_text("1 record could not be examined")
-        page.screenshot(path="/tmp/s_tail.png")
 
 
 def test_the_live_tail_follows_open_transactions(page, console, producer, topic):
