@@ -92,12 +92,17 @@ MIGRATIONS: Final[dict[str, str]] = {
         insert into reserve_state default values;
         grant select on reserve, reserve_state to public
     """,
-    # Brokers of 0.5.0 need both tables to start, but without the row they neither keep a reserve nor limit records.
-    # The constraint stops one that has just decided to fill it.
+    # Brokers of 0.5.0 need both tables to start. Without the row they neither keep a reserve nor limit records. On a
+    # full disk the row stays until they find space, because their limit leaves the room that new brokers need to join.
     "empty-the-reserve": """
         truncate reserve;
-        alter table reserve add constraint stays_empty check (false);
-        delete from reserve_state
+        delete from reserve_state where not is_released;
+        create function end_reserve() returns trigger language plpgsql as $$ begin
+            if tg_op = 'UPDATE' then delete from ottla.reserve_state where not is_released; end if;
+            return null;
+        end $$;
+        create trigger stay_empty before insert on reserve for each row execute function end_reserve();
+        create trigger end_with_space after update on reserve_state for each row execute function end_reserve()
     """,
 }
 """The statements of each migration by name, in order. The table `migration` lists those that were applied."""

@@ -155,6 +155,14 @@ async def test_producers_wait_between_two_checks_once_they_have_used_their_share
 
 
 @on_loop
+async def test_a_broker_that_joins_a_capped_cluster_accepts_records_only_after_its_first_check(cluster):
+    node = await cluster.start(TP, settings=cap_of(5))
+    node.log.start_maintenance()
+    assert is_waiting(node)
+    await until(lambda: not is_waiting(node))
+
+
+@on_loop
 async def test_a_dump_makes_producers_wait_until_it_ends(cluster):
     node = await cluster.start(TP, settings=cap_of(5))
     async with cluster.services.database.session().transaction(600, is_snapshot=True) as dump:

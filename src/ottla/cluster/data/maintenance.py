@@ -90,6 +90,7 @@ class Maintenance:
             jobs["collecting sealed records"] = self.collect_sealed, lambda: 0
             jobs["vacuuming"] = self.vacuum, lambda: 0
             jobs["the snapshot check"] = self.check_snapshots, lambda: SNAPSHOT_INTERVAL_MS
+        self.cap.hold_until_checked()
         for name, (job, interval_ms) in jobs.items():
             tasks.spawn(self._repeat(name, job, interval_ms))
 

@@ -85,6 +85,11 @@ class ClusterCap:
         """The part of `Committer.accepted_bytes` that the last check allotted."""
         self._full_since = math.inf
 
+    def hold_until_checked(self) -> None:
+        """Call this when the checks begin. Producers that have been waiting for a leader could overrun a full cap."""
+        if self._resources.settings.integer(CAP_SETTING) >= 0:
+            self._committer.accept_up_to(0)
+
     def problems(self) -> Iterator[Problem]:
         yield from self._health.problems()
 
