@@ -40,6 +40,8 @@ WORDS: Final = {
     "topics offsets": ("orders", "--at", "-1h"),
     "produce": ("orders", "{file}"),
     "consume": ("orders", "-u", "end", "-q"),
+    "sql": ("select * from orders",),
+    "export": ("orders", "orders.parquet"),
     **dict.fromkeys(("schemas register", "schemas check"), ("s", "s.avsc")),
     **dict.fromkeys(("schemas versions", "schemas show", "schemas delete"), ("s",)),
     "schemas diff": ("s", "1", "1"),

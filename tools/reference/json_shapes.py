@@ -114,6 +114,13 @@ SHAPES: Final[dict[str, Shape]] = {
         **dict.fromkeys(("key_schema", "value_schema"), SCHEMA_USED),
         **dict.fromkeys(("key_error", "value_error"), "text"),
     },
+    "sql": {"*": "any"},
+    "export": {
+        "topic": "text",
+        "file": "text",
+        "rows": "number",
+        "partitions": [{"partition": "number", "start": "number", "end": "number"}],
+    },
     "schemas register": {**SCHEMA_VERSION, "is_new": "yes/no"},
     "schemas compatibility": {"subject": "text?", "compatibility": "text"},
     "schemas list": [{**SCHEMA_VERSION, "is_deleted": "yes/no"}],
@@ -331,7 +338,7 @@ SHAPES: Final[dict[str, Shape]] = {
     "dump-log": {"file": "text", "*": "any"},
 }
 
-LINES: Final = ("consume", "commitlog append", "commitlog read", "dump-log")
+LINES: Final = ("consume", "sql", "commitlog append", "commitlog read", "dump-log")
 """Commands that print one document per line."""
 
 OFTEN_ABSENT: Final = {

@@ -22,6 +22,7 @@ PUBLIC_MODULES: Final = (
     "ottla.client.serializers",
     "ottla.client.partitioner",
     "ottla.client.lite",
+    "ottla.tables",
     "ottla.acls",
     "ottla.errors",
     "ottla.model",

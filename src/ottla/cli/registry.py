@@ -37,6 +37,8 @@ COMMANDS: Final = {
     ),
     "produce": Entry("ottla.cli.commands.produce.command", "produce", "Send lines, files or JSON to a topic."),
     "consume": Entry("ottla.cli.commands.consume.command", "consume", "Read records from topics."),
+    "sql": Entry("ottla.cli.commands.sql", "sql", "Query topics with SQL."),
+    "export": Entry("ottla.cli.commands.export", "export", "Write a topic to a Parquet file."),
     "schemas": Entry(
         "ottla.cli.commands.schemas", "schemas", "List, show, register, check, compare and delete schemas."
     ),

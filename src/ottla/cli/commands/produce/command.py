@@ -66,7 +66,7 @@ from ottla.errors import KafkaError, MessageTooLarge
     "key_fields",
     multiple=True,
     metavar="NAME",
-    help="Take the key from this CSV column or JSON field (a.b if nested). Several make a JSON object.",
+    help="Take the key from this column or JSON field (a.b if nested). Several make a JSON object.",
 )
 @click.option("-H", "--header", "headers", multiple=True, metavar="NAME=VALUE", help="A header for all records.")
 @click.option("-p", "--partition", type=click.IntRange(min=0), metavar="N", help="Send to this partition.")
@@ -75,10 +75,10 @@ from ottla.errors import KafkaError, MessageTooLarge
     "-i",
     "--input",
     "form",
-    type=click.Choice(["lines", "json", "csv", "whole"]),
+    type=click.Choice(["lines", "json", "csv", "parquet", "whole"]),
     default="lines",
     show_default=True,
-    help="One record per line, per JSON line as printed by `ottla consume --json`, per row of CSV, or per whole FILE.",
+    help="One record per line, per JSON line of `ottla consume --json`, per row of CSV or Parquet, or per whole FILE.",
 )
 @csv_options
 @schema_options
@@ -122,7 +122,8 @@ def produce(
 
     A row of CSV becomes a JSON object of strings. With a schema, values are read as JSON, and cells are converted to
     the types of their fields. --registry alone implies --encode. What `consume --decode --json` printed is written
-    with the schema that it names.
+    with the schema that it names. A row of Parquet becomes a JSON object that keeps its types, and a file of
+    `ottla export` also restores keys, headers, timestamps and tombstones.
     """
     key_separator = short_separator if key_separator is None else key_separator
     if short_separator and any(map(str.isalnum, _unescaped(short_separator).decode(errors="replace"))):
@@ -134,20 +135,26 @@ def produce(
         raise click.BadParameter("the separator must not be empty", param_hint="--key-separator")
     if key_separator is not None and form != "lines":
         raise click.UsageError(f"--key-separator cannot be used with --input {form}")
-    if delimiter != b"\n" and form in ("csv", "whole"):
+    if delimiter != b"\n" and form in ("csv", "parquet", "whole"):
         raise click.UsageError(
             f"--delimiter cannot be used with --input {form}" + "; see --separator" * (form == "csv")
         )
-    if form != "csv" and csv != CsvOptions():
+    if form == "parquet":
+        from ottla.cli.common.tables import require_tables
+
+        if encoding is not None or null is not None:
+            raise click.UsageError("--encoding and --null cannot be used with --input parquet")
+        require_tables("pyarrow")
+    if form != "csv" and csv != CsvOptions(dropped=csv.dropped if form == "parquet" else ()):
         raise click.UsageError("--separator, --skip-lines, --columns and --drop-column require --input csv")
     if form == "csv" and encoding == BINARY:
         raise click.UsageError("--encoding binary cannot be used with --input csv")
     if key_fields and (key is not None or key_separator is not None):
         raise click.UsageError("--key-field cannot be used with --key or --key-separator")
     has_key_schema = schemas.key or (schemas.proto and schemas.proto.key_message)
-    if has_key_schema and not (key_fields or key is not None or key_separator or form == "json"):
+    if has_key_schema and not (key_fields or key is not None or key_separator or form in ("json", "parquet")):
         raise click.UsageError("encoding keys requires --key-field, --key, --key-separator or --input json")
-    if keep_partition and form != "json":
+    if keep_partition and form not in ("json", "parquet"):
         raise click.UsageError("--keep-partition requires --input json")
     reader = InputReader(
         key=None if key is None else key.encode("utf-8", "surrogateescape"),

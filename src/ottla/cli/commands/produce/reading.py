@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import codecs
 import re
 import sys
@@ -29,7 +30,7 @@ R = TypeVar("R", bound=InputRecord)
 
 @dataclass(frozen=True, slots=True)
 class InputReader:
-    """The command's input options. `form` is "lines", "json", "csv" or "whole"."""
+    """The command's input options. `form` is "lines", "json", "csv", "parquet" or "whole"."""
 
     form: str
     key: bytes | None
@@ -72,6 +73,16 @@ class InputReader:
                 yield map(self._parse_row, rows)
             return
         conversion = self.conversion or Conversion()
+        if self.form == "parquet":
+            from ottla.cli.commands.produce.parquet_input import ParquetInput
+
+            common = InputRecord(source, self.key, None, self.headers, self.partition)
+            for run in ParquetInput(common, conversion, self.csv.dropped, keep_partition=self.keep_partition).read(
+                stream
+            ):
+                yield run
+                await asyncio.sleep(0)  # reading never waits, and a signal must be handled
+            return
         parser = JsonParser(
             self.key,
             self.headers,

@@ -1,0 +1,118 @@
+"""Read Parquet, in bounded memory, into records. A file of `ottla export` also gives keys, headers and tombstones."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Any, BinaryIO, Final
+
+import pyarrow as pa
+from pyarrow import parquet
+
+from ottla.cli.commands.produce.encoding import SchemaEncoder
+from ottla.cli.commands.produce.sending import InputRecord
+from ottla.cli.commands.produce.values import Conversion
+from ottla.cli.common.output import Refused
+from ottla.client.registry.serializers import Encoding
+from ottla.schemas.model import SchemaType
+from ottla.schemas.wire import KEY_HEADER, VALUE_HEADER
+from ottla.tables.errors import Unfit
+from ottla.tables.printing import json_texts
+from ottla.tables.topic import ERROR_COLUMNS, METADATA_KEY, RECORD_COLUMNS
+
+BATCH_ROWS: Final = 1000
+
+
+class ParquetInput:
+    """One file. `common` has the file's name, and the key, headers and partition that the options give."""
+
+    def __init__(
+        self, common: InputRecord, conversion: Conversion, dropped: Sequence[str], *, keep_partition: bool
+    ) -> None:
+        self._common, self._dropped, self._keep_partition = common, dropped, keep_partition
+        self._conversion, self._for_values = conversion, replace(conversion, key_fields=())
+        self._is_export, self._has_fields = False, True
+        self._fields: list[str] = []
+
+    def read(self, stream: BinaryIO) -> Iterator[Iterator[InputRecord]]:
+        """Yield lazy runs of records. Both raise `Refused`."""
+        source, number = self._common.where, 1
+        if not stream.seekable():
+            raise Refused(f"{source}: Parquet cannot be read from a pipe; name the file")
+        try:
+            # Spark's timestamps would overflow as nanoseconds outside the years 1678 to 2262.
+            file = parquet.ParquetFile(stream, coerce_int96_timestamp_unit="us", page_checksum_verification=True)
+            self._check_columns(file.schema_arrow)
+            for batch in file.iter_batches(BATCH_ROWS, use_threads=False):
+                yield self._records(batch, number)
+                number += len(batch)
+        except (pa.ArrowException, ValueError, KeyError) as error:
+            raise Refused(f"{source}: cannot be read as Parquet: {' '.join(str(error).split())}") from None
+
+    def _check_columns(self, schema: pa.Schema) -> None:
+        about = (schema.metadata or {}).get(METADATA_KEY.encode())
+        self._is_export = about is not None and set(RECORD_COLUMNS) <= set(schema.names)
+        self._has_fields = not self._is_export or json.loads(about or "")["fields"]
+        own = (*RECORD_COLUMNS, *ERROR_COLUMNS) if self._is_export else ()
+        self._fields = [name for name in schema.names if name not in own]
+        problems = [f"{count} columns are named {name!r}" for name, count in Counter(schema.names).items() if count > 1]
+        for name in self._dropped:
+            if name not in self._fields or not self._has_fields:
+                problems.append(f"there is no field {name!r} to drop; the file has {', '.join(self._fields[:50])}")
+        if self._keep_partition and not self._is_export:
+            problems.append("--keep-partition requires a file of `ottla export`")
+        if problems:
+            raise Refused(f"{self._common.where}: {problems[0]}")
+
+    def _records(self, batch: pa.RecordBatch, first: int) -> Iterator[InputRecord]:
+        conversion, source = self._conversion, self._common.where
+        kept = [name for name in self._fields if name not in self._dropped]
+        try:
+            values = _parts(self._value(batch, kept), conversion.value_encoder)
+            wholes = _parts(self._value(batch, self._fields), conversion.key_encoder) if conversion.key_fields else None
+            keys = _parts(batch["_key"], conversion.key_encoder) if self._is_export else [None] * len(batch)
+        except (Unfit, pa.ArrowException) as error:
+            raise Refused(f"{source}, rows {first} to {first + len(batch) - 1}: {error}") from None
+        for index, row in enumerate(self._own_columns(batch)):
+            key = self._common.key if keys[index] is None else keys[index]
+            record = replace(self._common, where=f"{source}, row {first + index}", key=key)
+            if row:
+                record.timestamp_ms = row["_timestamp"]
+                record.partition = row["_partition"] if self._keep_partition else record.partition
+                stale = () if row.get("_error") else (KEY_HEADER, VALUE_HEADER)  # they name the former schemas
+                record.headers += tuple(
+                    (one["key"], one["value"]) for one in row["_headers"] if one["key"] not in stale
+                )
+            if row.get("_error"):
+                record.key, record.value = row["_raw_key"], row["_raw"]
+                yield record
+                continue
+            is_tombstone = row.get("_tombstone")
+            if wholes is not None:  # the key's columns may be dropped from the value
+                record.value = None if is_tombstone else wholes[index]
+                conversion.apply(record, decoded=["value"])
+            record.value = None if is_tombstone else values[index] if values[index] is not None else b"null"
+            yield self._for_values.apply(record, decoded=["key"] if wholes is not None else ())
+
+    def _value(self, batch: pa.RecordBatch, names: list[str]) -> pa.Array:
+        if not names:
+            raise Unfit("no column is left for the value")
+        return batch.select(names).to_struct_array() if self._has_fields else batch["value"]
+
+    def _own_columns(self, batch: pa.RecordBatch) -> list[dict[str, Any]]:
+        if not self._is_export:
+            return [{}] * len(batch)
+        own = {name: batch[name] for name in batch.schema.names if name not in (*self._fields, "_key")}
+        rows: list[dict[str, Any]] = pa.table(own | {"_timestamp": own["_timestamp"].cast(pa.int64())}).to_pylist()
+        return rows
+
+
+def _parts(array: pa.Array, encoder: SchemaEncoder | None) -> list[bytes | None]:
+    """Return keys or values as JSON. Without a schema, text and bytes stay as they are."""
+    if encoder is None and array.type in (pa.string(), pa.binary()):
+        return list(array.cast(pa.binary()).to_pylist())
+    encoding = encoder and encoder.encoding
+    texts = json_texts(array, is_for_avro=isinstance(encoding, Encoding) and encoding.schema.type is SchemaType.AVRO)
+    return [None if text == "null" else text.encode() for text in texts]

@@ -1,0 +1,13 @@
+"""Detects whether the `tables` extra is installed, without importing its libraries."""
+
+from __future__ import annotations
+
+from importlib.util import find_spec
+
+from ottla.schemas.extra import MissingExtra
+
+
+def require_extra(module: str = "pyarrow") -> None:
+    """Raise `MissingExtra`, whose one line names the install command, unless a module of the extra is installed."""
+    if find_spec(module) is None:
+        raise MissingExtra(f'tables need {module}; install with pip install ".[tables]"')

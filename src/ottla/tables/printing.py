@@ -1,0 +1,82 @@
+"""Print the values of an Arrow array as JSON, without going through Python's narrower types."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Callable
+from datetime import MAXYEAR, MINYEAR
+from functools import partial
+from itertools import pairwise
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+from pyarrow import types
+
+from ottla.schemas.floats import json_float
+from ottla.tables.errors import Unfit
+
+UNITS: Final = ("s", "ms", "us", "ns")
+
+_SECONDS_PER_YEAR: Final = 31_556_952
+_YEARS: Final = range((MINYEAR - 1971) * _SECONDS_PER_YEAR, (MAXYEAR - 1968) * _SECONDS_PER_YEAR)
+"""In seconds since 1970, with a margin. Arrow prints much later times wrongly."""
+_dumps: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), default=str).encode
+
+
+def json_texts(array: pa.Array, *, is_for_avro: bool = False) -> list[str]:
+    """Print numbers with all digits, times in ISO 8601, and bytes in base64 or as Avro does. Raises `Unfit`."""
+    kind, texts_of = array.type, partial(json_texts, is_for_avro=is_for_avro)
+    if types.is_dictionary(kind):
+        return texts_of(array.dictionary_decode())
+    if types.is_union(kind):  # DuckDB's are sparse
+        branches = {code: texts_of(array.field(index)) for index, code in enumerate(kind.type_codes)}
+        return [branches[code][row] for row, code in enumerate(array.type_codes.to_pylist())]
+    if types.is_struct(kind):
+        names = [_dumps(name) + ":" for name in kind.names]
+        rows = zip(*map(texts_of, array.flatten()), strict=True) if names else [()] * len(array)
+        texts = ["{" + ",".join(map(str.__add__, names, row)) + "}" for row in rows]
+    elif types.is_map(kind):
+        keys = [key if key.startswith('"') else _dumps(key) for key in texts_of(array.keys)]
+        members = [f"{key}:{item}" for key, item in zip(keys, texts_of(array.items), strict=True)]
+        texts = ["{" + ",".join(members[start:stop]) + "}" for start, stop in pairwise(array.offsets.to_pylist())]
+    elif types.is_nested(kind):
+        items, ends = texts_of(array.flatten()), pc.cumulative_sum(pc.list_value_length(array).fill_null(0))
+        texts = ["[" + ",".join(items[start:stop]) + "]" for start, stop in pairwise([0, *ends.to_pylist()])]
+    else:
+        array, show = _printable(array)
+        show = show or partial(_scalar, is_for_avro)
+        return ["null" if value is None else show(value) for value in array.to_pylist()]
+    return [text if is_valid else "null" for text, is_valid in zip(texts, array.is_valid().to_pylist(), strict=True)]
+
+
+def _printable(array: pa.Array) -> tuple[pa.Array, Callable[[Any], str] | None]:
+    """Return an array whose values Python holds exactly, and how to print them if not as `_scalar` does."""
+    kind = array.type
+    if types.is_timestamp(kind):
+        for count in pc.min_max(array.cast(pa.int64())).as_py().values():
+            if (count or 0) // 1000 ** UNITS.index(kind.unit) not in _YEARS:
+                raise Unfit(f"the {kind} {count} is outside the years {MINYEAR} to {MAXYEAR}")
+        text = pc.replace_substring(array.cast(pa.string()), " ", "T")
+        return pc.replace_substring_regex(text, r"([+-]\d\d)(\d\d)$", r"\1:\2"), None
+    if types.is_duration(kind):
+        return array.cast(pa.int64()), lambda count: _period(0, 0, count * 1000 ** UNITS[::-1].index(kind.unit))
+    if types.is_interval(kind):
+        return array, lambda interval: _period(*interval)
+    if types.is_temporal(kind):
+        return array.cast(pa.string()), None
+    if kind == pa.float32():  # its own shortest digits, and not those of the nearest double
+        return array.cast(pa.string()).cast(pa.float64()), None
+    return array, str if isinstance(kind, pa.JsonType) else "{:f}".format if types.is_decimal(kind) else None
+
+
+def _period(months: int, days: int, nanoseconds: int) -> str:
+    seconds = f"{'-' * (nanoseconds < 0)}{abs(nanoseconds) // 10**9}.{abs(nanoseconds) % 10**9:09}".rstrip("0")
+    return _dumps("P" + f"{months}M" * bool(months) + f"{days}D" * bool(days) + f"T{seconds.rstrip('.')}S")
+
+
+def _scalar(is_for_avro: bool, value: Any) -> str:
+    if isinstance(value, bytes):
+        value = value.decode("latin-1") if is_for_avro else base64.b64encode(value).decode()
+    return _dumps(json_float(value) if isinstance(value, float) else value)

@@ -1,0 +1,187 @@
+"""The offsets that a table covers, and their records.
+
+The client's background loop fetches them, so callers may be on any thread, or inside another event loop.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import AsyncGenerator, Collection, Generator, Iterable, Iterator, Mapping
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Final, TypeAlias
+
+from ottla.client.admin.admin import Admin
+from ottla.client.cluster import ClusterSettings
+from ottla.client.loop_thread import shared_loop
+from ottla.clock import SystemClock
+from ottla.doubts import doubt
+from ottla.errors import OffsetOutOfRange, UnknownTopicOrPartition
+from ottla.model import IsolationLevel, TopicId, TopicPartition
+from ottla.records.record import Record
+from ottla.search.fetching import Ranges, list_offsets, log_ranges, read_ranges
+from ottla.times import ExactTime, parse_time
+
+CHUNK_RECORDS: Final = 20_000
+CHUNK_BYTES: Final = 16 * 1024 * 1024
+PARTITION_BYTES: Final = 1024 * 1024
+PROGRESS_OFFSETS: Final = 100_000
+"""Reads of at least this many offsets show their progress."""
+
+Bound: TypeAlias = int | str | datetime | Mapping[int, int] | None
+
+_COMMITTED: Final = IsolationLevel.READ_COMMITTED
+
+
+@dataclass
+class Chunk:
+    """Records that are decoded together, and the partition of each."""
+
+    partitions: list[int] = field(default_factory=list)
+    records: list[Record] = field(default_factory=list)
+    size: int = 0
+
+    def add(self, partition: int, records: list[Record]) -> None:
+        self.partitions += [partition] * len(records)
+        self.records += records
+        self.size += sum([len(record.value or b"") + len(record.key or b"") for record in records])
+
+    @property
+    def is_full(self) -> bool:
+        return len(self.records) >= CHUNK_RECORDS or self.size >= CHUNK_BYTES
+
+
+class Source:
+    """A topic on a cluster. Each call has its own connections. Raises `KafkaError`."""
+
+    def __init__(
+        self, bootstrap: str | Iterable[str], topic: str, settings: ClusterSettings | None, shows_progress: bool
+    ) -> None:
+        self.topic = topic
+        self._shows_progress = shows_progress
+        self._bootstrap = bootstrap if isinstance(bootstrap, str) else list(bootstrap)
+        self._settings = settings
+        self._topic_id: TopicId | None = None
+
+    def resolve(self, partitions: Collection[int] | None, start: Bound, end: Bound) -> Ranges:
+        """Look up the committed offsets from `start` up to `end`."""
+        logs, starts, ends = shared_loop().run(self._look_up(partitions, start, end))
+        ranges = {}
+        for key, log in logs.items():
+            wanted = starts.get(key, log.start)
+            first = max(log.start, min(wanted, log.stop))
+            if first != wanted and start:  # 0 is a common way to say "from the beginning"
+                problem = f"{key} has offsets {log.start} to {log.stop}"
+                if isinstance(start, Mapping):
+                    raise OffsetOutOfRange(f"{problem}, so reading cannot begin at {wanted}")
+                doubt(f"{problem}, so reading begins at {first}")
+            ranges[key] = range(first, max(first, min(ends.get(key, log.stop), log.stop)))
+        return ranges
+
+    async def _look_up(
+        self, partitions: Collection[int] | None, start: Bound, end: Bound
+    ) -> tuple[Ranges, dict[TopicPartition, int], dict[TopicPartition, int]]:
+        async with Admin(self._bootstrap, cluster=self._settings) as admin:
+            (topic,) = await admin.cluster.require_topics([self.topic])
+            self._topic_id = topic.topic_id
+            existing = sorted(one.partition for one in topic.partitions)
+            named = [number for given in (partitions, start, end) if isinstance(given, Collection) for number in given]
+            if missing := [number for number in named if isinstance(number, int) and number not in existing]:
+                raise UnknownTopicOrPartition(f"topic {self.topic!r} has no partition {missing[0]}")
+            keys = [TopicPartition(self.topic, one) for one in existing if partitions is None or one in partitions]
+            logs = await log_ranges(admin, keys, _COMMITTED)
+            return logs, await _offsets(admin, logs, start), await _offsets(admin, logs, end)
+
+    def read(self, ranges: Ranges) -> Generator[Chunk]:
+        """Yield the committed records in the ranges, in each partition's order."""
+        loop, total = shared_loop(), sum(map(len, ranges.values()))
+        done = dict.fromkeys(ranges, 0)
+        chunks = self._chunks(ranges, done)
+
+        async def advance() -> Chunk | None:
+            return await anext(chunks, None)
+
+        async def close() -> None:
+            with suppress(RuntimeError):  # it is running if Ctrl-C has cancelled `advance`, and that closes it
+                await chunks.aclose()
+
+        shows_progress = (
+            self._shows_progress and total >= PROGRESS_OFFSETS and sys.stderr is not None and sys.stderr.isatty()
+        )
+        try:
+            while True:
+                if shows_progress:
+                    _show(f"{self.topic[:40]}: {sum(done.values()) / total:.0%} of {total:,} offsets")
+                if (chunk := loop.run(advance())) is None:
+                    return
+                yield chunk
+        finally:
+            loop.start(close)  # without waiting, since the garbage collector may close this generator on any thread
+            if shows_progress:
+                _show("")
+
+    async def _chunks(self, ranges: Ranges, done: dict[TopicPartition, int]) -> AsyncGenerator[Chunk]:
+        async with Admin(self._bootstrap, cluster=self._settings) as admin:
+            await self._check_topic(admin)
+            chunk = Chunk()
+            async with aclosing(
+                read_ranges(admin.cluster, ranges, _COMMITTED, partition_bytes=PARTITION_BYTES)
+            ) as runs:
+                async for partition, records, _ in runs:
+                    chunk.add(partition.partition, records)
+                    done[partition] = records[-1].offset + 1 - ranges[partition].start
+                    if chunk.is_full:
+                        yield chunk
+                        chunk = Chunk()
+            await admin.cluster.refresh()
+            await self._check_topic(admin)
+        if chunk.records:
+            yield chunk
+
+    async def _check_topic(self, admin: Admin) -> None:
+        if (await admin.cluster.require_topics([self.topic]))[0].topic_id != self._topic_id:
+            raise UnknownTopicOrPartition(f"topic {self.topic!r} was deleted and created again")
+
+
+async def _offsets(admin: Admin, logs: Ranges, bound: Bound) -> dict[TopicPartition, int]:
+    """Return a bound's offset in the partitions for which it has one."""
+    if bound is None:
+        return {}
+    if isinstance(bound, Mapping):
+        return {key: bound[key.partition] for key in logs if key.partition in bound}
+    if isinstance(bound, int) and not isinstance(bound, ExactTime):
+        return {key: bound if bound >= 0 else max(log.start, log.stop + bound) for key, log in logs.items()}
+    if isinstance(bound, datetime) and bound.utcoffset() is None:
+        raise ValueError(f"the time {bound.isoformat()} needs a time zone, such as datetime.UTC")
+    if isinstance(bound, str) and bound.isdecimal():
+        raise ValueError(f"{bound!r} may be an offset or a time; pass an int for an offset, or a datetime")
+    if not isinstance(bound, int):
+        bound = parse_time(bound if isinstance(bound, str) else bound.isoformat(), SystemClock().wall_ms())
+    found = await list_offsets(admin, logs, bound, _COMMITTED)
+    return {key: min(found[key], log.stop) if found[key] >= 0 else log.stop for key, log in logs.items()}
+
+
+def _show(text: str) -> None:
+    """Write a line that the next output overwrites."""
+    sys.stderr.write(f"{text:79}\r")
+    sys.stderr.flush()
+
+
+def latest_of(chunks: Iterable[Chunk]) -> Iterator[Chunk]:
+    """Keep what compaction would: each key's last record in its partition, unless that is a tombstone."""
+    latest: dict[tuple[int, bytes | int], Record] = {}
+    for chunk in chunks:
+        for partition, record in zip(chunk.partitions, chunk.records, strict=True):
+            key = partition, record.offset if record.key is None else record.key
+            latest.pop(key, None)  # which keeps the offsets in order
+            if record.value is not None or record.key is None:
+                latest[key] = record
+    chunk = Chunk()
+    for (partition, _), record in latest.items():
+        chunk.add(partition, [record])
+        if chunk.is_full:
+            yield chunk
+            chunk = Chunk()
+    if chunk.records:
+        yield chunk

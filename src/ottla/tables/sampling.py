@@ -1,0 +1,76 @@
+"""Choose a table's formats and columns from the records at both ends of its range."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from ottla.client.registry.client import RegistryClient
+from ottla.records.record import Record
+from ottla.search.decoding import may_name_schema
+from ottla.search.errors import Unexaminable
+from ottla.search.fetching import Ranges, count
+from ottla.search.wrappers import split_envelope
+from ottla.tables.decoding import Format, PartDecoder
+from ottla.tables.json_values import parse
+from ottla.tables.ranges import Source
+
+MIN_OFFSETS: Final = 10
+"""At each end of a partition, however many partitions share the sample."""
+
+_CONTROL: Final = re.compile(rb"[\x00-\x08\x0e-\x1a]")
+
+
+def decoders_for(
+    source: Source, ranges: Ranges, size: int | None, formats: Mapping[str, Format], registry: RegistryClient | None
+) -> dict[str, PartDecoder]:
+    """Return the decoders for "key" and "value". The sample is read twice, so that it need not fit into memory."""
+    each = count(ranges) if size is None else max(MIN_OFFSETS, size // max(1, len(ranges)))
+    while True:
+        heads = {key: offsets[:each] for key, offsets in ranges.items()}
+        ends = [heads, {key: offsets[each:][-each:] for key, offsets in ranges.items()}]
+        counts: dict[str, Counter[Format]] = {part: Counter() for part in formats}
+        for chunk in (chunk for end in ends for chunk in source.read(end)):
+            for part, found in counts.items():
+                found.update(filter(None, (_format_of(record, part) for record in chunk.records)))
+        if counts["value"].total() >= MIN_OFFSETS or sum(map(count, ends)) == count(ranges):
+            break
+        each *= 16  # the ends have mostly tombstones, aborted records or the gaps of compaction
+    decoders = {}
+    for part, name in formats.items():
+        chosen = _chosen(counts[part]) if name == "auto" else name
+        if (part, name, chosen, registry) == ("key", "auto", "registry", None):  # binary keys can look like an id
+            chosen = "bytes"
+        decoders[part] = PartDecoder(source.topic, part, chosen, registry)
+    for chunk in (chunk for end in ends for chunk in source.read(end)):
+        for decoder in decoders.values():
+            decoder.learn(chunk.records)
+    for decoder in decoders.values():
+        decoder.settle()
+    return decoders
+
+
+def _format_of(record: Record, part: str) -> Format | None:
+    if (data := getattr(record, part)) is None:
+        return None
+    if may_name_schema(data, record.headers, is_key=part == "key"):
+        return "registry"
+    try:
+        text = data.decode("utf-8-sig")
+    except UnicodeDecodeError:
+        return "bytes"
+    with suppress(ValueError, Unexaminable):
+        if text.lstrip().startswith(("{", "[")) and parse(data) is not None:
+            return "json" if split_envelope(data, is_bounded=False) is None else "connect"
+    return "bytes" if _CONTROL.search(data) else "text"
+
+
+def _chosen(counts: Counter[Format]) -> Format:
+    """Choose the format of at least half of the records, so that the others are reported. Text must fit them all."""
+    for name, number in counts.most_common(2):
+        if name not in ("text", "bytes") and 2 * number >= counts.total():
+            return name
+    return "bytes" if counts["bytes"] or counts["registry"] else "text"

@@ -1,0 +1,118 @@
+"""Run a query on topics with DuckDB."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+import duckdb
+import pyarrow as pa
+
+from ottla.tables.columns import JSON
+from ottla.tables.errors import TableError
+from ottla.tables.topic import TopicTable
+
+BATCH_ROWS: Final = 10_000
+
+_SETTINGS: Final = {
+    "autoinstall_known_extensions": False,
+    "autoload_known_extensions": False,
+    "python_enable_replacements": False,  # or a table's name could mean one of our variables
+}
+_QUERIES: Final = ("SELECT", "EXPLAIN", "MULTI")
+"""DESCRIBE and SUMMARIZE are of the first type, and PIVOT is of the last."""
+_MISSING_TABLE: Final = re.compile(r"Table with name ([\w.-]+) does not exist!")
+"""DuckDB's list of a query's tables fails on `JOIN ... USING`, so its errors say which ones to add."""
+
+
+class _Scan:
+    """Keeps a table's errors, of which DuckDB reports only the text."""
+
+    def __init__(self, table: TopicTable, errors: list[Exception]) -> None:
+        self._table, self._errors = table, errors
+
+    def __arrow_c_schema__(self) -> object:
+        return self._table.schema.__arrow_c_schema__()
+
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        return pa.RecordBatchReader.from_batches(self._table.schema, self._batches()).__arrow_c_stream__()
+
+    def _batches(self) -> Iterator[pa.RecordBatch]:
+        try:
+            yield from self._table.batches()
+        except Exception as error:
+            self._errors.append(error)
+            raise
+
+
+@contextmanager
+def query(
+    text: str, open_topic: Callable[[str], TopicTable], topics: Iterable[str], scratch: str
+) -> Iterator[tuple[list[str], Iterator[list[pa.Array]]]]:
+    """Provide the result's column names and its batches. Raises `TableError`, or the errors of a table.
+
+    Args:
+        text: One query.
+        open_topic: Returns the table for a name in the query.
+        topics: Names that DuckDB would take for something else, such as `events.json`.
+        scratch: A directory for what does not fit into memory.
+    """
+    errors: list[Exception] = []
+
+    @contextmanager
+    def translated() -> Iterator[None]:
+        try:
+            yield
+        except (duckdb.Error, pa.ArrowException, OSError) as error:  # Arrow reports a stream's error as the last two
+            raise errors[0] if errors else TableError(" ".join(str(error).partition("\n\nLINE ")[0].split())) from None
+
+    def batches(relation: Any) -> Iterator[list[pa.Array]]:
+        kinds = relation.types
+        with translated(), relation.to_arrow_reader(BATCH_ROWS) as reader:
+            for batch in reader:
+                yield [one.view(_with_json(one.type, kind)) for one, kind in zip(batch.columns, kinds, strict=True)]
+
+    with duckdb.connect(config={**_SETTINGS, "temp_directory": scratch}) as database:
+        with translated():
+            database.execute("SET TimeZone = 'UTC'; SET enable_progress_bar = false; SET lock_configuration = true")
+            _check_is_query(database, text)
+            relation = _bind(database, text, lambda name: _Scan(open_topic(name), errors), topics)
+        yield relation.columns, batches(relation)
+
+
+def _check_is_query(database: Any, text: str) -> None:
+    """Refuse other statements, among which is INSTALL."""
+    try:
+        kinds = [statement.type.name for statement in database.extract_statements(text)]
+    except ValueError:  # DuckDB's Python package has no name for some
+        kinds = []
+    if len(kinds) != 1 or kinds[0] not in _QUERIES:
+        raise TableError("expected one query, such as SELECT, DESCRIBE, SUMMARIZE or PIVOT; topics are only read")
+
+
+def _bind(database: Any, text: str, scan: Callable[[str], _Scan], topics: Iterable[str]) -> Any:
+    names = set(topics)
+    for name in names:
+        database.register(name, scan(name))
+    while True:
+        try:
+            return database.sql(text).select("*")  # which makes repeated column names distinct
+        except duckdb.CatalogException as error:
+            if (found := _MISSING_TABLE.search(str(error))) is None or found[1] in names:
+                raise
+        names.add(found[1])
+        database.register(found[1], scan(found[1]))
+
+
+def _with_json(kind: pa.DataType, original: Any) -> pa.DataType:
+    """Restore the type of JSON values, which DuckDB exports as plain text."""
+    if original.id == "struct":
+        fields = zip(kind, original.children, strict=True)
+        return pa.struct([field.with_type(_with_json(field.type, child)) for field, (_, child) in fields])
+    if original.id == "list":
+        return pa.list_(_with_json(kind.value_type, original.children[0][1]))
+    if original.id == "map":
+        return pa.map_(kind.key_type, _with_json(kind.item_type, original.children[1][1]))
+    return JSON if str(original) == "JSON" else kind

@@ -1,0 +1,116 @@
+"""`ottla produce --input parquet`."""
+
+import json
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from pathlib import Path
+
+import pyarrow as pa
+import pytest
+from pyarrow import parquet
+
+from ottla.tables import read_topic
+from tests.cli.harness import Ottla
+
+NOON = datetime(2026, 5, 4, 12, tzinfo=UTC)
+
+
+@pytest.fixture
+def ottla(ottla_broker, capsys, monkeypatch, tmp_path):
+    monkeypatch.setenv("OTTLA_BOOTSTRAP", ottla_broker.address)
+    monkeypatch.chdir(tmp_path)
+    return Ottla(capsys, monkeypatch)
+
+
+@pytest.fixture
+def load(ottla):
+    def load(columns, *words, **options):
+        parquet.write_table(pa.table(columns), "in.parquet", **options)
+        return ottla("produce", "t", "in.parquet", "--input", "parquet", "-q", *words)
+
+    return load
+
+
+@pytest.mark.parametrize(
+    ("column", "text"),
+    [
+        (pa.array([2**64 - 1], pa.uint64()), str(2**64 - 1)),
+        (pa.array([Decimal("12345678901234567890.10")]), "12345678901234567890.10"),
+        (pa.array([0.1], pa.float32()), "0.1"),
+        (pa.array([1], pa.timestamp("ns", "UTC")), '"1970-01-01T00:00:00.000000001Z"'),
+        (pa.array([NOON], pa.timestamp("ms", "Europe/Prague")), '"2026-05-04T14:00:00.000+02:00"'),
+        (pa.array([date(2026, 5, 4)]), '"2026-05-04"'),
+        (pa.array([b"\xff"]), '"/w=="'),
+        (pa.array(["é"], pa.large_string()).dictionary_encode(), '"é"'),
+        (pa.array([[{"a": None}, None]], pa.large_list(pa.struct({"a": "int8"}))), '[{"a":null},null]'),
+        (pa.array([{1: True}], pa.map_(pa.int8(), pa.bool_())), '{"1":true}'),
+        (pa.array(["[1.10]"], pa.json_()), "[1.10]"),
+        (pa.array([None]), "null"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_a_row_is_a_json_object_that_keeps_its_types(load, ottla_broker, column, text):
+    assert load({"x": column}) == (0, "", "")
+    assert [record.value.decode() for record in ottla_broker.records("t")] == [f'{{"x":{text}}}']
+
+
+def test_sparks_timestamps_do_not_overflow(load, ottla_broker):
+    load({"x": [datetime(9999, 12, 31)]}, use_deprecated_int96_timestamps=True, store_schema=False)
+    assert ottla_broker.records("t")[0].value == b'{"x":"9999-12-31T00:00:00.000000"}'
+
+
+def test_a_column_gives_the_key_even_if_it_is_dropped(load, ottla_broker):
+    rows = {"id": range(2500), "item": ["tea"] * 2500}
+    assert load(rows, "--key-field", "id", "--drop-column", "id", "-H", "a=b", row_group_size=700).code == 0
+    expected = [(str(number).encode(), b'{"item":"tea"}', (("a", b"b"),)) for number in range(2500)]
+    assert [(record.key, record.value, record.headers) for record in ottla_broker.records("t")] == expected
+
+
+def test_a_schema_encodes_the_typed_values(load, ottla_broker):
+    kinds = {
+        "photo": "bytes",
+        "price": {"type": "bytes", "logicalType": "decimal", "precision": 22, "scale": 3},
+        "at": {"type": "long", "logicalType": "timestamp-millis"},
+    }
+    fields = [{"name": name, "type": kind} for name, kind in kinds.items()]
+    Path("s.avsc").write_text(json.dumps({"type": "record", "name": "Order", "fields": fields}))
+    columns = {"photo": [b"\0\xff"] * 2, "price": [Decimal("1234567890123456789.234")] * 2, "at": [NOON, None]}
+    result = load(columns, "--schema", "s.avsc", "--registry", ottla_broker.registry_url)
+    assert (result.code, "in.parquet, row 2: the value does not match its schema" in result.err) == (1, True)
+    rows = read_topic(ottla_broker.address, "t", registry=ottla_broker.registry_url).to_arrow().select(list(kinds))
+    assert rows.to_pydict() == {name: values[:1] for name, values in columns.items()}
+
+
+@pytest.mark.parametrize("values", [[b'{"n":1,"x":"a"}', b'{"n":2,"x":1.10}', b"oops"], [b"tea", b"", b"\xff"]])
+def test_an_export_is_produced_again_as_it_was(ottla, ottla_broker, values):
+    for topic in ("t", "copy"):
+        ottla_broker.create_topic(topic, partitions=2)
+    for number, value in enumerate([*values, None]):
+        key = f"k{number}" if number else None
+        ottla_broker.produce("t", value, key=key, partition=number % 2, headers=[("h", b"\xff"), ("h", None)])
+    assert ottla("export", "t", "t.parquet", "--on-error", "column").code == 0
+    assert ottla("produce", "copy", "t.parquet", "-i", "parquet", "--keep-partition", "-q") == (0, "", "")
+    assert [record[1:] for record in ottla_broker.records("copy")] == [one[1:] for one in ottla_broker.records("t")]
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "message"),
+    [
+        (["--drop-column", "nope"], 1, "there is no field 'nope' to drop; the file has x"),
+        (["--drop-column", "x"], 1, "no column is left"),
+        (["--key-field", "nope"], 1, "in.parquet, row 1: there is no field 'nope'"),
+        (["--keep-partition"], 1, "requires a file of `ottla export`"),
+        (["--separator", ";"], 2, "require --input csv"),
+        (["--null", "x"], 2, "cannot be used with --input parquet"),
+    ],
+)
+def test_an_option_that_cannot_apply_is_refused(load, words, code, message):
+    result = load({"x": [1]}, *words)
+    assert (result.code, message in result.err) == (code, True)
+
+
+@pytest.mark.parametrize("content", [b"", b"id,item\n1,tea\n", b"PAR1" + bytes(100) + b"PAR1"])
+def test_another_kind_of_file_is_refused(ottla, ottla_broker, content):
+    Path("in.parquet").write_bytes(content)
+    result = ottla("produce", "t", "in.parquet", "--input", "parquet")
+    assert (result.code, "in.parquet: " in result.err, ottla_broker.records("t")) == (1, True, [])

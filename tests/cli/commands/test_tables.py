@@ -1,0 +1,172 @@
+"""`ottla sql` and `ottla export`."""
+
+import json
+import signal
+import subprocess
+import sys
+
+import duckdb
+import pytest
+
+from ottla.client import sync
+from ottla.client.registry import Schema
+from ottla.schemas.wire import frame
+from ottla.tables import ranges
+from tests.cli.harness import DEAD, Ottla
+from tests.support.polling import wait_until
+from tests.support.process import OTTLA
+
+
+@pytest.fixture
+def ottla(ottla_broker, capsys, monkeypatch, tmp_path):
+    monkeypatch.setenv("OTTLA_BOOTSTRAP", ottla_broker.address)
+    monkeypatch.chdir(tmp_path)
+    for number, (key, item) in enumerate([("ann", "tea"), ("bob", "cake"), ("ann", "tea")]):
+        ottla_broker.produce("orders", json.dumps({"id": number, "item": item}), key=key, timestamp_ms=number * 1000)
+    return Ottla(capsys, monkeypatch)
+
+
+def test_a_query_prints_a_table_json_or_csv(ottla):
+    query = "select item, count(*) n from orders group by 1 order by 1"
+    assert ottla("sql", query) == (0, "item\tn\ncake\t1\ntea\t2\n", "")
+    assert ottla("sql", query, "--json").out == '{"item":"cake","n":1}\n{"item":"tea","n":2}\n'
+    assert ottla("sql", query, "--csv").out == "item,n\ncake,1\ntea,2\n"
+
+
+@pytest.mark.parametrize(
+    ("expression", "shown"),
+    [
+        ("12345678901234567890.123456789", "12345678901234567890.123456789"),
+        ("sum(9223372036854775807::bigint)", "27670116110564327421"),
+        ("0.1::float", "0.1"),
+        ("'nan'::double", '"NaN"'),
+        ("max(_timestamp)", '"1970-01-01T00:00:02.000000Z"'),
+        ("max(_timestamp) - min(_timestamp)", '"PT2S"'),
+        ("'2026-05-04 12:00:00.000000001'::timestamp_ns", '"2026-05-04T12:00:00.000000001"'),
+        ("'\\xFF'::blob", '"/w=="'),
+        ("{'a': ['[1.10,\n2]'::json, null], 'b': map {1: '{}'::json}}", '{"a":[[1.10, 2],null],"b":{"1":{}}}'),
+        ("[1, 2]::int[2]", "[1,2]"),
+        ("union_value(n := 1)::union(n int, s text)", "1"),
+        ("chr(27) || chr(155)", '"\\u001b\\u009b"'),
+    ],
+)
+def test_json_output_keeps_every_digit(ottla, expression, shown):
+    assert ottla("sql", f"select distinct {expression} x from orders", "--json") == (0, f'{{"x":{shown}}}\n', "")
+
+
+def test_csv_tells_null_from_empty_text_and_quotes_the_rest(ottla):
+    out = ottla("sql", "select null a, '' b, 'x,\"y\"' c, [1, 2] d, 'null' e", "--csv").out
+    assert out == 'a,b,c,d,e\n,"","x,""y""","[1,2]",null\n'
+
+
+@pytest.mark.parametrize(
+    ("words", "ids"),
+    [
+        (["--from", "1"], [1, 2]),
+        (["--from", "-1"], [2]),
+        (["--from", "end"], []),
+        (["--from", "@1970-01-01T00:00:01", "--until", "@1970-01-01T00:00:02"], [1]),
+        (["--until", "1", "-p", "0"], [0]),
+        (["--latest"], [1, 2]),
+    ],
+)
+def test_the_options_select_the_records(ottla, words, ids):
+    assert ottla("sql", "select _offset from orders", "--csv", *words).out.split()[1:] == list(map(str, ids))
+
+
+def test_topics_are_found_in_joins_and_under_any_name(ottla, ottla_broker):
+    for topic in ("shop.item-prices", "prices.json"):
+        ottla_broker.produce(topic, '{"item": "tea", "price": 2}')
+    query = 'with o as (from orders) select sum(price) from o join "{}" using (item)'
+    assert ottla("sql", query.format("shop.item-prices"), "--csv").out.split()[1] == "4"
+    assert ottla("sql", query.format("prices.json"), "--csv", "--topic", "prices.json").out.split()[1] == "4"
+    assert ottla("sql", "pivot (select item from orders) on item", "--csv").out == "cake,tea\n1,2\n"
+
+
+def test_a_registry_decodes_the_values(ottla, ottla_broker):
+    with sync.RegistryClient(ottla_broker.registry_url) as registry:
+        ottla_broker.produce("sums", frame(registry.register("sums-value", Schema('"long"')), b"\x0e"))
+    query = "select value from sums"
+    assert ottla("sql", query, "--registry", ottla_broker.registry_url).out == "value\n7\n"
+    assert ottla("sql", query) == (
+        1,
+        "",
+        "ottla: the values of 'sums' name schemas; give a registry, or choose the format bytes\n",
+    )
+    assert ottla("sql", query, "--registry", f"http://{DEAD}").code == 3
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "message"),
+    [
+        (["from nope"], 1, "topic 'nope' does not exist"),
+        (["from orders", "-p", "7"], 1, "no partition 7"),
+        (["select nope from orders"], 1, 'column "nope" not found'),
+        (["selec"], 1, "syntax error"),
+        (["select item::int from orders"], 1, "Could not convert"),
+        (["select 'infinity'::timestamp"], 1, "outside the years"),
+        (["select 1; select 2"], 1, "expected one query"),
+        (["load json"], 1, "expected one query"),
+        (["set autoinstall_known_extensions = true"], 1, "expected one query"),
+        (["from orders", "--from", "x"], 2, "expected start, end, OFFSET"),
+        (["from orders", "--sample", "0"], 2, "--sample"),
+        (["from orders", "--json", "--csv"], 2, "mutually exclusive"),
+        (["from orders", "-b", DEAD], 3, "cannot reach the cluster"),
+    ],
+)
+def test_a_failure_is_one_line_and_an_exit_code(ottla, words, code, message):
+    result = ottla("sql", *words)
+    assert (result.code, result.out) == (code, "")
+    assert message in result.err
+
+
+def test_duckdb_neither_installs_nor_loads_extensions(ottla):
+    query = "select current_setting('autoinstall_known_extensions') a, current_setting('autoload_known_extensions') b"
+    assert ottla("sql", query, "--json").out == '{"a":false,"b":false}\n'
+
+
+def test_a_record_that_does_not_fit_fails_the_query_unless_it_is_kept(ottla, ottla_broker, monkeypatch):
+    monkeypatch.setattr(ranges, "CHUNK_RECORDS", 1)
+    ottla_broker.produce("orders", "oops")
+    result = ottla("sql", "select count(*) from orders")
+    assert (result.code, result.out) == (1, "")
+    assert result.err.startswith("ottla: orders-0 at offset 3: the value does not fit: invalid JSON")
+    kept = ottla("sql", "select decode(_raw) raw from orders where _error is not null", "--on-error", "column")
+    assert kept == (0, "raw\noops\n", "")
+
+
+def test_an_export_is_read_by_duckdb_and_replaces_a_file_only_on_request(ottla):
+    assert ottla("export", "orders", "o.parquet") == (0, "", "wrote 3 rows to o.parquet\n")
+    assert "add --overwrite" in ottla("export", "orders", "o.parquet").err
+    done = json.loads(ottla("export", "orders", "o.parquet", "--from", "1", "--overwrite", "--json").out)
+    assert (done["rows"], done["partitions"]) == (2, [{"partition": 0, "start": 1, "end": 3}])
+    with duckdb.connect(config={"autoinstall_known_extensions": False}) as database:
+        assert database.sql("select id, _key from 'o.parquet'").fetchall() == [(1, "bob"), (2, "ann")]
+    assert ottla("export", "orders", "nope/o.parquet").code == 2
+
+
+@pytest.mark.parametrize("words", [("sql", "select count(*) from orders"), ("export", "orders", "o.parquet")])
+def test_a_missing_library_is_named(ottla, monkeypatch, words):
+    monkeypatch.setitem(sys.modules, "pyarrow", None)
+    result = ottla(*words)
+    assert (result.code, 'pip install ".[tables]"' in result.err) == (1, True)
+
+
+def test_a_signal_during_an_export_leaves_no_file(ottla, monkeypatch, tmp_path):
+    monkeypatch.setattr("ottla.tables.topic.TopicTable._batch", lambda *_: signal.raise_signal(signal.SIGTERM))
+    handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
+    try:
+        assert ottla("export", "orders", "o.parquet") == (143, "", "")
+    finally:
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+    assert not list(tmp_path.iterdir())
+
+
+def test_ctrl_c_stops_a_query_that_waits_for_the_broker(ottla, ottla_broker):
+    fault = ottla_broker.faults.delay("Fetch", 100)
+    patient = ("-X", "request.timeout.ms=100000")
+    with subprocess.Popen([*OTTLA, "sql", "from orders", *patient], stderr=subprocess.PIPE) as command:
+        wait_until(lambda: fault.hits or command.poll() is not None)
+        command.send_signal(signal.SIGINT)
+        assert (command.wait(30), command.stderr.read()) == (130, b"")

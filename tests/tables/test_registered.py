@@ -1,0 +1,232 @@
+"""Avro, Protobuf and JSON values that name their schemas."""
+
+import json
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+
+import pyarrow as pa
+import pytest
+
+from ottla.client import sync
+from ottla.client.registry import RegistryClient, RegistrySettings, RegistryUnavailable, Schema
+from ottla.schemas.wire import frame, frame_in_header
+from ottla.tables import RecordMismatch, TableError, read_topic
+from ottla.tables.columns import JSON
+
+NOON = datetime(2026, 5, 4, 12, tzinfo=UTC)
+
+
+@pytest.fixture
+def register(ottla_broker):
+    """Register a schema, and return the function that encodes its values."""
+    with sync.RegistryClient(ottla_broker.registry_url) as registry:
+        registry.set_compatibility("NONE")
+
+        def register(schema, subject="t-value"):
+            number, parsed = registry.register(subject, schema), registry.parse(schema)
+            return lambda value, **options: frame(number, parsed.encode(value, **options))
+
+        yield register
+
+
+@pytest.fixture
+def read(ottla_broker, fill):
+    return lambda **options: read_topic(ottla_broker.address, "t", **{"registry": ottla_broker.registry_url, **options})
+
+
+def record(name="Order", /, **fields):
+    described = [
+        {"name": key, **(one if "default" in one or "aliases" in one else {"type": one})} for key, one in fields.items()
+    ]
+    return {"type": "record", "name": name, "fields": described}
+
+
+def avro(**fields):
+    return Schema(json.dumps(record(**fields)))
+
+
+def logical(kind, name, **more):
+    return {"type": kind, "logicalType": name, **more}
+
+
+def fields_of(table):
+    return [{name: value for name, value in row.items() if name[0] != "_"} for row in table.to_arrow().to_pylist()]
+
+
+def test_avros_types_become_arrows(register, fill, read):
+    point = record("Point", x="int")
+    cases = {
+        "small": ("float", 0.5, pa.float32()),
+        "big": ("long", 2**63 - 1, pa.int64()),
+        "note": (["null", "string"], None, pa.string()),
+        "state": ({"type": "enum", "name": "State", "symbols": ["NEW", "PAID"]}, "PAID", pa.string()),
+        "hash": ({"type": "fixed", "name": "Hash", "size": 2}, b"\0\xff", pa.binary()),
+        "price": (logical("bytes", "decimal", precision=9, scale=2), Decimal("-19.90"), pa.decimal128(9, 2)),
+        "wide": (logical("bytes", "decimal", precision=64, scale=1), Decimal("1" * 37 + ".1"), pa.decimal128(38, 1)),
+        "day": (logical("int", "date"), date(1969, 12, 31), pa.date32()),
+        "opens": (logical("int", "time-millis"), time(8, 30), pa.time32("ms")),
+        "at": (logical("long", "timestamp-micros"), NOON, pa.timestamp("us", "UTC")),
+        "local": (logical("long", "local-timestamp-millis"), datetime(2026, 5, 4), pa.timestamp("ms")),
+        "first": (point, {"x": 1}, pa.struct({"x": "int32"})),
+        "others": ({"type": "array", "items": "Point"}, [{"x": 2}], pa.list_(pa.struct({"x": "int32"}))),
+    }
+    value = {name: case[1] for name, case in cases.items()}
+    fill(register(avro(**{name: case[0] for name, case in cases.items()}))(value))
+    assert fields_of(table := read()) == [value]
+    assert table.schema.types[: len(cases)] == [case[2] for case in cases.values()]
+
+
+def test_a_mixed_union_is_a_struct_of_its_branches(register, fill, read):
+    encode = register(avro(x=["null", "long", "string", {"type": "map", "values": "int"}]))
+    fill(*(encode({"x": value}) for value in (None, 1, "1", {"a": 1})))
+    empty = dict.fromkeys(("long", "string", "map"))
+    expected = [None, empty | {"long": 1}, empty | {"string": "1"}, empty | {"map": [("a", 1)]}]
+    assert [row["x"] for row in fields_of(read())] == expected
+
+
+def test_a_recursive_field_is_json_text(register, fill, read):
+    encode = register(avro(id="int", parent=["null", "Order"], nothing={"type": "array", "items": "null"}))
+    first = {"id": 1, "parent": None, "nothing": []}
+    fill(encode({"id": 2, "parent": first, "nothing": [None]}))
+    assert fields_of(read()) == [{"id": 2, "parent": '{"id":1,"parent":null,"nothing":[]}', "nothing": "[null]"}]
+
+
+def test_data_that_would_recurse_or_loop_without_limit_is_reported(register, fill, column):
+    prefix = register(avro(parent=["null", "Order"], nothing={"type": "array", "items": "null"}))(
+        {"nothing": [], "parent": None}
+    )[:5]
+    fill(prefix + b"\2" * 500_000, prefix + b"\0" + b"\xfe" * 8 + b"\1")
+    deep, many = column("_error", on_error="column")
+    assert "levels deep" in deep
+    assert "too many values" in many
+
+
+def test_older_versions_get_the_latests_names_and_defaults_and_keep_their_fields(register, fill, read):
+    old = register(avro(id="int", name="string", fax="string", kind="int", ship=record("Ship", zip="int")))
+    new = register(
+        avro(
+            id="long",
+            customer={"type": "string", "aliases": ["name"]},
+            currency={"type": "string", "default": "EUR"},
+            kind="string",
+            ship=record("Ship", zip="int", fee={"type": logical("int", "date"), "default": 1}),
+        )
+    )
+    ship = {"zip": 2, "fee": date(2026, 5, 4)}
+    fill(
+        old({"id": 1, "name": "ann", "fax": "123", "kind": 7, "ship": {"zip": 1}}),
+        None,
+        new({"id": 2**40, "customer": "bob", "currency": "CZK", "kind": "7", "ship": ship}),
+    )
+    first, tombstone, last = fields_of(table := read())
+    earlier_ship = {"zip": 1, "fee": date(1970, 1, 2)}
+    assert first == {"id": 1, "customer": "ann", "currency": "EUR", "kind": "7", "ship": earlier_ship, "fax": "123"}
+    assert set(tombstone.values()) == {None}
+    assert last == {"id": 2**40, "customer": "bob", "currency": "CZK", "kind": '"7"', "ship": ship, "fax": None}
+    assert table.schema.field("kind").type == JSON
+
+
+def test_a_version_outside_the_sample_does_not_lose_a_field(register, fill, read):
+    rare, usual = register(avro(id="int", fax="string")), register(avro(id="int"))
+    fill(*[usual({"id": 1})] * 20, rare({"id": 2, "fax": "123"}), *[usual({"id": 1})] * 20)
+    with pytest.raises(RecordMismatch, match="offset 20: the value does not fit: fax: the table has no such field"):
+        read(sample=10).to_arrow()
+
+
+def test_an_empty_topic_has_the_columns_of_its_subject(register, read):
+    register(avro(id="int"))
+    assert read(format="registry").schema.names[0] == "id"
+
+
+def test_a_corrupt_record_is_reported_and_shifts_no_other(register, fill, read):
+    encode = register(avro(name="string"))
+    good = encode({"name": "ann"})
+    fill(good, good[:-1], good + b"\0", good[:5], good, frame(999, b""), b"plain", good[:-1] + b"\xff", good)
+    rows = read(on_error="column").to_arrow().to_pydict()
+    assert rows["name"] == ["ann", None, None, None, "ann", None, None, None, "ann"]
+    problems = ["truncated", "left over", "truncated", "no schema 999", "no schema id", "not valid UTF-8"]
+    assert all(text in error for text, error in zip(problems, filter(None, rows["_error"]), strict=True))
+
+
+@pytest.mark.parametrize(
+    ("stored", "fitting", "unfit", "kind"),
+    [
+        ("long", 1, 2**40, pa.int32()),
+        ("long", 1, 2**53 + 1, pa.float64()),
+        ("long", 1, 100, pa.decimal128(3, 1)),
+        (logical("long", "timestamp-millis"), NOON, NOON + timedelta(milliseconds=1), pa.timestamp("s", "UTC")),
+        (["null", logical("long", "timestamp-millis")], None, NOON, pa.timestamp("ms")),
+        (["null", "double"], None, 0.1, pa.float32()),
+    ],
+)
+def test_a_given_type_takes_only_what_it_holds_exactly(register, fill, column, stored, fitting, unfit, kind):
+    encode = register(avro(x=stored))
+    fill(encode({"x": fitting}), encode({"x": unfit}))
+    options = {"schema": pa.schema({"x": kind}), "on_error": "column"}
+    assert column("x", **options) == [fitting, None]
+    assert list(map(bool, column("_error", **options))) == [False, True]
+
+
+def test_a_decimal_with_more_digits_than_its_type_is_reported(register, fill, column):
+    prefix = register(avro(x=logical("bytes", "decimal", precision=3, scale=1)))({"x": Decimal(1)})[:5]
+    fill(prefix + b"\4" + (1234).to_bytes(2))
+    assert "out of its column's range" in column("_error", on_error="column")[0]
+
+
+def test_keys_and_values_need_not_be_records(register, fill, read):
+    fill((register(Schema('"long"'), "t-key")(7), register(Schema('"bytes"'))(b"\2a")))
+    assert read().to_arrow().select(["_key", "value"]).to_pylist() == [{"_key": 7, "value": b"\2a"}]
+
+
+PROTO = """syntax = "proto3"; package shop;
+import "google/protobuf/timestamp.proto"; import "google/protobuf/wrappers.proto";
+import "google/protobuf/struct.proto";
+message Other {}
+message Order {
+  enum State { NEW = 0; PAID = 1; }
+  message Line { string item = 1; }
+  uint64 id = 1; State state = 2; optional string note = 3; repeated Line lines = 4; map<int32, bytes> files = 5;
+  google.protobuf.Timestamp at = 6; google.protobuf.Int32Value count = 7; google.protobuf.Struct extra = 8;
+  Order parent = 9; %s
+}"""
+
+
+def test_protobufs_types_become_arrows_in_all_versions(register, fill, read):
+    old, new = (register(Schema(PROTO % more, "PROTOBUF")) for more in ("", "bool gift = 10;"))
+    order = {"id": str(2**64 - 1), "state": "PAID", "lines": [{"item": "tea"}], "files": {"1": "/w=="}, "count": 0}
+    order |= {"at": "1970-01-01T00:00:01.000000001Z", "extra": {"a": "b"}, "parent": {"id": "1"}}
+    fill(old(order, from_json=True, message="Order"), new({"state": 7, "gift": True}, message="Order"))
+    table = read().to_arrow()
+    assert table["at"].cast(pa.int64()).to_pylist() == [10**9 + 1, None]
+    rows = table.to_pydict()
+    assert (rows["id"], rows["state"], rows["note"]) == ([2**64 - 1, 0], ["PAID", "7"], [None, None])
+    assert (rows["lines"], rows["files"]) == ([[{"item": "tea"}], []], [[(1, b"\xff")], []])
+    assert (rows["count"], rows["extra"], rows["gift"]) == ([0, None], ['{"a":"b"}', None], [None, True])
+    assert json.loads(rows["parent"][0])["id"] == "1"
+
+
+def test_protobuf_that_cannot_be_held_whole_is_reported(register, fill, column):
+    encode = register(Schema(PROTO % "", "PROTOBUF"))
+    good = encode({"id": 1}, message="Order")
+    early = encode({"at": datetime(1, 1, 1, tzinfo=UTC)}, message="Order")
+    fill(good, good + b"\x78\1", good[:-1], good[:5] + b"\2\x10", early)
+    errors = column("_error", on_error="column")
+    problems = ["fields that its schema lacks", "not a valid shop.Order", "no message with the indexes", "range"]
+    assert errors[0] is None
+    assert all(text in error for text, error in zip(problems, errors[1:], strict=True))
+
+
+def test_a_header_may_name_the_schema(ottla_broker, register, column):
+    payload = register(Schema('{"type": "object"}', "JSON"))({"n": 1})[5:]
+    with sync.RegistryClient(ottla_broker.registry_url) as registry:
+        value, header = frame_in_header(registry.version("t-value").guid, payload, "JSON")
+    ottla_broker.produce("t", value, headers=[header])
+    assert column("n") == [1]
+
+
+def test_a_missing_or_unreachable_registry_is_not_blamed_on_the_records(register, fill, read):
+    fill(register(avro(id="int"))({"id": 1}))
+    with pytest.raises(TableError, match="the values of 't' name schemas; give a registry"):
+        read(registry=None)
+    with pytest.raises(RegistryUnavailable):
+        read(registry=RegistryClient("http://127.0.0.1:1", settings=RegistrySettings(max_retries=0)), on_error="column")
