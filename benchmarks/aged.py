@@ -20,6 +20,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from multiprocessing.connection import Connection as Pipe
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -31,7 +32,8 @@ from benchmarks.report import KAFKA, Sheet, describe_machine, progress
 from benchmarks.systems import System, available
 from benchmarks.target import LoadFailed
 from benchmarks.wire import TIMEOUT_S, Connection, Frame, check_produced, fetch_request, produce_request
-from ottla.model import METADATA_TOPIC, OFFSETS_TOPIC
+from ottla.model import METADATA_TOPIC, OFFSETS_TOPIC, format_uuid
+from ottla.records.hashing import coordinator_partition, share_partition_key
 from tests.support import wire
 from tests.support.batches import batch
 from tests.support.ports import find_free_port
@@ -153,12 +155,21 @@ class AgedBroker(ExitStack):
         return self._wait(group, is_served)
 
     def wait_for_shards(self) -> float:
-        for api, fields in (
-            ("LIST_GROUPS", {"states_filter": ["Dead"]}),
-            ("LIST_TRANSACTIONS", {"state_filters": ["Ongoing"]}),
-        ):
-            version = 4 if api == "LIST_GROUPS" else 0
-            self._wait(api, lambda: not call(self.connection, api, version, **fields).error_code)  # noqa: B023
+        connection = self.connection
+        self._wait("groups", lambda: not call(connection, "LIST_GROUPS", 4, states_filter=["Dead"]).error_code)
+        self._wait(
+            "transactions", lambda: not call(connection, "LIST_TRANSACTIONS", 0, state_filters=["Dead"]).error_code
+        )
+        (live,) = call(connection, "METADATA", 12, topics=[{"name": "live"}]).topics
+        topics = [{"topic_id": live.topic_id, "partitions": [{"partition": 0}]}]
+
+        def has_share_state(group: str) -> bool:
+            response = call(connection, "READ_SHARE_GROUP_STATE_SUMMARY", 0, group_id=group, topics=topics)
+            return not response.results[0].partitions[0].error_code
+
+        keys = {group: share_partition_key(group, format_uuid(live.topic_id), 0) for group in map(str, range(2000))}
+        for group in {coordinator_partition(key, history.SHARDS): group for group, key in keys.items()}.values():
+            self._wait("share state", partial(has_share_state, group))
         return time.monotonic()
 
     def _configure(self, topic: str, name: str, value: str) -> None:

@@ -286,6 +286,8 @@ class Broker:
         topic = self.topics.by_name.get(changed.topic)
         if topic is not None and changed.partition < len(topic.partitions):
             partition = topic.partitions[changed.partition]
+            if not topic.is_internal:
+                self.coordinators.background.has_producers = True
             if self._shares is not None:
                 self._shares.on_advance(partition)
             if self.fetches.is_watched(partition):

@@ -84,20 +84,27 @@ def test_a_large_shard_loads_in_slices():
     assert runtime.results == [(0, 20 * RECORDS_PER_STEP)]
 
 
-def test_a_load_that_no_request_waits_for_leaves_most_of_the_time_to_others():
+@pytest.mark.parametrize(
+    ("is_awaited", "has_producers", "seconds"), [(False, False, 0.5), (True, True, 0.5), (True, False, 0.1)]
+)
+def test_background_work_pauses_unless_it_is_awaited_and_no_records_arrive(is_awaited, has_producers, seconds):
     clock, timers = ManualClock(START_WALL_MS), Timers()
+    background = shard_services(None, timers, clock).background
 
     def work():
         for _ in range(100):
             clock.advance(0.001)
+            background.has_producers = has_producers
             yield
 
-    started_at = clock.monotonic()
-    shard_services(None, timers, clock).background.add(work())
+    started_at, task = clock.monotonic(), work()
+    background.add(task)
+    if is_awaited:
+        background.hurry(task)
     while (deadline := timers.next_deadline()) is not None:
         clock.advance(max(deadline - clock.monotonic(), 1e-9))
         timers.run_due(clock.monotonic())
-    assert 0.4 < clock.monotonic() - started_at < 0.6
+    assert clock.monotonic() - started_at == pytest.approx(seconds, rel=0.1)
 
 
 def test_a_request_waits_for_no_other_shard_than_its_own():

@@ -1,4 +1,4 @@
-"""`BackgroundWork`: long work on the event loop that no client is waiting for, such as loading a shard.
+"""`BackgroundWork`: long work on the event loop that most clients do not need, such as loading a shard.
 
 Time slices limit the longest pause, but work that fills every slice would still take most of the loop from the clients.
 So background tasks run one after another, in short bursts with longer pauses between them.
@@ -35,6 +35,8 @@ class BackgroundWork:
         self._pause: Promise[None] = Promise()
         self._burst_seconds = 0.0
         self._is_running = False
+        self.has_producers = False
+        """Set whenever records arrive, and cleared after each burst."""
 
     def add(self, task: Steps[None]) -> None:
         """Queue a task. If there is no other, it starts before this returns."""
@@ -48,9 +50,10 @@ class BackgroundWork:
         self._hurried.pop(task, None)
 
     def hurry(self, task: Steps[None]) -> None:
-        """Run a task ahead of the others and without pauses, because a client now waits for it."""
+        """Run a task first, because a client now waits for it. It pauses only while records keep arriving."""
         if task in self._queued:
             self._hurried[task] = self._queued.pop(task)
+            self.has_producers = False
             self.wake(self._pause)
 
     def finish(self) -> Steps[None]:
@@ -67,9 +70,8 @@ class BackgroundWork:
     def _run(self) -> Steps[None]:
         while self._hurried or self._queued:
             self._step()
-            if self._burst_seconds >= BURST_SECONDS and not (self._hurried or self._finishing):
-                seconds = min(PAUSE_FACTOR * self._burst_seconds, MAX_PAUSE_SECONDS)
-                self._pause, self._burst_seconds = Promise(), 0.0
+            if seconds := self._end_burst():
+                self._pause = Promise()
                 yield from self._pause.wait_until(self._timers, self._clock.monotonic() + seconds, None)
             else:
                 yield
@@ -77,10 +79,18 @@ class BackgroundWork:
         while self._finishing:
             self.wake(self._finishing.pop())
 
+    def _end_burst(self) -> float:
+        """Return how long to pause now."""
+        if self._burst_seconds < BURST_SECONDS:
+            return 0.0
+        must_pause = not self._finishing and (self.has_producers or not self._hurried)
+        seconds = min(PAUSE_FACTOR * self._burst_seconds, MAX_PAUSE_SECONDS)
+        self._burst_seconds, self.has_producers = 0.0, False
+        return seconds if must_pause else 0.0
+
     def _step(self) -> None:
         task, started_at = next(iter(self._hurried or self._queued)), self._clock.monotonic()
-        is_hurried = task in self._hurried
-        if is_hurried:  # they take turns, so that a short one does not wait for a long one
+        if task in self._hurried:  # they take turns, so that a short one does not wait for a long one
             self._hurried[task] = self._hurried.pop(task)
         try:
             wait = next(task)
@@ -90,8 +100,7 @@ class BackgroundWork:
         except Exception as error:
             self.cancel(task)
             _log_failure(error)
-        if not is_hurried:
-            self._burst_seconds += self._clock.monotonic() - started_at
+        self._burst_seconds += self._clock.monotonic() - started_at
 
 
 def _log_failure(error: Exception) -> None:
