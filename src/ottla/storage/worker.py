@@ -85,6 +85,12 @@ class Worker:
             self._has_warned = self._child is None
         return self._child
 
+    def interrupt(self) -> None:
+        """Make the child's current step fail now. On a busy machine, its low priority would delay a shutdown."""
+        child = self._child
+        if child is not None:
+            child.process.kill()
+
     def close(self) -> None:
         """End the child after its current step, which blocks. A later task starts another."""
         with self.lock:

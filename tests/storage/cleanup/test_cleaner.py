@@ -511,6 +511,17 @@ def test_shutdown_ends_the_child_of_a_throttled_pass(tmp_path, children):
     assert [child.returncode is not None for child in children] == [True]
 
 
+def test_shutdown_interrupts_a_step_of_the_child_without_reporting_it(tmp_path, children, caplog):
+    topic = throttled(tmp_path)
+    topic.clock.advance(10)
+    topic.timers.run_due(topic.clock.monotonic())
+    topic.manager.prepare_close()
+    children[0].wait(60)
+    topic.stop()
+    assert "cannot be compacted" not in caplog.text
+    assert not list(tmp_path.glob("t-0/*.cleaned"))
+
+
 def test_a_round_assesses_each_log_a_fixed_number_of_times_and_writes_one_checkpoint(tmp_path, monkeypatch):
     topic, assessed, written = Compacted(tmp_path), [], []
     for number in range(40):

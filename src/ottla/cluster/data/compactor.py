@@ -135,7 +135,7 @@ class Compactor:
         began, rate = loop.time(), settings.get("log.cleaner.io.max.bytes.per.second")
         assert isinstance(rate, float)
         while _may_compact(partition):
-            group = await _step(compaction)
+            group = await _step(compaction, self._worker)
             if compaction.is_finished:
                 return True
             if group is not None:
@@ -199,10 +199,12 @@ def _may_compact(partition: LedPartition) -> bool:
     return partition.is_serving and partition.log.config.is_compacted
 
 
-async def _step(compaction: SegmentCompaction) -> tuple[list[SealedSegment], Segment] | None:
+async def _step(compaction: SegmentCompaction, worker: Worker) -> tuple[list[SealedSegment], Segment] | None:
     running = asyncio.get_running_loop().run_in_executor(None, compaction.step)
     try:
         return await asyncio.shield(running)
     except asyncio.CancelledError:
+        worker.interrupt()
         await asyncio.wait([running])  # the thread's files must stay open until it ends
+        running.exception()  # so that the interruption is not logged
         raise

@@ -143,6 +143,7 @@ class Cleaner:
     def stop(self) -> None:
         """End the child process, even if a pass is waiting for its I/O throttle."""
         if self._worker.process_id is not None:
+            self._worker.interrupt()
             self._background.submit(self._worker.close, lambda _: None)
 
     def _compact_next(self) -> None:
