@@ -1,14 +1,12 @@
 """`Consumer.process` on simulated time: order, commits, errors, stopping, rebalances and limits."""
 
 import asyncio
-from collections import defaultdict
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from functools import partial
 
 import pytest
 
 from ottla.client import (
-    Admin,
     ClusterSettings,
     Consumer,
     FetchSettings,
@@ -18,87 +16,25 @@ from ottla.client import (
     RebalanceListener,
     Retry,
     Skip,
-    TopicPartition,
 )
 from ottla.client.errors import NotAssigned
 from ottla.client.registry import RegistryUnavailable
 from ottla.client.serializers import PreparedDeserializer
 from ottla.errors import KafkaError
+from tests.client.consumer.processing import (
+    FOREVER,
+    PROTOCOLS,
+    T0,
+    Handler,
+    committed,
+    distinct,
+    fill,
+    member,
+    process,
+    processing,
+)
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
-
-T0 = TopicPartition("t", 0)
-PROTOCOLS = ["eager", "cooperative", "consumer"]
-FOREVER = 1_000_000
-
-
-async def fill(script, keys, *, partitions=1, padding=b""):
-    """Give each partition one record for each key, with its offset as the value."""
-    await script.fill("t", 0, partitions=partitions)
-    async with Producer(PLAIN_ADDRESS, settings=ProducerSettings(batch_size=4000), clock=script.loop) as producer:
-        for partition in range(partitions):
-            for offset, key in enumerate(keys):
-                await producer.send("t", b"%d" % offset + padding, key=key, partition=partition)
-
-
-def distinct(count):
-    return [str(number) for number in range(count)]
-
-
-async def committed():
-    async with Admin(PLAIN_ADDRESS) as admin:
-        offsets = await admin.groups.committed("g")
-    return [offsets[partition].offset for partition in sorted(offsets)]
-
-
-class Handler:
-    """Takes one second, or what `seconds` says for an offset, and then raises what `errors` says."""
-
-    def __init__(self, seconds=None, errors=None, default=1):
-        self.seconds = defaultdict(lambda: default, seconds or {})
-        self.errors = errors or {}
-        self.started, self.finished, self.cancelled = [], [], []
-        self.running = self.most = 0
-
-    async def __call__(self, record):
-        self.started.append(record.offset)
-        self.running += 1
-        self.most = max(self.most, self.running)
-        try:
-            await asyncio.sleep(self.seconds[record.offset])
-        except asyncio.CancelledError:
-            self.cancelled.append(record.offset)
-            raise
-        finally:
-            self.running -= 1
-        if record.offset in self.errors:
-            raise self.errors[record.offset]
-        self.finished.append(record.offset)
-
-
-def member(**options):
-    return Consumer(PLAIN_ADDRESS, group="g", auto_offset_reset="earliest", **options)
-
-
-async def process(consumer, handler, **options):
-    async with consumer:
-        await consumer.subscribe("t")
-        await consumer.process(handler, until_end=True, **options)
-
-
-@asynccontextmanager
-async def processing(consumer, handler, listener=None, **options):
-    """Process in a task. The block begins once there is an assignment."""
-    async with consumer:
-        await consumer.subscribe("t", listener=listener)
-        task = asyncio.create_task(consumer.process(handler, **options))
-        while not consumer.assignment:
-            await asyncio.sleep(0.1)
-        await asyncio.sleep(0.3)
-        yield task
-    if not task.done():
-        await task
-
 
 # ---- order
 
@@ -479,6 +415,21 @@ async def test_processing_outlasts_an_outage(script, protocol):
         await asyncio.sleep(60)
         assert (task.done(), handler.finished[-1], await committed()) == (False, 3, [4])
     assert "keeps trying" in str(script.warnings)
+
+
+@staged
+async def test_an_outage_before_the_first_assignment_is_logged(script):
+    await fill(script, distinct(1))
+    await script.world.machine.stop()
+    consumer, handler = member(), Handler()
+    await consumer.subscribe("t")
+    task = asyncio.create_task(consumer.process(handler))
+    await asyncio.sleep(100)
+    assert "keeps trying" in str(script.warnings)
+    assert await script.world.machine.start() is None
+    await asyncio.sleep(30)
+    await consumer.close()
+    assert (await task, handler.finished) == (None, [0])
 
 
 # ---- limits

@@ -6,6 +6,7 @@ import json
 import os
 import signal
 import subprocess
+import time
 from collections import defaultdict
 from contextlib import AsyncExitStack
 
@@ -20,6 +21,7 @@ from ottla.client import (
     Producer,
     ProducerSettings,
     TopicPartition,
+    sync,
 )
 from ottla.client.admin import NewTopic
 from ottla.client.admin.replicas import Election
@@ -202,6 +204,81 @@ def test_no_record_is_lost_skipped_or_stored_twice_while_nodes_fail(cluster, tmp
             history.check(log)
 
     asyncio.run(work())
+
+
+def test_process_finishes_each_key_in_order_while_members_change_and_a_node_crashes(cluster):
+    """Each group begins with an asyncio member, which a blocking one joins and later replaces."""
+    protocols, written = ("classic", "consumer"), defaultdict(list)
+    finished = {protocol: [] for protocol in protocols}
+    partitions = [TopicPartition("jobs", number) for number in range(3)]
+
+    def member(kind, protocol):
+        group = GroupSettings(group_id=f"jobs-{protocol}", group_protocol=protocol, auto_commit_interval_ms=500)
+        return kind(cluster.address, group=group, auto_offset_reset="earliest")
+
+    async def in_tasks(consumer, done):
+        async def handle(record):
+            await asyncio.sleep(record.offset % 7 / 50)
+            done.append(record)
+
+        await consumer.subscribe("jobs")
+        await consumer.process(handle, concurrency=16)
+
+    def in_threads(consumer, done):
+        def handle(record):
+            time.sleep(record.offset % 7 / 50)
+            done.append(record)
+
+        consumer.subscribe("jobs")
+        consumer.process(handle, concurrency=16)
+
+    async def write(stop):
+        async with Producer(cluster.address, settings=ProducerSettings(delivery_timeout_ms=300_000)) as producer:
+            for number in itertools.takewhile(lambda _: not stop.is_set(), itertools.count()):
+                written[b"%d" % (number % 20)].append(b"%d" % number)
+                await producer.send("jobs", b"%d" % number, key=b"%d" % (number % 20))
+                await asyncio.sleep(0.02)
+
+    async def check_commits(admin, protocol):
+        """Return the number of committed records, all of which must be finished."""
+        committed = await admin.groups.committed(f"jobs-{protocol}")
+        done = {(record.partition, record.offset) for record in list(finished[protocol])}
+        assert all((one.partition, offset) in done for one in committed for offset in range(committed[one].offset))
+        return sum(one.offset for one in committed.values())
+
+    async def wait_for_commits(admin, count):
+        async def are_reached():
+            return min([await check_commits(admin, protocol) for protocol in protocols]) >= count
+
+        await until(are_reached, f"{count} records are committed", seconds=200, ignoring=KafkaError)
+
+    async def work():
+        async with Admin(cluster.address) as admin, asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
+            await create(admin, NewTopic("jobs", assignments={0: [1, 2, 3], 1: [2, 3, 1], 2: [3, 1, 2]}))
+            stop = asyncio.Event()
+            writing = tasks.create_task(write(stop))
+            first = [await stack.enter_async_context(member(Consumer, protocol)) for protocol in protocols]
+            for consumer, protocol in zip(first, protocols, strict=True):
+                tasks.create_task(in_tasks(consumer, finished[protocol]))
+            await wait_for_commits(admin, 100)
+            for protocol in protocols:
+                second = stack.enter_context(member(sync.Consumer, protocol))
+                tasks.create_task(asyncio.to_thread(in_threads, second, finished[protocol]))
+            await until(lambda: all(0 < len(one.assignment) < len(partitions) for one in first), seconds=100)
+            await asyncio.to_thread(cluster.nodes[2].kill)
+            await wait_for_commits(admin, sum(map(len, written.values())) + 100)
+            await asyncio.gather(*(consumer.close() for consumer in first), asyncio.to_thread(cluster.nodes[2].start))
+            stop.set()
+            await writing
+            await wait_for_commits(admin, sum(map(len, written.values())))
+            await wait_for_topic(admin, "jobs", lambda row: len(row.isr) == 3, "the return of node 2")
+
+    asyncio.run(work())
+    for records in finished.values():
+        by_key = defaultdict(dict)  # a record may be repeated, but its first completion is in order
+        for record in records:
+            by_key[record.key].setdefault(record.value)
+        assert {key: list(values) for key, values in by_key.items()} == written
 
 
 def test_no_record_is_skipped_after_an_unclean_election(cluster, caplog):

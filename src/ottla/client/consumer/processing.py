@@ -96,6 +96,7 @@ class Processing:
         """Each window's oldest record, and since when it has been that."""
         self._backlog: Backlog | None = None
         self._errors: list[BaseException] = []
+        self._outage_reported_at = -math.inf
         self._is_notified = False
         self._progress = asyncio.Event()
         self._stopping = asyncio.Event()
@@ -192,7 +193,6 @@ class Processing:
 
     async def _read(self) -> None:
         """Poll until the end of the backlog, or until cancelled. Without a backlog, outages are only logged."""
-        reported_at = -math.inf
         while True:
             try:
                 if await self._poller.next(self._take, None, self._backlog) is None:
@@ -200,9 +200,7 @@ class Processing:
             except (KafkaError, RegistryUnavailable) as error:
                 if self._backlog is not None or not _is_outage(error):
                     raise
-                if self._loop.time() - reported_at >= STUCK_SECONDS:
-                    reported_at = self._loop.time()
-                    _log.warning("cannot read records, and keeps trying: %s", error)
+                self._report_outage(error)
                 if isinstance(error, RegistryUnavailable):
                     await asyncio.sleep(CHECK_SECONDS)
             await asyncio.sleep(0)  # workers start, and may make room
@@ -224,9 +222,8 @@ class Processing:
         schedule.partitions = len(self._subscription.states)
         if window.is_open and not window.is_full:
             if self._poller.preparations is None:
-                schedule.add(
-                    window, self._take_batch(end, min(READ_RECORDS, schedule.room(window))), self._deserializers
-                )
+                records = self._take_batch(end, min(READ_RECORDS, schedule.room(window)))
+                schedule.add(window, records, self._deserializers)
             elif (taken := self._poller.take_prepared(self._poller.preparations)) is not None:
                 schedule.add(window, [taken[0]], taken[1])
             else:
@@ -277,13 +274,18 @@ class Processing:
         is_pending = any(window.jobs and window.parked is None for window in self._windows.values())
         return is_pending or bool(self.held) or self._schedule.active > 0
 
-    # ---- stuck records
+    # ---- reports
 
     def _watch(self) -> None:
-        """Report stuck records, and look for room in full windows. This repeats until a stop is requested."""
+        """Report outages and stuck records, and look for room in full windows. This repeats until a stop is requested."""
         if self._stopping.is_set():
             return
         self._loop.call_later(CHECK_SECONDS, self._watch)
+        if self._poller.group is not None and self._backlog is None:  # a member without partitions fetches nothing
+            try:
+                self._poller.group.raise_outage()
+            except KafkaError as error:
+                self._report_outage(error)
         now, earlier, self._oldest = self._loop.time(), self._oldest, {}
         for window in self._windows.values():
             if (job := self._schedule.oldest(window)) is not None and job.attempts and window.parked is None:
@@ -293,6 +295,11 @@ class Processing:
         for state in self.held:
             self._schedule.recheck(self._windows[state])
             self._notify()
+
+    def _report_outage(self, error: Exception) -> None:
+        if self._loop.time() - self._outage_reported_at >= STUCK_SECONDS:
+            self._outage_reported_at = self._loop.time()
+            _log.warning("the consumer cannot read records, and keeps trying: %s", error)
 
     def _report_if_stuck(self, job: Job, seconds: float) -> None:
         window, now = job.window, self._loop.time()
