@@ -70,9 +70,7 @@ class FieldCondition:
         if obstacle := self.path.obstacle(record):
             raise Unexaminable(obstacle)
         if self._instant and self.operator in _ORDERS and any(isinstance(one, Decimal) for one in fields[:shown]):
-            raise Unexaminable(
-                f"{self.path.text[:80]} is a number, which cannot be compared with a time; give a number"
-            )
+            raise Unexaminable(f"the field {self.path.text[:80]!r} is a number; compare it with a number, not a time")
         return self.operator == "!=" and bool(fields)
 
     def _holds(self, field: object) -> bool:

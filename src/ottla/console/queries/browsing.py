@@ -13,13 +13,14 @@ import math
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from ottla.client.cluster import Cluster
 from ottla.console.formats import PREVIEW_BYTES, ShownContent, preview_cell, preview_part
 from ottla.console.queries.outcomes import Write
+from ottla.errors import RequestTimedOut
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Record
 from ottla.search.decoding import Decoder, lacks_schema
@@ -249,17 +250,21 @@ async def browse(cluster: Cluster, ranges: Ranges, search: Search, decoder: Deco
         await run_round(scans, None)
     deadline = time.monotonic() + search.seconds
     rows: list[RecordRow] = []
-    with suppress(TimeoutError):  # if the fetch keeps failing, the next page says so
-        while len(rows) < search.limit and (scans := [scan for scan in scans if scan.rows or scan.unread]):
-            scans.sort(key=_PartitionScan.head, reverse=search.is_newest_first)
-            if scans[0].rows:
-                rows.append(scans[0].rows.popleft())
-                continue
-            has_advanced, left = any(scan.rest != ranges[scan.partition] for scan in every), deadline - time.monotonic()
-            if has_advanced and left <= 0:
-                break
-            chosen = [scan for scan in scans if not scan.rows][:ROUND_PARTITIONS]
+    while len(rows) < search.limit and (scans := [scan for scan in scans if scan.rows or scan.unread]):
+        scans.sort(key=_PartitionScan.head, reverse=search.is_newest_first)
+        if scans[0].rows:
+            rows.append(scans[0].rows.popleft())
+            continue
+        has_advanced, left = any(scan.rest != ranges[scan.partition] for scan in every), deadline - time.monotonic()
+        if has_advanced and left <= 0:
+            break
+        chosen = [scan for scan in scans if not scan.rows][:ROUND_PARTITIONS]
+        try:
             await run_round(chosen, left + OVERRUN_SECONDS if has_advanced else None)
+        except (TimeoutError, RequestTimedOut):
+            if not has_advanced:
+                raise
+            break  # if the fetch keeps failing, the next page says so
     rest, unexamined = {scan.partition: scan.rest for scan in every if scan.rest}, Unexamined()
     for scan in every:
         for offset, reason in scan.unexamined:

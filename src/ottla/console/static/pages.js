@@ -10,7 +10,8 @@ export async function load(url, signal) {
   });
   if (response.redirected) location.reload(); // the login has expired
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
-  if (!response.ok) throw new Error(page.querySelector("[data-title]")?.dataset.title ?? response.statusText);
+  const problem = page.querySelector("[data-title]");
+  if (!response.ok) throw new Error(problem?.dataset.title ?? response.statusText, { cause: problem?.textContent });
   for (const link of page.querySelectorAll("a[href]")) link.href = new URL(link.getAttribute("href"), response.url);
   return page;
 }

@@ -80,7 +80,7 @@ export function startSearch() {
     try {
       while (adopt((await load(find("#next").href, signal)).querySelector("#results")));
     } catch (error) {
-      [state.textContent, button.textContent] = [signal.aborted ? "Stopped" : `Stopped: ${error.message}`, "Continue"];
+      [state.textContent, button.textContent] = [signal.aborted ? "Stopped" : `Stopped: ${error.cause ?? error.message}`, "Continue"];
     }
     results.ariaBusy = running = null;
   }
