@@ -285,6 +285,16 @@ async def test_closing_waits_for_running_handlers_and_starts_no_other(script):
 
 
 @staged
+async def test_a_close_that_precedes_the_processing_is_no_error(script):
+    await fill(script, distinct(1))
+    consumer, handler = member(), Handler()
+    await consumer.subscribe("t")
+    task = asyncio.create_task(consumer.process(handler))
+    await consumer.close()
+    assert (await task, handler.started) == (None, [])
+
+
+@staged
 async def test_closing_cancels_a_handler_after_the_drain_timeout(script):
     await fill(script, distinct(3))
     handler = Handler({1: FOREVER})

@@ -794,7 +794,9 @@ async def run_process(consumer: Consumer, options: ProcessOptions) -> BaseExcept
     """Run `process` for either consumer. It returns the error, since a coroutine cannot raise every kind unchanged."""
     from ottla.client.consumer.processing import Processing
 
-    consumer._check_open()
+    consumer._cluster.check_loop()
+    if consumer._poller.is_closed:  # a stop signal may precede the call
+        return None
     if consumer._processing is not None:
         raise RuntimeError("`process` is already running on this consumer; raise its concurrency instead")
     if consumer._group_settings is not None:

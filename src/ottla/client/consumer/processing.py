@@ -277,7 +277,7 @@ class Processing:
     # ---- reports
 
     def _watch(self) -> None:
-        """Report outages and stuck records, and look for room in full windows. This repeats until a stop is requested."""
+        """Report outages and stuck records, and look for room in full windows, until a stop is requested."""
         if self._stopping.is_set():
             return
         self._loop.call_later(CHECK_SECONDS, self._watch)
