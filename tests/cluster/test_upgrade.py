@@ -174,10 +174,13 @@ def test_a_rolling_upgrade_under_load_loses_nothing(
 
         if version == "0.5.0":
             hold_reserve(postgres, database_url, is_released=store == "database")
-        replace(first, first.stop, None)
+        first.stop()
+        first.source = None
+        first.start()
         assert applied_migrations(postgres, database_url) == set(MIGRATIONS)
         postgres.sql("drop function if exists refuse cascade", database_url)  # space is added
         wait_until(lambda: postgres.sql("select count(*) from ottla.reserve_state", database_url) == "0", "no limit")
+        wait_for_writes()
         with sync.Admin(first.address) as admin:  # earlier releases must tolerate the setting
             cap = {"ottla.cluster.max.total.bytes": str(1 << 40)}
             assert not any(admin.alter_configs({ConfigResource.broker(None): cap}).values())
