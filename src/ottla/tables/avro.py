@@ -42,6 +42,7 @@ _TIMES: Final = {
     **{("long", f"timestamp-{name}"): pa.timestamp(unit, "UTC") for name, unit in _UNITS.items()},
     **{("long", f"local-timestamp-{name}"): pa.timestamp(unit) for name, unit in _UNITS.items()},
 }
+_MARK_FIELD: Final = "(mark)"
 _MARK: Final = os.urandom(8)
 """Follows each payload. It shows a value that is too short or too long, which would shift the next ones."""
 
@@ -68,7 +69,10 @@ class AvroReader(TypedReader):
         rewritten, self.type = self._rewrite(schema.root, (), 0)
         if self._lacks_type:
             self.type = JSON
-        entry = self._record({"value": rewritten, "mark": {"type": "fixed", "name": "Mark", "size": len(_MARK)}})
+        # The mark is a further field, which Arrow ignores. A record that may contain itself needs another around it.
+        self._is_wrapped = schema.root.type not in RECORDS or self.type == JSON or bool(self._as_json)
+        entry = self._record({"value": rewritten}) if self._is_wrapped else rewritten
+        entry["fields"].append({"name": _MARK_FIELD, "type": {"type": "fixed", "name": "Mark", "size": len(_MARK)}})
         self._block = fastavro.parse_schema({"type": "array", "items": entry})
         if self._latest is not None:
             self.defaults = {path: found for path in self._latest._fields if (found := self._default_of(path))}
@@ -81,7 +85,7 @@ class AvroReader(TypedReader):
         try:
             block = BytesIO(long_bytes(len(payloads)) + _MARK.join(payloads) + _MARK + b"\0")
             entries: Any = fastavro.schemaless_reader(block, self._block, None)
-            values = [entry["value"] for entry in entries if entry["mark"] == _MARK]
+            values = [one["value"] if self._is_wrapped else one for one in entries if one[_MARK_FIELD] == _MARK]
         except Exception:  # fastavro raises many types
             values = []
         if len(values) != len(payloads):
@@ -133,7 +137,8 @@ class AvroReader(TypedReader):
             self._lacks_type |= scale > DECIMAL_DIGITS
             rewritten |= {"logicalType": "decimal", "precision": precision, "scale": scale}
             return rewritten, pa.decimal128(min(precision, DECIMAL_DIGITS), scale)
-        return rewritten, _TIMES.get((node.type, str(node.props.get("logicalType"))), kind)
+        plain = rewritten if node.type == "fixed" else node.type  # fastavro reads a bare name faster
+        return plain, _TIMES.get((node.type, str(node.props.get("logicalType"))), kind)
 
     def _rewrite_record(self, node: Any, path: Path, depth: int) -> tuple[Any, pa.DataType]:
         self._lacks_type |= node.fullname in self._open_records or not node.fields

@@ -112,14 +112,14 @@ class Source:
         try:
             while True:
                 if shows_progress:
-                    _show(f"{self.topic[:40]}: {sum(done.values()) / total:.0%} of {total:,} offsets")
+                    show_progress(f"{self.topic[:40]}: {sum(done.values()) / total:.0%} of {total:,} offsets")
                 if (chunk := loop.run(advance())) is None:
                     return
                 yield chunk
         finally:
             loop.start(close)  # without waiting, since the garbage collector may close this generator on any thread
             if shows_progress:
-                _show("")
+                show_progress("")
 
     async def _chunks(self, ranges: Ranges, done: dict[TopicPartition, int]) -> AsyncGenerator[Chunk]:
         async with Admin(self._bootstrap, cluster=self._settings) as admin:
@@ -162,7 +162,7 @@ async def _offsets(admin: Admin, logs: Ranges, bound: Bound) -> dict[TopicPartit
     return {key: min(found[key], log.stop) if found[key] >= 0 else log.stop for key, log in logs.items()}
 
 
-def _show(text: str) -> None:
+def show_progress(text: str) -> None:
     """Write a line that the next output overwrites."""
     sys.stderr.write(f"{text:79}\r")
     sys.stderr.flush()

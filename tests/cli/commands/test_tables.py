@@ -108,6 +108,7 @@ def test_a_registry_decodes_the_values(ottla, ottla_broker):
         (["select 1; select 2"], 1, "expected one query"),
         (["load json"], 1, "expected one query"),
         (["set autoinstall_known_extensions = true"], 1, "expected one query"),
+        (["from orders", "--from", "9", "--strict"], 1, "orders-0 has offsets 0 to 3"),
         (["from orders", "--from", "x"], 2, "expected start, end, OFFSET"),
         (["from orders", "--sample", "0"], 2, "--sample"),
         (["from orders", "--json", "--csv"], 2, "mutually exclusive"),

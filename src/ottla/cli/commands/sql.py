@@ -8,7 +8,9 @@ import re
 import shutil
 import sys
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import nullcontext, redirect_stderr
 from contextvars import copy_context
+from io import StringIO
 from itertools import chain, islice
 from typing import NoReturn
 
@@ -54,12 +56,13 @@ def sql(query: str, as_json: bool, as_csv: bool, topics: tuple[str, ...], open_t
         with table_errors(), engine.query(query, open_topic, topics, scratch) as (names, batches):
             rows = chain.from_iterable(zip(*map(json_texts, columns), strict=True) for columns in batches)
             rows = chain(list(islice(rows, 1)), rows)  # a query that fails at once prints no header
-            if as_json:
-                _print_json(names, rows)
-            elif as_csv:
-                _print_csv(chain([names], map(_cells, rows)))
-            else:
-                print_table(names, map(_cells, rows))
+            with _without_progress() if sys.stdout.isatty() and sys.stderr.isatty() else nullcontext():
+                if as_json:
+                    _print_json(names, rows)
+                elif as_csv:
+                    _print_csv(chain([names], map(_cells, rows)))
+                else:
+                    print_table(names, map(_cells, rows))
         return DONE
 
     def stop() -> NoReturn:
@@ -72,6 +75,14 @@ def sql(query: str, as_json: bool, as_csv: bool, topics: tuple[str, ...], open_t
         while not wait([result], timeout=0.1).done:  # a signal may be delivered to another thread
             pass
     run_blocking(result.result)
+
+
+def _without_progress() -> redirect_stderr[StringIO]:
+    """Remove the line of progress, which would mix with the rows."""
+    from ottla.tables.ranges import show_progress
+
+    show_progress("")
+    return redirect_stderr(StringIO())
 
 
 def _cells(texts: Sequence[str]) -> list[str | None]:
