@@ -114,3 +114,9 @@ def test_another_kind_of_file_is_refused(ottla, ottla_broker, content):
     Path("in.parquet").write_bytes(content)
     result = ottla("produce", "t", "in.parquet", "--input", "parquet")
     assert (result.code, "in.parquet: " in result.err, ottla_broker.records("t")) == (1, True, [])
+
+
+def test_parquet_that_is_read_as_lines_is_doubted(ottla):
+    parquet.write_table(pa.table({"x": [1]}), "in.parquet")
+    result = ottla("produce", "t", "in.parquet", "--strict")
+    assert (result.code, "with --input parquet" in result.err) == (1, True)

@@ -132,6 +132,8 @@ def _check_first_line(line: bytes, source: str, delimiter: bytes, *, expects_nul
         )
     if line.startswith(_COMPRESSED):
         raise Refused(f"{source} is a gzip or zip file; decompress it first, or use --encoding binary")
+    if line.startswith(b"PAR1\x15"):
+        doubt(f"{source} is a Parquet file, but is read as lines; `ottla produce` reads its rows with --input parquet")
     if delimiter == b"\n" and b"\r" in line.rstrip(b"\r"):
         doubt(f"{source}, line 1 contains carriage returns; if they end its lines, use --delimiter '\\r'")
 
