@@ -18,7 +18,7 @@ from ottla.tables.columns import JSON, merged, replaced
 from ottla.tables.connect import ConnectReader
 from ottla.tables.errors import TableError, Unfit
 from ottla.tables.json_values import JsonReader
-from ottla.tables.readers import PlainReader, Reader
+from ottla.tables.readers import FormatReader, PlainReader
 from ottla.tables.registered import RegisteredReaders
 
 Format: TypeAlias = Literal["auto", "json", "connect", "registry", "text", "bytes"]
@@ -41,7 +41,7 @@ class PartDecoder:
         self._data_of = attrgetter(part)
         self._reader = _READERS.get(format)
         self._find = self._find_envelope
-        self._envelope: tuple[bytes, Reader] | None = None
+        self._envelope: tuple[bytes, FormatReader] | None = None
         self.type = pa.null() if self._reader is None else self._reader.type_of([])
         if format == "registry":
             if registry is None:
@@ -80,7 +80,7 @@ class PartDecoder:
         return pa.concat_arrays(arrays or [pa.nulls(0, self.type)]).take(pa.array(order, pa.int32())), problems
 
     def _read(
-        self, reader: Reader, group: _Group, *, is_screened: bool
+        self, reader: FormatReader, group: _Group, *, is_screened: bool
     ) -> Iterator[tuple[Sequence[int], pa.Array | str]]:
         """Yield arrays, and the problem of each record that is left out. A group that fails is read in halves."""
         positions, payloads = group
@@ -104,12 +104,12 @@ class PartDecoder:
                     rest[position] = payload
             yield from self._read(reader, (list(rest), list(rest.values())), is_screened=True)
 
-    def _grouped(self, records: list[Record], problems: dict[int, str]) -> dict[Reader, _Group]:
+    def _grouped(self, records: list[Record], problems: dict[int, str]) -> dict[FormatReader, _Group]:
         parts = list(map(self._data_of, records))
         if self._reader is not None:
             present = [position for position, data in enumerate(parts) if data is not None]
             return {self._reader: (present, parts if len(present) == len(parts) else [parts[at] for at in present])}
-        groups: dict[Reader, tuple[list[int], list[bytes]]] = defaultdict(lambda: ([], []))
+        groups: dict[FormatReader, tuple[list[int], list[bytes]]] = defaultdict(lambda: ([], []))
         for position, data in enumerate(parts):
             if data is not None:
                 try:
@@ -122,7 +122,7 @@ class PartDecoder:
                 payloads.append(payload)
         return dict(groups)
 
-    def _find_envelope(self, data: bytes, headers: Headers) -> tuple[Reader, bytes]:
+    def _find_envelope(self, data: bytes, headers: Headers) -> tuple[FormatReader, bytes]:
         known = self._envelope  # most records repeat the previous schema, which is most of their size
         if known is not None and data.startswith(known[0]) and data.endswith(b"}"):
             return known[1], data[len(known[0]) : -1]

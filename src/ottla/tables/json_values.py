@@ -21,7 +21,7 @@ from pyarrow import types
 from ottla.schemas.json_text import Number, compact, exact, is_numeral, load_value, shown
 from ottla.tables.columns import DECIMAL_DIGITS, JSON, MAX_FIELDS, NO_COLUMN, array_of, replaced
 from ottla.tables.errors import Path, TableError, Unfit
-from ottla.tables.readers import Reader
+from ottla.tables.readers import FormatReader
 
 MAX_DEPTH: Final = 16
 """Deeper objects and arrays are kept as JSON text. Arrow's interfaces refuse deeply nested types."""
@@ -42,7 +42,7 @@ def parse(payload: bytes) -> Any:
     return load_value(payload.decode("utf-8-sig"))
 
 
-class JsonReader(Reader):
+class JsonReader(FormatReader):
     """Reads JSON, whose type is inferred from the values."""
 
     def type_of(self, payloads: list[bytes]) -> pa.DataType:

@@ -35,7 +35,7 @@ _COMMITTED: Final = IsolationLevel.READ_COMMITTED
 
 
 @dataclass
-class Chunk:
+class RecordChunk:
     """Records that are decoded together, and the partition of each."""
 
     partitions: list[int] = field(default_factory=list)
@@ -52,7 +52,7 @@ class Chunk:
         return len(self.records) >= CHUNK_RECORDS or self.size >= CHUNK_BYTES
 
 
-class Source:
+class TopicSource:
     """A topic on a cluster. Each call has its own connections. Raises `KafkaError`."""
 
     def __init__(
@@ -93,13 +93,13 @@ class Source:
             logs = await log_ranges(admin, keys, _COMMITTED)
             return logs, await _offsets(admin, logs, start), await _offsets(admin, logs, end)
 
-    def read(self, ranges: Ranges) -> Generator[Chunk]:
+    def read(self, ranges: Ranges) -> Generator[RecordChunk]:
         """Yield the committed records in the ranges, in each partition's order."""
         loop, total = shared_loop(), sum(map(len, ranges.values()))
         done = dict.fromkeys(ranges, 0)
         chunks = self._chunks(ranges, done)
 
-        async def advance() -> Chunk | None:
+        async def advance() -> RecordChunk | None:
             return await anext(chunks, None)
 
         async def close() -> None:
@@ -121,10 +121,10 @@ class Source:
             if shows_progress:
                 show_progress("")
 
-    async def _chunks(self, ranges: Ranges, done: dict[TopicPartition, int]) -> AsyncGenerator[Chunk]:
+    async def _chunks(self, ranges: Ranges, done: dict[TopicPartition, int]) -> AsyncGenerator[RecordChunk]:
         async with Admin(self._bootstrap, cluster=self._settings) as admin:
             await self._check_topic(admin)
-            chunk = Chunk()
+            chunk = RecordChunk()
             async with aclosing(
                 read_ranges(admin.cluster, ranges, _COMMITTED, partition_bytes=PARTITION_BYTES)
             ) as runs:
@@ -133,7 +133,7 @@ class Source:
                     done[partition] = records[-1].offset + 1 - ranges[partition].start
                     if chunk.is_full:
                         yield chunk
-                        chunk = Chunk()
+                        chunk = RecordChunk()
             await admin.cluster.refresh()
             await self._check_topic(admin)
         if chunk.records:
@@ -168,7 +168,7 @@ def show_progress(text: str) -> None:
     sys.stderr.flush()
 
 
-def latest_of(chunks: Iterable[Chunk]) -> Iterator[Chunk]:
+def latest_of(chunks: Iterable[RecordChunk]) -> Iterator[RecordChunk]:
     """Keep what compaction would: each key's last record in its partition, unless that is a tombstone."""
     latest: dict[tuple[int, bytes | int], Record] = {}
     for chunk in chunks:
@@ -177,11 +177,11 @@ def latest_of(chunks: Iterable[Chunk]) -> Iterator[Chunk]:
             latest.pop(key, None)  # which keeps the offsets in order
             if record.value is not None or record.key is None:
                 latest[key] = record
-    chunk = Chunk()
+    chunk = RecordChunk()
     for (partition, _), record in latest.items():
         chunk.add(partition, [record])
         if chunk.is_full:
             yield chunk
-            chunk = Chunk()
+            chunk = RecordChunk()
     if chunk.records:
         yield chunk

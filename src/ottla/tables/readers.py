@@ -15,7 +15,7 @@ MAX_SCHEMA_FIELDS: Final = 10_000
 """Each use of a named type counts, because a short schema can otherwise expand to billions of columns."""
 
 
-class Reader(ABC):
+class FormatReader(ABC):
     """Decodes many keys or values that were written with the same schema."""
 
     @abstractmethod
@@ -31,7 +31,7 @@ class Reader(ABC):
         return None
 
 
-class TypedReader(Reader):
+class TypedReader(FormatReader):
     """A reader whose schema fixes the type."""
 
     type: pa.DataType

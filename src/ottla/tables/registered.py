@@ -16,9 +16,9 @@ from ottla.schemas.model import InvalidSchema, SchemaType
 from ottla.tables.errors import Unfit
 from ottla.tables.extra import require_extra
 from ottla.tables.json_values import JsonReader
-from ottla.tables.readers import PlainReader, Reader, TypedReader
+from ottla.tables.readers import FormatReader, PlainReader, TypedReader
 
-Finder = Callable[[bytes], tuple[Reader, bytes]]
+Finder = Callable[[bytes], tuple[FormatReader, bytes]]
 """Takes what follows the schema id, and returns its reader and the payload for that."""
 
 
@@ -42,7 +42,7 @@ class RegisteredReaders:
             self._latest = self._avro(shared_loop().run(registry.parse(found.schema)))
             self.latest_type = self._latest.type
 
-    def find(self, data: bytes, headers: Headers) -> tuple[Reader, bytes]:
+    def find(self, data: bytes, headers: Headers) -> tuple[FormatReader, bytes]:
         """Return a reader and its payload. Raises `ValueError`."""
         if not headers and (known := self._by_prefix.get(data[:5])):
             return known(data[5:])
@@ -78,7 +78,9 @@ class RegisteredReaders:
         return AvroReader(schema, self._latest if isinstance(self._latest, AvroReader) else None)
 
 
-def _find_message(schema: Any, readers: dict[tuple[int, ...], Reader], payload: bytes) -> tuple[Reader, bytes]:
+def _find_message(
+    schema: Any, readers: dict[tuple[int, ...], FormatReader], payload: bytes
+) -> tuple[FormatReader, bytes]:
     from ottla.schemas.protobuf.indexes import read_indexes
 
     indexes, rest = read_indexes(payload)

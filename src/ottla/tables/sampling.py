@@ -16,7 +16,7 @@ from ottla.search.fetching import Ranges, count
 from ottla.search.wrappers import split_envelope
 from ottla.tables.decoding import Format, PartDecoder
 from ottla.tables.json_values import parse
-from ottla.tables.ranges import Source
+from ottla.tables.ranges import TopicSource
 
 MIN_OFFSETS: Final = 10
 """At each end of a partition, however many partitions share the sample."""
@@ -25,7 +25,11 @@ _CONTROL: Final = re.compile(rb"[\x00-\x08\x0e-\x1a]")
 
 
 def decoders_for(
-    source: Source, ranges: Ranges, size: int | None, formats: Mapping[str, Format], registry: RegistryClient | None
+    source: TopicSource,
+    ranges: Ranges,
+    size: int | None,
+    formats: Mapping[str, Format],
+    registry: RegistryClient | None,
 ) -> dict[str, PartDecoder]:
     """Return the decoders for "key" and "value". The sample is read twice, so that it need not fit into memory."""
     each = count(ranges) if size is None else max(MIN_OFFSETS, size // max(1, len(ranges)))

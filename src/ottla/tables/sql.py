@@ -27,7 +27,7 @@ _MISSING_TABLE: Final = re.compile(r"Table with name ([\w.-]+) does not exist!")
 """DuckDB's list of a query's tables fails on `JOIN ... USING`, so its errors say which ones to add."""
 
 
-class _Scan:
+class _TopicScan:
     """Keeps a table's errors, of which DuckDB reports only the text."""
 
     def __init__(self, table: TopicTable, errors: list[Exception]) -> None:
@@ -78,7 +78,7 @@ def query(
         with translated():
             database.execute("SET TimeZone = 'UTC'; SET enable_progress_bar = false; SET lock_configuration = true")
             _check_is_query(database, text)
-            relation = _bind(database, text, lambda name: _Scan(open_topic(name), errors), topics)
+            relation = _bind(database, text, lambda name: _TopicScan(open_topic(name), errors), topics)
         yield relation.columns, batches(relation)
 
 
@@ -92,7 +92,7 @@ def _check_is_query(database: Any, text: str) -> None:
         raise TableError("expected one query, such as SELECT, DESCRIBE, SUMMARIZE or PIVOT; topics are only read")
 
 
-def _bind(database: Any, text: str, scan: Callable[[str], _Scan], topics: Iterable[str]) -> Any:
+def _bind(database: Any, text: str, scan: Callable[[str], _TopicScan], topics: Iterable[str]) -> Any:
     names = set(topics)
     for name in names:
         database.register(name, scan(name))

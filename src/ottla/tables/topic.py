@@ -22,7 +22,7 @@ from ottla.search.fetching import Ranges
 from ottla.tables.columns import replaced
 from ottla.tables.decoding import Format, PartDecoder
 from ottla.tables.errors import RecordMismatch
-from ottla.tables.ranges import Bound, Chunk, Source, latest_of
+from ottla.tables.ranges import Bound, RecordChunk, TopicSource, latest_of
 from ottla.tables.sampling import decoders_for
 
 METADATA_KEY: Final = "ottla"
@@ -48,7 +48,13 @@ class TopicTable:
     """
 
     def __init__(
-        self, source: Source, ranges: Ranges, decoders: Mapping[str, PartDecoder], *, latest: bool, keeps_errors: bool
+        self,
+        source: TopicSource,
+        ranges: Ranges,
+        decoders: Mapping[str, PartDecoder],
+        *,
+        latest: bool,
+        keeps_errors: bool,
     ) -> None:
         self._source, self._ranges, self._decoders = source, ranges, decoders
         self._latest, self._keeps_errors = latest, keeps_errors
@@ -114,7 +120,7 @@ class TopicTable:
             temporary.unlink(missing_ok=True)
         return rows
 
-    def _batch(self, chunk: Chunk) -> pa.RecordBatch:
+    def _batch(self, chunk: RecordChunk) -> pa.RecordBatch:
         records, stops_early = chunk.records, not self._keeps_errors
         keys, key_problems = self._decoders["key"].decode(records, stops_early=stops_early)
         values, value_problems = self._decoders["value"].decode(records, stops_early=stops_early)
@@ -198,7 +204,7 @@ def read_topic(
     if not isinstance(schema, pa.Schema | pa.DataType | None):
         raise wrong_type("schema", schema, "a pyarrow.Schema or a pyarrow.DataType")
     client = RegistryClient(registry) if isinstance(registry, str) else registry
-    source = Source(
+    source = TopicSource(
         bootstrap, conform("topic", topic, str), conform("cluster", cluster, ClusterSettings | None), progress
     )
     ranges = source.resolve(partitions, start, end)
