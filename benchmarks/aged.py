@@ -345,13 +345,13 @@ def measure(systems: Sequence[System], scales: Sequence[int], jobs: Sequence[str
                 with tempfile.TemporaryDirectory() as folder, AgedBroker(system, Path(folder), scale) as broker:
                     shutil.copytree(built, folder, dirs_exist_ok=True)
                     os.sync()  # what the copy left to write would be charged to the next writer
-                    measure_restart(broker, column, restarts)
-                    for name in (it for it in JOBS if it in jobs and (it, system.name) != ("scrubbing", KAFKA)):
-                        progress(f"{column}: {name}")
-                        try:
+                    try:
+                        measure_restart(broker, column, restarts)
+                        for name in (it for it in JOBS if it in jobs and (it, system.name) != ("scrubbing", KAFKA)):
+                            progress(f"{column}: {name}")
                             measure_job(broker, name, bystander, sheet, restarts, column)
-                        except (LoadFailed, OSError) as error:
-                            sheet.note(f"{name} failed: {error}")
+                    except (LoadFailed, OSError) as error:
+                        sheet.note(f"{column} failed: {error}")
                     broker.server.kill()
     return sheets
 
