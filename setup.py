@@ -46,6 +46,7 @@ COMPILED: Final = (
     "storage/journal/gathering.py",
     "storage/journal/layout.py",
     "storage/journal/writer.py",
+    "storage/live_batches.py",
     "storage/loader.py",
     "storage/log/context.py",
     "storage/log/index.py",

@@ -327,9 +327,10 @@ class ShardSet(Generic[StateT]):
     def _fail_load(self, log: ShardLog, error: Exception, retry_seconds: float) -> None:
         """Report the outage, and try again unless the stored bytes are at fault."""
         partition, services = log.shard.partition, self._services
-        if not isinstance(error, KafkaError | DecodeError):
+        may_be_transient = isinstance(error, KafkaError | OSError | ImportError)  # an import needs a file descriptor
+        if not may_be_transient and not isinstance(error, DecodeError):
             _log.error("loading %s failed unexpectedly", log, exc_info=error)
-        if not isinstance(error, KafkaError) or isinstance(error.__cause__, CorruptMessage):
+        if not may_be_transient or isinstance(error.__cause__, CorruptMessage):
             self._unreadable[partition], remedy = None, "it is repaired"
         else:
             again = partial(self._begin_load, partition, log.epoch, min(2 * retry_seconds, MAX_RELOAD_SECONDS))
