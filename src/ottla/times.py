@@ -14,7 +14,7 @@ from ottla.doubts import doubt
 
 MAX_TIMESTAMP_MS: Final = 2**63 - 1
 
-_MAX_AHEAD_MS: Final = 86_400_000  # allows for time zones and wrong clocks
+_MAX_AHEAD_MS: Final = 300_000  # allows for wrong clocks, but not for a forgotten time zone
 _UNITS_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
 _AGO: Final = re.compile(r"-(\d{1,100})(ms|s|m|h|d|w)")
 _PLAUSIBLE_MS: Final = (

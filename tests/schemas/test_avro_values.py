@@ -288,13 +288,12 @@ def test_a_value_that_does_not_fit_names_the_field(field, value, message):
 def test_a_doubtful_value_is_stored_with_one_warning(caplog, field, value, plainly, message):
     schema = avro(record(a=field))
     expected = schema.encode({"a": plainly}, from_json=True)
-    schema.refuse_doubts({"a": plainly})
     assert not caplog.messages
     assert [schema.encode({"a": value}, from_json=True) for _ in range(2)] == [expected] * 2
     (warning,) = caplog.messages
     assert re.search(message, warning)
-    with pytest.raises(InvalidValue, match=message):
-        schema.refuse_doubts({"a": value})
+    with Doubts(way_on="go on").applied(), pytest.raises(Doubt, match=message):
+        schema.encode({"a": value}, from_json=True)
 
 
 @pytest.mark.parametrize(
@@ -308,7 +307,6 @@ def test_a_doubtful_value_is_stored_with_one_warning(caplog, field, value, plain
 )
 def test_a_doubtful_branch_yields_to_a_later_one_unless_it_is_named(caplog, union, value, first):
     schema = avro(union)
-    schema.refuse_doubts(value)
     assert schema.encode(value, from_json=True)[0] == 2
     assert not caplog.messages
     assert schema.encode({first: value}, from_json=True)[0] == 0

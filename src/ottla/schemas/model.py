@@ -83,10 +83,6 @@ class ParsedSchema(ABC):
     def encode(self, value: Any, *, from_json: bool = False, message: str | None = None) -> bytes:
         """Invert `decode`. `message` selects a Protobuf message other than the first. Raises `InvalidValue`."""
 
-    def refuse_doubts(self, document: Any) -> None:
-        """Raise `InvalidValue` for JSON that may mean something else than `encode` stores. That only warns."""
-        return
-
     def message_names(self, *, nested: bool = True) -> list[str]:
         """Return the full names of a Protobuf schema's messages, in their order. Other formats have none."""
         return []

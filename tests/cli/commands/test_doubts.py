@@ -2,6 +2,7 @@
 
 import json
 import sys
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -47,6 +48,7 @@ SLIPS = [
     ("topics alter orders -c retention.ms=604800", "", "after 604.8 seconds"),
     ("configs set topic orders retention.bytes=0", "", "less than 1 MiB"),
     ("configs set broker default log.retention.ms=86400", "", "after 86.4 seconds"),
+    ("configs set broker default retention.ms=86400000", "", "did you mean log.retention.ms"),
     ("topics create audit -c retention.ms=7", "", "add --force"),
     ("topics create payments 3", "", "use --partitions"),
     ("topics delete orders 0", "", "ottla topics trim"),
@@ -55,6 +57,7 @@ SLIPS = [
     ("groups reset biling --to start --topic orders", "", "did you mean 'billing'"),
     ("consume orders --until end --group billing --filter z", "", "enable.auto.commit"),
     ("consume orders --from @-1h --until @-2h", "", "nothing is read"),
+    ("groups forget billing --topic orders --topic nope", "", "no offsets to forget"),
     (FUTURE_TRIM, "", "use --before end"),
     ("produce ordres", "d\n", "did you mean 'orders'"),
     ("produce orders -k 42", '{"order":42,"paid":true}\n' * 2, "use --key for a key"),
@@ -94,6 +97,16 @@ def test_a_terminal_is_strict_unless_the_user_says_otherwise(ottla, ottla_broker
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
     assert (ottla(FUTURE_TRIM).code, len(ottla_broker.records("orders"))) == (1, 3)
     assert (ottla(f"{FUTURE_TRIM} --no-strict").code, len(ottla_broker.records("orders"))) == (0, 0)
+
+
+def test_a_trim_at_one_offset_or_at_a_local_time_is_a_doubt(ottla, ottla_broker):
+    ottla_broker.create_topic("t", partitions=2)
+    for partition in (0, 1):
+        ottla_broker.produce("t", "v", partition=partition)
+    local = (datetime.now(UTC) + timedelta(hours=1)).strftime("%Y-%m-%dT%H:%M")
+    assert [ottla(f"topics trim t --strict --before {where}").code for where in ("1", f"@{local}")] == [1, 1]
+    assert len(ottla_broker.records("t")) == 2
+    assert ottla("topics trim t --strict --before 1 -p 0 -p 1").code == 0
 
 
 def test_the_environment_makes_a_whole_script_strict(ottla, monkeypatch):

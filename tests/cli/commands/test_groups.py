@@ -253,10 +253,8 @@ def test_a_reset_outside_the_log_uses_the_nearest_offset_and_warns(ottla: Ottla,
     assert (
         ottla("groups", "reset", "far", "--to", "-99").err == "shared-0 begins at 0, and -96 is before that: using 0\n"
     )
-    assert (
-        ottla("groups", "reset", "far", "--to", "@2099-01-01").err
-        == "shared-0 has no record at or after that time: using 3\n"
-    )
+    future = ottla("groups", "reset", "far", "--to", "@2099-01-01").err
+    assert future.endswith("shared-0 has no record at or after that time: using 3\n")
     assert ottla("groups", "reset", "far", "--to", "2").err == ""
 
 

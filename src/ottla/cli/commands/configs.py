@@ -24,6 +24,8 @@ from ottla.cli.common.safety import check_retention, force_option, unless_forced
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
 from ottla.client.admin.rules import check_topic_settings
+from ottla.config.effects import is_known_setting, similar_setting
+from ottla.doubts import doubt
 from ottla.errors import KafkaError
 
 ALL_BROKERS: Final = "default"
@@ -188,6 +190,9 @@ def _alter(
             check_topic_settings(resource.name, changes)
     if not force:
         check_retention(changes)
+    for name, value in changes.items() if resource.type is ResourceType.BROKER else ():
+        if value is not None and not is_known_setting(name) and (meant := similar_setting(name)):
+            doubt(f"{name} is no broker setting, so it would have no effect; did you mean {meant}?")
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:

@@ -203,6 +203,8 @@ def forget(
             ]
             if not chosen:
                 raise Refused(f"group {name!r} has no committed offsets{' for these partitions' if committed else ''}")
+            for topic in set(topics) - {one.topic for one in chosen}:
+                doubt(f"group {name!r} has no offsets to forget in {topic!r}; see `ottla groups describe`")
             results: Mapping[TopicPartition, KafkaError | None]
             if dry_run:
                 await require_api(admin, ApiKey.DELETE_SHARE_GROUP_OFFSETS if is_share else ApiKey.OFFSET_DELETE)

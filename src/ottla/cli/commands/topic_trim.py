@@ -23,6 +23,7 @@ from ottla.client.metadata import TopicInfo
 from ottla.client.results import all_or_raise
 from ottla.clock import SystemClock
 from ottla.config.topic_settings import MIRROR
+from ottla.doubts import doubt
 from ottla.errors import InvalidTopicException, KafkaError, PolicyViolation
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 from ottla.protocol.apis import ApiKey
@@ -59,7 +60,7 @@ from ottla.protocol.apis import ApiKey
 def trim(name: str, before: str, partitions: tuple[int, ...], dry_run: bool, as_json: bool, bootstrap: str) -> None:
     """Permanently delete the records before an offset or a time.
 
-    Nothing is deleted if the offset is past the end of any selected partition. A time that is more than a day ahead
+    Nothing is deleted if the offset is past the end of any selected partition. A time in the future
     is a likely mistake; see --strict.
     """
     harm = "records up to the present would be deleted; to delete all, use --before end"
@@ -77,6 +78,8 @@ def trim(name: str, before: str, partitions: tuple[int, ...], dry_run: bool, as_
             beginnings = await _offsets(admin, selected, EARLIEST_TIMESTAMP)
             targets = await _targets(admin, selected, before, timestamp_ms)
             targets = {partition: max(offset, beginnings[partition]) for partition, offset in targets.items()}
+            if before.isdecimal() and not partitions and sum(targets[one] > beginnings[one] for one in selected) > 1:
+                doubt(f"each partition has its own offsets, and all are trimmed at {before}; select with --partition")
             results = await _trim(admin, topic, targets, dry_run=dry_run)
         rows = [
             (

@@ -8,7 +8,6 @@ from typing import Any, Final
 from avro.schema import make_avsc_object
 
 from ottla.doubts import Doubts
-from ottla.schemas.avro.logical import TRUNCATED
 from ottla.schemas.avro.scalars import Output, ValueForm, Writer, expected, scalar_writer, write_long
 from ottla.schemas.avro.unions import RECORDS, Union
 from ottla.schemas.json_text import shortened, shown
@@ -31,7 +30,7 @@ class AvroEncoder:
         self._unions: dict[int, Union] = {}
         self._doubts = Doubts()
 
-    def encode(self, type_: Any, value: Any, *, refuses_doubts: bool = False) -> bytes:
+    def encode(self, type_: Any, value: Any) -> bytes:
         """Return the encoding of `value`, and report where it may mean something else. Raises `InvalidValue`."""
         out = Output()
         try:
@@ -41,8 +40,6 @@ class AvroEncoder:
         except RecursionError:
             raise InvalidValue("the value is nested too deeply for this schema's unions") from None
         for kind, problem in out.doubts.items() if out.doubts else ():
-            if refuses_doubts and kind != TRUNCATED:
-                raise InvalidValue(problem)
             self._doubts.report(problem, kind)
         return bytes(out)
 

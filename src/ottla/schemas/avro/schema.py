@@ -42,9 +42,6 @@ class AvroSchema(ParsedSchema):
         payload = (self._json if from_json else self._python).encode(self.root, value)
         return self.without_length(payload) if self._is_bare else payload
 
-    def refuse_doubts(self, document: Any) -> None:
-        self._json.encode(self.root, document, refuses_doubts=True)
-
     def without_length(self, payload: bytes) -> bytes:
         if self._is_bare:
             for size in range(1, min(len(payload), 5) + 1):
