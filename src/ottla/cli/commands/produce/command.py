@@ -58,7 +58,7 @@ from ottla.errors import KafkaError, MessageTooLarge
 @click.argument("topic")
 @click.argument("files", nargs=-1, metavar="[FILE]...", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
 @click.option("--key-separator", metavar="TEXT", help="Split each line into key and value at TEXT.")
-@click.option("-k", "short_separator", hidden=True, help="Like --key-separator. In kcat, -k gives the key itself.")
+@click.option("-k", "short_separator", metavar="TEXT", help="Prefer --key-separator; what kcat calls -k is --key here.")
 @click.option("--key", metavar="TEXT", help="One key for all records.")
 @click.option(
     "--key-field",
