@@ -4,6 +4,7 @@ from tests.simulation.planted.catalog import Planted
 
 MEMBERSHIP, CLASSIC = "client/group/membership.py", "client/group/classic.py"
 GROUP, CONSUMER = "client/consumer/group_consumer.py", "client/consumer/consumer.py"
+PROCESSING = "client/consumer/processing.py"
 PLANTED_IN_CLIENT = {
     # Membership
     "no_heartbeats_in_a_rebalance": Planted(
@@ -35,6 +36,24 @@ PLANTED_IN_CLIENT = {
     "assign_ignores_committed_offsets": Planted(GROUP, "await self.committed(added) if added and", "{} if", 11),
     "reset_is_silent": Planted(
         "client/consumer/fetch_errors.py", '_log.warning("%s: %s; cont', '_log.debug("%s: %s; cont'
+    ),
+    "revocation_is_acknowledged_first": Planted(
+        "client/group/consumer.py",
+        "                await self._assigner.revoke(revoked)\n",
+        "                self._acknowledge(dict(self._owned.items() & target.items()))\n"
+        "                await self._assigner.revoke(revoked)\n",
+    ),
+    "commit_omits_unchanged_positions": Planted(GROUP, "elif not only_changed:", "elif False:"),
+    # `process`
+    "process_commits_its_position": Planted(
+        PROCESSING, "if offset is None else min(offset, state.position)", "if True else offset", 3
+    ),
+    "process_keeps_its_read_ahead": Planted(
+        PROCESSING, "state.rewind(min(offset, state.position))", "state.rewind(state.position)", 3
+    ),
+    "process_ignores_keys": Planted("client/consumer/schedule.py", "record.key if by_key else lane", "lane", 3),
+    "revocation_waits_for_no_handler": Planted(
+        GROUP, "if self._progress is not None:  # the group", "if False:  # the group", 7
     ),
     # Several brokers
     "seek_forgets_the_epochs": Planted(
