@@ -383,6 +383,24 @@ async def test_a_stuck_handler_delays_a_revocation_for_half_the_poll_interval(sc
 
 
 @staged
+async def test_a_handler_that_returns_after_a_revocation_has_cancelled_it_is_not_committed(script):
+    class Listener(RebalanceListener):
+        async def on_revoked(self, partitions):
+            await asyncio.sleep(1)
+            await consumer.commit()
+
+    async def handler(record):
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(FOREVER * record.offset)
+
+    await fill(script, distinct(2))
+    consumer = member()
+    async with processing(consumer, handler, Listener(), drain_timeout_ms=0):
+        await consumer.subscribe("t", "other")
+        assert await committed() == [1]
+
+
+@staged
 async def test_work_on_a_lost_partition_is_cancelled_and_commits_nothing(script):
     await fill(script, distinct(2))
     handler = Handler(default=25)
