@@ -21,7 +21,7 @@ from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetcher import Fetcher
 from ottla.client.consumer.poller import Poller
 from ottla.client.consumer.records import ConsumerRecord, new_tuple
-from ottla.client.consumer.schedule import ORDERS, Job, PendingWindow, Schedule
+from ottla.client.consumer.schedule import ORDERS, Job, JobWindow, Schedule
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.consumer.workers import TaskWorkers, ThreadWorkers, describe
 from ottla.client.deserializing import Deserializers
@@ -89,10 +89,10 @@ class Processing:
         )
         workers = ThreadWorkers if options.uses_threads else TaskWorkers
         self._workers = workers(self._schedule, options.handler, options.on_error, self._fail)
-        self._windows: dict[PartitionState, PendingWindow] = {}
+        self._windows: dict[PartitionState, JobWindow] = {}
         self.held: set[PartitionState] = set()
         """The partitions that are paused because their windows are full, and not by the application."""
-        self._oldest: dict[PendingWindow, tuple[Job, float]] = {}
+        self._oldest: dict[JobWindow, tuple[Job, float]] = {}
         """Each window's oldest record, and since when it has been that."""
         self._backlog: Backlog | None = None
         self._errors: list[BaseException] = []
@@ -237,7 +237,7 @@ class Processing:
             self._fetcher.on_drained()
         return True
 
-    def _window_of(self, state: PartitionState) -> PendingWindow:
+    def _window_of(self, state: PartitionState) -> JobWindow:
         if state not in self._windows:
             self._windows[state] = self._schedule.open(state.partition)
         return self._windows[state]
@@ -330,7 +330,7 @@ class Processing:
         windows = {self._window_of(states[partition]) for partition in partitions}
         await self._drain(windows, min(max_seconds, self._options.drain_timeout_ms / 1000))
 
-    async def _drain(self, windows: set[PendingWindow], seconds: float) -> bool:
+    async def _drain(self, windows: set[JobWindow], seconds: float) -> bool:
         """Return whether all handlers have ended in time. The others are abandoned."""
         self._schedule.close(windows)
         with suppress(TimeoutError):
@@ -349,7 +349,7 @@ class Processing:
         self._abandon(windows)
         return not late
 
-    def _abandon(self, windows: Iterable[PendingWindow]) -> None:
+    def _abandon(self, windows: Iterable[JobWindow]) -> None:
         """Let nothing more of these windows start or finish."""
         self._workers.interrupt(self._schedule.abandon(set(windows)))
         self._progress.set()

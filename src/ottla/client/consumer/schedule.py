@@ -32,7 +32,7 @@ class Job:
 
     def __init__(
         self,
-        window: PendingWindow,
+        window: JobWindow,
         number: int,
         record: ConsumerRecord,
         lane: object,
@@ -53,7 +53,7 @@ class Job:
             self.size += OVERHEAD_BYTES + len(name) + len(value or b"")
 
 
-class PendingWindow:
+class JobWindow:
     """A partition's pending records: its oldest unfinished one, and all that were read after it."""
 
     def __init__(self, partition: TopicPartition) -> None:
@@ -104,9 +104,9 @@ class Schedule:
 
     # ---- called on the event loop
 
-    def open(self, partition: TopicPartition) -> PendingWindow:
+    def open(self, partition: TopicPartition) -> JobWindow:
         """Return a new window. If the partition was regained, its lanes wait for the handlers that still run."""
-        window = PendingWindow(partition)
+        window = JobWindow(partition)
         with self._lock:
             for job in self.running:
                 if job.window.partition == partition:
@@ -122,13 +122,11 @@ class Schedule:
     def _is_short(self) -> bool:
         return self._unfinished < 2 * self.concurrency or len(self.running) + len(self._ready) < self.concurrency
 
-    def room(self, window: PendingWindow) -> int:
+    def room(self, window: JobWindow) -> int:
         """Return how many more records the window may take."""
         return self._max_records - len(window.jobs)
 
-    def add(
-        self, window: PendingWindow, records: Iterable[ConsumerRecord], deserializers: Deserializers | None
-    ) -> None:
+    def add(self, window: JobWindow, records: Iterable[ConsumerRecord], deserializers: Deserializers | None) -> None:
         """Append raw records to a window, and note if that fills it."""
         lanes, by_key, lane = window.lanes, self._order == "key", True if self._order == "partition" else None
         with self._lock:
@@ -147,27 +145,27 @@ class Schedule:
                     lanes[job.lane] = job
             window.is_full = self._exceeds(window, 1)
 
-    def _exceeds(self, window: PendingWindow, fraction: float) -> bool:
+    def _exceeds(self, window: JobWindow, fraction: float) -> bool:
         """A partition may use more than its share of the bytes while the others leave them unused."""
         max_bytes = self._max_bytes * fraction
         is_large = self._size >= max_bytes and window.size * self.partitions >= max_bytes
         return is_large or len(window.jobs) >= self._max_records * fraction
 
-    def recheck(self, window: PendingWindow) -> None:
+    def recheck(self, window: JobWindow) -> None:
         """Note if a full window has got room because other partitions have released memory."""
         with self._lock:
             window.is_full = window.is_full and self._exceeds(window, 0.5)
 
-    def first_unfinished(self, window: PendingWindow) -> int | None:
+    def first_unfinished(self, window: JobWindow) -> int | None:
         """Return the lowest unfinished offset. After a truncation, that need not be the oldest record's."""
         with self._lock:
             return min((job.record.offset for job in window.jobs if not job.is_finished), default=None)
 
-    def oldest(self, window: PendingWindow) -> Job | None:
+    def oldest(self, window: JobWindow) -> Job | None:
         with self._lock:
             return window.jobs[0] if window.jobs else None
 
-    def running_in(self, windows: set[PendingWindow]) -> list[Job]:
+    def running_in(self, windows: set[JobWindow]) -> list[Job]:
         """Return the running records of these windows, unless they are abandoned."""
         with self._lock:
             return [job for job in self.running if job.window in windows and not job.window.is_abandoned]
@@ -178,17 +176,17 @@ class Schedule:
             if job.window.is_open:
                 heappush(self._ready, (job.number, job))
 
-    def pause(self, window: PendingWindow) -> None:
+    def pause(self, window: JobWindow) -> None:
         with self._lock:
             window.parked = window.parked or []
 
-    def resume(self, window: PendingWindow) -> None:
+    def resume(self, window: JobWindow) -> None:
         with self._lock:
             for job in window.parked or ():
                 heappush(self._ready, (job.number, job))
             window.parked = None
 
-    def close(self, windows: Iterable[PendingWindow]) -> None:
+    def close(self, windows: Iterable[JobWindow]) -> None:
         """Start no further record of these windows. Only their running records stay in the lanes."""
         with self._lock:
             closed = [window for window in windows if window.is_open]
@@ -202,7 +200,7 @@ class Schedule:
             self._ready = [entry for entry in self._ready if entry[1].window.is_open]
             heapify(self._ready)
 
-    def abandon(self, windows: set[PendingWindow]) -> list[Job]:
+    def abandon(self, windows: set[JobWindow]) -> list[Job]:
         """Close windows, and return their running records, which can no longer finish."""
         self.close(windows)
         jobs = self.running_in(windows)
@@ -210,7 +208,7 @@ class Schedule:
             window.is_abandoned = True
         return jobs
 
-    def discard(self, window: PendingWindow) -> None:
+    def discard(self, window: JobWindow) -> None:
         """Release the memory of an abandoned window."""
         with self._lock:
             self._unfinished -= sum(not job.is_finished for job in window.jobs)
