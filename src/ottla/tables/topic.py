@@ -39,7 +39,7 @@ class TopicTable:
 
     pandas, Polars, DuckDB and pyarrow accept it as an Arrow stream, and report its errors as their own. Its methods
     raise `RecordMismatch`, `KafkaError` or `RegistryError`. `OffsetOutOfRange` means that retention has deleted records
-    before they were read.
+    before they were read. The constructor is internal.
 
     Attributes:
         topic: The topic's name.
