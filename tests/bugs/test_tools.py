@@ -73,6 +73,8 @@ WORDS_OF = {
     "topics offsets": ("nope",),
     "produce": ("nope",),
     "consume": ("nope",),
+    "sql": ("from nope",),
+    "export": ("nope", "nope.parquet"),
     "groups describe": ("nope",),
     "groups members": ("nope",),
     "groups reset": ("nope", "--topic", "nope", "--to", "start"),

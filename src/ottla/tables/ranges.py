@@ -6,6 +6,7 @@ The client's background loop fetches them, so callers may be on any thread, or i
 from __future__ import annotations
 
 import sys
+import threading
 from collections.abc import AsyncGenerator, Collection, Generator, Iterable, Iterator, Mapping
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
@@ -32,6 +33,7 @@ PROGRESS_OFFSETS: Final = 100_000
 Bound: TypeAlias = int | str | datetime | Mapping[int, int] | None
 
 _COMMITTED: Final = IsolationLevel.READ_COMMITTED
+_has_progress: Final = threading.Event()
 
 
 @dataclass
@@ -163,9 +165,11 @@ async def _offsets(admin: Admin, logs: Ranges, bound: Bound) -> dict[TopicPartit
 
 
 def show_progress(text: str) -> None:
-    """Write a line that the next output overwrites."""
-    sys.stderr.write(f"{text:79}\r")
-    sys.stderr.flush()
+    """Write a line that the next one overwrites. No text removes it."""
+    if text or _has_progress.is_set():
+        (_has_progress.set if text else _has_progress.clear)()
+        sys.stderr.write(f"{text:79}\r")
+        sys.stderr.flush()
 
 
 def latest_of(chunks: Iterable[RecordChunk]) -> Iterator[RecordChunk]:

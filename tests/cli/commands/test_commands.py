@@ -240,6 +240,8 @@ UNREACHABLE = [
     ("quotas", "list"),
     ("quotas", "set", "--user", "u", "producer_byte_rate=1"),
     ("quotas", "unset", "--user", "u", "producer_byte_rate"),
+    ("sql", "from t"),
+    ("export", "t", "t.parquet"),
     ("mirror", "run", "--source", DEAD),
     ("mirror", "status"),
     ("mirror", "promote"),
@@ -266,6 +268,8 @@ def file(tmp_path: Path) -> str:
 
 @pytest.mark.parametrize("words", UNREACHABLE, ids=" ".join)
 def test_a_dead_port_is_exit_code_3_and_named(ottla: Ottla, words: tuple[str, ...], file: str) -> None:
+    if words[0] in ("sql", "export"):
+        pytest.importorskip("duckdb", reason="the tables extra is not installed, as under Wine")
     code, out, err = ottla(*(word.format(file=file) for word in words), "-b", DEAD, stdin=b"x\n")
 
     assert (code, out) == (3, "")
