@@ -63,3 +63,44 @@ def test_a_copier_reports_records_that_do_not_come_and_copies_them_later(orders,
         withheld.clear()
         orders.wait_until_identical()
     assert values(orders.target) == [b"a", b"b", b"c", b"d"]
+
+
+def test_a_lagging_high_watermark_does_not_explain_an_empty_response(orders, withheld, monkeypatch):
+    orders.copy()
+    withheld.add(2)
+    withholding = side.send_fetch
+
+    async def send_fetch(*arguments, **options):
+        fetched = await withholding(*arguments, **options)
+        for row in fetched.partitions.values():
+            if not row.records:
+                row.high_watermark = 2
+        return fetched
+
+    monkeypatch.setattr(side, "send_fetch", send_fetch)
+    result = orders.ottla("mirror", "status", "-b", orders.target.address)
+    assert (result.code, f"{UNREADABLE} 2" in result.err) == (1, True), result.err
+
+
+@pytest.mark.parametrize(("is_tiered", "code"), [("false", 0), ("true", 1)])
+def test_an_older_server_may_lack_a_compacted_topics_last_batch_unless_it_is_tiered(
+    orders, withheld, monkeypatch, is_tiered, code
+):
+    orders.copy()
+    withheld.add(2)
+    topic_settings = side.Side.topic_settings
+
+    async def compacted(self, topics, names=None):
+        found = await topic_settings(self, topics, names)
+        for settings in found.values():
+            if policy := settings.get("cleanup.policy"):
+                settings["cleanup.policy"] = replace(policy, value="compact")
+                settings["redpanda.remote.read"] = replace(policy, value=is_tiered)
+        return found
+
+    monkeypatch.setattr(
+        side, "has_topic_ids_in_produce", lambda connection: connection.address != orders.source.address
+    )
+    monkeypatch.setattr(side.Side, "topic_settings", compacted)
+    result = orders.ottla("mirror", "status", "-b", orders.target.address)
+    assert (result.code, f"{UNREADABLE} 2" in result.err) == (code, bool(code)), result.err

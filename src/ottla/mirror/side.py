@@ -49,6 +49,7 @@ PROBE_WAIT_MS: Final = 1_000
 FETCH_BYTES: Final = 1024 * 1024
 THROTTLED_SECONDS: Final = 60.0
 """How long `fetch` waits for a quota. That can take longer than the API timeout, and is no failure."""
+_TIERED: Final = ("remote.storage.enable", "confluent.tier.enable", "redpanda.remote.read")
 _OMITTED: Final = "the response omits the partition, as it does over a quota"
 
 States = dict[TopicPartition, "MirrorPartitionState | KafkaError"]
@@ -217,7 +218,7 @@ class Side:
     async def batches_at(
         self, offsets: Mapping[TopicPartition, tuple[TopicId, int]]
     ) -> dict[TopicPartition, bytes | KafkaError]:
-        """Return the first batch at or after each offset. It is empty if the log has none."""
+        """Return the first batch at or after each offset below the log's end. It is empty if there is none."""
         positions = {key: self.position(key, *where, PROBE_BYTES) for key, where in offsets.items()}
         found = await call_leaders(self.cluster, positions, partial(self._first_batches, positions, 0), NO_RETRIES)
         # Only a response's first batch may be oversized, and Kafka may read only one partition from its remote tier.
@@ -245,25 +246,28 @@ class Side:
             if row is None:
                 found[key] = RequestTimedOut(_OMITTED)
                 continue
-            records, offset = records_of(row), positions[key].offset
-            found[key] = error_for_code(row.error_code) or bytes(records[: max(next_batch_size(records, 0), 0)])
-            if found[key] == b"" and offset < row.high_watermark:
-                found[key] = NoRecords(key, offset)
+            records = records_of(row)
+            batch = bytes(records[: max(next_batch_size(records, 0), 0)])
+            # The response's high watermark does not explain an empty one, since a new leader's may lag.
+            found[key] = error_for_code(row.error_code) or batch or NoRecords(key, positions[key].offset)
         return found
 
     async def _is_blank(self, key: TopicPartition, topic_id: TopicId, offset: int) -> bool:
         """Return whether the log has no batch from `offset` to its end. An empty fetch alone does not show that.
 
-        An Ottla answers this question. Only the compaction of an older Kafka removes a log's last batch, and Kafka
-        does not tier compacted topics, so there the empty fetch is accepted.
+        An Ottla answers this question. Only the compaction of an older Kafka removes a log's last batch, so there the
+        empty fetch is accepted for a compacted topic, unless it is tiered. Kafka never tiers one, but others do.
         """
         if await self.next_producer_id() is not None:
             state = (await self.send({key: Copy(topic_id, CopiedPartition(probe_offset=offset))}))[key]
             return not isinstance(state, KafkaError) and state.is_blank
         if has_topic_ids_in_produce(await self.cluster.any_connection()):
             return False
-        settings = (await self.topic_settings([key.topic], ["cleanup.policy"]))[key.topic]
-        return not isinstance(settings, KafkaError) and any("compact" in (one.value or "") for one in settings.values())
+        settings = (await self.topic_settings([key.topic]))[key.topic]
+        if isinstance(settings, KafkaError):
+            return False
+        values = {name: one.value or "" for name, one in settings.items()}
+        return "compact" in values.get("cleanup.policy", "") and "true" not in map(values.get, _TIERED)
 
 
 def has_topic_ids_in_produce(connection: Connection) -> bool:
