@@ -18,6 +18,7 @@ OPERATOR: Final = r"(?:==|!=|<=|>=|[=<>~])"
 _COMPARISON: Final = re.compile(rf'((?:{QUOTED}|[^"=!<>~])++)({OPERATOR})(.*)', re.DOTALL)
 _LIKE_A_CONDITION: Final = re.compile(rf"[\s,;&|][\w.-]*+\s?{OPERATOR}")
 _KEYWORD: Final = re.compile(r"(?<![^\s)])(?i:and|or)(?![^\s(])|&&|\|\|")
+_PREFIX: Final = re.compile(r"(?i:not|where)\s")
 _QUOTES: Final = tuple("\"'`\u201c\u201e\u2018")
 _NUMBER: Final = re.compile(r"-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]{1,9})?")
 _ORDERS: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
@@ -93,8 +94,13 @@ class FieldCondition:
         return (isinstance(field, str) or not self._is_quoted) and _spelled(field) == self._text
 
 
+def is_odd_name(path: FieldPath) -> bool:
+    """Return whether a field's name seems to hold syntax that was not understood, as in `not a = 1`."""
+    return bool(_PREFIX.match(path.text)) or _holds_syntax(re.sub(QUOTED, "name", path.text))
+
+
 def _holds_syntax(text: str) -> bool:
-    """Return whether a bare value has a joining word, an operator, or an unmatched quote or parenthesis."""
+    """Return whether a bare name or value has a joining word, an operator, or an unmatched quote or parenthesis."""
     is_unmatched = text.startswith(_QUOTES) or text.count("(") != text.count(")")
     return is_unmatched or (not text.isalpha() and bool(_KEYWORD.search(text) or _LIKE_A_CONDITION.search(text)))
 

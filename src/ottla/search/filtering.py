@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
+from ottla.search.comparing import is_odd_name
 from ottla.search.conditions import FieldFilter, Test, all_hold
 from ottla.search.decoding import THREAD_BYTES
 from ottla.search.errors import Unexaminable
@@ -20,6 +21,7 @@ class RecordFilter:
 
     Attributes:
         doubt: A warning if the conditions may be read in another way than they were meant.
+        odd_name: The first name of a field that may be a mistyped condition.
         has_examined: Whether it has been given a record.
     """
 
@@ -31,6 +33,7 @@ class RecordFilter:
         self._tests += [one.matches for one in filters]
         self._unseen = list({path.text: path for one in filters for path in one.paths}.values())
         self.doubt = next((one.doubt for one in filters if one.doubt), "")
+        self.odd_name = next((path.text for path in self._unseen if is_odd_name(path)), "")
         self.has_examined = False
 
     def __bool__(self) -> bool:

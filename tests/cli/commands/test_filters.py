@@ -1,6 +1,7 @@
 """`ottla consume --filter` and `--where`."""
 
 import json
+import re
 import shlex
 
 import pytest
@@ -8,10 +9,12 @@ import pytest
 from ottla.client import TopicPartition, sync
 from tests.support.ports import find_free_port
 
+COMMITTING = ("--protocol", "consumer", "-X", "enable.auto.commit=true")
+
 
 @pytest.fixture
 def topic(ottla, request):
-    name = request.node.originalname
+    name = re.sub(r"\W", "_", request.node.name)
     ottla("topics", "create", name)
     changes = [{"schema": None, "payload": {"id": number, "op": op}} for number, op in enumerate("cdcdcc")]
     lines = "".join(f"k{number}|{json.dumps(change)}\n" for number, change in enumerate(changes))
@@ -78,16 +81,25 @@ def unexaminable(ottla, topic):
     return ("consume", topic, "-u", "end", "--format", "%o", "--where", "op = d")
 
 
-def test_unexamined_records_are_counted_and_fail_the_command(ottla, topic, unexaminable):
-    result = ottla(*unexaminable)
-    assert (result.code, result.out) == (1, "138")
+@pytest.mark.parametrize(("rule", "code"), [((), 0), (("--strict",), 1)])
+def test_unexamined_records_are_counted_and_fail_a_strict_command(ottla, topic, unexaminable, rule, code):
+    result = ottla(*unexaminable, *rule)
+    assert (result.code, result.out) == (code, "138")
     assert "4 did not match" in result.err
     assert f"2 records could not be examined, the first in {topic}-0 at offset 6: " in result.err
     assert ottla(*unexaminable, "--quiet").err.count("could not be examined") == 1
 
 
-def test_a_group_stops_before_an_unexamined_record_and_can_skip_it(ottla, unexaminable):
-    options = (*unexaminable, "--group", "a group", "--protocol", "consumer")
+def test_a_group_in_a_script_reports_unexamined_records_and_continues(ottla, unexaminable):
+    options = (*unexaminable, "--group", "lenient", *COMMITTING)
+    result = ottla(*options)
+    assert (result.code, result.out, result.err.count("--strict stops before them")) == (0, "138", 1)
+    assert "2 records could not be examined" in result.err
+    assert ottla(*options).out == ""
+
+
+def test_a_strict_group_stops_before_an_unexamined_record_and_can_skip_it(ottla, unexaminable):
+    options = (*unexaminable, "--group", "a group", *COMMITTING, "--strict")
     for printed in ("13", ""):
         result = ottla(*options)
         assert (result.code, result.out) == (1, printed)
@@ -96,10 +108,25 @@ def test_a_group_stops_before_an_unexamined_record_and_can_skip_it(ottla, unexam
     assert (result.code, result.out) == (0, "8")
 
 
-def test_a_record_that_cannot_be_decoded_is_unexamined(ottla, topic):
+def test_an_unreachable_registry_fails_a_search_and_stops_a_group(ottla, address, topic):
     ottla("produce", topic, "--input", "whole", "--encoding", "binary", stdin=b"\0\0\0\0\1\2")
     down = ("--registry", f"http://127.0.0.1:{find_free_port()}", "-X", "max.retries=0")
-    for condition in (("--where", "id = 9"), ("--filter", "absent")):
+    for condition in (("--where", "id = 9"), ("--filter", "absent"), ("--where", "id = 9", "-g", topic, *COMMITTING)):
         result = ottla("consume", topic, "-u", "end", *down, *condition)
         assert result.code == 1
         assert "at offset 6: cannot reach the schema registry" in result.err
+    with sync.Admin(address) as admin:
+        assert admin.groups.committed(topic)[TopicPartition(topic, 0)].offset == 6
+
+
+def test_text_and_binary_values_among_json_do_not_fail_a_script(ottla, topic):
+    for value in (b"plain text", b"\xff\xfe", (7).to_bytes(8)):
+        ottla("produce", topic, "--input", "whole", "--encoding", "binary", stdin=value)
+    assert offsets(ottla, topic, "--where", "op = d") == "13"
+
+
+def test_a_group_that_commits_refuses_a_name_that_holds_syntax(ottla, topic):
+    for text in ("not op = d", "where op = d", "deleted and op = d", "1 = 1 and 'op' = d"):
+        assert ottla("consume", topic, "-u", "end", "-g", topic, *COMMITTING, "--where", text).code == 2
+    assert offsets(ottla, topic, "--where", "not after = 1") == ""
+    assert offsets(ottla, topic, "-g", topic, *COMMITTING, "--where", '"not after" = 1 or op = d') == "13"

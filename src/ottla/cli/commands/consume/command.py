@@ -146,8 +146,8 @@ def consume(
     --registry implies --decode. A record that cannot be decoded is printed raw, and a warning gives the reason.
 
     --filter and --where are the console's search, and apply after decoding. --count counts only the matches. A group
-    also commits the records that do not match, so it does not get them again. If a record cannot be examined, the
-    exit code is 1, and a group stops before it.
+    also commits the records that do not match, so it does not get them again. Records that cannot be examined are
+    reported. With --strict the exit code is then 1, and a group stops before the first.
 
     \b
     Formats: %t topic  %p partition  %o offset  %T timestamp in ms  %D timestamp
@@ -202,6 +202,7 @@ def consume(
             assert member is not None
             if matching is not None and member.enable_auto_commit:
                 selector.committing_group = group_id
+                _check_names(matching)
             if matching is not None and properties.get("enable.auto.commit") is None:
                 doubt(
                     f"group {group_id!r} also commits the records that do not match, and will not get them again; "
@@ -252,6 +253,16 @@ def _filter(text: str | None, part: str | None, where: tuple[str, ...]) -> Recor
     if matching.doubt:  # it would probably match nothing, and a group would commit every record unread
         raise click.BadParameter(matching.doubt, param_hint="--where")
     return matching
+
+
+def _check_names(matching: RecordFilter) -> None:
+    """A field that no record had is named at the end, which is too late for a group that commits."""
+    if name := matching.odd_name:
+        raise click.BadParameter(
+            f"{name[:80]!r} is taken as the name of a field. Put it in double quotes if it is one, "
+            "or write whole conditions, as in a = 1 and b != 2.",
+            param_hint="--where",
+        )
 
 
 def _check_share_options(group_id: str) -> None:

@@ -32,6 +32,11 @@ class SchemaDecoder:
         self._local = local
         self._warnings = 0
 
+    @property
+    def has_outage(self) -> bool:
+        """Whether the registry has been unreachable or has refused the login."""
+        return self._registry is not None and self._registry.outage is not None
+
     async def decode(self, record: Record, report: Callable[[str], None]) -> Record:
         """Return the record with a key and value that may be `Explained`. `report` gets the problems for `warn`."""
         stored, decoded = {"key": record.key, "value": record.value}, {}
@@ -49,7 +54,7 @@ class SchemaDecoder:
         """Tell a filter why `decode` left the "key" or "value" raw, unless it simply has no schema."""
         problem = shown.fields.get(f"{name}_error", NO_SCHEMA_ID) if isinstance(shown, Explained) else NO_SCHEMA_ID
         if problem != NO_SCHEMA_ID:
-            part.problem, part.is_mismatch = str(problem), self._registry is None or self._registry.outage is None
+            part.problem, part.is_mismatch = str(problem), not self.has_outage
 
     def warn(self, partition: TopicPartition, offset: int, problem: str) -> None:
         """Warn of a record that is printed."""

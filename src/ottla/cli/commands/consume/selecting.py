@@ -8,6 +8,7 @@ from collections.abc import Coroutine, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ottla.cli.common.output import FAILED, Refused, say_error, warn
+from ottla.doubts import Doubt, doubt
 from ottla.model import TopicPartition
 from ottla.records.record import Record
 from ottla.search.errors import Unexaminable
@@ -31,9 +32,12 @@ class SelectedRecords(NamedTuple):
 class RecordSelector:
     """Decodes and filters. With `suggests_decoding`, it mentions --decode at the first value that seems to need it.
 
+    A record that cannot be examined is a doubt. If the registry is unavailable it is a failure, since any record may
+    be affected and another run would examine them. Where either fails the command, a group stops before the record.
+
     Attributes:
         skipped: How many records the filter has left out.
-        committing_group: The group that commits the examined records. It stops before one that cannot be examined.
+        committing_group: The group that commits the examined records.
     """
 
     def __init__(
@@ -59,9 +63,10 @@ class RecordSelector:
         finally:
             for name in [] if self._filter is None else self._filter.absent_fields:
                 warn(f"no record had the field {name!r}; check its spelling and its whole path")
-            if self._unexamined:
+            if self._unexamined and self._is_failure(str(self._unexamined)):
                 say_error(str(self._unexamined))
-        return FAILED if self._unexamined else code
+                code = FAILED
+        return code
 
     async def select(self, partition: TopicPartition, records: Sequence[Record], limit: int | None) -> SelectedRecords:
         """Examine records until `limit` of them are selected. Raises `Refused` for a group."""
@@ -86,9 +91,10 @@ class RecordSelector:
                 else:
                     self.skipped += 1
             except Unexaminable as error:
-                if self.committing_group is not None and examined:
-                    break  # the records before it are printed first
-                self._pass_over(partition, record.offset, str(error))
+                if not self._pass_over(found := UnexaminedRecord(partition, record.offset, str(error))):
+                    if examined:
+                        break  # the records before it are printed first
+                    raise self._group_stop(found) from None
             examined += 1
             if examined % RECORDS_PER_YIELD == 0:
                 await asyncio.sleep(0)  # for heartbeats and signals
@@ -110,17 +116,34 @@ class RecordSelector:
             for problem in problems:
                 self._decoder.warn(partition, offset, problem)
 
-    def _pass_over(self, partition: TopicPartition, offset: int, reason: str) -> None:
-        if (group := self.committing_group) is not None:
-            reset = ["groups", "reset", group, "-t", partition.topic, "-p", str(partition.partition)]
-            raise Refused(
-                f"1 record could not be examined, in {UnexaminedRecord(partition, offset, reason)}. The group stopped "
-                f"before it. Remove the cause and try again, or skip it with "
-                f"`ottla {shlex.join(reset)} --to {offset + 1}`"
-            )
-        self._unexamined.add(partition, offset, reason)
+    def _is_failure(self, problem: str) -> bool:
+        """Return whether unexamined records fail the command, and otherwise warn of `problem`."""
+        if self._decoder is not None and self._decoder.has_outage:
+            return True
+        try:
+            doubt(problem)
+        except Doubt:
+            return True
+        return False
+
+    def _pass_over(self, record: UnexaminedRecord) -> bool:
+        """Count a record, or return False if the group must stop before it."""
+        if (group := self.committing_group) is not None and self._is_failure(
+            f"group {group!r} commits the records that cannot be examined; --strict stops before them"
+        ):
+            return False
+        self._unexamined.add(*record)
         if self._is_following and self._unexamined.count == 1:  # the end may never come
             warn(f"{self._unexamined}; further ones are counted at the end")
+        return True
+
+    def _group_stop(self, record: UnexaminedRecord) -> Refused:
+        topic, partition = record.partition
+        reset = shlex.join(["groups", "reset", str(self.committing_group), "-t", topic, "-p", str(partition)])
+        return Refused(
+            f"the group stopped before a record that could not be examined, in {record}. Remove the cause and try "
+            f"again, or skip it with `ottla {reset} --to {record.offset + 1}`"
+        )
 
     def _suggest_decoding(self, partition: TopicPartition, records: Sequence[Record]) -> None:
         from ottla.search.decoding import may_name_schema
