@@ -578,11 +578,12 @@ class Dialer:
         wait = self._retry_at.get(address, 0.0) - loop.time()
         if wait > 0:
             await asyncio.sleep(wait)
+        skipped = self._timeouts[address]
         try:
-            connection = await open_connection(host, port, self._settings, identity, skipped=self._timeouts[address])
+            connection = await open_connection(host, port, self._settings, identity, skipped=skipped)
         except KafkaError as error:
             if isinstance(error, ConnectionLost) and error.reason.startswith(_TIMED_OUT):
-                self._timeouts[address] += 1
+                self._timeouts[address] = skipped + 1  # simultaneous attempts at one IP address count once
             self.note_failure(address)
             raise
         self._failures.pop(address, None)
