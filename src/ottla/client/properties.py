@@ -46,12 +46,16 @@ Parser = Callable[[str], object]
 
 
 class Property(NamedTuple):
-    """One property. `field` defaults to the name with underscores; `aliases` are librdkafka's names for it."""
+    """One property. `field` defaults to the name with underscores; `aliases` are librdkafka's names for it.
+
+    An invalid value of one that `is_lenient` is ignored with a warning, since released programs may contain any value.
+    """
 
     section: Section
     parse: Parser
     field: str | None = None
     aliases: tuple[str, ...] = ()
+    is_lenient: bool = False
 
 
 def _integer(minimum: int = 0, maximum: int = INT32_MAX, *, unit: int = 1) -> Parser:
@@ -123,6 +127,7 @@ _BOOLEAN: Final = _with_special({"1": True, "0": False}, _choice(true=True, fals
 _FLAG: Final = _with_special({"1": "true", "0": "false"}, _choice("true", "false"))
 """A boolean as text, which is how all security properties are passed on."""
 _LEVEL: Final = _with_special({"-1": None}, _integer(-131_072, 22))
+_IDLE_MS: Final = _with_special({"-1": 0}, _integer(0, INT64_MAX))
 _SECURE_PROTOCOLS: Final = ("SSL", "SASL_PLAINTEXT", "SASL_SSL")
 _LIBRDKAFKA_RESETS: Final = {
     "smallest": "earliest",
@@ -177,10 +182,10 @@ _KAFKA_PROPERTIES: Final[Mapping[str, Property]] = {
     "client.dns.lookup": Property("client", str),
     "config.providers": Property("client", str),
     "client.id": Property("connection", str),
-    "connections.max.idle.ms": Property("connection", _with_special({"-1": 0}, _integer(0, INT64_MAX))),
+    "connections.max.idle.ms": Property("connection", _IDLE_MS, is_lenient=True),
     "request.timeout.ms": Property("connection", _integer(1), aliases=("socket.timeout.ms",)),
     "socket.connection.setup.timeout.ms": Property("connection", _integer(1), "connect_timeout_ms"),
-    "socket.keepalive.enable": Property("connection", _BOOLEAN),
+    "socket.keepalive.enable": Property("connection", _BOOLEAN, is_lenient=True),
     "allow.auto.create.topics": Property("cluster", _BOOLEAN),
     "default.api.timeout.ms": Property("cluster", _integer(), "api_timeout_ms"),
     "metadata.max.age.ms": Property("cluster", _integer(1, INT64_MAX)),
@@ -209,7 +214,7 @@ _KAFKA_PROPERTIES: Final[Mapping[str, Property]] = {
     "max.block.ms": Property("producer", _integer(0, INT64_MAX)),
     "max.in.flight.requests.per.connection": Property("producer", _integer(1), "max_in_flight", ("max.in.flight",)),
     "max.request.size": Property("producer", _integer(1), aliases=("message.max.bytes",)),
-    "partitioner": Property("producer", _choice(*KEY_PLACEMENTS)),
+    "partitioner": Property("producer", _choice(*KEY_PLACEMENTS), is_lenient=True),
     "transactional.id": Property("producer", lambda text: text or None),
     "transaction.timeout.ms": Property("producer", _integer(1)),
     "auto.offset.reset": Property("fetch", _offset_reset),
@@ -335,18 +340,26 @@ class ClientProperties:
             reject_custom_class(name, name, text)
         if protocol := _named_protocol(texts):  # the address may have been a placeholder
             texts.setdefault("security.protocol", protocol)
-        self.ignored = tuple(name for name in texts if name not in PROPERTIES or why_unused(name, texts))
+        self._values: dict[str, Any] = {}
+        invalid: dict[str, str] = {}
+        for name in filter(PROPERTIES.__contains__, texts):
+            try:
+                self._values[name] = PROPERTIES[name].parse(texts[name])
+            except ValueError as error:
+                if not PROPERTIES[name].is_lenient:
+                    raise ConfigError(f"{name}: {error}") from None
+                invalid[name] = f"with this value; {error}"
+        self.ignored = tuple(name for name in texts if name not in self._values or why_unused(name, texts))
         self.warnings = [
             f"{name} has no effect {reason}"
             for name in texts
-            if name in PROPERTIES and (reason := why_unused(name, texts))
+            if name in PROPERTIES and (reason := invalid.get(name) or why_unused(name, texts))
         ]
         if protocol and protocol != texts["security.protocol"].upper():
             self.warnings.append(f"{protocol}:// has no effect with security.protocol={texts['security.protocol']}")
         self.warnings += dict.fromkeys(_describe_unknown(name) for name in texts if name not in PROPERTIES)
         self.warnings += placeholder_warnings(texts)
         self._unlogged = iter(self.warnings)
-        self._values = {name: _parse(name, text) for name, text in texts.items() if name in PROPERTIES}
 
     @classmethod
     def from_file(cls, path: str | os.PathLike[str]) -> Self:
@@ -436,10 +449,3 @@ def _as_text(value: object) -> str:
     if isinstance(value, list | tuple | set):
         return ",".join(map(_as_text, value))
     return (value.decode() if isinstance(value, bytes) else str(value)).strip()
-
-
-def _parse(name: str, text: str) -> Any:
-    try:
-        return PROPERTIES[name].parse(text)
-    except ValueError as error:
-        raise ConfigError(f"{name}: {error}") from None
