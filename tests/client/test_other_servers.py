@@ -16,14 +16,17 @@ from ottla.client import (
     ShareConsumer,
     TopicPartition,
 )
-from ottla.client.connection import open_connection
+from ottla.client.connection import Dialer, open_connection
 from ottla.client.consumer.fetch_session import FetchPosition, FetchSessionHandler, forgotten_rows
+from ottla.client.errors import ConnectionLost
+from ottla.client.retry import Backoff
+from ottla.errors import RequestTimedOut
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.testing.cluster import running_broker
 from tests.client.scripted import BOOTSTRAP, T0, ScriptedCluster, silence
 from tests.client.scripted_consumer import a_consumer, filled
-from tests.simulation.applications.network import PLAIN_ADDRESS
+from tests.simulation.applications.network import OLD_VERSIONS, PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
 
 # ---- idle connections. The simulated network forgets them after 240 s.
@@ -117,7 +120,19 @@ def test_keepalive_is_on_by_default(properties):
     asyncio.run(work())
 
 
-def test_a_silent_ip_address_does_not_hide_the_others_of_its_host():
+@pytest.mark.parametrize("name", ["partitioner", "connections.max.idle.ms", "socket.keepalive.enable"])
+def test_a_value_that_earlier_releases_ignored_is_still_only_a_warning(name):
+    properties = ClientProperties({name: "sticky"})
+    assert properties.producer_settings() == ProducerSettings()
+    assert properties.cluster_settings() == ClusterSettings()
+    assert properties.ignored == (name,)
+    assert [text.partition("; expected")[0] for text in properties.warnings] == [
+        f"{name} has no effect with this value"
+    ]
+
+
+@pytest.mark.parametrize("simultaneous", [1, 2])
+def test_a_silent_ip_address_does_not_hide_the_others_of_its_host(simultaneous):
     cluster = ScriptedCluster()
     cluster.entrances["b:9092"] = 1
 
@@ -133,8 +148,10 @@ def test_a_silent_ip_address_does_not_hide_the_others_of_its_host():
             return [(0, 0, 0, "", (address, port)) for address in "ab"]
 
         loop.create_connection, loop.getaddrinfo = create_connection, getaddrinfo
-        async with Producer(BOOTSTRAP) as producer, asyncio.timeout(15):
-            await producer.send_and_wait("t", b"1")
+        dialer = Dialer(ConnectionSettings(), Backoff(1, 1))
+        attempts = [dialer.connect("node-1", 9092) for _ in range(simultaneous)]
+        assert {type(end) for end in await asyncio.gather(*attempts, return_exceptions=True)} == {ConnectionLost}
+        await (await dialer.connect("node-1", 9092)).close()
 
     cluster.run(work)
 
@@ -201,6 +218,23 @@ async def test_a_consumer_reads_a_recreated_topic_on_a_broker_without_topic_ids(
         assert (await consumer.next_record(120_000)).offset == 0
 
 
+@staged
+async def test_until_end_finishes_in_a_shorter_recreated_topic_without_ids(script):
+    script.stage.network.versions = OLD_VERSIONS
+    await script.fill("t", 5)
+    async with Admin(PLAIN_ADDRESS) as admin, Consumer(PLAIN_ADDRESS, auto_offset_reset="earliest") as consumer:
+        await consumer.assign([T0])
+        records = consumer.records(until_end=True)
+        assert (await anext(records)).offset == 0
+        consumer.pause(T0)
+        await admin.delete_topic("t")
+        await script.fill("t", 2)
+        consumer.seek(T0, 4)
+        consumer.resume(T0)
+        async with asyncio.timeout(120):
+            assert [record.offset async for record in records] == [0, 1]
+
+
 def test_a_session_by_name_keeps_a_recreated_topic():
     session = FetchSessionHandler()
     session.plan({T0: FetchPosition(b"o" * 16, 5, 0, 1000)})
@@ -219,7 +253,7 @@ def withhold_records(broker, request):
     return response
 
 
-@pytest.mark.parametrize(("count", "warnings"), [(20, 0), (250, 1)])
+@pytest.mark.parametrize(("count", "warnings"), [(20, 0), (110, 1)])
 def test_an_empty_response_below_the_end_does_not_end_a_read(caplog, count, warnings):
     cluster = filled()
     cluster.reply(ApiKey.FETCH, *[withhold_records] * count)
@@ -233,6 +267,20 @@ def test_an_empty_response_below_the_end_does_not_end_a_read(caplog, count, warn
     assert (
         sum("no records at offset 0, although the partition ends at 2" in line for line in caplog.messages) == warnings
     )
+
+
+def test_until_end_raises_if_the_responses_stay_empty():
+    cluster = filled()
+    cluster.reply(ApiKey.FETCH, *[withhold_records] * 150)
+
+    async def work():
+        async with a_consumer() as consumer:
+            await consumer.assign([T0])
+            with pytest.raises(RequestTimedOut, match="no records at offset 0, although the partition ends at 2"):
+                await anext(consumer.records(until_end=True))
+            assert (await consumer.next_record(60_000)).offset == 0
+
+    cluster.run(work)
 
 
 def test_an_idle_partition_causes_no_warning(caplog):

@@ -1,12 +1,13 @@
 """Reads the records that are waiting, and tells when there are no more.
 
 A partition's end is looked up when it is first found assigned. The partition is paused when its next record is past
-that end, so no later record is returned or committed. If the leader changes before the end is reached, the end is
-looked up again and may only move back, because a truncated log might never grow that far.
+that end, so no later record is returned or committed. If the leader changes before the end is reached, or a fetch
+shows a shorter log, the end is looked up again. It may only move back, because such a log might never grow that far.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple, Protocol, TypeVar
@@ -14,10 +15,12 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 from ottla.client.arguments import Partitions
 from ottla.client.cluster import Cluster
 from ottla.client.consumer.fetch_collector import FetchCollector
+from ottla.client.consumer.fetcher import STALLED_FETCHES, describe_stall
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.group.offsets import topic_id_of
 from ottla.client.list_offsets import OffsetAndTimestamp
+from ottla.errors import RequestTimedOut
 from ottla.model import TopicId, TopicPartition
 
 T = TypeVar("T")
@@ -104,8 +107,12 @@ class Backlog:
         return dict(self._ends)
 
     async def is_finished(self) -> bool:
-        """Return whether every partition is at its end or paused by the application, and no other will be assigned."""
+        """Return whether every partition is at its end or paused by the application, and no other will be assigned.
+
+        Raises `RequestTimedOut` if a broker keeps returning nothing below an end.
+        """
         await self._update_ends()
+        self._raise_if_stalled()
         for state in self._held:
             if not self._is_validated(state):  # validation would wait for the buffered records to be read
                 self._collector.forget(state)
@@ -125,12 +132,27 @@ class Backlog:
         versions = {
             partition: version
             for partition, state in self._subscription.states.items()
-            if (version := self._version_of(partition)) != self._versions.get(partition) and not self._is_at_end(state)
+            if ((version := self._version_of(partition)) != self._versions.get(partition) or self._has_run_out(state))
+            and not self._is_at_end(state)
         }
         for partition, end in (await self._find_ends(list(versions))).items() if versions else ():
             if self._version_of(partition) == versions[partition]:  # otherwise it is unknown which leader responded
                 self._ends[partition] = min(end, self._ends.get(partition, end))
                 self._versions[partition] = versions[partition]
+
+    def _has_run_out(self, state: PartitionState) -> bool:
+        """Return whether the last fetch has shown no further offset, although the end is not reached.
+
+        Without topic ids or leader epochs, nothing else reveals a recreated topic or a truncation.
+        """
+        return not state.is_paused and 0 <= state.high_watermark == state.position < self._ends.get(state.partition, 0)
+
+    def _raise_if_stalled(self) -> None:
+        since = asyncio.get_running_loop().time() - self._cluster.api_timeout_ms / 1000
+        for state in self._subscription.states.values():
+            is_stalled = state.empty_fetches >= STALLED_FETCHES and state.empty_since <= since and not state.is_paused
+            if is_stalled and state.fetch_offset < (end := self._ends.get(state.partition, 0)):
+                raise RequestTimedOut(describe_stall(state, end))
 
     def _version_of(self, partition: TopicPartition) -> LogVersion:
         return LogVersion(topic_id_of(self._cluster, partition.topic), self._cluster.leader_epoch_of(partition))

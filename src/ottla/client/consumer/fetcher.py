@@ -112,8 +112,6 @@ class PartitionFetch:
     node_id: int
     is_idle: bool = False
     """Whether a response has shown that the log ends at this position. Later ones that omit it need no check."""
-    stalled_count: int = 0
-    """The number of responses without any records, although the log continues after this position."""
 
     @property
     def is_current(self) -> bool:
@@ -405,16 +403,11 @@ class Fetcher:
         end = state.last_stable_offset if is_committed else state.high_watermark
         attempt.is_idle = offset == state.high_watermark
         if is_response_empty and offset < end:
-            attempt.stalled_count += 1
-            if attempt.stalled_count == STALLED_FETCHES:
-                _log.warning(
-                    "%s: broker %d keeps returning no records at offset %d, although the partition ends at %d; "
-                    "if it uses tiered storage, raise its remote.fetch.max.wait.ms",
-                    state.partition,
-                    attempt.node_id,
-                    offset,
-                    end,
-                )
+            if not state.empty_fetches:
+                state.empty_since = asyncio.get_running_loop().time()
+            state.empty_fetches += 1
+            if state.empty_fetches == STALLED_FETCHES:
+                _log.warning("%s", describe_stall(state, end))
 
     def _handle_partition(self, attempt: PartitionFetch, row: PartitionData, response: FetchResponse) -> None:
         state, error = attempt.state, error_for_code(row.error_code)
@@ -462,6 +455,7 @@ class Fetcher:
             aborted = Aborted([(entry.producer_id, entry.first_offset) for entry in row.aborted_transactions or ()])
         fetched = FetchedPartition(state, batches, aborted=aborted, check_crcs=self._settings.check_crcs)
         state.buffered_bytes += sum(batch.size_in_bytes for batch in batches)
+        state.empty_fetches = 0
         _advance_fetch_offset(state, batches)
         self._last_turn[state.partition] = next(self._turns)
         self._buffer.add(fetched)
@@ -473,6 +467,15 @@ class Fetcher:
         return self._cluster.learn_leader(
             attempt.state.partition, leader.leader_id, leader.leader_epoch, addresses, attempt.position.topic_id
         )
+
+
+def describe_stall(state: PartitionState, end: int) -> str:
+    """Return the message for a partition that has had `STALLED_FETCHES` empty responses."""
+    return (
+        f"{state.partition}: the broker keeps returning no records at offset {state.fetch_offset}, although the "
+        f"partition ends at {end}; if it uses tiered storage, raise its remote.fetch.max.wait.ms; "
+        "if Kafka before 4.1 has compacted the last records away, seek to the end"
+    )
 
 
 def _advance_fetch_offset(state: PartitionState, batches: Batches) -> None:

@@ -26,6 +26,8 @@ class PartitionState:
         "buffered_bytes",
         "discard_count",
         "drained_offset",
+        "empty_fetches",
+        "empty_since",
         "epochs",
         "failing_since",
         "failures",
@@ -85,6 +87,9 @@ class PartitionState:
         """The number of consecutive failures. The first happened at the loop time `failing_since`."""
         self.failing_since = 0.0
         self.retry_at = 0.0
+        self.empty_fetches = 0
+        """The number of empty responses since the loop time `empty_since`, although the log has more records."""
+        self.empty_since = 0.0
 
     def seek(self, offset: int, leader_epoch: int = NO_LEADER_EPOCH) -> None:
         """Set the position and discard fetched data. `leader_epoch` is that of the preceding record.
@@ -108,7 +113,7 @@ class PartitionState:
         self.epochs.cut(offset)
         self.discard_count += 1
         self.buffered_bytes = 0
-        self.failures = 0
+        self.failures = self.empty_fetches = 0
         self.retry_at = 0.0
 
     def seek_to_time(self, timestamp_ms: int) -> None:
