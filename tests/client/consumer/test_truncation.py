@@ -236,7 +236,7 @@ def test_consume_without_a_group_stops_at_the_end_of_a_truncated_log(cluster, ca
 
     async def work():
         wanted = ReadRange("start", start_ms=None, until_end=True, until_ms=None, count=None)
-        selector = RecordSelector(None, None, suggests_decoding=False)
+        selector = RecordSelector(None, None, suggests_decoding=False, is_following=False)
         cluster.reply(ApiKey.FETCH, truncate)
         async with asyncio.timeout(60):
             await StandaloneReader(BOOTSTRAP, FetchSettings(), wanted, write, selector, is_quiet=True).run(["t"], [0])
