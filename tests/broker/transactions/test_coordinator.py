@@ -222,6 +222,21 @@ async def test_idle_ids_expire_and_open_transactions_do_not(broker):
     await busy.end(True)
 
 
+@on_simulated_broker(
+    {"transactional.id.expiration.ms": "5000", "transaction.remove.expired.transaction.cleanup.interval.ms": "2000"}
+)
+async def test_ids_still_expire_after_a_check_that_outlasted_its_interval(broker):
+    idle = await broker.producer(KIP_98, "idle")
+    shard = broker.server.broker.transactions.shards.for_key("idle")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(shard.log._background, f"expire transactional ids in {shard.log}", None)
+        await asyncio.sleep(8)
+    assert (await idle.describe()).transaction_state == "Empty"
+    await asyncio.sleep(3)
+    with pytest.raises(errors.TransactionalIdNotFound):
+        await idle.describe()
+
+
 @pytest.mark.parametrize("level", [0, 1])
 @on_simulated_broker()
 async def test_transactions_work_at_earlier_feature_levels(broker, level):

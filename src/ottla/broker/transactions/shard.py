@@ -80,9 +80,7 @@ class TransactionShard:
         self._timeout_check = log.deadline(
             partial(log.spawn_retrying, f"abort timed-out transactions in {log}", self._abort_timed_out)
         )
-        self._expiry_check = log.deadline(
-            partial(log.run_in_background, f"expire transactional ids in {log}", self._expire_ids)
-        )
+        self._expiry_check = log.deadline(self._begin_expiry)
 
     def load(self) -> Steps[None]:
         """Decode the newest record of each id, then resume its transaction."""
@@ -203,8 +201,11 @@ class TransactionShard:
     def _schedule_expiry(self) -> None:
         self._expiry_check.set(self._services.integer("transaction.remove.expired.transaction.cleanup.interval.ms"))
 
+    def _begin_expiry(self) -> None:
+        self._schedule_expiry()  # also if the previous check has not ended
+        self.log.run_in_background(f"expire transactional ids in {self.log}", self._expire_ids)
+
     def _expire_ids(self) -> Steps[None]:
-        self._schedule_expiry()
         cutoff_ms = self._services.clock.wall_ms() - self._services.integer("transactional.id.expiration.ms")
         candidates = list(self.transactions)
         for start in range(0, len(candidates), RECORDS_PER_STEP):
