@@ -7,7 +7,8 @@ once durable.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Sequence, Set
+from collections.abc import Callable, Collection, Iterable, Sequence, Set
+from contextlib import suppress
 from typing import Final, TypeVar
 
 from ottla.broker.groups.classic.rebalance import GroupServices
@@ -25,7 +26,6 @@ from ottla.broker.groups.offsets import (
 from ottla.broker.groups.shard import GroupShard
 from ottla.broker.runtime.shards import RECORDS_PER_STEP
 from ottla.broker.runtime.time_slices import Steps
-from ottla.engine import StateRecord
 from ottla.errors import (
     GroupIdNotFound,
     GroupSubscribedToTopic,
@@ -60,7 +60,7 @@ class OffsetCommits:
         self._shard = shard
         self._services = services
         self._topics = topics
-        self._unwritten: dict[str, list[tuple[str, Iterable[int]]]] = {}
+        self._unwritten: dict[str, list[tuple[str, Collection[int]]]] = {}
         """By group, the topics and partitions whose offsets are gone from memory but have no tombstones yet."""
         self._expiry = shard.log.deadline(self._expire)
 
@@ -146,8 +146,7 @@ class OffsetCommits:
     ) -> None:
         """Append a request's records. Raises the error to return to the client."""
         if group_id in self._unwritten:  # written later, they could delete these offsets
-            _write_in_batches(self._tombstones_of(group_id), self._shard.log.append)
-            del self._unwritten[group_id]
+            self._write_tombstones_of([group_id])
         try:
             if producer is None:
                 self._shard.commit(records)
@@ -160,8 +159,13 @@ class OffsetCommits:
 
     def forget_topics(self, topics: Set[str]) -> None:
         """Forget the offsets of deleted topics at once, even on a full disk: a new topic must not inherit them."""
-        for group_id, topic, partitions in self._shard.offsets.remove_topics(topics):
+        urgent: dict[str, None] = {}  # a dict as an ordered set
+        for group_id, topic, partitions, lacks_id in self._shard.offsets.remove_topics(topics):
             self._unwritten.setdefault(group_id, []).append((topic, partitions))
+            if lacks_id:  # a load after a crash could not tell them from the offsets of a new topic
+                urgent[group_id] = None
+        with suppress(KafkaError):  # the background task retries and reports it
+            self._write_tombstones_of(list(urgent))
         self._schedule_tombstones()
 
     def forget_missing_topics(self) -> Steps[None]:
@@ -187,20 +191,22 @@ class OffsetCommits:
     def write_tombstones(self) -> Steps[None]:
         """Store the deletion of the forgotten offsets. Raises `KafkaError`."""
         while self._unwritten:
-            group_ids, records = [], []
-            for group_id in self._unwritten:
+            group_ids, count = [], 0
+            for group_id, entries in self._unwritten.items():
                 group_ids.append(group_id)
-                records += self._tombstones_of(group_id)
-                if len(records) >= RECORDS_PER_STEP:
+                count += sum(len(partitions) for _, partitions in entries)
+                if count >= RECORDS_PER_STEP:
                     break
-            _write_in_batches(records, self._shard.log.append)
-            for group_id in group_ids:
-                del self._unwritten[group_id]
+            self._write_tombstones_of(group_ids)
             yield
 
-    def _tombstones_of(self, group_id: str) -> list[StateRecord]:
-        found = (one for entry in self._unwritten[group_id] for one in stored_tombstones(group_id, *entry))
-        return list(dict.fromkeys(found))  # a partition may have had both a committed and a pending offset
+    def _write_tombstones_of(self, group_ids: Sequence[str]) -> None:
+        entries = ((group_id, *entry) for group_id in group_ids for entry in self._unwritten[group_id])
+        # A partition may have had both a committed and a pending offset.
+        records = dict.fromkeys(record for entry in entries for record in stored_tombstones(*entry))
+        _write_in_batches(list(records), self._shard.log.append)
+        for group_id in group_ids:
+            del self._unwritten[group_id]
 
     def schedule_expiry(self) -> None:
         """Schedule the next periodic check for expired offsets."""

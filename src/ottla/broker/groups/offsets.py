@@ -5,11 +5,11 @@ Offsets committed in a transaction stay pending until its marker arrives (KIP-44
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
 from typing import Final, NamedTuple
 
 from ottla.engine import StateRecord
-from ottla.model import NO_LEADER_EPOCH, NO_OFFSET, NO_PRODUCER_ID, TopicPartition
+from ottla.model import NO_LEADER_EPOCH, NO_OFFSET, NO_PRODUCER_ID, ZERO_TOPIC_ID, TopicPartition
 from ottla.protocol.internal.framing import CoordinatorRecord, encode_coordinator_key
 from ottla.protocol.internal.group_records import OffsetCommitKey, OffsetCommitValue
 from ottla.protocol.internal.stored_offset import StoredOffset
@@ -39,6 +39,16 @@ NO_COMMITTED_OFFSET: Final = CommittedOffset()
 
 TopicOffsets = dict[int, CommittedOffset]
 GroupOffsets = dict[str, TopicOffsets]
+
+
+class RemovedOffsets(NamedTuple):
+    """One group's offsets of a deleted topic."""
+
+    group_id: str
+    topic: str
+    partitions: Collection[int]
+    lacks_id: bool
+    """Whether one of them is stored without the topic's id."""
 
 
 def offset_record(group_id: str, partition: TopicPartition, committed: CommittedOffset) -> CoordinatorRecord:
@@ -73,11 +83,12 @@ def _key(group_id: str, partition: TopicPartition) -> OffsetCommitKey:
 class CommittedOffsets:
     """Offsets by group, topic and partition."""
 
-    __slots__ = ("_by_group", "_pending")
+    __slots__ = ("_by_group", "_pending", "_topics_without_id")
 
     def __init__(self) -> None:
         self._by_group: dict[str, GroupOffsets] = {}
         self._pending: dict[int, dict[str, GroupOffsets]] = {}  # by producer id
+        self._topics_without_id: set[str] = set()  # of which some offset was stored without a topic id
 
     def find(self, group_id: str, topic: str, partition: int) -> CommittedOffset | None:
         return self._by_group.get(group_id, {}).get(topic, {}).get(partition)
@@ -94,13 +105,17 @@ class CommittedOffsets:
         """Return whether an open transaction has committed an offset for this partition."""
         return any(partition in groups.get(group_id, {}).get(topic, {}) for groups in self._pending.values())
 
-    def remove_topics(self, topics: Set[str]) -> Iterator[tuple[str, str, TopicOffsets]]:
-        """Remove all offsets of these topics, and yield them with group and topic. Takes no time per partition."""
+    def remove_topics(self, topics: Set[str]) -> Iterator[RemovedOffsets]:
+        """Remove and yield all offsets of these topics. Takes no time per partition if they have topic ids."""
+        suspects = self._topics_without_id & topics
+        self._topics_without_id -= suspects
         for table in (self._by_group, *self._pending.values()):
             for group_id in [group_id for group_id, offsets in table.items() if not topics.isdisjoint(offsets)]:
                 offsets = table[group_id]
                 for topic in [topic for topic in offsets if topic in topics]:
-                    yield group_id, topic, offsets.pop(topic)
+                    removed = offsets.pop(topic)
+                    lacks_id = topic in suspects and any(one.topic_id == ZERO_TOPIC_ID for one in removed.values())
+                    yield RemovedOffsets(group_id, topic, removed, lacks_id)
                 if not offsets:
                     del table[group_id]
 
@@ -154,11 +169,13 @@ class CommittedOffsets:
             value.metadata,
             value.commit_timestamp,
             value.expire_timestamp,
-            value.topic_id,
+            value.topic_id if record.version >= VALUE_VERSION else ZERO_TOPIC_ID,  # as a load would find it
             record_offset,
         )
         table = self._by_group if producer_id == NO_PRODUCER_ID else self._pending.setdefault(producer_id, {})
         table.setdefault(key.group, {}).setdefault(key.topic, {})[key.partition] = committed
+        if committed.topic_id == ZERO_TOPIC_ID:
+            self._topics_without_id.add(key.topic)
 
     def replay_stored(self, stored: StoredOffset, *, record_offset: int, producer_id: int = NO_PRODUCER_ID) -> None:
         """Apply a commit record during loading; like `replay`, without building messages."""
@@ -174,6 +191,8 @@ class CommittedOffsets:
         if partitions is None:
             partitions = topics[topic] = {}
         partitions[number] = committed
+        if topic_id == ZERO_TOPIC_ID:
+            self._topics_without_id.add(topic)
 
     def replay_end_of_transaction(self, producer_id: int, *, is_commit: bool) -> list[str]:
         """Commit or discard a transaction's pending offsets; return the affected groups."""
