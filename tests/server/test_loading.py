@@ -1,12 +1,18 @@
 """`ottla serve` accepts clients while the coordinators load, and a request waits for the shard that it needs."""
 
 import asyncio
+import shutil
 from contextlib import asynccontextmanager
 
 import pytest
 
 from ottla.broker.runtime import background
+from ottla.broker.runtime.loop import run_steps
 from ottla.config.broker_config import BrokerConfig
+from ottla.dialects.kafka.handlers import add_partitions_to_txn, write_txn_markers
+from ottla.dialects.kafka.responses import RequestContext
+from ottla.dialects.session import Peer
+from ottla.errors import CoordinatorLoadInProgress
 from ottla.model import TRANSACTION_TOPIC
 from ottla.protocol.apis import API, ApiKey
 from ottla.server import Server
@@ -101,6 +107,67 @@ def test_a_marker_waits_for_the_shard_of_its_offsets(directory):
             topics = [{"name": "__consumer_offsets", "partition_indexes": [4]}]
             response = await call(client, "WRITE_TXN_MARKERS", 1, markers=[{"producer_id": 9, "topics": topics}])
             assert response.markers[0].topics[0].partitions[0].error_code == 0
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize(
+    ("handler", "name", "version", "fields", "code"),
+    [
+        (
+            write_txn_markers,
+            "WRITE_TXN_MARKERS",
+            1,
+            {"markers": [{"producer_id": 9, "topics": [{"name": "__consumer_offsets", "partition_indexes": [4]}]}]},
+            lambda it: it.markers[0].topics[0].partitions[0].error_code,
+        ),
+        (
+            add_partitions_to_txn,
+            "ADD_PARTITIONS_TO_TXN",
+            5,
+            {"transactions": [{"transactional_id": "other", "topics": [{"name": "t", "partitions": [0]}]}]},
+            lambda it: it.results_by_transaction[0].topic_results[0].results_by_partition[0].partition_error_code,
+        ),
+    ],
+)
+def test_another_broker_does_not_wait_but_its_shard_loads_first(directory, handler, name, version, fields, code):
+    async def run():
+        async with serving(directory) as (_, broker):
+            context = RequestContext(broker, Peer("PEER", "localhost", 1), api_version=version)
+            context.is_from_broker = True
+            request = build(API[ApiKey[name]].request, fields)
+
+            async def is_loading():
+                response = await run_steps(broker.time_slices, handler.handle(request, context))
+                return code(response) == CoordinatorLoadInProgress.code
+
+            assert await is_loading()
+            async with asyncio.timeout(60):
+                while await is_loading():
+                    await asyncio.sleep(0)
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("retention_time_ms", [None, 10**9, -1], ids=["loaded without id", "without id", "with id"])
+def test_a_recreated_topic_inherits_no_offsets_after_a_crash(directory, tmp_path_factory, retention_time_ms):
+    crashed = tmp_path_factory.mktemp("crashed") / "data"
+
+    def other_work():
+        while True:
+            yield
+
+    async def run():
+        async with serving(directory) as (client, broker):
+            await run_steps(broker.time_slices, broker.coordinators.background.finish())
+            if retention_time_ms is not None:
+                await call(client, "OFFSET_COMMIT", 4, **GROUP, topics=PARTITIONS, retention_time_ms=retention_time_ms)
+            broker.coordinators.background.add(other_work())
+            await call(client, "DELETE_TOPICS", 4, topic_names=["t"], timeout_ms=1000)
+            await client.create("t")
+            shutil.copytree(directory, crashed, ignore=shutil.ignore_patterns("t-0*", "*.tmp"))
+        async with serving(crashed) as (client, _):
+            assert await committed(client) == -1
 
     asyncio.run(run())
 

@@ -405,6 +405,8 @@ class ShardSet(Generic[StateT]):
         state = self._loaded.get(partition)
         if state is not None:
             return state
+        if partition in self._logs:
+            self._logs[partition].hurry()  # the caller will retry
         if partition in self._logs or partition in self._expected:
             raise CoordinatorLoadInProgress
         if partition in self._unreadable:

@@ -32,14 +32,15 @@ class ShareCoordinator:
         )
         self.shards = ShardSet(SHARE_GROUP_STATE_TOPIC, runtime, lambda log: ShareShard(log, services))
 
-    def serve(self, call: StateCall) -> Steps[ShareState | KafkaError]:
+    def serve(self, call: StateCall, *, waits_for_load: bool = True) -> Steps[ShareState | KafkaError]:
         """Return the state after the call, once it is durable, or the error."""
         try:
             if not self.shards.partition_count:
                 if call.operation is not StateOperation.INITIALIZE:
                     return self._check(call, None)
                 yield from self._create_topic()
-            yield from self.shards.wait_for_key(call.key.coordinator_key)
+            if waits_for_load:
+                yield from self.shards.wait_for_key(call.key.coordinator_key)
             shard = self.shards.for_key(call.key.coordinator_key)
             state = self._apply(shard, call, self._check(call, shard.find(call.key)))
             yield from shard.log.wait_durable()

@@ -59,7 +59,9 @@ class TransactionCoordinator:
             raise ConcurrentTransactions
         return transaction.producer
 
-    def add_partitions(self, request: AddPartitions, version: int) -> Steps[PartitionErrors]:
+    def add_partitions(
+        self, request: AddPartitions, version: int, *, waits_for_load: bool = True
+    ) -> Steps[PartitionErrors]:
         """Add or verify partitions for a client of this transaction version. Errors are returned, never raised."""
         transactional_id, producer, partitions, verify_only = request
 
@@ -71,7 +73,7 @@ class TransactionCoordinator:
             )
 
         try:
-            shard = yield from self._writable_shard(transactional_id)
+            shard = yield from self._writable_shard(transactional_id, waits_for_load=waits_for_load)
             transaction = yield from shard.apply(transactional_id, transition)
         except KafkaError as error:
             return dict.fromkeys(partitions, error)
@@ -122,11 +124,12 @@ class TransactionCoordinator:
             yield from shard.log.wait_durable()
         return selected
 
-    def _writable_shard(self, transactional_id: str) -> Steps[TransactionShard]:
+    def _writable_shard(self, transactional_id: str, *, waits_for_load: bool = True) -> Steps[TransactionShard]:
         _check_id(transactional_id)
         if self._services.is_read_only:
             raise refuse_change()
-        yield from self.shards.wait_for_key(transactional_id)
+        if waits_for_load:
+            yield from self.shards.wait_for_key(transactional_id)
         return self.shards.for_key(transactional_id)
 
 

@@ -178,13 +178,18 @@ class Participant:
         if partition is not guard.partition or partition.leader_epoch != guard.leader_epoch:
             raise NotLeaderOrFollower
 
-    def write_markers(self, marker: TxnMarker, partitions: Collection[TopicPartition]) -> Steps[PartitionErrors]:
-        """Append a marker to each partition, and return the failures once all others are durable."""
+    def write_markers(
+        self, marker: TxnMarker, partitions: Collection[TopicPartition], *, waits_for_load: bool = True
+    ) -> Steps[PartitionErrors]:
+        """Append a marker to each partition, and return the failures once all others are durable.
+
+        Without `waits_for_load`, a partition whose group shard is loading fails with `CoordinatorLoadInProgress`.
+        """
         if min(marker.producer) < 0:
             return dict.fromkeys(partitions, InvalidRequest("a marker needs a producer id and epoch"))
         outcomes: dict[TopicPartition, Promise[KafkaError | None]] = {}
         for count, key in enumerate(partitions, 1):
-            if key.topic == OFFSETS_TOPIC:
+            if waits_for_load and key.topic == OFFSETS_TOPIC:
                 yield from self._leader.wait_for_groups(key.partition)
             self._invalidate_guards(marker.producer.producer_id, key)
             outcome = outcomes[key] = Promise()

@@ -26,7 +26,8 @@ def group_id_of(entry: Any) -> str:
 
 
 def handle_when_loaded(handler: Handler, request: Message, context: RequestContext) -> HandlerResult:
-    if not context.broker.groups.shards.is_replaying:
+    # Other brokers name groups only in requests for share state, which has shards of its own.
+    if context.is_from_broker or not context.broker.groups.shards.is_replaying:
         return handler(request, context)
     return _wait_and_handle(handler, request, context)
 

@@ -58,7 +58,10 @@ def _add(
     else:
         producer = ProducerIdentity(transaction.producer_id, transaction.producer_epoch)
         request = AddPartitions(transaction.transactional_id, producer, partitions, transaction.verify_only)
-        errors = yield from context.broker.transactions.add_partitions(request, version)
+        # All verifications of another broker share a connection, so one that waits would hold up the others.
+        errors = yield from context.broker.transactions.add_partitions(
+            request, version, waits_for_load=not context.is_from_broker
+        )
     return (
         yield from group_by_topic(
             partitions,

@@ -25,12 +25,13 @@ def handle(request: Any, context: RequestContext) -> Steps[Settled]:
     response = API[api_key].response()
     if not request.group_id or not all(topic.partitions for topic in request.topics):
         return response
+    waits_for_load = not context.is_from_broker  # it would hold up that broker's later requests
     for topic in request.topics:
         results = add_entry(response, "results", {"topic_id": topic.topic_id})
         for entry in topic.partitions:
             key = ShareKey(request.group_id, topic.topic_id, entry.partition)
             call = StateCall(StateOperation(api_key), key, ShareState.of(*read_entry(entry)))
-            result = yield from context.broker.coordinators.share_state.serve(call)
+            result = yield from context.broker.coordinators.share_state.serve(call, waits_for_load=waits_for_load)
             if call.operation in _CHANGES and not isinstance(result, KafkaError):
                 fields = {"group": key.group_id, "topic_id": format_uuid(key.topic_id), "partition": key.partition}
                 log_request(context, _CHANGES[call.operation], **fields)

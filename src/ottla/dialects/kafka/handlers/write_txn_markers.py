@@ -42,7 +42,10 @@ def _write(requested: WritableTxnMarker, context: RequestContext) -> Steps[_Outc
         requested.transaction_version,
     )
     partitions = yield from flatten_partitions((topic.name, topic.partition_indexes) for topic in requested.topics)
-    errors = yield from context.broker.participant.write_markers(marker, partitions)
+    # Another broker's markers must stay in order, and a waiting one would hold up the responses to all later ones.
+    errors = yield from context.broker.participant.write_markers(
+        marker, partitions, waits_for_load=not context.is_from_broker
+    )
     if not context.is_from_broker and (ended := [str(one) for one in partitions if errors.get(one) is None]):
         action = "transaction committed" if marker.is_commit else "transaction aborted"
         log_request(context, action, producer_id=requested.producer_id, partitions=",".join(ended))
