@@ -1,5 +1,6 @@
 """The plugin, the examples and the manual, each in a pytest run of its own."""
 
+import ottla.testing.cluster
 from tests.support.pages import ROOT, left_to
 from tests.support.ports import find_free_port
 
@@ -41,6 +42,10 @@ def test_report(ottla_broker):
     with Producer(ottla_broker.address) as producer:
         producer.send("orders", b"x", partition=1)
 """
+
+
+def test_pytest_does_not_rewrite_the_modules_of_the_installed_package():
+    assert type(ottla.testing.cluster.__spec__.loader).__module__.split(".")[0] != "_pytest"
 
 
 def test_fixtures_settings_and_the_failure_report(run_pytest):

@@ -49,7 +49,18 @@ class _UnknownIniOptions:
             self._names += re.findall(r"^Unknown config option: ((?i:ottla)\S*)", str(warning_message.message))
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
+def _stop_rewriting_ottla(manager: pytest.PytestPluginManager) -> None:
+    """pytest rewrites the assertions of every package that has a plugin, and has no public way to exempt one.
+
+    That parses each module again when it is first imported, which is slow. On a broker's or client's thread it can also
+    raise `SystemError`, because some releases of Python 3.11 and 3.12 cannot build syntax trees in two threads at once.
+    """
+    if isinstance(packages := getattr(manager.rewrite_hook, "_must_rewrite", None), set):
+        packages.discard("ottla")
+
+
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    _stop_rewriting_ottla(pluginmanager)  # in the first hook that pytest calls
     parser.addini("ottla_settings", "Settings of Ottla's test brokers, one KEY=VALUE per line.", type="linelist")
     parser.addini("ottla_secure", "Whether Ottla's test brokers require TLS and SASL.", type="bool", default=False)
     number: Any = "int" if pytest.version_tuple[:1] >= (9,) else "string"  # pytest 9 checks the types of TOML values

@@ -5,7 +5,6 @@ import signal
 import threading
 import uuid
 from collections import defaultdict
-from importlib import import_module
 
 import pytest
 
@@ -20,8 +19,6 @@ PATIENCE_SECONDS = 60
 
 @pytest.fixture(scope="module")
 def address():
-    # pytest parses an installed Ottla's modules on import, which Python 3.11.7 cannot do in two threads at once.
-    import_module("ottla.client.consumer.processing")
     with broker_in_thread() as running:
         yield running.address
 
