@@ -203,6 +203,23 @@ async def test_on_error_retries_a_record_while_other_keys_go_on_and_then_skips_i
     assert (handler.started, await committed()) == ([0, 2, 0, 0, 1], [3])
 
 
+@pytest.mark.parametrize("concurrency", [1, 3])
+@staged
+async def test_slow_retries_and_other_keys_take_turns(script, concurrency):
+    failing, count = 3 * concurrency, 6 * concurrency
+    await fill(script, distinct(failing))
+    handler = Handler(seconds=dict.fromkeys(range(failing), 5), errors=dict.fromkeys(range(failing), TimeoutError()))
+    async with processing(member(), handler, concurrency=concurrency, on_error=lambda _: Retry(100)):
+        await asyncio.sleep(30)
+        async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
+            for number in range(count):
+                await producer.send("t", "v", key=f"later {number}")
+        await asyncio.sleep(60)
+    assert sorted(handler.finished) == list(range(failing, failing + count))
+    first, last = handler.started.index(failing), handler.started.index(failing + count - 1)
+    assert set(handler.started[first:last]) >= set(range(failing))
+
+
 @pytest.mark.parametrize(
     ("on_error", "raised"),
     [(lambda _: None, ValueError), (lambda _: Skip, ValueError), (lambda _: 1 / 0, ArithmeticError)],

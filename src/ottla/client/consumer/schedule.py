@@ -2,6 +2,7 @@
 
 Records that must run in order form a *lane*: those with one key, or all of a partition. Only the first record of a lane
 is ready, and the ready record that was read first starts first. So one worker handles records in the order of the log.
+Retries take turns with those records. They are older, so a few that keep failing could otherwise occupy every worker.
 
 Worker threads call `take` and `end` themselves, since a trip to the event loop would cost more than a short handler.
 A lock therefore guards the state. Signals never interrupt those threads, so the loop may wait for it.
@@ -93,6 +94,8 @@ class Schedule:
         self._notify = notify
         self._lock = threading.Lock()
         self._ready: list[tuple[int, Job]] = []
+        self._retries: deque[Job] = deque()
+        self._was_retry = False
         self._count = self._unfinished = self._size = 0
         self._is_halted = False
         self._is_reader_waiting = False
@@ -100,7 +103,7 @@ class Schedule:
     @property
     def active(self) -> int:
         """The number of records that are running or could start."""
-        return len(self.running) + (0 if self._is_halted else len(self._ready))
+        return len(self.running) + (0 if self._is_halted else len(self._ready) + len(self._retries))
 
     # ---- called on the event loop
 
@@ -120,6 +123,8 @@ class Schedule:
             return not self._is_reader_waiting
 
     def _is_short(self) -> bool:
+        if self._retries and not self._ready:
+            return True
         return self._unfinished < 2 * self.concurrency or len(self.running) + len(self._ready) < self.concurrency
 
     def room(self, window: JobWindow) -> int:
@@ -174,7 +179,8 @@ class Schedule:
         """Make a record ready again that `end` has left unfinished."""
         with self._lock:
             if job.window.is_open:
-                heappush(self._ready, (job.number, job))
+                self._retries.append(job)
+                self._notify_if_short()
 
     def pause(self, window: JobWindow) -> None:
         with self._lock:
@@ -199,6 +205,7 @@ class Schedule:
                     job.window.lanes[job.lane], job.next = job, None
             self._ready = [entry for entry in self._ready if entry[1].window.is_open]
             heapify(self._ready)
+            self._retries = deque(job for job in self._retries if job.window.is_open)
 
     def abandon(self, windows: set[JobWindow]) -> list[Job]:
         """Close windows, and return their running records, which can no longer finish."""
@@ -224,8 +231,9 @@ class Schedule:
     def take(self) -> Job | None:
         """Return the next record to run, if any is ready."""
         with self._lock:
-            while self._ready and not self._is_halted:
-                job = heappop(self._ready)[1]
+            while (self._ready or self._retries) and not self._is_halted:
+                self._was_retry = bool(self._retries) and not (self._was_retry and self._ready)
+                job = self._retries.popleft() if self._was_retry else heappop(self._ready)[1]
                 if job.window.parked is None:
                     job.attempts += 1
                     self.running.add(job)
