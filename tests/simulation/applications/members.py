@@ -325,7 +325,8 @@ class Member(Application, RebalanceListener):
             return await self._next_of_backlog()
         timeout_ms = self.random.choice((0, 4000, 10_000, 10_000))
         if self.world.chance(0.3):
-            batch = await self.consumer.next_batch(timeout_ms, max_records=self.random.choice((None, 2)))
+            limit = self.random.choice((None, 2))
+            batch = await self.consumer.next_batch(timeout_ms, max_records=limit, join_batches=limit is not None)
             return (None, []) if batch is None else (batch.partition, batch.records)
         if timeout_ms and self.world.chance(0.3):
             async with asyncio.timeout(timeout_ms / 1000):

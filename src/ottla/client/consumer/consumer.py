@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING, Any, Self
 from ottla.client.arguments import (
     Partitions,
     Topics,
-    batch_limit,
     flatten_partitions,
     flatten_topics,
     subscribed_topics,
@@ -687,14 +686,14 @@ class Consumer:
 
     @hot_path
     async def next_batch(
-        self, timeout_ms: int | None = None, *, max_records: int | None = None
+        self, timeout_ms: int | None = None, *, max_records: int | None = None, join_batches: bool = False
     ) -> ConsumerBatch | None:
         """Read the next batch of any assigned partition. This is much cheaper than reading single records.
 
         Args:
             timeout_ms: How long to wait; None waits indefinitely.
-            max_records: Return up to this many of one partition's buffered records, joining small batches. By default
-                the result is one batch as its producer wrote it.
+            max_records: The most records to return. By default a batch is as large as its producer made it.
+            join_batches: Add the partition's following batches that are already buffered, up to `max_records`.
 
         Returns:
             The batch, or None on timeout.
@@ -705,7 +704,7 @@ class Consumer:
             KafkaError: A partition failed permanently or for `api_timeout_ms`. The consumer stays usable; after
                 `CorruptMessage`, seek past the batch.
         """
-        take = partial(self._poller.take_batch, NO_LIMIT, batch_limit(max_records))
+        take = partial(self._poller.batch_taker(max_records, join_batches), NO_LIMIT)
         return await self._poller.poll(take, timeout_ms)
 
     @hot_path
@@ -739,17 +738,20 @@ class Consumer:
                 return record
         return await poller.poll(partial(self._collector.take_record, deserialize), timeout_ms)
 
-    def batches(self, *, max_records: int | None = None, until_end: bool = False) -> AsyncIterator[ConsumerBatch]:
+    def batches(
+        self, *, max_records: int | None = None, join_batches: bool = False, until_end: bool = False
+    ) -> AsyncIterator[ConsumerBatch]:
         """Iterate over batches until the consumer is closed. Raises the errors of `next_batch`.
 
         Args:
-            max_records: As for `next_batch`.
+            max_records: The most records in a batch.
+            join_batches: As for `next_batch`.
             until_end: As for `records`.
 
         Returns:
             The iterator.
         """
-        take = partial(self._poller.take_batch, max_records=batch_limit(max_records))
+        take = self._poller.batch_taker(max_records, join_batches)
         return self._poller.iterate(take, self if until_end else None)
 
     def records(self, *, until_end: bool = False) -> AsyncIterator[ConsumerRecord]:

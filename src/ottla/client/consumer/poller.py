@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Collection
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from ottla.client.arguments import poll_timeout_ms
+from ottla.client.arguments import batch_limit, poll_timeout_ms
 from ottla.client.cluster import Cluster
 from ottla.client.consumer.backlog import Backlog, BacklogReader
 from ottla.client.consumer.fetch_buffer import FetchBuffer
@@ -19,8 +19,8 @@ from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.consumer.unfinished import has_task_finished, warn_of_repeat
 from ottla.client.deserializing import Deserializers, Preparations
 from ottla.client.errors import ClientClosed, NotAssigned
+from ottla.client.validation import conform
 from ottla.clock import real_monotonic
-from ottla.config.values import INT32_MAX
 from ottla.errors import OffsetOutOfRange
 from ottla.model import TopicPartition
 from ottla.records.reading import NO_LIMIT
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from ottla.client.consumer.group_consumer import GroupConsumer
 
 T = TypeVar("T")
+TakeBatch = Callable[[int], ConsumerBatch | None]
 Borrowed = tuple[ConsumerRecord, Deserializers | None, Loan | None]
 """A raw record, its deserializers if they were prepared for it, and a loan of the records after it."""
 
@@ -122,10 +123,6 @@ class Poller:
             change = self._buffer.wait_until(deadline)
             has_time = await (change if group is None else group.wait(change))
 
-    async def next_batch(self, backlog: Backlog | None, limit: int, timeout_ms: int | None) -> ConsumerBatch | None:
-        """Read a batch of at most `limit` records, from a backlog if one is given."""
-        return await self.next(partial(self.take_batch, max_records=limit), timeout_ms, backlog)
-
     async def borrow(self, backlog: Backlog | None, timeout_ms: int | None, *, prepares: bool) -> Borrowed | None:
         """Read a raw record for another thread, with a loan of those that follow it."""
         return await self.next(partial(self._take_with_loan, prepares=prepares), timeout_ms, backlog)
@@ -177,9 +174,15 @@ class Poller:
 
     # ---- taking a buffered record
 
-    def take_batch(self, end: int, max_records: int) -> ConsumerBatch | None:
-        """Return the next records below `end`: one stored batch or, with a limit, as many as are buffered up to it."""
-        if max_records != INT32_MAX:
+    def batch_taker(self, max_records: int | None, join_batches: bool) -> TakeBatch:
+        """Check the arguments of a poll for batches, and return `take_batch` with them."""
+        if join_batches is not False:
+            join_batches = conform("join_batches", join_batches, bool)
+        return partial(self.take_batch, max_records=batch_limit(max_records), join_batches=join_batches)
+
+    def take_batch(self, end: int, max_records: int, *, join_batches: bool) -> ConsumerBatch | None:
+        """Return the next records below `end`, of one stored batch or of all that are buffered for its partition."""
+        if join_batches:
             self._collector.widen(max_records)
         return self._collector.take_batch(end, max_records)
 

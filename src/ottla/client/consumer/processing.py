@@ -243,7 +243,7 @@ class Processing:
         return self._windows[state]
 
     def _take_batch(self, end: int, limit: int) -> list[ConsumerRecord]:
-        batch = self._poller.take_batch(end, max_records=limit)
+        batch = self._poller.take_batch(end, limit, join_batches=True)
         assert batch is not None
         topic, number = batch.partition
         return [
