@@ -112,3 +112,13 @@ def test_fields_that_no_record_had_are_named_even_if_no_condition_needed_them():
     with pytest.raises(Unexaminable):
         wanted.matches(Fields(Part(None), Part(b"?", problem="why"), ()))
     assert wanted.absent_fields == []
+
+
+def test_a_binary_key_or_value_is_compared_like_a_binary_header():
+    number, encoded = (5).to_bytes(8), Part(b"\0\0\0\0\1\6abc")
+    for key in (Part(number), Part(number, problem="no schema 0", is_mismatch=True)):
+        for where, is_match in (("key = 5", True), ("key > 5", False), ("value = null", False)):
+            wanted = RecordFilter("", "", where)
+            assert (wanted.matches(Fields(key, encoded, ())), wanted.absent_fields) == (is_match, [])
+    with pytest.raises(Unexaminable, match="seems to have a schema"):
+        RecordFilter("", "", "key = ab").matches(Fields(encoded, Part(None), ()))

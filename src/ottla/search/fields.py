@@ -15,7 +15,7 @@ from typing import Any, Final
 from ottla.records.record import Headers
 from ottla.search.decoding import may_name_schema
 from ottla.search.errors import TOO_DEEP, SearchError, Unexaminable
-from ottla.search.parts import ENVELOPE, MAX_PARSED_VALUES, Part, as_text, check_values
+from ottla.search.parts import ENVELOPE, MAX_PARSED_VALUES, Part, as_integer, as_text, check_values
 
 MAX_COLUMNS: Final = 12
 MAX_OFFERED_NAME: Final = 200
@@ -124,7 +124,7 @@ class FieldPath:
             roots = [root for name, data in record.headers if name == wanted for root in record.parse(data) or [data]]
             return _select(roots, (), flatten)
         part = record.key if self._part == "key" else record.value
-        roots = record.parse(part.data)
+        roots = record.parse(part.data) or ([part.data] if flatten else [])  # conditions take binary as in a header
         found = _select(roots, steps, flatten)
         if not found and part.format == ENVELOPE and steps[:1] == ["payload"]:
             return _select(roots, steps[1:], flatten)
@@ -138,7 +138,10 @@ class FieldPath:
             return ""
         is_key = self._part == "key"
         part = record.key if is_key else record.value
-        if part.problem or not self._steps or record.parse(part.data):
+        is_number = is_key and not self._steps and as_integer(part.data) is not None
+        if is_number and (part.is_mismatch or not part.problem):  # a small one starts like a schema id
+            return ""
+        if part.problem or not (self._steps or is_key) or record.parse(part.data):
             return part.problem
         return NOT_DECODED if may_name_schema(part.data, record.headers, is_key=is_key) else ""
 
