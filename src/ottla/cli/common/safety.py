@@ -54,5 +54,5 @@ def check_retention(settings: Mapping[str, str | None]) -> None:
         number, what = int(text), name.removeprefix("log.")
         if what == "retention.ms" and number < 3_600_000 and (number % 60_000 or not number):
             doubt(f"{name}={text} deletes records after {number / 1000:g} seconds; if that is meant, add --force")
-        if what in ("retention.bytes", "ottla.log.max.total.bytes") and number < 2**20:
+        if what in ("retention.bytes", "ottla.log.max.total.bytes", "ottla.cluster.max.total.bytes") and number < 2**20:
             doubt(f"{name}={text} keeps less than 1 MiB; if that is meant, add --force")
