@@ -1,11 +1,13 @@
 """The cap on a cluster's size, check by check. `test_full_database.py` has one on a real disk."""
 
+import math
+
 import pytest
 
 from ottla.cluster.data import size_cap, usage
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
-from tests.cluster.data.harness import OTHER, TP, completed, on_loop, topic_id
+from tests.cluster.data.harness import OTHER, TP, completed, durable, on_loop, topic_id, transactional
 from tests.support.polling import until
 
 VALUE = bytes(100_000)
@@ -199,3 +201,49 @@ async def test_a_tail_that_was_trimmed_to_its_end_is_freed(cluster):
     await node.jobs.cap.check()
     assert is_waiting(node)
     await until(lambda: has_room_after_freeing(node))
+
+
+@pytest.mark.parametrize("is_sealed", [True, False])
+@on_loop
+async def test_producers_do_not_wait_for_a_dirty_ratio_that_only_they_could_reach(cluster, is_sealed):
+    cluster.config = COMPACTED
+    node = await cluster.start(TP, settings=cap_of(11.5))
+    for key in range(11):
+        await node.write(VALUE, key=b"%d" % key)
+    await node.seal()
+    await node.jobs.compact()
+    await node.write(VALUE, key=b"0")  # too little for the cap to roll, and for compaction to begin
+    if is_sealed:
+        await node.seal()
+    await node.jobs.compact()
+    assert len(await node.values()) == 12
+    node.log.led(TP).next_compaction_at = math.inf  # as for a long history
+    await node.jobs.cap.check()
+    assert is_waiting(node)
+    await node.jobs.seal()
+    await node.jobs.compact()
+    assert len(await node.values()) == 11
+    await until(lambda: has_room_after_freeing(node))
+
+
+@pytest.mark.parametrize("is_commit", [True, False])
+@on_loop
+async def test_a_transaction_whose_first_records_were_deleted_can_still_end(cluster, is_commit):
+    node = await cluster.start(TP, settings=cap_of(1.5))
+    for sequence in range(3):
+        await write_segments(node, 1, **transactional(7) | {"base_sequence": sequence})
+    await node.jobs.cap.check()
+    node = await cluster.fail_over(node)
+    assert (start_of(node), await node.values()) == (2, [])
+    await durable(node.end_transaction(7, is_commit=is_commit))
+    assert await node.values() == [VALUE] * is_commit
+
+
+@on_loop
+async def test_a_delete_delay_that_keeps_producers_waiting_is_named(cluster):
+    node = await cluster.start(TP, settings=cap_of(2.5) | {"ottla.cluster.delete.delay.ms": "86400000"})
+    await write_segments(node, 6)
+    await has_room_after_freeing(node)
+    cluster.clock.advance(size_cap.REPORT_AFTER_SECONDS)
+    await has_room_after_freeing(node)
+    assert ("unset ottla.cluster.delete.delay.ms" in problems(node)) == node.store.is_in_database

@@ -58,14 +58,14 @@ class Compactor:
         self._cache = cache
         self._worker = Worker(context.filesystem)
 
-    async def compact(self, partitions: Iterable[LedPartition], settings: BrokerConfig) -> None:
-        """Run one pass over each eligible partition, the dirtiest first."""
+    async def compact(self, partitions: Iterable[LedPartition], settings: BrokerConfig, *, is_urgent: bool) -> None:
+        """Run one pass over each eligible partition, the dirtiest first. If `is_urgent`, over each dirty one."""
         now = self._context.clock.monotonic()
         ratios: dict[LedPartition, float] = {}
-        for partition in [one for one in partitions if _may_compact(one) and one.next_compaction_at <= now]:
+        for partition in [one for one in partitions if _is_due(one, now, is_urgent=is_urgent)]:
             has_history = bool(partition.history.end_offset)
             async with self._pager.all_resident(partition):
-                if eligible := self._assess(partition):
+                if eligible := self._assess(partition, is_urgent=is_urgent):
                     ratios[partition] = eligible.ratio
                     continue
                 partition.compaction_failure = None
@@ -75,7 +75,7 @@ class Compactor:
         try:
             for partition in sorted(ratios, key=ratios.__getitem__, reverse=True):
                 async with self._pager.all_resident(partition):
-                    if eligible := self._assess(partition):
+                    if eligible := self._assess(partition, is_urgent=is_urgent):
                         await self._try_pass(partition, eligible, settings)
         finally:
             if self._worker.process_id is not None:
@@ -93,11 +93,11 @@ class Compactor:
         finally:
             self._cache.remove_later(directory)
 
-    def _assess(self, partition: LedPartition) -> Eligible | None:
+    def _assess(self, partition: LedPartition, *, is_urgent: bool) -> Eligible | None:
         if not _may_compact(partition):
             return None
-        now_ms = self._context.clock.wall_ms()
-        return assess(partition.log, partition.sealed, partition.cleaned_to, partition.delete_horizon_ms, now_ms)
+        now_ms, horizon_ms = self._context.clock.wall_ms(), partition.delete_horizon_ms
+        return assess(partition.log, partition.sealed, partition.cleaned_to, horizon_ms, now_ms, is_urgent=is_urgent)
 
     async def _run_pass(
         self, partition: LedPartition, eligible: Eligible, directory: str, settings: BrokerConfig
@@ -193,6 +193,11 @@ class Compactor:
         if await self._writer.change(statements, lambda: partition.is_serving):
             partition.cleaned_to, partition.delete_horizon_ms = progress
             _log.info("%s: compacted up to offset %d", partition.log.partition, partition.cleaned_to)
+
+
+def _is_due(partition: LedPartition, now: float, *, is_urgent: bool) -> bool:
+    may_gain = partition.cleaned_to < partition.sealed_end and partition.compaction_failure is None
+    return _may_compact(partition) and (partition.next_compaction_at <= now or (is_urgent and may_gain))
 
 
 def _may_compact(partition: LedPartition) -> bool:

@@ -161,7 +161,7 @@ class Maintenance:
 
     async def compact(self) -> None:
         if self._resources.settings.boolean("log.cleaner.enable"):
-            await self._compactor.compact(self._partitions, self._resources.settings)
+            await self._compactor.compact(self._partitions, self._resources.settings, is_urgent=self.cap.is_exceeded)
 
     async def expire_producers(self) -> None:
         for partition in list(self._partitions):

@@ -14,6 +14,7 @@ import math
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from ottla.cluster.data.collector import DELETE_DELAY, SHORT_DELAY_MS, delete_delay_ms
 from ottla.cluster.data.committer import Committer
 from ottla.cluster.data.pager import Pager
 from ottla.cluster.data.partition import LedPartition
@@ -71,6 +72,8 @@ class ClusterCap:
     ) -> None:
         self.needs_space = False
         """Whether deleted data should be collected and vacuumed at once."""
+        self.is_exceeded = False
+        """Whether undeletable data alone exceeds the cap. Producers then wait, so no dirty ratio can rise."""
         self._resources = resources
         self._clock = resources.context.clock
         self._usage = resources.cap_usage
@@ -108,7 +111,8 @@ class ClusterCap:
     async def check(self) -> None:
         limit_bytes = self._resources.settings.integer(CAP_SETTING)
         if limit_bytes < 0:
-            self._usage.limit_bytes, self._share, self.needs_space = limit_bytes, range(0), False
+            self._usage.limit_bytes, self._share = limit_bytes, range(0)
+            self.needs_space = self.is_exceeded = False
             self._committer.accept_up_to(math.inf)
             return self._report(None)
         started_at = self._clock.monotonic()
@@ -127,6 +131,9 @@ class ClusterCap:
         if oldest:
             logs = {name: (usage.logs[key], oldest[key]) for name, key in keys.items()}
             choice = _choose(logs, known, limit_bytes, to_roll, self._clock.wall_ms())
+        was_exceeded, self.is_exceeded = self.is_exceeded, choice.kept_bytes > limit_bytes
+        if self.is_exceeded and not was_exceeded:  # compaction skips active segments
+            to_roll |= {name for name in keys if known[name].config.is_compacted}
         self._admit(usage, choice.kept_bytes, committed_bytes)
         for partition in [one for one in self._partitions if keys.get(one.log.partition) == one.key]:
             if self._resources.settings.integer(CAP_SETTING) != limit_bytes:
@@ -140,19 +147,22 @@ class ClusterCap:
         headroom_bytes = max(limit_bytes, MIN_HEADROOM_BYTES)
         room_bytes = limit_bytes + headroom_bytes - usage.occupied_bytes
         self.needs_space = 2 * room_bytes < headroom_bytes
-        share_bytes = 0 if kept_bytes > limit_bytes else max(room_bytes, 0) // (COPIES * max(usage.brokers, 1))
+        share_bytes = 0 if self.is_exceeded else max(room_bytes, 0) // (COPIES * max(usage.brokers, 1))
         self._share = range(committed_bytes, committed_bytes + share_bytes)
         self._committer.accept_up_to(self._share.stop)
         self._full_since = math.inf if share_bytes else min(self._full_since, now)
-        if kept_bytes > limit_bytes:
+        if self.is_exceeded:
             self._report(
                 f"producers wait, because {kept_bytes} bytes cannot be deleted, which exceeds the cap of "
                 f"{limit_bytes}; raise it, or shrink compacted, internal or mirrored topics"
             )
         elif now - self._full_since >= REPORT_AFTER_SECONDS:
+            store = self._resources.services.store
+            delay_ms = delete_delay_ms(self._resources.settings, store, is_urgent=True)
+            remedy = f"unset {DELETE_DELAY}, " if store.is_in_database and delay_ms > SHORT_DELAY_MS else ""
             self._report(
                 f"producers wait, because deleted records are not freed yet: {usage.occupied_bytes} bytes are occupied "
-                f"under a cap of {limit_bytes}; end any dump or other long transaction, or raise the cap"
+                f"under a cap of {limit_bytes}; {remedy}end any dump or other long transaction, or raise the cap"
             )
         else:
             self._report(None)

@@ -65,9 +65,18 @@ class Eligible(NamedTuple):
 
 
 def assess(
-    log: PartitionLog, inactive: Iterable[SegmentSummary], first_dirty: int, horizon_ms: int | None, now_ms: int
+    log: PartitionLog,
+    inactive: Iterable[SegmentSummary],
+    first_dirty: int,
+    horizon_ms: int | None,
+    now_ms: int,
+    *,
+    is_urgent: bool = False,
 ) -> Eligible | None:
-    """Return None unless the log is eligible. `first_dirty` and `horizon_ms` come from its previous pass."""
+    """Return None unless the log is eligible. `first_dirty` and `horizon_ms` come from its previous pass.
+
+    If `is_urgent`, any dirty ratio above zero is enough.
+    """
     config, stable_offset = log.config, log.last_stable_offset
     if (journaled_offset := log.first_journaled_offset) is not None:  # a replay would write to the old positions
         stable_offset = min(stable_offset, journaled_offset)
@@ -86,7 +95,7 @@ def assess(
     ratio = sum(segment.log_bytes for segment in dirty) / total_bytes if total_bytes else 0.0
     overdue_before_ms = now_ms - config.max_compaction_lag_ms
     is_overdue = bool(dirty) and overdue_before_ms > 0 and 0 <= dirty[0].first_timestamp_ms < overdue_before_ms
-    if ratio <= config.min_cleanable_dirty_ratio and not is_overdue:
+    if ratio <= (0.0 if is_urgent else config.min_cleanable_dirty_ratio) and not is_overdue:
         # Dirty tombstones would get new horizons, so that each such pass would cause another.
         cleanable = [segment for segment in cleanable if segment.base_offset < first_dirty]
         if not cleanable or horizon_ms is None or horizon_ms > now_ms:
