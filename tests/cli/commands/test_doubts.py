@@ -1,6 +1,7 @@
 """A likely mistake stops a strict command before the harm, and otherwise draws one warning."""
 
 import json
+import re
 import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -54,12 +55,10 @@ SLIPS = [
     ("topics delete orders 0", "", "ottla topics trim"),
     ("groups reset billing --to 1000", "", "use --to end"),
     ("groups reset billing --to @2162-05-04", "", "use --to end"),
-    ("groups reset biling --to start --topic orders", "", "did you mean 'billing'"),
     ("consume orders --until end --group billing --filter z", "", "enable.auto.commit"),
     ("consume orders --from @-1h --until @-2h", "", "nothing is read"),
     ("groups forget billing --topic orders --topic nope", "", "no offsets to forget"),
     (FUTURE_TRIM, "", "use --before end"),
-    ("produce ordres", "d\n", "did you mean 'orders'"),
     ("produce orders -k 42", '{"order":42,"paid":true}\n' * 2, "use --key for a key"),
     ("produce orders --key-separator :", '{"order":42}\n' * 2, "cuts a JSON object"),
     ("produce orders --key :", "ann:1\n", "use --key-separator"),
@@ -122,7 +121,8 @@ def test_what_is_meant_passes_without_a_warning(ottla):
         ("groups reset billing --to -100", ""),
         ("groups reset billing2 --to 3 --topic orders", ""),
         ("consume orders --until end --group billing --filter z -X enable.auto.commit=true", ""),
-        ("produce orders-2", "d\n"),
+        ("produce borders", "d\n"),
+        ("groups reset filling --to start --topic orders", ""),
         (r"produce orders -k \t", "ann\t1\n"),
         ("produce orders --key-separator SEP", "annSEP1\n"),
         ("produce orders --key-separator |", '{"id":1}|{"paid":true}\n'),
@@ -143,12 +143,11 @@ def test_a_strict_import_sends_the_lines_before_a_doubtful_time_and_no_other(ott
         assert len(ottla_broker.records("visits")) == count
 
 
-def test_a_misspelled_subject_is_a_doubt(ottla, ottla_broker, monkeypatch):
-    monkeypatch.setenv("OTTLA_REGISTRY", ottla_broker.registry_url)
-    ottla("schemas register visits-value visit.avsc")
-    for verb in ("register {} visit.avsc", "check {} visit.avsc", "compatibility {} --set none"):
-        assert "did you mean 'visits-value'" in ottla(f"schemas {verb.format('visit-value')} --strict").err
-    assert "visit-value" not in ottla("schemas list").out
+def test_produce_looks_up_nothing_but_the_topic_and_its_settings(ottla):
+    requests = re.findall(r"-> \S+ (\w+)", ottla("produce orders -v", "d\n").err)
+    assert set(requests) == {"ApiVersions", "Metadata", "DescribeConfigs", "InitProducerId", "Produce"}
+    assert requests.count("DescribeConfigs") == 1
+    assert ["was created" in ottla("produce ordres", "d\n").err for _ in range(2)] == [True, False]
 
 
 def test_a_registry_that_fails_is_not_taken_for_a_missing_one(ottla):

@@ -6,7 +6,6 @@ As in Kafka's tool, an out-of-range offset is clamped to the log.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
 from typing import Final
 
 import click
@@ -22,7 +21,6 @@ from ottla.cli.common.options import (
     standard_position,
 )
 from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, report_changes, run, say
-from ottla.cli.common.safety import check_spelling
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.offset_reset import (
@@ -104,7 +102,9 @@ def reset(
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             try:
                 changes = await plan_reset(admin, name, to, topics, partitions)
-                await _check_plan(admin, name, to, changes)
+                for row, offset, remark in changes if to.timestamp_ms is None else ():
+                    if remark and row.beginning != offset == row.high_watermark != row.committed:
+                        doubt(f"{row.partition} {remark}, so {_SKIPS}", _SKIPS)
                 offsets = {change.row.partition: change.offset for change in changes}
                 results = await (
                     _predict(admin, name, offsets, Operation.READ) if dry_run else apply_reset(admin, name, offsets)
@@ -120,15 +120,6 @@ def reset(
         return failed_rows((str(partition), error) for partition, error in results.items())
 
     run(work())
-
-
-async def _check_plan(admin: Admin, name: str, to: ResetTarget, changes: Sequence[PlannedOffset]) -> None:
-    if all(change.row.committed is None for change in changes):
-        with suppress(KafkaError):  # a reset does not require the permission to list groups
-            check_spelling("group", name, [one.group_id for one in await admin.groups.list_groups()])
-    for row, offset, remark in changes if to.timestamp_ms is None else ():
-        if remark and row.beginning != offset == row.high_watermark != row.committed:
-            doubt(f"{row.partition} {remark}, so {_SKIPS}", _SKIPS)
 
 
 def _parse_target(text: str) -> ResetTarget:

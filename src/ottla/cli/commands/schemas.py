@@ -25,7 +25,7 @@ from ottla.cli.common.output import (
     run,
     say,
 )
-from ottla.cli.common.safety import check_spelling, force_option, unless_forced
+from ottla.cli.common.safety import force_option, unless_forced
 from ottla.cli.common.schema_registry import read_schema, registry_client, resolve_references, using
 from ottla.client.admin.rules import UnsafeChange
 from ottla.client.chunks import chunks
@@ -80,11 +80,6 @@ def _run(work: Callable[[RegistryClient], Awaitable[int]]) -> NoReturn:
     run(connected())
 
 
-async def _check_subject(registry: RegistryClient, subject: str) -> None:
-    with suppress(RegistryError):  # not every user may list subjects
-        check_spelling("subject", subject, await registry.subjects())
-
-
 @click.group()
 def schemas() -> None:
     """Manage Avro, Protobuf and JSON schemas in a schema registry.
@@ -112,7 +107,6 @@ def register(
         found = await unless_missing(registry.lookup(subject, schema, normalize=normalize))
         is_new = found is None
         if found is None:
-            await _check_subject(registry, subject)
             await registry.register(subject, schema, normalize=normalize)
             found = await registry.lookup(subject, schema, normalize=normalize)
         if as_json:
@@ -140,8 +134,6 @@ def compatibility(subject: str | None, level: str | None, unset: bool, as_json: 
 
     async def work(registry: RegistryClient) -> int:
         if level or unset:
-            if subject is not None:
-                await _check_subject(registry, subject)
             await registry.set_compatibility(level, subject)
         current = await registry.compatibility(subject)
         if as_json:
@@ -285,7 +277,6 @@ def check(
         if version is not None:
             await registry.version(subject, version)  # registries accept a missing `latest`
         elif not await unless_missing(registry.versions(subject)):
-            await _check_subject(registry, subject)
             say(f"subject {subject!r} does not exist, so this would be its first version")
             await registry.parse(schema, subject=subject, registered=False)
             return Verdict(True)

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Final
 
@@ -23,21 +22,6 @@ def unless_forced(force: bool) -> Iterator[None]:
     except UnsafeChange as error:
         if not force:
             raise click.UsageError(f"{error} (--force applies it anyway)") from None
-
-
-def check_spelling(noun: str, name: str, existing: Collection[str]) -> None:
-    """Doubt a new name that is one typing error from an existing one. Names in a series, such as `a-1`, are not."""
-
-    def variants(text: str) -> set[str]:
-        return {text[:index] + text[index + 1 :] for index in range(len(text) + 1)}
-
-    def stem(text: str) -> list[str]:
-        return re.findall(r"[^\W\d_]{3,}", text)
-
-    ours = variants(name.lower())
-    for other in () if name in existing else sorted(existing):
-        if stem(other) != stem(name) and len(other) > 4 and not ours.isdisjoint(variants(other.lower())):
-            doubt(f"there is no {noun} {name!r} yet; did you mean {other!r}?", name)
 
 
 def check_names(names: Sequence[str], remedy: str) -> None:

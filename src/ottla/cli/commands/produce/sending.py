@@ -10,7 +10,6 @@ from typing import Final, Self
 
 from ottla.cli.common.options import MAX_TIMESTAMP_MS, cluster_settings
 from ottla.cli.common.output import Refused, say, warn
-from ottla.cli.common.safety import check_spelling
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.errors import CommitOutcomeUnknown
@@ -105,8 +104,12 @@ class TopicSender:
         try:
             await self.producer.start()
             async with Admin(self._bootstrap, cluster=cluster_settings()) as admin:
-                await self._check_topic(admin)
-                await self._load_rules(admin)
+                is_new = await self._load_rules(admin)  # first, because unlike the producer it creates no topic
+                await self._check_topic()
+                if is_new:
+                    await self._load_rules(admin)
+                    if not self._is_quiet:
+                        say(f"topic {self._topic!r} did not exist and was created automatically")
         except BaseException:
             await self.producer.abandon()
             raise
@@ -115,10 +118,7 @@ class TopicSender:
     async def __aexit__(self, *exception: object) -> None:
         await self.producer.abandon()
 
-    async def _check_topic(self, admin: Admin) -> None:
-        found = (await admin.describe_topics([self._topic])).get(self._topic)  # unlike the producer, it creates none
-        if isinstance(found, UnknownTopicOrPartition):
-            check_spelling("topic", self._topic, [one.name for one in await admin.list_topics()])
+    async def _check_topic(self) -> None:
         with suppress(UnknownTopicOrPartition):
             await self.producer.partitions_of(self._topic, patience_ms=AUTO_CREATE_TIMEOUT_MS)
         try:  # a slow response to the request that created the topic may have used up the timeout
@@ -128,19 +128,19 @@ class TopicSender:
                 f"topic {self._topic!r} does not exist and was not created automatically; "
                 f"try: ottla topics create {self._topic}"
             ) from None
-        if isinstance(found, UnknownTopicOrPartition) and not self._is_quiet:
-            say(f"topic {self._topic!r} did not exist and was created automatically")
 
-    async def _load_rules(self, admin: Admin) -> None:
+    async def _load_rules(self, admin: Admin) -> bool:
+        """Return whether the topic is known to be missing."""
         resource = ConfigResource.topic(self._topic)
         entries = None
         with suppress(KafkaError):  # producing does not require DescribeConfigs
             entries = (await admin.describe_configs([resource], list(_TOPIC_DEFAULTS))).get(resource)
         if entries is None or isinstance(entries, KafkaError):
-            return
+            return isinstance(entries, UnknownTopicOrPartition)
         self._rules = _TopicRules({name: entry.value for name, entry in entries.items() if entry.value})
         if "max.message.bytes" in entries and self._settings.compression_type == "none":
             self.max_record_bytes = min(self.max_record_bytes, self._rules.max_bytes)
+        return False
 
     async def send_all(self, chunks: AsyncIterator[Iterable[InputRecord]]) -> Refused | KafkaError | None:
         """Deliver records up to the first failure, and return it. If cancelled, first deliver what has been read."""
