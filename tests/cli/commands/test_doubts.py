@@ -94,6 +94,8 @@ def test_a_script_continues_with_one_warning(ottla):
 
 def test_a_terminal_is_strict_unless_the_user_says_otherwise(ottla, ottla_broker, monkeypatch):
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    assert ottla(f"{FUTURE_TRIM} --dry-run").code == 0  # a program supplies the input and captures the output
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     assert (ottla(FUTURE_TRIM).code, len(ottla_broker.records("orders"))) == (1, 3)
     assert (ottla(f"{FUTURE_TRIM} --no-strict").code, len(ottla_broker.records("orders"))) == (0, 0)
 

@@ -160,7 +160,9 @@ def strict_option(command: F, kind: type[click.Option] = click.Option) -> F:
     def invoke(*, strict: bool | None, **arguments: Any) -> Any:
         from ottla.cli.common.output import warn
 
-        stops = sys.stderr.isatty() and not arguments.get("force") if strict is None else strict
+        # A program that supplies the input and captures the output often leaves standard error on its terminal.
+        is_attended = sys.stderr.isatty() and (sys.stdout.isatty() or sys.stdin.isatty())
+        stops = is_attended and not arguments.get("force") if strict is None else strict
         try:
             with Doubts(warn, way_on="--no-strict continues anyway" if stops else None).applied():
                 return command(**arguments)
