@@ -17,9 +17,8 @@ MAX_TIMESTAMP_MS: Final = 2**63 - 1
 _MAX_AHEAD_MS: Final = 300_000  # allows for wrong clocks, but not for a forgotten time zone
 _UNITS_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
 _AGO: Final = re.compile(r"-(\d{1,100})(ms|s|m|h|d|w)")
-_PLAUSIBLE_MS: Final = (
+_SPECIAL_MS: Final = (
     range(1),
-    range(10**10, 10**13),  # from four months after 1970 to the year 2286, and as far before 1970
     range(62_135_510_400_000, 62_135_683_200_000),  # the start of the year 1, in any time zone, which means always
     range(253_370_764_800_000, 253_402_387_200_000),  # the year 9999, which means never
     range(MAX_TIMESTAMP_MS, MAX_TIMESTAMP_MS + 2),
@@ -47,14 +46,13 @@ class ExactTime(int):
     """Milliseconds since the epoch whose unit is beyond doubt, so that a lookup gives no warning."""
 
 
-def looks_like_seconds(timestamp_ms: int) -> bool:
-    """Return whether a record's timestamp is a time of this century in seconds."""
-    return timestamp_ms in _CENTURY_SECONDS
-
-
 def is_plausible(time_ms: int) -> bool:
-    """Return whether a time may be meant. The present in any other unit is not plausible as milliseconds."""
-    return any(abs(time_ms) in plausible for plausible in _PLAUSIBLE_MS)
+    """Return whether a time may be meant: it is from four months to 316 years away from 1970, or a special one.
+
+    The present in any other unit is not plausible as milliseconds.
+    """
+    distance = abs(time_ms)
+    return 10**10 <= distance < 10**13 or any(distance in special for special in _SPECIAL_MS)
 
 
 def is_plausible_field(number: int, per_ms: int) -> bool:
@@ -80,8 +78,8 @@ def parse_time(text: str, now_ms: int, if_future: str | None = None) -> int:
     """Parse a time into milliseconds since the epoch.
 
     Accepts ISO 8601 (UTC by default), epoch milliseconds, or a relative time such as -90s, -2h or -1d. Raises
-    `InvalidTime` for a doubtful number, and reports an implausible year as a doubt. So is a time in the future, if
-    `if_future` says what harm it does.
+    `InvalidTime` for a doubtful number, and reports an implausible year as a doubt. For a command that changes
+    something, `if_future` says what harm a time in the future does; that and a small number are then doubts too.
     """
     ago = _AGO.fullmatch(text)
     if ago is not None:
@@ -102,6 +100,8 @@ def parse_time(text: str, now_ms: int, if_future: str | None = None) -> int:
         time_ms = round(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp() * 1000)
     if if_future and time_ms > now_ms + _MAX_AHEAD_MS:
         doubt(f"{format_time(time_ms)} is in the future, so {if_future}")
+    elif if_future and text.isdecimal() and not is_plausible(time_ms):
+        doubt(f"@{text} is a time in the first days of 1970; for an offset, leave out the @")
     elif abs(time_ms) > 10**10 and not is_plausible(time_ms):
         doubt(f"{text!r} is in the year {text[:4].lstrip('0')}; is that a typing error?")
     return ExactTime(max(time_ms, 0))  # negative ones have special meanings in ListOffsets

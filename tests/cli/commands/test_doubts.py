@@ -46,6 +46,7 @@ def state(ottla):
 
 SLIPS = [
     ("topics trim orders --before @0226-05-04", "", "in the year 226"),
+    ("topics trim orders --before @2", "", "leave out the @"),
     ("topics alter orders -c retention.ms=604800", "", "after 604.8 seconds"),
     ("configs set topic orders retention.bytes=0", "", "less than 1 MiB"),
     ("configs set broker default log.retention.ms=86400", "", "after 86.4 seconds"),
@@ -61,6 +62,7 @@ SLIPS = [
     (FUTURE_TRIM, "", "use --before end"),
     ("produce orders -k 42", '{"order":42,"paid":true}\n' * 2, "use --key for a key"),
     ("produce orders --key-separator :", '{"order":42}\n' * 2, "cuts a JSON object"),
+    ("produce orders --key-separator :", '[ { "order": 42 } ]\n', "cuts a JSON object"),
     ("produce orders --key :", "ann:1\n", "use --key-separator"),
     ("produce orders -H source:shop", "d\n", "NAME=VALUE"),
     ("produce orders -X akcs=1", "d\n", "unsupported client property"),
@@ -120,6 +122,7 @@ def test_what_is_meant_passes_without_a_warning(ottla):
         ("topics trim orders --before @2020-01-01", ""),
         ("topics alter orders -c retention.ms=600000 -c retention.bytes=-1", ""),
         ("topics alter orders -c retention.ms=90000 --force", ""),
+        ("topics create brief -c retention.ms=1000", ""),
         ("groups reset billing --to -100", ""),
         ("groups reset billing2 --to 3 --topic orders", ""),
         ("consume orders --until end --group billing --filter z -X enable.auto.commit=true", ""),

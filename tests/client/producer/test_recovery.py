@@ -191,14 +191,15 @@ def test_an_idle_topic_leaves_the_metadata_requests_until_it_is_used_again():
     assert sequences(cluster.logs[0]) == [(1, 0, 0), (1, 0, 1)]
 
 
-def test_a_timestamp_in_seconds_draws_one_warning(caplog):
+@pytest.mark.parametrize(("number", "unit"), [(1_777_896_000, "is it seconds?"), (1_777_896_000 * 10**6, "smaller")])
+def test_a_timestamp_in_another_unit_draws_one_warning(caplog, number, unit):
     async def work():
         async with a_producer() as producer:
-            for _ in range(2):
-                await producer.send(TOPIC, b"a", timestamp_ms=1_777_896_000)
+            for timestamp_ms in (2026, 1_777_896_000_000, number, number):
+                await producer.send(TOPIC, b"a", timestamp_ms=timestamp_ms)
 
     ScriptedCluster().run(work)
-    assert ["is it seconds?" in text for text in caplog.messages] == [True]
+    assert [unit in text for text in caplog.messages] == [True]
 
 
 # ---- both producers, on a real broker

@@ -36,7 +36,8 @@ def check_retention(settings: Mapping[str, str | None]) -> None:
         if not (text := (text or "").strip()).isdecimal() or len(text) > 7:
             continue
         number, what = int(text), name.removeprefix("log.")
-        if what == "retention.ms" and number < 3_600_000 and (number % 60_000 or not number):
+        is_round = number and number % (1000 if number < 60_000 else 60_000) == 0  # whole seconds or minutes
+        if what == "retention.ms" and number < 3_600_000 and not is_round:
             doubt(f"{name}={text} deletes records after {number / 1000:g} seconds; if that is meant, add --force")
         if what in ("retention.bytes", "ottla.log.max.total.bytes", "ottla.cluster.max.total.bytes") and number < 2**20:
             doubt(f"{name}={text} keeps less than 1 MiB; if that is meant, add --force")

@@ -24,7 +24,7 @@ from ottla.errors import UnknownTopicOrPartition
 from ottla.model import TopicPartition
 from ottla.records.hashing import partition_for_key
 from ottla.records.record import Headers
-from ottla.times import looks_like_seconds
+from ottla.times import is_plausible
 
 LAST_TIMESTAMP_MS: Final = 2**63 - 1
 IDLE_SECONDS: Final = 300.0
@@ -120,7 +120,7 @@ class RecordRouter:
         self._place_key = None if placement == DEFAULT_PLACEMENT else KEY_PLACEMENTS[placement]
         """None for the default, which compiled code calls directly."""
         self._topics: dict[str, TopicQueues] = {}
-        self._has_warned_of_seconds = False
+        self._has_warned_of_time = False
 
     def send(
         self, topic: Any, value: Any, key: Any, partition: Any, headers: Any, timestamp_ms: Any
@@ -156,18 +156,19 @@ class RecordRouter:
         )
 
     def _checked_timestamp(self, topic: str, timestamp_ms: int) -> int:
-        """Check a timestamp's range, and warn once if it seems to be in seconds.
+        """Check a timestamp's range, and warn once if it is implausible. Tests use small ones, which pass.
 
         Such a timestamp is not refused, because a program that copies records must be able to keep their timestamps.
         """
         if not 0 <= timestamp_ms <= LAST_TIMESTAMP_MS:
             raise ValueError(f"timestamp_ms is {timestamp_ms}; expected 0 to {LAST_TIMESTAMP_MS}")
-        if not self._has_warned_of_seconds and looks_like_seconds(timestamp_ms):
-            self._has_warned_of_seconds = True
+        if timestamp_ms >= 10**8 and not self._has_warned_of_time and not is_plausible(timestamp_ms):
+            self._has_warned_of_time = True
             _log.warning(
-                "%s: timestamp_ms %d is in 1970, so retention may delete the record; is it seconds?",
+                "%s: timestamp_ms %d is implausible, and retention depends on it; is it %s? Pass milliseconds",
                 topic,
                 timestamp_ms,
+                "seconds" if timestamp_ms < 10**10 else "in a smaller unit",
             )
         return timestamp_ms
 

@@ -124,7 +124,7 @@ class InputReader:
                 if not line.strip():
                     return None
                 raise Refused(f"{where}: no key separator {self.key_separator.decode(errors='replace')!r} found")
-            if key.startswith(b'{"') and key.count(b"{") > key.count(b"}"):
+            if key.count(b"{") > key.count(b"}") and key.lstrip(b"[{ ").startswith(b'"'):
                 doubt(f"{where}: the key separator cuts a JSON object in two; see --key-field", "key separator")
         return InputRecord(where, key, None if value == self.null else value, self.headers, self.partition)
 
