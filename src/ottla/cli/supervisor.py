@@ -31,7 +31,7 @@ def notify_systemd(*assignments: str) -> None:
             channel.settimeout(NOTIFY_TIMEOUT_SECONDS)
             channel.sendto("\n".join(assignments).encode(), "\0" + address[1:] if address[0] == "@" else address)
     except OSError as error:
-        _log.warning("cannot notify systemd", extra={"socket": address, "error": str(error)})
+        _log.warning("cannot notify systemd; check NOTIFY_SOCKET", extra={"socket": address, "error": str(error)})
 
 
 def status_line(problems: Sequence[str]) -> str:

@@ -426,7 +426,7 @@ class Copier:
             copy.is_refused, self._surveyed_at = True, 0.0  # probably a promotion
         elif isinstance(cause, OffsetOutOfRange):  # on the source, the next resume point explains it
             if side is self._target:
-                self._messages.warn("another copier seems to write to the target, which is harmless but slow")
+                self._messages.warn("another copier seems to write to the target, which is slow; stop one of them")
         elif not isinstance(cause, OffsetNotAvailable | InvalidProducerIdMapping):
             subject = "" if cause.retriable else f" {copy.pair.key.topic}"
             self._messages.warn(f"retrying{subject} after an error{where}: {cause}")

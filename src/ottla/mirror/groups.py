@@ -114,7 +114,7 @@ class GroupCopier:
         if await self._source.lacks_cluster_describe():
             if not listed:
                 return None
-            self._messages.warn("the source may hide groups from this user, who lacks Describe on the cluster")
+            self._messages.warn("the source may hide groups from this user; grant it Describe on the cluster")
         return listed
 
     def _select(self, listed: list[GroupListing]) -> list[GroupListing]:
@@ -161,7 +161,10 @@ class GroupCopier:
             for error in filter(None, (await commit_offsets(link, changed)).values()):
                 raise error
         except UnknownMemberId:
-            self._messages.warn(f"group {group_id} has members on the target, so it keeps its offsets there")
+            self._messages.warn(
+                f"group {group_id} has members on the target, so it keeps its offsets there; "
+                "stop them, or use --exclude-group if it has moved"
+            )
         except KafkaError as error:
             return error
         else:

@@ -212,7 +212,7 @@ class Promotion:
         if groups.active:
             self._messages.warn(
                 f"these groups still have members on the source, and will repeat what they read there from now on: "
-                f"{some(groups.active)}"
+                f"{some(groups.active)}; stop those members"
             )
         return ends
 

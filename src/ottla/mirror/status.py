@@ -175,14 +175,15 @@ async def _check_groups(
         try:
             gaps = await groups.compare(partitions)
         except GroupAuthorizationFailed as error:  # a user for monitoring needs no access to groups
-            messages.warn(f"the group offsets were not checked: {error}")
+            messages.warn(f"the group offsets were not checked: {error}; grant this user Describe on the groups")
             return {}
         except KafkaError as error:
             problems = dict.fromkeys(partitions, f"the group offsets cannot be checked: {error}")
             break
         problems = {key: _NO_OFFSETS.format(some(sorted(names))) for key, names in gaps.missing.items()}
         if gaps.behind and not attended:
-            messages.warn(f"the copied offsets of {some(sorted(gaps.behind))} are older than those on the source")
+            problem = f"the copied offsets of {some(sorted(gaps.behind))} are older than those on the source"
+            messages.warn(f"{problem}; run the copier to update them")
         if not {key.topic for key in problems} & attended & expected or time.monotonic() >= deadline:
             break
         await asyncio.sleep(GROUP_RETRY_SECONDS)

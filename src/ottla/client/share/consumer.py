@@ -297,7 +297,7 @@ class ShareConsumer:
         locks = [lock for record in records if (lock := self._locks.find(record))]
         if len(locks) < len(records):
             lost = [record for record in records if self._locks.find(record) is None]
-            _log.warning("records may be delivered again: %s", _lock_lost("renew", lost))
+            _log.warning("records may be delivered again: %s; enter `processing` sooner", _lock_lost("renew", lost))
         block = object()
         for lock in locks:
             self._locks.start_processing(lock, block)
