@@ -93,6 +93,10 @@ def test_on_error_may_block_and_use_a_client(address, topic, consumer, committed
 
 
 def test_an_async_handler_is_refused(consumer, committed):
+    class Query:
+        def __await__(self):
+            raise NotImplementedError
+
     async def handler(record):
         raise NotImplementedError
 
@@ -100,6 +104,8 @@ def test_an_async_handler_is_refused(consumer, committed):
         consumer.process(handler)
     with pytest.raises(TypeError, match="coroutine"):
         consumer.process(lambda record: handler(record.value), on_error=lambda _: Skip())
+    with pytest.raises(TypeError, match="returned a Query"):
+        consumer.process(lambda _: Query(), until_end=True)
     assert committed() == 0
 
 

@@ -258,7 +258,7 @@ class ThreadWorkers(Workers):
         except BaseException as error:
             self._end_failed(job, error)
         else:
-            if isinstance(result, _NOT_RUN):
+            if result is not None and (isinstance(result, _NOT_RUN) or inspect.isawaitable(result)):
                 self._end_unrun(job, result)
             else:
                 self._schedule.end(job, is_finished=True)
