@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import signal
+import subprocess
 import sys
 from contextlib import closing
 
@@ -91,11 +92,23 @@ def test_a_killed_child_fails_its_task_and_is_replaced(worker, tmp_path):
 
 
 @posix_only
-def test_the_child_leaves_shutdown_signals_to_the_broker(worker, tmp_path):
+def test_the_child_leaves_shutdown_signals_to_the_broker_from_its_start(worker, tmp_path, monkeypatch):
+    def send_signals(child):
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            os.kill(child, number)
+
+    class SignalledAtOnce(subprocess.Popen):
+        def __init__(self, *arguments, **options):
+            super().__init__(*arguments, **options)
+            send_signals(self.pid)
+
+    monkeypatch.setattr(subprocess, "Popen", SignalledAtOnce)
+    blocked = signal.pthread_sigmask(signal.SIG_BLOCK, ())
     child = run_once(worker, tmp_path / "a")
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        os.kill(child, number)
+    assert child != os.getpid()
+    send_signals(child)
     assert run_once(worker, tmp_path / "a") == child
+    assert signal.pthread_sigmask(signal.SIG_BLOCK, ()) == blocked
 
 
 def test_a_child_whose_broker_dies_during_a_step_exits_without_writing(worker, tmp_path):

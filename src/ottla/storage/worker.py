@@ -14,8 +14,8 @@ import pickle
 import signal
 import subprocess
 import sys
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from threading import Lock
 from typing import Any, BinaryIO, Final, Generic, Protocol, TypeVar, cast
@@ -113,14 +113,15 @@ class _Child:
 
             program, environment = win32.interpreter(os.environ)
             flags = subprocess.CREATE_NO_WINDOW | subprocess.BELOW_NORMAL_PRIORITY_CLASS
-        self.process = subprocess.Popen(
-            [program, "-P", "-c", _PROGRAM, *map(str, sys.path)],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            env=environment,
-            creationflags=flags,
-        )
+        with _stop_signals_blocked():
+            self.process = subprocess.Popen(
+                [program, "-P", "-c", _PROGRAM, *map(str, sys.path)],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.DEVNULL,
+                env=environment,
+                creationflags=flags,
+            )
         self._requests, self._responses = cast(BinaryIO, self.process.stdin), cast(BinaryIO, self.process.stdout)
         enlarge_pipe(self._requests.fileno())
         enlarge_pipe(self._responses.fileno())
@@ -139,6 +140,22 @@ class _Child:
     def close(self) -> None:
         with suppress(OSError), self.process:  # its input may be a broken pipe
             self.process.kill()
+
+
+@contextmanager
+def _stop_signals_blocked() -> Iterator[None]:
+    """A terminal or systemd signals all of the broker's processes, but only the broker may end its child.
+
+    A child inherits this thread's mask, which protects it even while its interpreter starts.
+    """
+    if sys.platform == "win32":
+        yield  # the child has a console of its own
+    else:
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGTERM, signal.SIGHUP))
+        try:
+            yield
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
 def _exchange(output: BinaryIO, source: BinaryIO, message: object) -> Any:
@@ -242,9 +259,6 @@ def _tell_broker(message: object) -> Any:
 def serve() -> None:
     """Run the child."""
     if sys.platform != "win32":
-        # A terminal or systemd sends these to all of the broker's processes. The broker then ends this one.
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            signal.signal(number, signal.SIG_IGN)
         with suppress(OSError):
             os.nice(NICENESS)
     sys.stdout.buffer.write(_GREETING)
