@@ -6,8 +6,9 @@ import pytest
 
 from ottla.acls import ANONYMOUS, Acl, Operation, Resource
 from ottla.broker.metadata.alter_client_quotas import QuotaAlteration
-from ottla.broker.runtime.time_slices import run_to_completion
+from ottla.broker.runtime.time_slices import SLICE_SECONDS, run_to_completion
 from ottla.broker.security.quotas import FETCH
+from tests.broker.harness import batch
 from tests.support.acls import AUTHORIZER
 from tests.support.polling import until
 from tests.support.share import ACCEPT, GAP, REJECT, RELEASE, RENEW, Queue, on_manual_clock
@@ -152,6 +153,20 @@ async def test_read_committed_waits_for_transactions_and_skips_aborted_ones(brok
         assert await fetch == [expected]
     await worker.ack((2, 3, GAP, ACCEPT))
     assert await queue.progress() == {0: (4, 2)}
+
+
+@on_manual_clock({"ottla.flush.policy": "os"})
+async def test_a_waiting_fetch_is_woken_in_the_next_time_slice_if_this_one_is_used_up(broker):
+    queue, core = await Queue.create(broker), broker.running.broker
+    worker = await queue.worker()
+    await queue.add(1)
+    assert await worker.fetch() == [(0, 0, 1)]
+    fetch = await waiting_fetch(worker)
+    core.time_slices.is_over()  # starts a slice
+    core.clock.advance(2 * SLICE_SECONDS)
+    assert core.append(core.partition("q", 0), batch(b"job")).is_durable
+    assert len(core.shares.purgatory) == 1
+    assert await fetch == [(1, 1, 1)]
 
 
 @on_manual_clock()

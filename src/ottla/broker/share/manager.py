@@ -6,8 +6,9 @@ share partition is loaded on first use, and dropped once it is idle and its grou
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from ottla.broker.groups.group_settings import LiveGroupSettings
@@ -70,7 +71,8 @@ class ShareManager:
         self.settings = LiveGroupSettings(broker.image, broker.metadata.settings)
         self._groups: dict[str, _Group] = {}
         self._by_connection: dict[object, dict[ShareSession, None]] = {}  # dicts as ordered sets
-        self._by_partition: dict[Partition, dict[SharePartition, None]] = {}
+        self._by_partition: dict[Partition, dict[SharePartition, Callable[[], None]]] = {}
+        """Each share partition has one function that wakes its fetches, so that it is queued only once."""
 
     # -- sessions --
 
@@ -129,7 +131,7 @@ class ShareManager:
             key = ShareKey(group.group_id, partition.topic_id, partition.topic_partition.partition)
             share = SharePartition(self.broker, key, partition, group.rules, lambda it: self._on_change(group, it))
             group.partitions[key[1:]] = share
-            self._by_partition.setdefault(partition, {})[share] = None
+            self._by_partition.setdefault(partition, {})[share] = partial(self.purgatory.wake, share)
             is_new = True
         if is_new:
             share.refresh()
@@ -143,8 +145,13 @@ class ShareManager:
         return share.acknowledge(session.member_id, batches, session.rules)
 
     def on_advance(self, partition: Partition) -> None:
-        for share in list(self._by_partition.get(partition, ())):
-            self.purgatory.wake(share)
+        """Wake the waiting fetches in time slices, because one record can complete a fetch of every group."""
+        time_slices = self.broker.time_slices
+        for wake in list(self._by_partition.get(partition, {}).values()):
+            if time_slices.is_over():
+                time_slices.wait(wake)
+            else:
+                wake()
 
     def drop(self, partition: Partition, error: KafkaError) -> None:
         """Close the share partitions of a partition that was deleted or is no longer led."""
