@@ -449,8 +449,8 @@ class LogManager:
     def _defer_if_cold(self, log: PartitionLog, offset: int) -> None:
         """Errors are ignored here, because the read itself reports them."""
         try:
-            load = find_cold_read(self._context.filesystem, log.segment_at(offset), offset)
-        except OSError:
+            load = find_cold_read(self._context.filesystem, log, offset)
+        except (OSError, KafkaStorageError):
             return
         if load is not None and not self._background.is_stopping:
             loaded = self._new_ticket()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 
@@ -13,7 +14,10 @@ from ottla.broker.fetch.reader import MAX_LOADS, WAKES_PER_STEP
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.runtime.loop import run_steps
 from ottla.broker.runtime.time_slices import SLICE_SECONDS
+from ottla.broker.runtime.waiting import wait_for
 from ottla.config.broker_config import BrokerConfig
+from ottla.engine import Pending
+from ottla.model import IsolationLevel
 from ottla.server import Server
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
@@ -91,6 +95,60 @@ def test_a_fetch_from_a_disk_that_cannot_tell_what_is_cached_pauses_after_each_t
         async with on_slow_disk("cannot tell") as (_, steps, disk):
             assert [disk.seeks for _ in steps] == list(range(2, 20, 2))
             assert (disk.seeks, disk.loads) == (20, 0)
+
+    asyncio.run(main())
+
+
+class PagedFile(SlowFile):
+    def _pages(self, position, size_bytes):
+        return {(self._path, page) for page in range(position // 4096, (position + size_bytes - 1) // 4096 + 1)}
+
+    def is_resident(self, position, size_bytes):
+        return self._pages(position, size_bytes) <= self._disk.cached
+
+    def pread(self, size_bytes, position):
+        data = self._file.pread(size_bytes, position)
+        if threading.current_thread() is threading.main_thread() and not self.is_resident(position, len(data)):
+            self._disk.seeks += 1
+        self._disk.cached |= self._pages(position, len(data))
+        return data
+
+
+class PagedDisk(SlowDisk):
+    """Caches pages instead of whole files, and indexes too."""
+
+    def open(self, path, *, create=False):
+        file = MemoryFileSystem.open(self, path, create=create)
+        return PagedFile(file, self, path) if f"/{TOPIC}-" in path else file
+
+
+def test_the_first_read_of_an_old_segment_has_its_indexes_and_then_its_records_loaded_by_threads():
+    async def main():
+        clock = ManualClock(START_WALL_MS)
+        settings = {"log.dirs": "/data", "listeners": "PLAINTEXT://127.0.0.1:0", "ottla.flush.policy": "os"}
+        config, disk = BrokerConfig.from_properties(settings | {"log.segment.bytes": "1048576"}), PagedDisk(clock, "")
+        server = Server(config, clock=clock, filesystem=disk)
+        await server.start()
+        server.broker.metadata.create_topics([TopicSpec(TOPIC, 1, 1)])
+        for _ in range(150):
+            append(server, bytes(10_000))
+        await server.stop()
+
+        server = Server(config, clock=clock, filesystem=disk)
+        await server.start()
+        try:
+            partition = server.broker.partition(TOPIC, 0)
+            read = partial(partition.read, 50, 1, IsolationLevel.READ_UNCOMMITTED, at_least_one_batch=True)
+            partition.offsets()  # opens the log
+            disk.cached, disk.seeks = set(), 0
+            for _ in range(MAX_LOADS):
+                with pytest.raises(Pending) as pending:
+                    read(defers_cold=True)
+                await run_steps(server.broker.time_slices, wait_for(pending.value.ticket))
+            assert read().size_bytes == len(batch(bytes(10_000)))
+            assert disk.seeks == 0
+        finally:
+            await server.stop()
 
     asyncio.run(main())
 

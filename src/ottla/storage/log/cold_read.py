@@ -11,28 +11,45 @@ from contextlib import closing
 from functools import partial
 
 from ottla.storage.fs.files import FileSystem
+from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import SPAN_FROM_BYTES, Segment
 
+_Range = tuple[str, int, int]
+"""A path, a position and a size."""
 
-def find_cold_read(filesystem: FileSystem, segment: Segment, offset: int) -> Callable[[], None] | None:
-    """Return work for a thread if reading at `offset` could wait for the disk. Both raise `OSError`."""
+
+def find_cold_read(filesystem: FileSystem, log: PartitionLog, offset: int) -> Callable[[], None] | None:
+    """Return work for a thread if reading at `offset` could wait for the disk. Call again after that work.
+
+    Both raise `OSError`. This also raises `KafkaStorageError` if the indexes cannot be rebuilt.
+    """
+    segment = log.segment_at(offset)
     if not segment.has_indexes:
-        indexes = [segment.offset_index.path, segment.time_index.path]
-        return partial(_load_indexes, filesystem, indexes, segment.file.path, segment.size_bytes)
+        ranges = _index_ranges(filesystem, segment)
+        if not all(_is_resident(filesystem, *one) for one in ranges):
+            return partial(_load, filesystem, ranges)
+        log.open_indexes(segment)  # only they can tell where the records are
     position, _ = segment.offset_index.range_at_or_above(offset, segment.size_bytes)
     start, end = max(position - SPAN_FROM_BYTES, 0), min(position + SPAN_FROM_BYTES, segment.size_bytes)
     if start >= end or segment.file.get().is_resident(start, end - start):
         return None
-    return partial(_load, filesystem, segment.file.path, start, end - start)
+    return partial(_load, filesystem, [(segment.file.path, start, end - start)])
 
 
-def _load_indexes(filesystem: FileSystem, indexes: list[str], path: str, size_bytes: int) -> None:
-    for index in indexes:
-        filesystem.read(index)
-    for position in (0, max(size_bytes - SPAN_FROM_BYTES, 0)):  # they are validated against both ends of the segment
-        _load(filesystem, path, position, SPAN_FROM_BYTES)
+def _index_ranges(filesystem: FileSystem, segment: Segment) -> list[_Range]:
+    """Return the index files, and both ends of the segment, against which they are validated."""
+    ranges = [(path, 0, filesystem.size(path)) for path in (segment.offset_index.path, segment.time_index.path)]
+    end_bytes = min(SPAN_FROM_BYTES, segment.size_bytes)
+    ranges += [(segment.file.path, position, end_bytes) for position in (0, segment.size_bytes - end_bytes)]
+    return [one for one in ranges if one[2]]
 
 
-def _load(filesystem: FileSystem, path: str, position: int, size_bytes: int) -> None:
+def _is_resident(filesystem: FileSystem, path: str, position: int, size_bytes: int) -> bool:
     with closing(filesystem.open(path)) as file:
-        file.pread(size_bytes, position)
+        return file.is_resident(position, size_bytes)
+
+
+def _load(filesystem: FileSystem, ranges: list[_Range]) -> None:
+    for path, position, size_bytes in ranges:
+        with closing(filesystem.open(path)) as file:
+            file.pread(size_bytes, position)
