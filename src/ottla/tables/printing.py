@@ -65,7 +65,10 @@ def _printable(array: pa.Array) -> tuple[pa.Array, Callable[[Any], str] | None]:
     if types.is_interval(kind):
         return array, lambda interval: _period(*interval)
     if types.is_temporal(kind):
-        return array.cast(pa.string()), None
+        text = array.cast(pa.string())
+        if pc.any(pc.starts_with(text, "<")).as_py():  # Arrow prints "<value out of range: ...>"
+            raise Unfit(f"a value is outside the range in which a {kind} can be printed")
+        return text, None
     if kind == pa.float32():  # its own shortest digits, and not those of the nearest double
         return array.cast(pa.string()).cast(pa.float64()), None
     return array, str if isinstance(kind, pa.JsonType) else "{:f}".format if types.is_decimal(kind) else None

@@ -45,6 +45,11 @@ def test_a_query_prints_a_table_json_or_csv(ottla):
         ("'2026-05-04 12:00:00.000000001'::timestamp_ns", '"2026-05-04T12:00:00.000000001"'),
         ("'\\xFF'::blob", '"/w=="'),
         ("{'a': ['[1.10,\n2]'::json, null], 'b': map {1: '{}'::json}}", '{"a":[[1.10, 2],null],"b":{"1":{}}}'),
+        (f"{2**128 - 1}::uhugeint", f'"{2**128 - 1}"'),
+        (f"'{10**40}'::bignum", f'"{10**40}"'),
+        ("'12:00:00+02'::timetz", '"12:00:00+02"'),
+        ("'101'::bit", '"101"'),
+        ("7::variant", '"7"'),
         ("[1, 2]::int[2]", "[1,2]"),
         ("union_value(n := 1)::union(n int, s text)", "1"),
         ("chr(27) || chr(155)", '"\\u001b\\u009b"'),
@@ -83,6 +88,26 @@ def test_topics_are_found_in_joins_and_under_any_name(ottla, ottla_broker):
     assert ottla("sql", "pivot (select item from orders) on item", "--csv").out == "cake,tea\n1,2\n"
 
 
+def test_fields_that_differ_only_in_case_can_all_be_selected(ottla, ottla_broker):
+    ottla_broker.produce("trades", '{"e": 1, "E": 2, "k": [{"t": 3, "T": 4, "T_1": 5}], "j": null}')
+    query = "select e, E_1, k[1].t a, k[1].T_2 b, k[1].T_1 c, j from trades"
+    assert ottla("sql", query, "--csv") == (0, "e,E_1,a,b,c,j\n1,2,3,4,5,\n", "")
+    result = ottla("sql", 'select "E" from trades', "--strict")
+    assert (result.code, result.out, "'E' is 'E_1' in SQL" in result.err) == (1, "", True)
+
+
+def test_a_duration_keeps_its_nanoseconds(ottla, ottla_broker):
+    text = """syntax = "proto3"; import "google/protobuf/duration.proto";
+    message Call { google.protobuf.Duration took = 1; map<string, google.protobuf.Duration> steps = 2; }"""
+    with sync.RegistryClient(ottla_broker.registry_url) as registry:
+        number = registry.register("calls-value", schema := Schema(text, "PROTOBUF"))
+        value = registry.parse(schema).encode({"took": "1.000000001s", "steps": {"a": "0.000000002s"}}, from_json=True)
+    for one in (None, frame(number, value)):
+        ottla_broker.produce("calls", one)
+    result = ottla("sql", "select took, steps from calls", "--json", "--registry", ottla_broker.registry_url)
+    assert result.out == '{"took":null,"steps":null}\n{"took":1000000001,"steps":{"a":2}}\n'
+
+
 def test_a_registry_decodes_the_values(ottla, ottla_broker):
     with sync.RegistryClient(ottla_broker.registry_url) as registry:
         ottla_broker.produce("sums", frame(registry.register("sums-value", Schema('"long"')), b"\x0e"))
@@ -105,6 +130,11 @@ def test_a_registry_decodes_the_values(ottla, ottla_broker):
         (["selec"], 1, "syntax error"),
         (["select item::int from orders"], 1, "Could not convert"),
         (["select 'infinity'::timestamp"], 1, "outside the years"),
+        (["select 'infinity'::date"], 1, "outside the range"),
+        (['from orders a, "Orders" b'], 1, "SQL cannot tell 'Orders' from the topic 'orders'"),
+        (["from main.orders"], 1, 'double quotes: "main.orders"'),
+        (["from shop.orders"], 1, "name in double quotes"),
+        (['from "events.json"'], 1, "--topic"),
         (["select 1; select 2"], 1, "expected one query"),
         (["load json"], 1, "expected one query"),
         (["set autoinstall_known_extensions = true"], 1, "expected one query"),
@@ -141,7 +171,8 @@ def test_an_export_is_read_by_duckdb_and_replaces_a_file_only_on_request(ottla):
     assert "add --overwrite" in ottla("export", "orders", "o.parquet").err
     done = json.loads(ottla("export", "orders", "o.parquet", "--from", "1", "--overwrite", "--json").out)
     assert (done["rows"], done["partitions"]) == (2, [{"partition": 0, "start": 1, "end": 3}])
-    with duckdb.connect(config={"autoinstall_known_extensions": False}) as database:
+    offline = {"autoinstall_known_extensions": False, "autoload_known_extensions": False}
+    with duckdb.connect(config=offline) as database:
         assert database.sql("select id, _key from 'o.parquet'").fetchall() == [(1, "bob"), (2, "ann")]
     assert ottla("export", "orders", "nope/o.parquet").code == 2
 
