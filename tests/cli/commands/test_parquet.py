@@ -9,6 +9,7 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
+from ottla.schemas.wire import VALUE_HEADER
 from ottla.tables import read_topic
 from tests.cli.harness import Ottla
 
@@ -91,6 +92,15 @@ def test_an_export_is_produced_again_as_it_was(ottla, ottla_broker, values):
     assert ottla("export", "t", "t.parquet", "--on-error", "column").code == 0
     assert ottla("produce", "copy", "t.parquet", "-i", "parquet", "--keep-partition", "-q") == (0, "", "")
     assert [record[1:] for record in ottla_broker.records("copy")] == [one[1:] for one in ottla_broker.records("t")]
+
+
+@pytest.mark.parametrize(("format", "is_kept"), [("bytes", True), ("json", False)])
+def test_the_header_that_names_a_schema_stays_with_unchanged_bytes(ottla, ottla_broker, format, is_kept):
+    headers = ((VALUE_HEADER, b"\1" + bytes(16)),)
+    ottla_broker.produce("t", '{"n":1}', headers=headers)
+    assert ottla("export", "t", "t.parquet", "--value-format", format).code == 0
+    assert ottla("produce", "copy", "t.parquet", "-i", "parquet", "-q") == (0, "", "")
+    assert [(one.value, one.headers) for one in ottla_broker.records("copy")] == [(b'{"n":1}', headers * is_kept)]
 
 
 @pytest.mark.parametrize(

@@ -75,13 +75,14 @@ class ParquetInput:
             keys = _parts(batch["_key"], conversion.key_encoder) if self._is_export else [None] * len(batch)
         except (Unfit, pa.ArrowException) as error:
             raise Refused(f"{source}, rows {first} to {first + len(batch) - 1}: {error}") from None
+        rewritten = self._rewritten_headers(batch.schema) if self._is_export else []
         for index, row in enumerate(self._own_columns(batch)):
             key = self._common.key if keys[index] is None else keys[index]
             record = replace(self._common, where=f"{source}, row {first + index}", key=key)
             if row:
                 record.timestamp_ms = row["_timestamp"]
                 record.partition = row["_partition"] if self._keep_partition else record.partition
-                stale = () if row.get("_error") else (KEY_HEADER, VALUE_HEADER)  # they name the former schemas
+                stale = [] if row.get("_error") else rewritten
                 record.headers += tuple(
                     (one["key"], one["value"]) for one in row["_headers"] if one["key"] not in stale
                 )
@@ -95,6 +96,13 @@ class ParquetInput:
                 conversion.apply(record, decoded=["value"])
             record.value = None if is_tombstone else values[index] if values[index] is not None else b"null"
             yield self._for_values.apply(record, decoded=["key"] if wholes is not None else ())
+
+    def _rewritten_headers(self, schema: pa.Schema) -> list[str]:
+        """Return the headers that name a former schema. Bytes that are sent as they were still need theirs."""
+        conversion = self._conversion
+        has_key = schema.field("_key").type == pa.binary() and not (conversion.key_encoder or conversion.key_fields)
+        has_value = not self._has_fields and schema.field("value").type == pa.binary() and not conversion.value_encoder
+        return [name for name, is_kept in ((KEY_HEADER, has_key), (VALUE_HEADER, has_value)) if not is_kept]
 
     def _value(self, batch: pa.RecordBatch, names: list[str]) -> pa.Array:
         if not names:
