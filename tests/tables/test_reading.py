@@ -62,13 +62,21 @@ def test_an_empty_topic_is_an_empty_table(read):
     assert (table.num_rows, table.column_names) == (0, ["value", *RECORD_COLUMNS])
 
 
+@pytest.mark.parametrize("start", [2, 3])
+def test_a_range_without_values_has_the_columns_of_the_topic(fill, read, start):
+    fill(*numbered(2), ("ann", None))
+    table = read(start={0: start}).to_arrow()
+    assert (table.schema, table["n"].to_pylist()) == (read().schema, [None] * (3 - start))
+
+
 def test_each_library_reads_the_same_range_again(fill, read):
     fill(*numbered(3))
     table = read()
     fill('{"n": 3}')
     assert pandas.DataFrame.from_arrow(table)["n"].tolist() == [0, 1, 2]
     assert polars.DataFrame(table)["n"].to_list() == [0, 1, 2]
-    with duckdb.connect(config={"autoinstall_known_extensions": False}) as database:
+    offline = {"autoinstall_known_extensions": False, "autoload_known_extensions": False}
+    with duckdb.connect(config=offline) as database:
         database.register("t", table)
         assert database.sql("select sum(a.n * b.n) from t a join t b using (_offset)").fetchall() == [(5,)]
 
@@ -258,6 +266,13 @@ def test_a_parquet_file_has_the_rows_and_the_offsets(fill, read, tmp_path):
     assert parquet.read_table(tmp_path / "t.parquet").to_pylist() == table.to_arrow().to_pylist()
     about = json.loads(parquet.read_metadata(tmp_path / "t.parquet").metadata[b"ottla"])
     assert (about["topic"], about["start"], about["end"]) == ("t", {"0": 1, "1": 0}, {"0": 3, "1": 0})
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="POSIX permissions")
+def test_a_replaced_file_keeps_its_permissions(read, tmp_path):
+    (path := tmp_path / "t.parquet").touch(0o600)
+    read().to_parquet(path)
+    assert path.stat().st_mode & 0o777 == 0o600
 
 
 def test_a_failed_export_leaves_the_earlier_file(ottla_broker, read, small_steps, tmp_path):

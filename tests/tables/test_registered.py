@@ -135,7 +135,7 @@ def test_a_version_outside_the_sample_does_not_lose_a_field(register, fill, read
 
 def test_an_empty_topic_has_the_columns_of_its_subject(register, read):
     register(avro(id="int"))
-    assert read(format="registry").schema.names[0] == "id"
+    assert read().schema.names[0] == "id"
 
 
 def test_a_corrupt_record_is_reported_and_shifts_no_other(register, fill, read):

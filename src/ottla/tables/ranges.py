@@ -86,7 +86,7 @@ class TopicSource:
     ) -> tuple[Ranges, dict[TopicPartition, int], dict[TopicPartition, int]]:
         async with Admin(self._bootstrap, cluster=self._settings) as admin:
             (topic,) = await admin.cluster.require_topics([self.topic])
-            self._topic_id = topic.topic_id
+            self._topic_id = self._topic_id or topic.topic_id
             existing = sorted(one.partition for one in topic.partitions)
             named = [number for given in (partitions, start, end) if isinstance(given, Collection) for number in given]
             if missing := [number for number in named if isinstance(number, int) and number not in existing]:

@@ -60,7 +60,7 @@ class RegisteredReaders:
     def _load(self, schema_id: int | str) -> Finder | str:
         try:
             if (found := shared_loop().run(unless_missing(load_schema(self._registry, schema_id, None)))) is None:
-                return f"the registry has no schema {schema_id}"
+                return f"the registry has no schema {schema_id} (for other binary data, choose the format bytes)"
             schema, parsed = found
             if schema.type is SchemaType.PROTOBUF:
                 return partial(_find_message, parsed, {})

@@ -18,6 +18,7 @@ from ottla.tables.decoding import Format, PartDecoder
 from ottla.tables.json_values import parse
 from ottla.tables.ranges import TopicSource
 
+SAMPLE_OFFSETS: Final = 1000
 MIN_OFFSETS: Final = 10
 """At each end of a partition, however many partitions share the sample."""
 
@@ -32,17 +33,12 @@ def decoders_for(
     registry: RegistryClient | None,
 ) -> dict[str, PartDecoder]:
     """Return the decoders for "key" and "value". The sample is read twice, so that it need not fit into memory."""
-    each = count(ranges) if size is None else max(MIN_OFFSETS, size // max(1, len(ranges)))
-    while True:
-        heads = {key: offsets[:each] for key, offsets in ranges.items()}
-        ends = [heads, {key: offsets[each:][-each:] for key, offsets in ranges.items()}]
-        counts: dict[str, Counter[Format]] = {part: Counter() for part in formats}
-        for chunk in (chunk for end in ends for chunk in source.read(end)):
-            for part, found in counts.items():
-                found.update(filter(None, (_format_of(record, part) for record in chunk.records)))
-        if counts["value"].total() >= MIN_OFFSETS or sum(map(count, ends)) == count(ranges):
-            break
-        each *= 16  # the ends have mostly tombstones, aborted records or the gaps of compaction
+    counts: dict[str, Counter[Format]] = {part: Counter() for part in formats}
+    ends = _sampled(source, ranges, size, counts)
+    if not counts["value"]:  # a query or a program must still find its columns when no records are new
+        ends += _sampled(source, source.resolve(None, None, None), size or SAMPLE_OFFSETS, counts)
+    if not counts["value"] and registry is not None:
+        counts["value"]["registry"] = 1  # the subject may have them
     decoders = {}
     for part, name in formats.items():
         chosen = _chosen(counts[part]) if name == "auto" else name
@@ -55,6 +51,23 @@ def decoders_for(
     for decoder in decoders.values():
         decoder.settle()
     return decoders
+
+
+def _sampled(source: TopicSource, ranges: Ranges, size: int | None, counts: dict[str, Counter[Format]]) -> list[Ranges]:
+    """Return both ends of the ranges, and add the formats of their records to `counts`."""
+    each = count(ranges) if size is None else max(MIN_OFFSETS, size // max(1, len(ranges)))
+    while True:
+        heads = {key: offsets[:each] for key, offsets in ranges.items()}
+        ends: list[Ranges] = [heads, {key: offsets[each:][-each:] for key, offsets in ranges.items()}]
+        found: dict[str, Counter[Format]] = {part: Counter() for part in counts}
+        for chunk in (chunk for end in ends for chunk in source.read(end)):
+            for part, formats in found.items():
+                formats.update(filter(None, (_format_of(record, part) for record in chunk.records)))
+        if found["value"].total() >= MIN_OFFSETS or sum(map(count, ends)) == count(ranges):
+            for part, formats in found.items():
+                counts[part] += formats
+            return ends
+        each *= 16  # the ends have mostly tombstones, aborted records or the gaps of compaction
 
 
 def _format_of(record: Record, part: str) -> Format | None:

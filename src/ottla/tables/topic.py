@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import secrets
+import shutil
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import closing
 from datetime import datetime
@@ -109,6 +110,8 @@ class TopicTable:
         temporary = target.with_name(f".{target.name[:100]}.{secrets.token_hex(4)}.tmp")
         try:
             with open(temporary, "xb") as file:
+                if target.exists():  # a private file must stay private
+                    shutil.copymode(target, temporary)
                 with parquet.ParquetWriter(file, schema, compression="zstd") as writer:
                     for batch in self.batches():
                         writer.write_batch(batch)
