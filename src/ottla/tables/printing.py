@@ -58,6 +58,9 @@ def _printable(array: pa.Array) -> tuple[pa.Array, Callable[[Any], str] | None]:
         for count in pc.min_max(array.cast(pa.int64())).as_py().values():
             if (count or 0) // 1000 ** UNITS.index(kind.unit) not in _YEARS:
                 raise Unfit(f"the {kind} {count} is outside the years {MINYEAR} to {MAXYEAR}")
+        if kind.tz not in (None, "UTC"):  # old local times have offsets with seconds, which Arrow does not print
+            utc = array.cast(pa.timestamp(kind.unit, "UTC"))
+            array = array if pc.second(pc.local_timestamp(array)).equals(pc.second(utc)) else utc
         text = pc.replace_substring(array.cast(pa.string()), " ", "T")
         return pc.replace_substring_regex(text, r"([+-]\d\d)(\d\d)$", r"\1:\2"), None
     if types.is_duration(kind):

@@ -40,6 +40,7 @@ def load(ottla):
         (pa.array([0.1], pa.float32()), "0.1"),
         (pa.array([1], pa.timestamp("ns", "UTC")), '"1970-01-01T00:00:00.000000001Z"'),
         (pa.array([NOON], pa.timestamp("ms", "Europe/Prague")), '"2026-05-04T14:00:00.000+02:00"'),
+        (pa.array([-5 * 10**12], pa.timestamp("ms", "Europe/Prague")), '"1811-07-23T15:06:40.000Z"'),
         (pa.array([date(2026, 5, 4)]), '"2026-05-04"'),
         (pa.array([b"\xff"]), '"/w=="'),
         (pa.array(["é"], pa.large_string()).dictionary_encode(), '"é"'),
