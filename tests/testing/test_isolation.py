@@ -46,8 +46,10 @@ def exercise(broker):
 """
 
 PATCHED = """
-import freezegun, time_machine
+import sys, freezegun, time_machine
 from pyfakefs.fake_filesystem_unittest import Patcher
+
+sys.modules["pandas"] = None  # pyfakefs would import it, which crashes the interpreter under freezegun
 
 @contextmanager
 def mocked(*names, **options):
