@@ -37,7 +37,7 @@ T_co = TypeVar("T_co", covariant=True)
 A = TypeVar("A")
 
 
-class Task(Protocol[T_co]):
+class SteppedTask(Protocol[T_co]):
     """Work in steps. Its class, argument, results and exceptions must be picklable."""
 
     def step(self) -> T_co:
@@ -54,7 +54,7 @@ class Worker:
         self.filesystem = filesystem
         self.lock = Lock()
         """Held during a step."""
-        self._child: _Child | None = None
+        self._child: _WorkerProcess | None = None
         self._has_warned = False
         # Test brokers and simulations stay in one process. A frozen application has no interpreter to start.
         is_real = isinstance(filesystem, LocalFileSystem) and not filesystem.is_temporary()
@@ -66,19 +66,21 @@ class Worker:
         child = self._child
         return None if child is None else child.process.pid
 
-    def start(self, create: Callable[[FileSystem, A], Task[T_co]], argument: A, input_bytes: int) -> Task[T_co]:
+    def start(
+        self, create: Callable[[FileSystem, A], SteppedTask[T_co]], argument: A, input_bytes: int
+    ) -> SteppedTask[T_co]:
         """Return a task, without blocking. Its steps raise `ChildProcessError` once its child has ended."""
         if self._may_have_child and input_bytes >= MIN_CHILD_BYTES:
             return _ChildTask(self, create, argument)
         return create(self.filesystem, argument)
 
-    def running_child(self) -> _Child | None:
+    def running_child(self) -> _WorkerProcess | None:
         """Return the child, starting it if necessary, or None if there can be none. The caller holds `lock`."""
         if self._child is not None and self._child.process.poll() is not None:
             self._end_child()
         if self._child is None:
             try:
-                self._child = _Child()
+                self._child = _WorkerProcess()
             except OSError as error:
                 if not self._has_warned:
                     _log.warning("cannot start a child process, so compaction will slow down requests: %s", error)
@@ -102,7 +104,7 @@ class Worker:
             child.close()
 
 
-class _Child:
+class _WorkerProcess:
     """The process and its pipes."""
 
     def __init__(self) -> None:
@@ -172,11 +174,11 @@ def _exchange(output: BinaryIO, source: BinaryIO, message: object) -> Any:
 class _ChildTask(Generic[T_co]):
     """The broker's side of a task."""
 
-    def __init__(self, worker: Worker, create: Callable[[FileSystem, A], Task[T_co]], argument: A) -> None:
+    def __init__(self, worker: Worker, create: Callable[[FileSystem, A], SteppedTask[T_co]], argument: A) -> None:
         self._worker = worker
-        self._first: tuple[Callable[[FileSystem, A], Task[T_co]], A] | None = (create, argument)
-        self._child: _Child | None = None
-        self._fallback: Task[T_co] | None = None
+        self._first: tuple[Callable[[FileSystem, A], SteppedTask[T_co]], A] | None = (create, argument)
+        self._child: _WorkerProcess | None = None
+        self._fallback: SteppedTask[T_co] | None = None
         self._files: dict[int, File] = {}
 
     def step(self) -> T_co:

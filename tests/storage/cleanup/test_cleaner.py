@@ -455,14 +455,14 @@ def test_the_cleaner_respects_its_io_rate(tmp_path: Path) -> None:
 @pytest.fixture
 def children(monkeypatch):
     """The child processes that were started. Even tiny logs get one."""
-    started, start = [], worker._Child.__init__
+    started, start = [], worker._WorkerProcess.__init__
 
     def recording(child):
         start(child)
         started.append(child.process)
 
     monkeypatch.setattr(worker, "MIN_CHILD_BYTES", 0)
-    monkeypatch.setattr(worker._Child, "__init__", recording)
+    monkeypatch.setattr(worker._WorkerProcess, "__init__", recording)
     return started
 
 

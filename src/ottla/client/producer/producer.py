@@ -234,7 +234,10 @@ class Producer:
                 await self.flush()
             else:
                 if self._transactions.is_forgotten:
-                    _log.warning("aborting the open transaction; commit or abort it before closing the producer")
+                    _log.warning(
+                        "aborting the open transaction, because the producer was closed without a commit; "
+                        "commit or abort it first"
+                    )
                 await self._abort_quietly()
         except KafkaError as error:
             failure = error

@@ -1,6 +1,6 @@
 """One compaction pass over one log.
 
-The pass is a `worker.Task`, which `log_compaction` starts, and has one input open at a time. It reads the dirty
+The pass is a `worker.SteppedTask`, which `log_compaction` starts, and has one input open at a time. It reads the dirty
 section's keys into the offset map until that is full, groups segments up to the segment size, and rewrites each group
 through `compaction_filter`. `swap` installs the result.
 """
@@ -69,7 +69,7 @@ class WrittenSegment(NamedTuple):
     size_bytes: int
 
 
-class Progress(NamedTuple):
+class PassProgress(NamedTuple):
     """The result of a step. The last one has a `result`: the first dirty offset and the next delete horizon."""
 
     io_bytes: int
@@ -103,7 +103,7 @@ class Compaction:
         self._result: tuple[int, int] | None = None
         self._steps = self._run()
 
-    def step(self) -> Progress:
+    def step(self) -> PassProgress:
         """Continue until `STEP_BYTES` are read, a segment is written or the pass ends.
 
         Raises `OSError`, or `KafkaStorageError` for a corrupt batch.
@@ -112,7 +112,7 @@ class Compaction:
         written: WrittenSegment | None = None
         while written is None and self._result is None and self._bytes_read < until:
             written = next(self._steps, None)
-        return Progress(self._bytes_read + self._bytes_written, written, self._result)
+        return PassProgress(self._bytes_read + self._bytes_written, written, self._result)
 
     def release(self) -> None:
         """Close an unfinished output segment, and free the offset map."""
