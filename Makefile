@@ -99,12 +99,13 @@ test-pure: $(DEPENDENCIES) ## run all unit tests on the source, without building
 	@micromamba create -q -y -p $(CURDIR)/.cache/python-$* -c conda-forge python=$* 'python_abi=*=*_cp$(subst .,,$*)'
 
 # `make test-python-3.13` runs the unit tests on that Python, in .venv-3.13. `dependencies-python-3.13` only prepares it.
+PYTHON_TARGET ?= test-all
 ON_PYTHON = $(MAKE) --no-print-directory PYTHON=$(CURDIR)/$< VENV=.venv-$* WHEELS=build/wheels-$*
 dependencies-python-%: .cache/python-%/bin/python
 	@$(ON_PYTHON) .venv-$*/.dependencies
 
 test-python-%: .cache/python-%/bin/python
-	@$(ON_PYTHON) test-all
+	@$(ON_PYTHON) $(PYTHON_TARGET)
 
 test-install: $(INSTALLED) .cache/python-$(NEWEST_PYTHON)/bin/python ## install as users do (sdist, wheel, unit) and use each result
 	@PATH="$$PATH:$(CURDIR)/.cache/python-$(NEWEST_PYTHON)/bin" $(PYTEST) --timeout 900 -m '' tests/install --ignore tests/install/test_image.py
@@ -187,7 +188,7 @@ crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120)
 
 soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres ## all that CI omits: other Pythons, Wine, installations, the image, tests marked soak, long crash and fuzz runs (MINUTES=10)
 	$(MAKE) test-install test-image test-windows
-	for version in $(PYTHONS_BETWEEN); do $(MAKE) test-python-$$version OTTLA_COMPILE=1 || exit 1; done
+	for version in $(PYTHONS_BETWEEN) $(NEWEST_PYTHON); do $(MAKE) test-python-$$version OTTLA_COMPILE=1 || exit 1; done
 	KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 3600 -m soak -o norecursedirs='.* golden clients install' tests
 	$(BIN)/python -m tests.released --all -n $(WORKERS) --dist worksteal
 	for store in database s3; do \
