@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
-from ottla.errors import KafkaError, StaleMemberEpoch, UnknownTopicId, UnknownTopicOrPartition, error_for_code
+from ottla.errors import KafkaError, UnknownTopicId, UnknownTopicOrPartition, error_for_code
 from ottla.model import NO_OFFSET, ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.offset_commit import (
@@ -176,7 +176,6 @@ async def _commit_once(
 async def fetch_committed(
     link: CoordinatorLink,
     partitions: Iterable[TopicPartition] | None,
-    identity: MemberIdentity = NON_MEMBER,
     *,
     require_stable: bool = True,
 ) -> dict[TopicPartition, OffsetAndMetadata]:
@@ -189,9 +188,7 @@ async def fetch_committed(
     attempt = 0
     while True:
         try:
-            return await _fetch_once(link, wanted, identity, deadline, require_stable=require_stable)
-        except StaleMemberEpoch:
-            raise
+            return await _fetch_once(link, wanted, deadline, require_stable=require_stable)
         except KafkaError as error:
             if isinstance(error, UnknownTopicId):  # a topic that the refresh does not find is then requested by name
                 link.cluster.refresh_soon()
@@ -202,7 +199,6 @@ async def fetch_committed(
 async def _fetch_once(
     link: CoordinatorLink,
     partitions: list[TopicPartition] | None,
-    identity: MemberIdentity,
     deadline: float,
     *,
     require_stable: bool,
@@ -213,13 +209,10 @@ async def _fetch_once(
     for partition in partitions or ():
         topics[partition.topic].append(partition.partition)
     ids = await _topic_ids(link.cluster, topics, version)
-    is_by_id = partitions is None or topics.keys() <= ids.keys()
-    version = min(version, TOPIC_IDS_FROM - (partitions is None or not is_by_id))
+    version = min(version, TOPIC_IDS_FROM - 1) if partitions is None else _usable(version, ids, topics)
     if version >= BATCHED_GROUPS_FROM:
         group = OffsetFetchRequestGroup(
             group_id=link.key,
-            member_id=identity.member_id or None,
-            member_epoch=identity.epoch,
             topics=None
             if partitions is None
             else [
