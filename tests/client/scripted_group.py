@@ -11,6 +11,7 @@ from ottla.errors import (
     KafkaError,
     MemberIdRequired,
     NotCoordinator,
+    RebalanceInProgress,
     UnknownMemberId,
 )
 from ottla.protocol.apis import ApiKey
@@ -187,3 +188,20 @@ def moved_to(node_id: int) -> Responder:
         return broker.usual(request)
 
     return respond
+
+
+def rebalancing(broker: ScriptedBroker, request: HeartbeatRequest) -> Message:
+    """Ask a classic member to join again."""
+    return HeartbeatResponse(error_code=RebalanceInProgress.code)
+
+
+def limit_version(cluster: ScriptedCluster, key: ApiKey, version: int) -> None:
+    """Make the brokers announce no later version of one API."""
+
+    def respond(broker: ScriptedBroker, request: Any) -> Message:
+        cluster.reply(ApiKey.API_VERSIONS, respond)
+        response: Any = broker.usual(request)
+        next(row for row in response.api_keys if row.api_key == key).max_version = version
+        return cast(Message, response)
+
+    cluster.reply(ApiKey.API_VERSIONS, respond)

@@ -5,12 +5,19 @@ import asyncio
 import pytest
 
 from ottla.client import Consumer, GroupSettings, OffsetAndMetadata, RebalanceListener, TopicPartition
-from ottla.errors import IllegalGeneration, OffsetMetadataTooLarge, RebalanceInProgress
+from ottla.errors import IllegalGeneration, OffsetMetadataTooLarge, RebalanceInProgress, UnknownMemberId, UnknownTopicId
 from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.messages.offset_commit import OffsetCommitRequest
+from ottla.protocol.messages.offset_fetch import (
+    OffsetFetchRequest,
+    OffsetFetchResponse,
+    OffsetFetchResponsePartition,
+    OffsetFetchResponseTopic,
+)
 from tests.client.scripted import BOOTSTRAP, T0, TOPIC, settings, silence
 from tests.client.scripted_consumer import values
-from tests.client.scripted_group import GroupCluster
+from tests.client.scripted_group import GroupCluster, limit_version, rebalancing
 
 T1 = TopicPartition(TOPIC, 1)
 
@@ -219,3 +226,181 @@ def test_seek_to_committed_without_an_offset_returns_to_the_first_position(clust
 def test_an_impossible_subscription_is_refused(cluster, options, message):
     with pytest.raises(ValueError, match=message):
         scripted(cluster, lambda consumer: consumer.subscribe(**options))
+
+
+def committed_offsets(cluster):
+    return [request.topics[0].partitions[0].committed_offset for _, request in cluster.sent(OffsetCommitRequest)]
+
+
+def test_an_assigned_consumer_that_never_polls_commits_nothing(cluster):
+    async def work(consumer):
+        await consumer.assign([T0])
+        consumer.seek(T0, 2)
+
+    assert scripted(cluster, work) is None
+
+
+def test_a_consumer_that_keeps_its_own_offsets_makes_no_periodic_commit(cluster):
+    async def work(consumer):
+        await consumer.assign([T0], resume=False)
+        await values(consumer, 3)
+        await consumer.next_record(20_000)
+
+    assert scripted(cluster, work) is None
+
+
+@pytest.mark.parametrize("is_assigned_again", [False, True])
+def test_positions_are_committed_once_in_each_interval(cluster, is_assigned_again):
+    cluster.fill(0, *[b"v"] * 20)
+
+    async def work(consumer):
+        await consumer.assign([T0])
+        if is_assigned_again:
+            await asyncio.sleep(2)
+            await consumer.unsubscribe()
+            await consumer.assign([T0])
+        for _ in range(12):
+            await values(consumer, 1)
+            await asyncio.sleep(1.1)
+        assert committed_offsets(cluster) == [5, 10]
+
+    scripted(cluster, work)
+
+
+def test_a_periodic_commit_that_has_not_started_does_not_undo_the_applications(cluster):
+    async def work(consumer):
+        await consumer.subscribe(TOPIC)
+        await values(consumer, 1)
+        await asyncio.sleep(6)
+        await values(consumer, 1)
+        await consumer.commit()
+        await asyncio.sleep(1)
+        assert cluster.committed[0][0] == 2
+
+    scripted(cluster, work)
+
+
+def test_a_periodic_commit_is_not_retried_after_the_consumer_has_given_up_its_partitions(cluster):
+    async def work(consumer):
+        await consumer.assign([T0])
+        await values(consumer, 3)
+        cluster.reply(ApiKey.OFFSET_COMMIT, silence)
+        await consumer.next_record(6000)
+        await consumer.unsubscribe()
+        await asyncio.sleep(60)
+
+    assert scripted(cluster, work) is None
+
+
+def test_an_offset_that_the_group_has_lost_is_committed_again_at_the_same_position(cluster):
+    async def work(consumer):
+        await consumer.subscribe(TOPIC)
+        await values(consumer, 3)
+        await consumer.commit()
+        cluster.group.forget()
+        cluster.committed.clear()
+        await values(consumer, 3)
+
+    assert scripted(cluster, work, auto_commit_interval_ms=600_000) == 3
+
+
+def test_a_member_that_was_removed_sends_no_commit(cluster):
+    async def work(consumer):
+        await consumer.subscribe(TOPIC)
+        await values(consumer, 1)
+        cluster.group.forget()
+        await asyncio.sleep(5)
+        with pytest.raises(UnknownMemberId, match="cannot commit: the consumer was removed"):
+            await consumer.commit()
+
+    assert scripted(cluster, work) is None
+
+
+def test_the_commit_before_a_rebalance_may_take_longer_than_that_of_a_close(cluster):
+    async def work(consumer):
+        await consumer.subscribe(TOPIC)
+        await values(consumer, 3)
+        cluster.reply(ApiKey.OFFSET_COMMIT, silence)
+        cluster.reply(ApiKey.HEARTBEAT, rebalancing)
+        assert await consumer.next_record(60_000) is None
+        assert cluster.group.joins == 2
+
+    assert scripted(cluster, work, auto_commit_interval_ms=600_000) == 3
+
+
+def test_processing_gives_up_its_last_commit_as_closing_does(cluster, caplog):
+    async def handle(record):
+        if record.offset == 1:
+            raise ZeroDivisionError
+
+    async def work(consumer):
+        await consumer.assign([T0])
+        cluster.reply(ApiKey.OFFSET_COMMIT, silence)
+        with pytest.raises(ZeroDivisionError):
+            await consumer.process(handle)
+
+    assert scripted(cluster, work, enable_auto_commit=False) is None
+    assert "not confirmed within 25 s" in caplog.text
+
+
+def test_an_assigned_consumer_leaves_out_its_position_in_a_topic_that_was_created_again(cluster):
+    def created_again(broker, request):
+        response = broker.usual(request)
+        response.topics[0].topic_id = b"x" * 16
+        return response
+
+    async def work(consumer):
+        await consumer.assign([T0])
+        await values(consumer, 1)
+        cluster.reply(ApiKey.METADATA, *[created_again] * 100)
+        await consumer._cluster.refresh()
+        await consumer.commit()
+
+    assert scripted(cluster, work) is None
+
+
+def test_an_offset_that_would_read_as_no_commit_is_refused(cluster):
+    with pytest.raises(ValueError, match="expected at least 0"):
+        scripted(cluster, lambda consumer: consumer.commit({T0: -2}))
+
+
+@pytest.mark.parametrize("version", [6, 7, 8, 10])
+def test_each_version_of_offset_fetch_returns_the_whole_commit_and_waits_for_transactions(cluster, version):
+    def respond(broker, request):
+        if version >= 8:
+            response = broker.usual(request)
+            response.groups[0].topics[0].partitions[0].metadata = "mine"
+            return response
+        row = OffsetFetchResponsePartition(committed_offset=2, committed_leader_epoch=5, metadata="mine")
+        return OffsetFetchResponse(topics=[OffsetFetchResponseTopic(name=request.topics[0].name, partitions=[row])])
+
+    async def work(consumer):
+        assert await consumer.committed(T0) == {T0: OffsetAndMetadata(2, 5, "mine")}
+
+    cluster.committed[0] = (2, 5)
+    limit_version(cluster, ApiKey.OFFSET_FETCH, version)
+    cluster.reply(ApiKey.OFFSET_FETCH, respond)
+    scripted(cluster, work)
+    assert cluster.sent(OffsetFetchRequest)[0][1].require_stable == (version >= 7)
+
+
+def test_a_topic_without_a_known_id_is_committed_and_looked_up_by_name(cluster):
+    async def work(consumer):
+        await consumer.commit({missing: 1})
+        assert list(await consumer.committed(missing)) == [missing]
+
+    missing = TopicPartition("missing", 0)
+    scripted(cluster, work)
+    assert cluster.sent(OffsetCommitRequest)[0][1].topics[0].name == "missing"
+
+
+def test_a_lookup_refreshes_a_topic_id_that_the_coordinator_does_not_know(cluster):
+    def unknown(broker, request):
+        response = broker.usual(request)
+        response.groups[0].topics[0].partitions[0].error_code = UnknownTopicId.code
+        cluster.requests.clear()
+        return response
+
+    cluster.reply(ApiKey.OFFSET_FETCH, unknown, unknown)
+    scripted(cluster, lambda consumer: consumer.committed(T0))
+    assert cluster.sent(MetadataRequest)
