@@ -11,6 +11,7 @@ from ottla.errors import TopicAuthorizationFailed, UnsupportedVersion
 from ottla.model import LATEST_TIMESTAMP
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.list_offsets import ListOffsetsRequest
+from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.messages.offset_for_leader_epoch import OffsetForLeaderEpochRequest
 from tests.client.scripted import T0
 from tests.client.scripted_consumer import a_consumer, filled, values
@@ -201,3 +202,75 @@ def test_a_leader_without_the_positions_epoch_lowers_that_epoch_and_the_first_po
     cluster.reply(ApiKey.OFFSET_FOR_LEADER_EPOCH, *[responding(leader_epoch=0, end_offset=end_offset)] * 2)
     assigned(cluster, work)
     assert ("has no records of leader epoch 1" in caplog.text) == is_doubtful
+
+
+def test_a_position_from_an_epoch_that_never_comes_is_validated_in_the_end():
+    async def work(consumer):
+        consumer.seek(T0, OffsetAndMetadata(1, leader_epoch=7))
+        assert await values(consumer, 1) == [b"b"]
+
+    assigned(filled(), work)
+
+
+def test_a_truncation_after_the_first_position_does_not_move_that():
+    async def work(consumer):
+        await values(consumer, 2)
+        cluster.reply(ApiKey.OFFSET_FOR_LEADER_EPOCH, responding(end_offset=1))
+        cluster.logs[0].move(2)
+        assert await values(consumer, 1) == [b"b"]
+        assert state_of(consumer).initial_offset == 0
+
+    cluster = filled()
+    assigned(cluster, work)
+
+
+@pytest.mark.parametrize("change", ["seek", "fetch", "unread records"])
+def test_a_validation_applies_only_to_the_drained_position_for_which_it_was_requested(change):
+    def respond(broker, request):
+        (state,) = states
+        if change == "seek":
+            state.seek(2, leader_epoch=1)
+        elif change == "fetch":
+            state.fetch_offset = 3
+        return broker.usual(request)
+
+    async def work(consumer):
+        await consumer._fetcher.close()  # so that only the call below validates
+        states.append(state_of(consumer))
+        states[0].seek(2, leader_epoch=0)
+        states[0].fetch_offset += change == "unread records"
+        await consumer._fetcher._offsets.find_positions(1)
+        assert states[0].must_validate(2)
+
+    cluster, states = filled(), []
+    cluster.logs[0].leader_epoch = 2
+    cluster.reply(ApiKey.OFFSET_FOR_LEADER_EPOCH, respond)
+    assigned(cluster, work)
+
+
+def test_a_position_from_a_leader_that_was_replaced_during_the_lookup_is_validated():
+    def respond(broker, request):
+        response = broker.usual(request)
+        cluster.logs[0].move(2)
+        consumers[0]._cluster.update(broker.usual(MetadataRequest(topics=None)))
+        return response
+
+    async def work(consumer):
+        consumers.append(consumer)
+        await consumer.next_record(1000)
+
+    cluster, consumers = filled(), []
+    cluster.reply(ApiKey.LIST_OFFSETS, respond)
+    assigned(cluster, work, "latest")
+    assert cluster.sent(OffsetForLeaderEpochRequest)
+
+
+def test_validation_needs_both_the_epoch_of_the_position_and_that_of_the_leader(state):
+    assert (state.must_validate(4), state.must_validate(-1)) == (True, False)
+    assert not PartitionState(T0).must_validate(4)
+
+
+def test_a_partition_without_a_position_has_no_lag(state):
+    state.high_watermark = state.last_stable_offset = 9
+    state.seek_to_time(LATEST_TIMESTAMP)
+    assert (state.lag, state.stable_lag) == (None, None)

@@ -1,6 +1,7 @@
 """When a consumer commits by itself, and what it says if that fails."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
@@ -404,3 +405,102 @@ def test_a_lookup_refreshes_a_topic_id_that_the_coordinator_does_not_know(cluste
     cluster.reply(ApiKey.OFFSET_FETCH, unknown, unknown)
     scripted(cluster, lambda consumer: consumer.committed(T0))
     assert cluster.sent(MetadataRequest)
+
+
+def test_a_second_assign_keeps_auto_commit_on(cluster):
+    async def work(consumer):
+        await consumer.assign([T0])
+        await values(consumer, 2)
+        await consumer.assign([T0, T1])
+
+    assert scripted(cluster, work) == 2
+
+
+def test_a_member_auto_commits_although_it_once_kept_its_own_offsets(cluster):
+    async def work(consumer):
+        await consumer.assign([T0], resume=False)
+        await consumer.subscribe(TOPIC)
+        await values(consumer, 2)
+
+    assert scripted(cluster, work) == 2
+
+
+def test_the_same_offset_in_other_records_is_committed_again(cluster):
+    async def work(consumer):
+        await consumer.subscribe(TOPIC)
+        await values(consumer, 3)
+        await consumer.commit()
+        cluster.logs[0].batches.clear()
+        cluster.fill(0, b"a", b"b")
+        cluster.logs[0].move(2)
+        cluster.fill(0, b"C")
+        assert await values(consumer, 1) == [b"C"]
+
+    scripted(cluster, work, auto_commit_interval_ms=600_000)
+    assert cluster.committed[0] == (3, 1)
+
+
+@pytest.mark.parametrize(("replicas", "leader_epoch"), [(1, -1), (2, 0)])
+def test_an_offset_among_the_unread_records_gets_their_epoch_if_they_are_replicated(replicas, leader_epoch):
+    cluster = GroupCluster(brokers=replicas)
+    cluster.fill(0, b"a", b"b", b"c")
+
+    async def work(consumer):
+        await consumer.assign([T0])
+        await values(consumer, 1)
+        await consumer.commit({T0: 3})
+
+    scripted(cluster, work, enable_auto_commit=False)
+    assert cluster.committed[0] == (3, leader_epoch)
+
+
+def test_a_commit_that_keeps_being_overtaken_is_given_up(cluster):
+    async def work(consumer):
+        await consumer.subscribe(TOPIC)
+        await values(consumer, 1)
+        cluster.reply(ApiKey.OFFSET_COMMIT, *[refusing(RebalanceInProgress)] * 10)
+        with pytest.raises(RebalanceInProgress):
+            await consumer.commit({T0: 1})
+
+    assert scripted(cluster, work, enable_auto_commit=False) is None
+
+
+def test_a_late_rejection_of_an_earlier_membership_does_not_end_the_present_one(cluster, caplog):
+    def reject_late(broker, request):
+        def deliver(wire, send, header, response):
+            """Delay the rejection, and what follows it on its connection."""
+            if response is rejection:
+                wire.deliver = send = partial(asyncio.get_running_loop().call_later, 10, send)
+            send(header, response)
+
+        rejection = refusing(UnknownMemberId)(broker, request)
+        for wire in broker.wires:
+            wire.deliver = partial(deliver, wire, wire.deliver)
+        return rejection
+
+    async def work(consumer):
+        await consumer.subscribe(TOPIC)
+        await values(consumer, 3)
+        cluster.reply(ApiKey.OFFSET_COMMIT, reject_late)
+        committing = asyncio.create_task(consumer.commit())
+        cluster.group.forget()
+        await consumer.next_record(5000)
+        await asyncio.sleep(10)
+        assert isinstance(committing.exception(), UnknownMemberId)
+
+    scripted(cluster, work, enable_auto_commit=False)
+    assert caplog.text.count("was removed") == 1
+
+
+def test_a_revocation_commits_the_handlers_that_it_has_waited_for(cluster):
+    async def handle(record):
+        await asyncio.sleep(10)
+
+    async def work(consumer):
+        await consumer.subscribe(TOPIC)
+        cluster.reply(ApiKey.HEARTBEAT, rebalancing)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(consumer.process(handle), 11)
+
+    scripted(cluster, work, auto_commit_interval_ms=600_000)
+    assert committed_offsets(cluster)[0] == 1

@@ -1,7 +1,7 @@
 """What joining, leaving and changing a subscription must do, and in which order."""
 
 import asyncio
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -10,6 +10,7 @@ from ottla.client.admin.groups import Groups
 from ottla.client.group.gate import PollGate
 from ottla.errors import (
     CoordinatorLoadInProgress,
+    FencedInstanceId,
     GroupAuthorizationFailed,
     GroupIdNotFound,
     InconsistentGroupProtocol,
@@ -90,10 +91,11 @@ def forbidden(broker, request):
 def test_an_assign_that_a_subscribe_overtakes_is_refused(cluster):
     async def work(consumer):
         await consumer.unsubscribe()
-        results = await asyncio.gather(
-            consumer.assign([T0]), consumer.subscribe(TOPIC), consumer.assign([T0]), return_exceptions=True
-        )
-        assert "its group assigns" in str(results[2])
+        async with consumer._group._subscription_lock:  # as during an earlier change
+            calls = asyncio.gather(consumer.subscribe(TOPIC), consumer.assign([T0]))
+            await asyncio.sleep(1)
+        with pytest.raises(ValueError, match="its group assigns"):
+            await calls
 
     as_member(cluster, work)
 
@@ -279,6 +281,111 @@ def test_an_invalid_group_setting_is_named(wrong, message):
         GroupSettings(group_id="g", **wrong)
 
 
+@pytest.mark.parametrize(("state", "assignment"), [("PreparingRebalance", [T0]), ("Stable", [])])
+def test_a_read_until_the_end_waits_for_the_final_assignment(cluster, state, assignment):
+    async def work(consumer):
+        await values(consumer, 3)
+        members = [Mock(member_id="member-0", assignment=assignment), Mock(member_id="other", assignment=[T0])]
+        described = {"g": Mock(state=state, members=members)}
+        with patch.object(Groups, "describe", return_value=described), pytest.raises(TimeoutError):
+            await asyncio.wait_for(anext(consumer.records(until_end=True)), 1)
+
+    as_member(cluster, work)
+
+
+def test_an_eager_member_commits_and_calls_a_plain_listener_before_it_lets_go_and_joins(cluster):
+    class Plain(RebalanceListener):
+        def on_revoked(self, partitions):
+            seen.append((cluster.committed[0][0], members[0].assignment, cluster.group.joins))
+
+    async def work(consumer):
+        members.append(consumer)
+        await values(consumer, 3)
+        cluster.reply(ApiKey.HEARTBEAT, rebalancing)
+        await consumer.next_record(4000)
+
+    members, seen = [], []
+    as_member(cluster, work, Plain())
+    assert seen[0] == (3, [T0], 1)
+
+
+def test_heartbeats_continue_during_the_last_revocation(cluster):
+    class Slow(RebalanceListener):
+        async def on_revoked(self, partitions):
+            await asyncio.sleep(10)
+
+    as_member(cluster, lambda consumer: values(consumer, 1), Slow())
+    assert len(cluster.sent(HeartbeatRequest)) == 3
+
+
+def test_a_removed_member_that_closes_has_dropped_its_partitions_when_its_listener_learns_of_it(cluster):
+    class Lost(RebalanceListener):
+        async def on_lost(self, partitions):
+            seen.append(members[0].assignment)
+
+    async def work(consumer):
+        members.append(consumer)
+        await values(consumer, 1)
+        cluster.group.forget()
+        await asyncio.sleep(5)
+
+    members, seen = [], []
+    as_member(cluster, work, Lost())
+    assert seen == [[]]
+
+
+def test_a_fenced_member_loses_its_partitions_and_commits_nothing_until_it_subscribes_again(cluster):
+    events = Events()
+
+    async def work(consumer):
+        await values(consumer, 3)
+        cluster.reply(ApiKey.HEARTBEAT, lambda *_: HeartbeatResponse(error_code=FencedInstanceId.code))
+        await asyncio.sleep(4)
+        with pytest.raises(FencedInstanceId):
+            await consumer.next_record(1000)
+        assert events.seen[-1] == ("lost", [0])
+        with pytest.raises(FencedInstanceId, match="cannot commit"):
+            await consumer.commit({T0: 3})
+        await consumer.subscribe(TOPIC)
+        assert await values(consumer, 1) == [b"a"]
+
+    as_member(cluster, work, events, group_instance_id="a")
+
+
+def test_an_overdue_member_returns_and_commits_nothing_while_it_is_still_leaving(cluster):
+    class Committing(RebalanceListener):
+        async def on_lost(self, partitions):
+            await members[0].commit({T0: 1})
+
+    async def work(consumer):
+        members.append(consumer)
+        await values(consumer, 1)
+        cluster.reply(ApiKey.LEAVE_GROUP, silence)
+        await asyncio.sleep(13)
+        assert await consumer.next_record(0) is None
+        assert not cluster.sent(OffsetCommitRequest)
+
+    members = []
+    as_member(cluster, work, Committing(), max_poll_interval_ms=10_000)
+
+
+def test_a_member_commits_in_a_new_generation_only_once_it_owns_partitions_in_it(cluster):
+    async def work(consumer):
+        await asyncio.sleep(1)
+        assert (cluster.group.generation_id, consumer.group_metadata().member.epoch) == (1, -1)
+
+    as_member(cluster, work, enable_auto_commit=False)
+
+
+def test_another_pattern_is_another_subscription(cluster):
+    async def work(consumer):
+        await consumer.subscribe(pattern="x")
+        await consumer.subscribe(pattern="t")
+        await values(consumer, 1)
+
+    as_member(cluster, work)
+
+
 # ---- the classic protocol
 
 
@@ -302,6 +409,23 @@ def test_a_cooperative_member_keeps_its_partition_and_commits_it_in_the_new_gene
     assert [len(one.owned_partitions) for one in subscriptions(cluster)] == [0, 1]
     assert cluster.sent(OffsetCommitRequest)[0][1].generation_id_or_member_epoch == 2
     assert events.seen == [("assigned", [0]), ("revoked", [0])]
+
+
+def test_a_cooperative_member_revokes_before_it_takes_other_partitions(cluster):
+    def swap(broker, request):
+        rows = [ConsumerProtocolAssignmentTopicPartition(topic=TOPIC, partitions=[min(cluster.group.joins - 1, 1)])]
+        return SyncGroupResponse(assignment=encode_versioned(ConsumerProtocolAssignment(assigned_partitions=rows), 3))
+
+    async def work(consumer):
+        await values(consumer, 3)
+        cluster.reply(ApiKey.HEARTBEAT, rebalancing)
+        await consumer.next_record(4000)
+        assert events.seen[:3] == [("assigned", [0]), ("revoked", [0]), ("assigned", [1])]
+
+    events = Events()
+    cluster.logs.append(ScriptedLog(leader=1))
+    cluster.reply(ApiKey.SYNC_GROUP, swap, swap, swap)
+    as_member(cluster, work, events, assignors=["cooperative-sticky"])
 
 
 def test_a_member_that_was_removed_claims_no_generation(cluster):
@@ -456,9 +580,8 @@ def heartbeats(cluster):
 def assigning(*partitions):
     def respond(broker, request):
         response = broker.usual(request)
-        response.assignment = Assignment(
-            topic_partitions=[TopicPartitions(topic_id=topic_id, partitions=[*partitions])]
-        )
+        rows = [TopicPartitions(topic_id=TOPIC_ID, partitions=list(partitions))]
+        response.assignment = Assignment(topic_partitions=rows)
         return response
 
     return respond
@@ -513,6 +636,18 @@ def test_an_empty_assignment_is_announced_once_in_each_membership(cluster):
 
     as_member(cluster, work, events, group_protocol="consumer")
     assert events.seen == [("assigned", []), ("assigned", [])]
+
+
+def test_a_member_revokes_before_it_takes_other_partitions(cluster):
+    async def work(consumer):
+        await values(consumer, 3)
+        await consumer.next_record(4000)
+        assert events.seen == [("assigned", [0]), ("revoked", [0]), ("assigned", [1])]
+
+    events = Events()
+    cluster.logs.append(ScriptedLog(leader=1))
+    cluster.reply(ApiKey.CONSUMER_GROUP_HEARTBEAT, assigning(0), assigning(0), assigning(1))
+    as_member(cluster, work, events, group_protocol="consumer")
 
 
 def test_an_assignment_that_preceded_a_removal_is_not_applied_after_it(cluster):
@@ -570,6 +705,17 @@ def test_the_error_of_a_change_goes_to_its_submitter(cluster):
         done = gate.submit(fail)
         await gate.pass_by()
         assert isinstance(done.exception(), ZeroDivisionError)
+
+    cluster.run(work)
+
+
+def test_two_polls_run_the_changes_one_after_the_other(cluster):
+    async def work():
+        gate, began = PollGate(lambda: None, 10_000), now()
+        first, second = (gate.submit(lambda: asyncio.sleep(1)) for _ in range(2))
+        asyncio.get_running_loop().call_later(0.5, first.cancel)  # too late to withdraw it
+        await asyncio.gather(gate.pass_by(), gate.pass_by())
+        assert (second.done(), now() - began) == (True, 2)
 
     cluster.run(work)
 
