@@ -44,7 +44,7 @@ class Tenure:
     unfinished: dict = field(default_factory=dict)
     """For each lane, the record that has started and is not finished."""
     finished: set = field(default_factory=set)
-    """The log and offset of each finished record."""
+    """The log and offset of each record that has finished in this call of `process`."""
     sent: dict = field(default_factory=dict)
     """For each log, the offset in the last commit request."""
 
@@ -108,7 +108,7 @@ class Processor(Application, RebalanceListener):
     async def _process(self):
         began, until_end, self.failure = self.loop.now, self.misbehaves(0.3), None
         for tenure in self.tenures.values():
-            tenure.last, tenure.unfinished = {}, {}
+            tenure.last, tenure.unfinished, tenure.finished = {}, {}, set()
         self.trace("processes", "until the end" * until_end)
         try:
             await self.consumer.process(self.handle, until_end=until_end, **self.options)
