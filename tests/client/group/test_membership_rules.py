@@ -650,6 +650,23 @@ def test_a_member_revokes_before_it_takes_other_partitions(cluster):
     as_member(cluster, work, events, group_protocol="consumer")
 
 
+@pytest.mark.parametrize("withdrawn", [(), (0, 1)], ids=["revocation", "assignment"])
+def test_a_poll_right_after_a_newer_assignment_does_not_apply_the_earlier_one(cluster, withdrawn):
+    async def work(consumer):
+        await values(consumer, 3)
+        await asyncio.sleep(1)
+        cluster.reply(ApiKey.CONSUMER_GROUP_HEARTBEAT, assigning(*withdrawn), assigning(0))
+        await asyncio.sleep(3)
+        await consumer._group._membership._has_new_target.wait()
+        await consumer.next_record(1000)
+        assert events.seen == [("assigned", [0])]
+
+    events = Events()
+    cluster.logs.append(ScriptedLog(leader=1))
+    cluster.reply(ApiKey.CONSUMER_GROUP_HEARTBEAT, assigning(0))
+    as_member(cluster, work, events, group_protocol="consumer")
+
+
 def test_an_assignment_that_preceded_a_removal_is_not_applied_after_it(cluster):
     def loading(broker, request):
         return ConsumerGroupHeartbeatResponse(error_code=CoordinatorLoadInProgress.code)
