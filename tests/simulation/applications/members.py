@@ -286,17 +286,24 @@ class Member(Application, RebalanceListener):
         known = {one: self.consumer.known_position(one) for one in self.consumer.assignment}
         return {one: position for one, position in known.items() if position is not None}
 
+    def _must_be_committed(self, partition):
+        """Not if its topic may be replaced, or if stale metadata hid the topic's id, so that nothing could be read."""
+        state, tenure = self.consumer._subscription.states.get(partition), self.tenures.get(partition)
+        is_unidentified = state is not None and state.topic_id == ZERO_TOPIC_ID and not (tenure and tenure.log)
+        return partition.topic != FICKLE and not is_unidentified
+
     async def _commit(self, offsets, tenures):
         if self.commits == "in tasks" and (self._closing or tenures != self.tenures):
             return  # the partitions were taken before the task began
         began, token = self.loop.now, TENURES_AT_COMMIT.set(tenures)
         wanted, earlier = self._positions() if offsets is None else offsets, len(self._accepted)
+        wanted = {one: offset for one, offset in wanted.items() if self._must_be_committed(one)}
         try:
             await self.consumer.commit(offsets)
         except KafkaError as error:
             self.tolerate(error, began)
         else:
-            missing = [one for one in wanted.items() - self._accepted[earlier:] if one[0].topic != FICKLE]
+            missing = wanted.items() - self._accepted[earlier:]
             self.checked(require, not missing, "commit without effect", self, missing)
         finally:
             TENURES_AT_COMMIT.reset(token)
