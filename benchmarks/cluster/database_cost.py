@@ -141,7 +141,7 @@ def main() -> None:
     for kilobytes in arguments.kilobytes:
         with Postgres(fsync=True) as postgres:
             print(asyncio.run(measure(postgres, kilobytes, arguments.megabytes)), flush=True)
-    print("\nThe targets are 2.5 log bytes per byte, and 5 times a single broker's CPU time.")
+    print("\nThe target is 2.5 log bytes per byte.")
 
 
 if __name__ == "__main__":
