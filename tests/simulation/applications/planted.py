@@ -42,8 +42,9 @@ PLANTED_IN_CLIENT = {
         "                await self._assigner.revoke(revoked)\n",
         "                self._acknowledge(dict(self._owned.items() & target.items()))\n"
         "                await self._assigner.revoke(revoked)\n",
+        20,
     ),
-    "commit_omits_unchanged_positions": Planted(GROUP, "elif not only_changed:", "elif False:"),
+    "commit_omits_unchanged_positions": Planted(GROUP, "elif not only_changed:", "elif False:", 6),
     # `process`
     "process_commits_its_position": Planted(
         PROCESSING, "if offset is None else min(offset, state.position)", "if True else offset", 3
