@@ -50,7 +50,7 @@ REGISTRY ?= 127.0.0.1:8081
 UPGRADE ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve cluster build test test-all test-pure test-install test-image test-released test-cluster windows test-windows clients interop suites fuzz simulate simulate-client lint docs bench groups gate crash soak lock clean
+.PHONY: help serve cluster build test test-all test-pure test-install test-image test-released test-cluster windows test-windows clients interop suites fuzz simulate simulate-client lint docs bench gate crash soak lock clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -174,11 +174,8 @@ lint: $(DEPENDENCIES) ## check style, types and import contracts
 docs: $(DEPENDENCIES) ## generate docs/reference/ from the code
 	PYTHONPATH=src $(BIN)/python -m tools.reference
 
-bench: $(INSTALLED) ## compare with Apache Kafka and the C baselines (10 to 20 minutes, or SECTIONS=defaults); writes docs/performance.md
-	$(BIN)/python -m benchmarks.bench $(SECTIONS) --write docs/performance.md
-
-groups: $(INSTALLED) ## compare consumer groups with Apache Kafka (3 minutes); writes docs/performance.md
-	$(BIN)/python -m benchmarks.groups --write docs/performance.md
+bench: $(INSTALLED) ## measure and rewrite every table of docs/performance.md (about 50 minutes, or SECTIONS=defaults)
+	$(BIN)/python -m benchmarks.page $(SECTIONS)
 
 gate: $(INSTALLED) ## check broker CPU per request and per GB against the C baseline of the same run
 	$(BIN)/python -m benchmarks.gate

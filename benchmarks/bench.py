@@ -12,6 +12,7 @@ import argparse
 import re
 import sys
 import time
+import traceback
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
@@ -29,12 +30,12 @@ from benchmarks.java import JavaProgram
 from benchmarks.loads import DURABLE_LOADS, PROTOCOL_LOADS, warm_up_jvm
 from benchmarks.memory import measure_memory
 from benchmarks.producer_ids import measure_producer_ids
-from benchmarks.report import DURABLE_FLOOR, FLUSHING_KAFKA, KAFKA, Sheet, describe_machine, progress, write_into
+from benchmarks.report import DURABLE_FLOOR, FLUSHING_KAFKA, KAFKA, Sheet, progress, publish
 from benchmarks.restart import measure_recovery, measure_restart, measure_startup
 from benchmarks.rounds import Comparison, Load
 from benchmarks.stalls import measure_stalls
 from benchmarks.systems import SYSTEMS, Unavailable, available, prepare_loadgen
-from benchmarks.target import LoadFailed, Target, started
+from benchmarks.target import Target, started
 from ottla.system import raise_descriptor_limit
 
 BROKERS: Final = ("kafka", "ottla-os", "ottla")
@@ -157,15 +158,13 @@ def _run_section(bench: Bench, name: str, page: Path | None) -> bool:
     begin = time.monotonic()
     try:
         sheets = SECTIONS[name](bench)
-    except (LoadFailed, OSError) as failure:
-        progress(f"section {name} failed: {failure}")
+    except Exception:  # the other sections can still be measured
+        progress(f"{traceback.format_exc()}section {name} failed")
         return False
     rounds = max((len(values) for cells in sheets[0].cells.values() for values in cells.values()), default=0)
-    method = f"Medians of {rounds} rounds" if rounds > 1 else "One run"
-    text = "\n\n".join([*(sheet.format() for sheet in sheets), f"{method} on {describe_machine()}."])
-    print(f"## {name}\n\n{text}\n", flush=True)
+    print(f"\n## {name}\n")
+    publish("\n\n".join(sheet.format() for sheet in sheets), page, name, rounds)
     if page is not None:
-        write_into(page, text, name)
         page.with_suffix(".svg").write_text(draw(cpu_ratios(page.read_text())))
     progress(f"section {name}: {time.monotonic() - begin:.0f} s")
     return not any(sheet.notes for sheet in sheets)

@@ -30,7 +30,7 @@ from ottla.client import sync
 COUNT: Final = 300_000
 TIMEOUT_SECONDS: Final = 120
 BUSY_THREADS: Final = 4
-BUSY_SECONDS: Final = 10
+BUSY_SECONDS: Final = 5
 RECORDS: Final = [
     (json.dumps({"id": number, "item": "coffee", "total": number * 0.37, "note": "x" * 50}).encode(), b"u%d" % number)
     for number in range(1000)

@@ -1,6 +1,7 @@
 """Compact the same log with Kafka's cleaner and with Ottla's.
 
     python -m benchmarks.compaction [--megabytes 1024] [--size 1000] [--copies 10] [--codec none] [--rounds 1]
+                                    [--write docs/performance.md]
 
 The log has random keys, each about `--copies` times, in batches of 16 KB. Each system starts on a copy, with one
 cleaner thread and Kafka's default buffers. It is timed from setting `cleanup.policy=compact` until the cleaner's
@@ -22,8 +23,8 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.processes import Running, running
-from benchmarks.report import describe_machine, format_table
-from benchmarks.systems import ROOT, SYSTEMS, prepare_loadgen
+from benchmarks.report import Sheet, publish
+from benchmarks.systems import SYSTEMS, ottla_program, prepare_loadgen
 from benchmarks.target import Target
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.records.builder import BatchBuilder
@@ -81,7 +82,7 @@ def _measure(server: Running, data: Path, address: str) -> dict[str, float]:
     end = max(int(path.stem) for path in (data / f"{TOPIC}-0").glob("*.log"))
     before, cpu, begin = _size(data), server.cpu_seconds(), time.monotonic()
     subprocess.run(
-        [str(ROOT / ".venv/bin/ottla"), "configs", "set", "topic", TOPIC, "cleanup.policy=compact", "-b", address],
+        [str(ottla_program()), "configs", "set", "topic", TOPIC, "cleanup.policy=compact", "-b", address],
         check=True,
         capture_output=True,
     )
@@ -123,26 +124,26 @@ def main() -> None:
     parser.add_argument("--codec", default="none", choices=[codec.name.lower() for codec in Codec])
     parser.add_argument("--rounds", type=int, default=1, help="(%(default)s)")
     parser.add_argument("--systems", default=",".join(SYSTEM_NAMES), help="(%(default)s)")
+    parser.add_argument("--write", type=Path, metavar="PAGE", help="update the results in this page")
     options = parser.parse_args()
     names: list[str] = options.systems.split(",")
     for name in names:
         SYSTEMS[name].prepare()
     loadgen = prepare_loadgen()
-    cells: dict[str, dict[str, list[float]]] = {name: {} for name in names}
+    sheet = Sheet(
+        f"{options.megabytes:,} MB, {options.size:,} B per record, {options.copies} per key, codec {options.codec}"
+    )
     with tempfile.TemporaryDirectory(prefix="compact-log-") as folder:
         log = Path(folder) / "data"
         asyncio.run(write_log(log, options.megabytes, options.size, options.copies, Codec[options.codec.upper()]))
         for _ in range(options.rounds):
             for name in names:
                 for line, value in compact(name, log, loadgen).items():
-                    cells[name].setdefault(line, []).append(value)
-    print(
-        f"{options.megabytes} MB in records of {options.size} bytes, {options.copies} of each key, "
-        f"{options.codec}, on {describe_machine()}.\n\n{format_table(cells)}"
-    )
-    after = {name: statistics.median(cells[name]["MB after"]) for name in names}
+                    sheet.put(name, line, value)
+    after = {name: statistics.median(sheet.cells[name]["MB after"]) for name in names}
     if len(set(after.values())) > 1:
-        print(f"\nThe compacted sizes differ: {after}")
+        sheet.note(f"The compacted sizes differ: {', '.join(f'{size:g} MB on {it}' for it, size in after.items())}.")
+    publish(sheet.format(), options.write, "compaction", options.rounds)
 
 
 if __name__ == "__main__":

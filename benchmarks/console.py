@@ -24,7 +24,7 @@ from typing import Final
 from urllib.parse import urlencode, urljoin
 
 from benchmarks.processes import Running, running
-from benchmarks.report import Sheet, describe_machine, progress, write_into
+from benchmarks.report import Sheet, progress, publish
 from benchmarks.wire import Connection, Frame, fetch_request
 from ottla.client import Admin, OffsetAndMetadata, Producer, TopicPartition
 from ottla.client.admin.admin import NewTopic
@@ -193,10 +193,7 @@ def main() -> None:
         for query in SEARCHES:
             sheet.note(measure_search(server, port, query))
         server.kill()
-    text = f"{sheet.format()}\n\nMedians of {ROUNDS} rounds on {describe_machine()}."
-    print(text)
-    if page is not None:
-        write_into(page, text, "console")
+    publish(sheet.format(), page, "console", ROUNDS)
 
 
 if __name__ == "__main__":

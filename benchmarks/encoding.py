@@ -25,7 +25,7 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
-from benchmarks.report import Sheet, describe_machine, write_into
+from benchmarks.report import Sheet, publish
 from ottla.client.registry import RegistryClient, RegistrySerializer, Schema, SchemaType
 from tests.support.registry import serve_with_registry
 
@@ -135,10 +135,7 @@ def main() -> None:
                 sheet.put("Ottla", label, our_rate)
                 sheet.put("confluent-kafka", label, their_rate)
                 sheet.put("Ratio", label, our_rate / their_rate)
-    text = f"{sheet.format()}\n\nMedians of {ROUNDS} rounds on {describe_machine()}."
-    print(text)
-    if page is not None:
-        write_into(page, text, "encoding")
+    publish(sheet.format(), page, "encoding", ROUNDS)
 
 
 if __name__ == "__main__":

@@ -223,6 +223,7 @@ def main() -> None:
     print(text)
     if options.write is not None:
         write_into(options.write, text, MARK)
+    sys.exit(1 if sheet.notes else 0)
 
 
 if __name__ == "__main__":

@@ -18,7 +18,7 @@ from typing import Any, Final
 from uuid import uuid4
 
 CONCURRENCY: Final = 200
-MAX_SECONDS: Final = 20
+MAX_SECONDS: Final = 10
 """A slow library is measured on the records that it finishes in this time."""
 
 

@@ -1,9 +1,9 @@
 """`Consumer.process` beside pyrallel-consumer and faststream-concurrent-aiokafka.
 
-    python -m benchmarks.handlers [--rivals PYTHON] [--rounds N]
+    python -m benchmarks.handlers [--rivals PYTHON] [--rounds N] [--write docs/performance.md]
 
-`--rivals` names an interpreter, 3.12 or later, in which those two packages are installed. Each library reads one
-partition with 1,000 keys as a group member, and runs 200 handlers at once on asyncio's own loop.
+`--rivals`, or else OTTLA_BENCH_RIVALS, names an interpreter, 3.12 or later, in which those two packages are installed.
+Each library reads one partition with 1,000 keys as a group member, and runs 200 handlers at once on asyncio's own loop.
 
 The targets are 0.9 of the ideal rate and the better rival's with handlers that sleep, and 50,000 records per CPU second
 with an empty handler.
@@ -12,12 +12,14 @@ with an empty handler.
 from __future__ import annotations
 
 import argparse
+import os
 import subprocess
 import sys
+from pathlib import Path
 from typing import Final
 
 from benchmarks import handler_loads
-from benchmarks.report import Sheet
+from benchmarks.report import Sheet, publish
 from benchmarks.systems import SYSTEMS
 from benchmarks.target import LoadFailed, started
 from ottla.client.sync import Producer
@@ -45,6 +47,8 @@ def measure_handlers(rivals: str | None, rounds: int) -> Sheet:
     sheet = Sheet("200 handlers at once")
     loads = {name: (sys.executable, load) for name, load in OURS.items()}
     loads |= {name: (rivals, load) for name, load in RIVALS.items() if rivals is not None}
+    if rivals is None:
+        sheet.note(f"Not measured: {' and '.join(RIVALS)}, because OTTLA_BENCH_RIVALS was not set.")
     with started(SYSTEMS["ottla-os"]) as target:
         topic = target.create_topic("handlers", 1)
         with Producer(target.address) as producer:
@@ -63,10 +67,14 @@ def measure_handlers(rivals: str | None, rounds: int) -> Sheet:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="Measure Consumer.process.")
-    parser.add_argument("--rivals", metavar="PYTHON", help="an interpreter that has the other two libraries")
+    rivals = os.environ.get("OTTLA_BENCH_RIVALS") or None
+    parser.add_argument(
+        "--rivals", metavar="PYTHON", default=rivals, help="an interpreter that has the other two libraries"
+    )
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--write", type=Path, metavar="PAGE", help="update the results in this page")
     options = parser.parse_args()
-    print(measure_handlers(options.rivals, options.rounds).format())
+    publish(measure_handlers(options.rivals, options.rounds).format(), options.write, "handlers", options.rounds)
 
 
 if __name__ == "__main__":

@@ -22,8 +22,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from benchmarks.processes import Running
-from benchmarks.report import Sheet, describe_machine, progress, write_into
-from benchmarks.systems import KAFKA_JVM, SYSTEMS, kafka_home, ottla_program, prepare_mirrormaker
+from benchmarks.report import Sheet, progress, publish
+from benchmarks.systems import KAFKA_JVM, SYSTEMS, Unavailable, kafka_home, ottla_program, prepare_mirrormaker
 from benchmarks.target import LoadFailed, Target, started
 from benchmarks.wire import TIMEOUT_S
 from ottla.client import Consumer, Producer
@@ -225,19 +225,23 @@ def main() -> None:
     options, sheet = parser.parse_args(), Sheet()
     for name in ("kafka", "ottla"):
         SYSTEMS[name].prepare()
+    copiers, limits = [MIRRORMAKER, OTTLA], dict[str, float](LIMITS)
+    try:
+        prepare_mirrormaker()
+    except Unavailable as reason:
+        progress(str(reason))
+        sheet.note("Not measured: MirrorMaker 2, because Maven could not download it.")
+        copiers.remove(MIRRORMAKER)
     with started(SYSTEMS["kafka"]) as source:
-        for copier in (MIRRORMAKER, OTTLA):
+        for copier in copiers:
             measure(copier, source, options.rounds, options.seconds, sheet)
-    theirs, ours = ({row: statistics.median(found) for row, found in one.items()} for one in sheet.cells.values())
-    alone, in_all = (ours[row] / theirs[row] for row in (COPIER_CPU, TOTAL_CPU))
-    text = (
-        f"{sheet.format()}\n\nOttla ÷ MirrorMaker in CPU per GB: {alone:.2f} for the copier, {in_all:.2f} with both "
-        f"brokers.\nMedians of {options.rounds} rounds and {options.seconds} s of lag on {describe_machine()}."
-    )
-    print(text)
-    if options.write:
-        write_into(options.write, text, "mirror")
-    limits = {COPIER_CPU: theirs[COPIER_CPU] * MAX_CPU_RATIO, **LIMITS}
+    *others, ours = ({row: statistics.median(found) for row, found in one.items()} for one in sheet.cells.values())
+    text = sheet.format()
+    for theirs in others:
+        alone, in_all = (ours[row] / theirs[row] for row in (COPIER_CPU, TOTAL_CPU))
+        text += f"\n\nOttla ÷ MirrorMaker in CPU per GB: {alone:.2f} for the copier, {in_all:.2f} with both brokers."
+        limits[COPIER_CPU] = theirs[COPIER_CPU] * MAX_CPU_RATIO
+    publish(text, options.write, "mirror", options.rounds)
     if missed := [f"{row} is above {limit:g}" for row, limit in limits.items() if ours[row] > limit]:
         sys.exit("; ".join(missed))
 

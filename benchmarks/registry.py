@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.processes import Running, running
-from benchmarks.report import Sheet, describe_machine, progress, write_into
+from benchmarks.report import Sheet, progress, publish
 from ottla.client import ProducerSettings
 from ottla.client.sync import Admin, Producer
 from ottla.registry.model import Content, Version
@@ -135,10 +135,7 @@ def main() -> None:
             for row, (request, times) in requests.items():
                 for size, target in targets.items():
                     measure(sheet, size, row, target, request, times)
-    text = f"{sheet.format()}\n\nMedians of {ROUNDS} rounds on {describe_machine()}."
-    print(text)
-    if page is not None:
-        write_into(page, text, "registry")
+    publish(sheet.format(), page, "registry", ROUNDS)
 
 
 if __name__ == "__main__":

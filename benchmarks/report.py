@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import platform
+import re
 import statistics
+import subprocess
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
@@ -33,6 +35,8 @@ HEADINGS: Final = {
 }
 MISSING: Final = "–"
 BOLD: Final = "**"
+_ORIGIN: Final = re.compile(r"^Measured at .*$", re.MULTILINE)
+_SECTION: Final = re.compile(r"(<!-- (.+?) begins -->\n)((?s:.*?))(<!-- \2 ends -->)")
 
 
 class Sheet:
@@ -94,18 +98,54 @@ def describe_machine() -> str:
     return f"{os.cpu_count()} cores ({model}), CPython {platform.python_version()}, {platform.system()}"
 
 
+def describe_origin() -> str:
+    """Name the machine and the last commit that changed the product, which a commit of results does not."""
+
+    def git(*words: str) -> str:
+        command = ["git", *words, "--", "src", "setup.py", "requirements*.lock"]
+        done = subprocess.run(command, cwd=Path(__file__).parents[1], capture_output=True, text=True, check=False)
+        return done.stdout.strip()
+
+    commit = git("log", "-1", "--abbrev=8", "--format=%h") or "unknown"
+    changes = " with local changes" if git("status", "--porcelain") else ""
+    return f"Measured at commit `{commit}`{changes} on {describe_machine()}."
+
+
+def write_origin(page: Path) -> None:
+    """Begin a complete run. Each section keeps the page's earlier origin until it is rewritten, in case it fails."""
+    text, origin = page.read_text(), describe_origin()
+    earlier = _ORIGIN.findall(text)[0]
+
+    def label(section: re.Match[str]) -> str:
+        begin, _, body, end = section.groups()
+        return f"{begin}{body}\n{earlier}\n{end}" if body and not _ORIGIN.search(body) else section[0]
+
+    page.write_text(_SECTION.sub(label, text.replace(earlier, origin, 1)))
+
+
+def publish(text: str, page: Path | None, mark: str, rounds: int = 1) -> None:
+    """Print a section with its number of rounds, and write it into the page if there is one."""
+    text += f"\n\n{f'Medians of {rounds} rounds' if rounds > 1 else 'One run'} on {describe_machine()}."
+    print(text, flush=True)
+    if page is not None:
+        write_into(page, text, mark)
+
+
 def write_into(page: Path, text: str, mark: str) -> None:
     """Replace the text between a page's two comments named `mark`. Raises `ValueError` if they are missing.
 
     The page chooses its rows: of a table that it already has, a row is added only if Ottla is behind in it.
+    The section names its commit and machine only if they differ from the page's.
     """
     begin, end = f"<!-- {mark} begins -->", f"<!-- {mark} ends -->"
     before, _, rest = page.read_text().partition(begin)
     old, found, after = rest.partition(end)
     if not found:
         raise ValueError(f"{page} has no {begin} followed by {end}")
-    if describe_machine() in before.partition("<!--")[0]:  # the introduction names it once
+    if stated := _ORIGIN.search(before):
         text = text.replace(f" on {describe_machine()}", "")
+        if (origin := describe_origin()) != stated[0]:
+            text += f"\n\n{origin}"
     page.write_text(f"{before}{begin}\n{_select_rows(text, old)}\n{end}{after}")
 
 

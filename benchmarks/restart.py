@@ -61,21 +61,20 @@ def measure_restart(rounds: int, sizes: Sequence[int] = (1_000, 10_000)) -> Shee
     return sheet
 
 
-def measure_recovery(megabytes: int = 2000) -> Sheet:
+def measure_recovery(megabytes: int = 2000, partitions: int = 200, kilobytes: int = 16) -> Sheet:
     """The broker is killed as soon as the last batch is acknowledged. No segment has been rolled by then."""
     sheet = Sheet(f"Restart after kill -9 with {megabytes:,} MB in active segments")
-    for partitions, kilobytes in ((4, 1), (200, 16)):
-        with tempfile.TemporaryDirectory(prefix="bench-recovery-") as folder:
-            with started(SYSTEMS["ottla"], Path(folder)) as target:
-                flags = {"topic": target.create_topic(TOPIC, partitions), "conns": partitions, "partitions": partitions}
-                for _ in range(4):  # each call has a timeout
-                    target.call("produce", depth=64 // kilobytes, records=kilobytes, total=megabytes // 4, **flags)
-                target.server.kill()
-            begin = time.monotonic()
-            with started(SYSTEMS["ottla"], Path(folder)) as target:
-                label = f"{partitions} partitions, batches of {kilobytes} KB"
-                sheet.put("To first produce and fetch, s", label, time.monotonic() - begin)
-                sheet.put("Broker CPU, s", label, target.server.cpu_seconds())
+    with tempfile.TemporaryDirectory(prefix="bench-recovery-") as folder:
+        with started(SYSTEMS["ottla"], Path(folder)) as target:
+            flags = {"topic": target.create_topic(TOPIC, partitions), "conns": partitions, "partitions": partitions}
+            for _ in range(4):  # each call has a timeout
+                target.call("produce", depth=64 // kilobytes, records=kilobytes, total=megabytes // 4, **flags)
+            target.server.kill()
+        begin = time.monotonic()
+        with started(SYSTEMS["ottla"], Path(folder)) as target:
+            label = f"{partitions} partitions, batches of {kilobytes} KB"
+            sheet.put("To first produce and fetch, s", label, time.monotonic() - begin)
+            sheet.put("Broker CPU, s", label, target.server.cpu_seconds())
     return sheet
 
 

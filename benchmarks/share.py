@@ -14,7 +14,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from benchmarks.report import Sheet, describe_machine, progress, write_into
+from benchmarks.report import Sheet, progress, publish
 from benchmarks.systems import SYSTEMS
 from benchmarks.target import LoadFailed, Target, started
 from benchmarks.wire import TIMEOUT_S, Connection, Frame, check_produced, produce_request
@@ -143,10 +143,7 @@ def main() -> None:
     options, sheet = parser.parse_args(), Sheet()
     for name in ("kafka", "ottla-os", "ottla"):
         measure(name, options.rounds, sheet)
-    text = f"{sheet.format()}\n\nMedians of {options.rounds} rounds on {describe_machine()}."
-    print(text)
-    if options.write:
-        write_into(options.write, text, "share")
+    publish(sheet.format(), options.write, "share", options.rounds)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
 """A topic into pandas: `read_topic` versus the usual loops with confluent-kafka. Also the memory of the commands.
 
 Records have eight flat fields, in one lz4 partition. Each reader also keeps the key, offset and timestamp.
+The targets are ratios of 3 for JSON and 4 for Avro.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from confluent_kafka.schema_registry import SchemaRegistryClient
 from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 
-from benchmarks.report import Sheet, describe_machine, progress, write_into
+from benchmarks.report import Sheet, progress, publish
 from ottla.tables import read_topic
 from ottla.testing import EmbeddedBroker
 from tests.support.process import OTTLA
@@ -115,10 +116,7 @@ def main() -> None:
             file = os.path.join(scratch, f"{topic}.parquet")
             memory.put(f"{size:,} records", "`ottla export`", peak_mb("export", topic, file, "-q", "-b", address))
             memory.put(f"{size:,} records", "`ottla sql`, a sum by group", peak_mb("sql", query, "-q", "-b", address))
-    text = f"{speed.format()}\n\n{memory.format()}\n\nMedians of {ROUNDS} rounds on {describe_machine()}."
-    print(text)
-    if arguments.write is not None:
-        write_into(arguments.write, text, "tables")
+    publish(f"{speed.format()}\n\n{memory.format()}", arguments.write, "tables", ROUNDS)
 
 
 if __name__ == "__main__":

@@ -2,8 +2,9 @@
 
 from pathlib import Path
 
+from benchmarks import report
 from benchmarks.chart import CPU_TITLE, cpu_ratios, draw
-from benchmarks.report import format_table, write_into
+from benchmarks.report import format_table, publish, write_into, write_origin
 
 PAGE = Path(__file__).parents[1] / "docs/performance.md"
 
@@ -27,6 +28,20 @@ def test_a_page_keeps_its_rows_and_gains_only_those_where_ottla_is_behind(tmp_pa
     write_into(page, block("| ahead | 2 |", "| kept | 3 |", "| behind | **0.5** |") + "\n\nMedians.", "a")
     expected = block("| kept | 3 |", "| behind | **0.5** |")
     assert page.read_text() == f"<!-- a begins -->\n{expected}\n\nMedians.\n<!-- a ends -->"
+
+
+def test_only_a_section_from_another_run_names_its_origin(tmp_path, monkeypatch):
+    def text(origin, a, b):
+        return f"{origin}\n<!-- a begins -->\n{a}\n<!-- a ends -->\n<!-- b begins -->\n{b}\n<!-- b ends -->"
+
+    page, old, new = tmp_path / "page.md", "Measured at 1.", "Measured at 2."
+    monkeypatch.setattr(report, "describe_origin", lambda: new)
+    page.write_text(text(old, "a1", "b1"))
+    publish("a2", page, "a")
+    assert page.read_text() == text(old, f"a2\n\nOne run.\n\n{new}", "b1")
+    write_origin(page)
+    publish("a3", page, "a", 3)
+    assert page.read_text() == text(new, "a3\n\nMedians of 3 rounds.", f"b1\n\n{old}")
 
 
 def test_the_chart_shows_only_cpu_tables():

@@ -1,9 +1,8 @@
 """The cost of the pytest plugin, and whether its brokers leak.
 
-    python -m benchmarks.testing [--tests 1000]
+    python -m benchmarks.testing [--tests 1000] [--write docs/performance.md]
 
-Needs an installed Ottla. The targets are 25 ms for the fixture, 0.5 s for the first broker, 300 ms for a group's
-first record, no leak, and 10 ms for a pytest run that does not use the plugin. Leaks are counted in /proc, on Linux.
+Needs an installed Ottla. Exits with 1 after a leak. Leaks are counted in /proc, on Linux.
 """
 
 from __future__ import annotations
@@ -15,6 +14,7 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
+from collections.abc import Iterable
 from pathlib import Path
 from statistics import median
 from typing import Final
@@ -22,6 +22,7 @@ from typing import Final
 import pytest
 from confluent_kafka import Consumer
 
+from benchmarks.report import BOLD, Sheet, publish
 from ottla.testing import EmbeddedBroker
 
 ROUNDS: Final = 9
@@ -106,18 +107,28 @@ def first_record_seconds(protocol: str) -> float:
     return seconds
 
 
+def script_seconds(script: str) -> list[float]:
+    return [float(subprocess.check_output([sys.executable, "-c", script])) for _ in range(ROUNDS)]
+
+
 def main() -> None:
+    def put(row: str, seconds: Iterable[float], target_ms: int) -> None:
+        result_ms = median(seconds) * 1000
+        row = f"{BOLD}{row}{BOLD}" if result_ms > target_ms else row
+        sheet.put("Median", row, result_ms)
+        sheet.put("Target", row, target_ms)
+
     parser = argparse.ArgumentParser(description="Measure the pytest plugin.")
     parser.add_argument("--tests", type=int, default=1000, help="(%(default)s)")
-    recorder = run_suite(parser.parse_args().tests)
-    print(f"fixture set-up and teardown: {median(recorder.seconds.values()) * 1000:.1f} ms")
-    seconds = median(float(subprocess.check_output([sys.executable, "-c", FIRST_BROKER])) for _ in range(ROUNDS))
-    print(f"first broker, with imports and the child process: {seconds * 1000:.0f} ms")
-    for protocol in ("classic", "consumer"):
-        seconds = median(first_record_seconds(protocol) for _ in range(ROUNDS))
-        print(f"first record, {protocol} protocol: {seconds * 1000:.0f} ms")
-    seconds = median(float(subprocess.check_output([sys.executable, "-c", LOAD_PLUGIN])) for _ in range(ROUNDS))
-    print(f"unused plugin: {seconds * 1000:.1f} ms of CPU")
+    parser.add_argument("--write", type=Path, metavar="PAGE", help="update the results in this page")
+    options, sheet = parser.parse_args(), Sheet()
+    recorder = run_suite(options.tests)
+    put("Set-up and teardown, ms", recorder.seconds.values(), 25)
+    put("The first broker, with imports, ms", script_seconds(FIRST_BROKER), 500)
+    for protocol, name in (("classic", "classic"), ("consumer", "KIP-848")):
+        put(f"A new {name} consumer's first record, ms", (first_record_seconds(protocol) for _ in range(ROUNDS)), 300)
+    put("An unused plugin, CPU ms", script_seconds(LOAD_PLUGIN), 10)
+    publish(sheet.format(), options.write, "testing", ROUNDS)
     tenth = max(1, len(recorder.resources) // 10)  # the minimum of several samples ignores threads that are exiting
     early, late = (
         map(min, zip(*part, strict=True)) for part in (recorder.resources[:tenth], recorder.resources[-tenth:])

@@ -1,6 +1,6 @@
 """Broker CPU per GB over TLS and in plaintext, versus Apache Kafka, and the startup cost of security.
 
-    python -m benchmarks.tls [--megabytes 400] [--rounds 3] [--baseline PATH_TO_ANOTHER_OTTLA]
+    python -m benchmarks.tls [--megabytes 400] [--rounds 3] [--baseline PATH_TO_ANOTHER_OTTLA] [--write PAGE]
 
 confluent-kafka produces 10 kB records to one partition and consumes them. Neither broker flushes. Each figure is the
 median after one warm-up round. `--baseline` adds another installation to the plaintext and startup rows.
@@ -11,11 +11,9 @@ from __future__ import annotations
 import argparse
 import os
 import resource
-import statistics
 import subprocess
 import sys
 import tempfile
-from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
@@ -25,6 +23,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from benchmarks.processes import Running, running
+from benchmarks.report import KAFKA, Sheet, publish
 from benchmarks.systems import SYSTEMS
 from ottla.security.development import create_setup
 from tests.support.ports import find_free_port
@@ -63,8 +62,8 @@ def transfer(broker: Running, client: Mapping[str, str], topic: str, megabytes: 
     return (produced - start) * 1000 / megabytes, (consumed - produced) * 1000 / megabytes
 
 
-def measure_transfers(name: str, program: str | None, root: Path, megabytes: int, rounds: int) -> None:
-    """Print one row per protocol. `program` is an `ottla` executable, or None for Kafka."""
+def measure_transfers(sheet: Sheet, name: str, program: str | None, root: Path, megabytes: int, rounds: int) -> None:
+    """Add a system's column. `program` is an `ottla` executable, or None for Kafka."""
     port = find_free_port(3)
     ports = {"PLAINTEXT": port} if name == "baseline" else {"PLAINTEXT": port, "SSL": port + 2}
     listeners = ",".join(f"{key}://127.0.0.1:{value}" for key, value in (ports | {"CONTROLLER": port + 1}).items())
@@ -86,8 +85,9 @@ def measure_transfers(name: str, program: str | None, root: Path, megabytes: int
                 client = {"bootstrap.servers": f"127.0.0.1:{number}", "security.protocol": protocol}
                 client |= {"ssl.ca.location": f"{root}/ca.pem", "log_level": "0"}
                 results = [transfer(broker, client, f"{protocol}-{index}", megabytes) for index in range(rounds + 1)]
-                produce, consume = map(statistics.median, zip(*results[1:], strict=True))
-                print(f"{name:9} {protocol:10} produce {produce:.2f} s/GB  consume {consume:.2f} s/GB", flush=True)
+                for produce, consume in results[1:]:
+                    sheet.put(name, f"produce, {protocol}", produce)
+                    sheet.put(name, f"consume, {protocol}", consume)
 
 
 def startup_cpu_seconds(command: Sequence[str]) -> float:
@@ -104,15 +104,14 @@ def startup_cpu_seconds(command: Sequence[str]) -> float:
     return sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before
 
 
-def measure_startup(programs: Mapping[str, str], root: Path) -> None:
+def measure_startup(programs: Mapping[str, str], root: Path) -> Sheet:
     commands = {name: [program, "serve", "--listen", "127.0.0.1:0"] for name, program in programs.items()}
     commands["secured"] = [OTTLA, "serve", f"{root}/server.properties"]
-    seconds = defaultdict(list)
+    sheet = Sheet(f"Startup, median of {STARTS}")
     for _ in range(STARTS):
         for name, command in commands.items():
-            seconds[name].append(startup_cpu_seconds(command))
-    for name, samples in seconds.items():
-        print(f"{name:9} startup    {statistics.median(samples) * 1000:.0f} ms of CPU", flush=True)
+            sheet.put("CPU, ms", name, startup_cpu_seconds(command) * 1000)
+    return sheet
 
 
 def main() -> None:
@@ -120,14 +119,17 @@ def main() -> None:
     parser.add_argument("--megabytes", type=int, default=400)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--baseline")
+    parser.add_argument("--write", type=Path, metavar="PAGE", help="update the results in this page")
     arguments = parser.parse_args()
-    programs = {"ottla": OTTLA} | ({"baseline": arguments.baseline} if arguments.baseline else {})
-    SYSTEMS["kafka"].prepare()
+    baseline = {"baseline": arguments.baseline} if arguments.baseline else {}
+    sheet = Sheet("Broker CPU seconds per GB")
+    SYSTEMS[KAFKA].prepare()
     with tempfile.TemporaryDirectory() as directory:
         create_setup(directory, port=0)
-        measure_startup(programs, Path(directory))
-        for name, program in (programs | {"kafka": None}).items():
-            measure_transfers(name, program, Path(directory), arguments.megabytes, arguments.rounds)
+        startup = measure_startup({"default": OTTLA, **baseline}, Path(directory))
+        for name, program in {KAFKA: None, "ottla-os": OTTLA, **baseline}.items():
+            measure_transfers(sheet, name, program, Path(directory), arguments.megabytes, arguments.rounds)
+    publish(f"{sheet.format()}\n\n{startup.format()}", arguments.write, "tls", arguments.rounds)
 
 
 if __name__ == "__main__":

@@ -10,6 +10,7 @@ with Kafka under `log.flush.interval.messages=1`.
 from __future__ import annotations
 
 import argparse
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -21,7 +22,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.report import KAFKA, Sheet, describe_machine, write_into
+from benchmarks.report import KAFKA, Sheet, publish
 from benchmarks.rounds import Comparison, Load, Run, Sample, repeat
 from benchmarks.systems import SYSTEMS
 from benchmarks.target import LoadFailed, Target, started
@@ -181,11 +182,9 @@ def main() -> None:
         "fsync": partial(compare, "ottla", ["log.flush.interval.messages=1"], options.rounds, options.seconds),
         "ids": partial(measure_startup, options.rounds),
     }
-    tables = [sections[name]().format() for name in options.only or sections]
-    text = "\n\n".join([*tables, f"Medians of {options.rounds} rounds on {describe_machine()}."])
-    print(text)
-    if options.write:
-        write_into(options.write, text, "transactions")
+    sheets = [sections[name]() for name in options.only or sections]
+    publish("\n\n".join(sheet.format() for sheet in sheets), options.write, "transactions", options.rounds)
+    sys.exit(1 if any(sheet.notes for sheet in sheets) else 0)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """Failover time and memory when every partition has sealed a segment each hour for a long time.
 
-python -m benchmarks.cluster.age [--partitions 1000] [--days 365] [--scale 1]
+python -m benchmarks.cluster.age [--partitions 1000] [--days 365] [--scale 1] [--write docs/performance.md]
 
 The rows are generated in the order of their hours and have no objects. Two of three brokers are killed together, so the
 survivor leads all partitions. The internal topics have the history of `benchmarks.history` at the given scale.
@@ -11,6 +11,7 @@ from __future__ import annotations
 import argparse
 import signal
 import time
+from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -18,10 +19,13 @@ from typing import Final
 
 from benchmarks.cluster.brokers import NODES, Brokers
 from benchmarks.history import BUSY_GROUPS, WIDTH, call, write_coordinator_history
+from benchmarks.report import Sheet, progress, publish
 from benchmarks.wire import Connection
 from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
 from tests.cluster.services import Postgres
 from tests.support.polling import wait_until
+
+Results = Iterator[tuple[str, float]]
 
 SEGMENT_BYTES: Final = 100_000
 _AGE: Final = """
@@ -56,16 +60,16 @@ def add_history(brokers: Brokers, scale: int) -> None:
         write_coordinator_history(connections[1], route, scale)
 
 
-def wait_for_groups(brokers: Brokers, started: float) -> None:
+def wait_for_groups(brokers: Brokers, started: float) -> Results:
     with brokers.connect(1) as connection:
         for group in BUSY_GROUPS:
             wait_until(lambda it=group: not call(connection, "OFFSET_FETCH", 7, group_id=it, topics=None).error_code)
-        print(f"the busy groups are served after {time.monotonic() - started:.1f} s")
+        yield "Until the busy groups are served, s", time.monotonic() - started
         wait_until(lambda: not call(connection, "LIST_GROUPS", 4, states_filter=["Dead"]).error_code)
-        print(f"all groups are served after {time.monotonic() - started:.1f} s")
+        yield "Until all groups are served, s", time.monotonic() - started
 
 
-def fail_over(brokers: Brokers, count: int, hours: int, scale: int) -> None:
+def fail_over(brokers: Brokers, count: int, hours: int, scale: int) -> Results:
     brokers.start(*NODES)
     brokers.wait_until_balanced("old")
     brokers.write_to_each("old", set(range(count)))
@@ -74,12 +78,12 @@ def fail_over(brokers: Brokers, count: int, hours: int, scale: int) -> None:
     for node in NODES[1:]:
         brokers.processes[node].stop(signal.SIGKILL)
     brokers.write_to_each("old", set(range(count)))
-    print(f"all partitions accept writes after {time.monotonic() - started:.1f} s")
-    wait_for_groups(brokers, started)
+    yield "Until all partitions accept writes, s", time.monotonic() - started
+    yield from wait_for_groups(brokers, started)
     wait_until(lambda: led_bytes(brokers, 1) >= count * hours * SEGMENT_BYTES, "the summaries", seconds=600)
-    print(f"all sizes are known after {time.monotonic() - started:.1f} s")
+    yield "Until all sizes are known, s", time.monotonic() - started
     time.sleep(30)  # for the first retention pass and collection
-    print(f"peak memory: {brokers.peak_mb(1):.0f} MB")
+    yield "Peak memory of the survivor, MB", brokers.peak_mb(1)
 
 
 def main() -> None:
@@ -87,8 +91,10 @@ def main() -> None:
     parser.add_argument("--partitions", type=int, default=1000)
     parser.add_argument("--days", type=int, default=365)
     parser.add_argument("--scale", type=int, default=1)
+    parser.add_argument("--write", type=Path, metavar="PAGE", help="update the results in this page")
     arguments = parser.parse_args()
     count, hours = arguments.partitions, arguments.days * 24
+    sheet = Sheet(f"Failover of {count:,} partitions with {arguments.days} days of segments")
     with Postgres() as postgres, TemporaryDirectory() as store, TemporaryDirectory() as folder:
         url = postgres.create_database()
         settings = {"ottla.cluster.database": url, "ottla.cluster.store": Path(store).as_uri()}
@@ -98,8 +104,12 @@ def main() -> None:
             for server in brokers.processes.values():
                 server.stop()
             postgres.sql(_AGE.format(hours=hours, partitions=count, size=SEGMENT_BYTES), url)
-            print("table:", postgres.sql("select pg_size_pretty(pg_total_relation_size('ottla.segment'))", url))
-            fail_over(brokers, count, hours, arguments.scale)
+            table_bytes = int(postgres.sql("select pg_total_relation_size('ottla.segment')", url))
+            for row, value in fail_over(brokers, count, hours, arguments.scale):
+                progress(f"{row}: {value:.1f}")
+                sheet.put("Ottla", row, value)
+            sheet.put("Ottla", "The table of segments, MB", table_bytes / 1e6)
+    publish(sheet.format(), arguments.write, "cluster age")
 
 
 if __name__ == "__main__":

@@ -1,11 +1,12 @@
 """What records cost PostgreSQL when it is the store, from their commit until they have been deleted and vacuumed.
 
-python -m benchmarks.cluster.database_cost [--megabytes 625] [KILOBYTES ...]
+python -m benchmarks.cluster.database_cost [--megabytes 625] [--write docs/performance.md] [KILOBYTES ...]
 
 One broker gets batches of each given size: those of 1,000 KB as fast as it takes them, and smaller ones at 5 MB/s. All
 records are sealed. They are then vacuumed and checkpointed before they expire, as happens with any usual retention.
 
-PostgreSQL has its default settings; OTTLA_TEST_POSTGRES selects another installation. For the latency, see `defaults`.
+PostgreSQL has its default settings; OTTLA_TEST_POSTGRES selects another installation. The last size is repeated on
+PostgreSQL 18 if `make .cache/postgresql-18/bin/postgres` has installed it. For the latency, see `defaults`.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
+from unittest.mock import patch
 
 import asyncpg
 
@@ -26,6 +28,8 @@ from benchmarks.cluster import loads
 from benchmarks.cluster.brokers import Brokers
 from benchmarks.loads import touch_memory
 from benchmarks.processes import cpu_seconds
+from benchmarks.report import BOLD, progress, publish
+from benchmarks.systems import CACHE
 from benchmarks.target import LoadFailed
 from benchmarks.wire import check_produced, produce_request
 from tests.cluster.services import Postgres
@@ -33,12 +37,15 @@ from tests.cluster.services import Postgres
 PARTITIONS: Final = 6
 BULK_KILOBYTES: Final = 1000
 PACED_MEGABYTES_PER_SECOND: Final = 5
+TARGET_LOG_BYTES: Final = 2.5
+POSTGRESQL_18: Final = CACHE / "postgresql-18"
 _ROLL_MS: Final = 3_000_000
 _IDLE_SECONDS: Final = 20
 _WAIT_SECONDS: Final = 600
-_HEADING: Final = """\
-| Batches | Log bytes per byte | Of those, for expiry | Broker, CPU s/GB | Database, CPU s/GB | Both ÷ a single broker |
-|---|--:|--:|--:|--:|--:|"""
+_HEADING: Final = (
+    "| Batches | PostgreSQL | Log bytes per byte | Of those, for expiry | Broker, CPU s/GB | Database, CPU s/GB "
+    "| Both ÷ a single broker |\n|---|--:|--:|--:|--:|--:|--:|"
+)
 
 
 class Usage(NamedTuple):
@@ -120,7 +127,9 @@ async def measure(postgres: Postgres, kilobytes: int, megabytes: int) -> str:
     ratio = "–"
     if kilobytes == BULK_KILOBYTES:
         ratio = f"{(used.broker_cpu + used.database_cpu) / single_broker_cpu(megabytes):.1f}"
-    return f"| {kilobytes:,} KB | {logged[0]:.2f} | {logged[1]:.2f} | {cpu[0]:.1f} | {cpu[1]:.1f} | {ratio} |"
+    total = f"{BOLD}{logged[0]:.2f}{BOLD}" if logged[0] > TARGET_LOG_BYTES else f"{logged[0]:.2f}"
+    version = int(postgres.sql("show server_version_num")) // 10_000
+    return f"| {kilobytes:,} KB | {version} | {total} | {logged[1]:.2f} | {cpu[0]:.1f} | {cpu[1]:.1f} | {ratio} |"
 
 
 def single_broker_cpu(megabytes: int) -> float:
@@ -133,15 +142,23 @@ def single_broker_cpu(megabytes: int) -> float:
 
 
 def main() -> None:
+    def row(kilobytes: int) -> str:
+        with Postgres(fsync=True) as postgres:
+            progress(text := asyncio.run(measure(postgres, kilobytes, arguments.megabytes)))
+        return text
+
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("kilobytes", nargs="*", type=int, default=(2, 16, BULK_KILOBYTES), help="the sizes of batches")
     parser.add_argument("--megabytes", type=int, default=625)
+    parser.add_argument("--write", type=Path, metavar="PAGE", help="update the results in this page")
     arguments = parser.parse_args()
-    print(_HEADING)
-    for kilobytes in arguments.kilobytes:
-        with Postgres(fsync=True) as postgres:
-            print(asyncio.run(measure(postgres, kilobytes, arguments.megabytes)), flush=True)
-    print("\nThe target is 2.5 log bytes per byte.")
+    lines = [_HEADING, *map(row, arguments.kilobytes)]
+    if (POSTGRESQL_18 / "bin/postgres").exists():
+        with patch.dict(os.environ, OTTLA_TEST_POSTGRES=str(POSTGRESQL_18)):
+            lines.append(row(arguments.kilobytes[-1]))
+    else:
+        lines.append("\n* Not measured: a second row on PostgreSQL 18, which was not in `.cache/postgresql-18`.")
+    publish("\n".join(lines), arguments.write, "database cost")
 
 
 if __name__ == "__main__":

@@ -4,6 +4,9 @@ python -m benchmarks.cluster.defaults [--rounds 3] [--store s3|database] [--writ
 
 The database responds after 1 ms and the store after 30 ms. The paced loads follow the unlimited ones at once, so their
 latency includes the sealing and packing of that burst.
+
+With the database as the store, the targets are 0.25, 0.2 and 0.35 of Kafka's throughput to 1, 12 and 200 partitions,
+three times its median latency and four times its p99.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from benchmarks.cluster.delay import delayed
 from benchmarks.java import JavaProgram
 from benchmarks.loads import plural, touch_memory
-from benchmarks.report import HEADINGS, KAFKA, RATIOS, format_table, progress, write_into
+from benchmarks.report import HEADINGS, KAFKA, RATIOS, format_table, progress, publish
 from benchmarks.systems import SYSTEMS, System
 from benchmarks.target import LoadFailed, Target, started
 from benchmarks.wire import TIMEOUT_S
@@ -110,10 +113,9 @@ def main() -> None:
     parser.add_argument("--store", choices=("s3", "database"), default="s3")
     parser.add_argument("--write", type=Path, metavar="PAGE")
     arguments = parser.parse_args()
+    mark = "cluster defaults" if arguments.store == "s3" else "database store defaults"
     with ExitStack() as stack:
-        print(table := measure(stack, arguments.rounds, arguments.store), flush=True)
-    if arguments.write:
-        write_into(arguments.write, table, "cluster defaults" if arguments.store == "s3" else "database store defaults")
+        publish(measure(stack, arguments.rounds, arguments.store), arguments.write, mark, arguments.rounds)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,82 @@
+"""Measure every figure of docs/performance.md, one module after another. This is `make bench`.
+
+    python -m benchmarks.page [SECTION ...]
+
+A run of all sections also rewrites the page's commit and machine. A section that fails does not stop the others, and
+the exit code is then 1. The page describes the sizes that are chosen here.
+"""
+
+from __future__ import annotations
+
+import argparse
+import subprocess
+import sys
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from benchmarks import bench
+from benchmarks.report import progress, write_origin
+from benchmarks.systems import ROOT
+
+PAGE: Final = ROOT / "docs/performance.md"
+COMMANDS: Final = {
+    "handlers": "handlers --rounds 1",
+    "tables": "tables --records 100000",
+    "groups": "groups --seconds 15",
+    "transactions": "transactions --seconds 0.5",
+    "share": "share",
+    "mirror": "mirror --seconds 10",
+    "compaction": "compaction",
+    "tls": "tls --megabytes 200",
+    "console": "console",
+    "registry": "registry",
+    "encoding": "encoding",
+    "testing": "testing --tests 200",
+    "cluster-s3": "cluster.defaults --rounds 1",
+    "cluster-database": "cluster.defaults --store database --rounds 1",
+    "cluster": "cluster --without-kafka",
+    "cluster-age": "cluster.age --days 30",
+    "database-cost": "cluster.database_cost --megabytes 200 16 1000",
+    "aged": "aged --scales 1,10",
+    "aged-kafka": "aged --systems kafka",
+}
+"""The module and arguments of each section, apart from those of `benchmarks.bench`."""
+SECTIONS: Final = (*bench.SECTIONS, *COMMANDS)
+
+
+def select(sections: Sequence[str]) -> dict[str, str]:
+    """Return the commands by name. The sections of `benchmarks.bench` run in one process, to share a warm Kafka."""
+    shared = " ".join(name for name in bench.SECTIONS if name in sections)
+    others = {name: command for name, command in COMMANDS.items() if name in sections}
+    return {shared: f"bench {shared}", **others} if shared else others
+
+
+def run(commands: Mapping[str, str], page: Path) -> bool:
+    """Run each command, list their durations, and return whether all succeeded."""
+    results = []
+    for name, command in commands.items():
+        progress(f"python -m benchmarks.{command}")
+        began, words = time.monotonic(), f"benchmarks.{command}".split()
+        code = subprocess.call([sys.executable, "-m", *words, "--write", page], cwd=ROOT)
+        line = f"{time.monotonic() - began:5.0f} s  {'FAILED' if code else 'done':6}  {name}"
+        results.append((code, line))
+        progress(line)
+    progress("\n".join(["", *(line for _, line in results)]))
+    return not any(code for code, _ in results)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("sections", nargs="*", metavar="SECTION", help=f"{', '.join(SECTIONS)} (default: all)")
+    sections = parser.parse_args().sections
+    if unknown := {*sections} - {*SECTIONS}:
+        parser.error(f"unknown section: {', '.join(sorted(unknown))}")
+    if not sections:
+        write_origin(PAGE)
+    sys.exit(0 if run(select(sections or SECTIONS), PAGE) else 1)
+
+
+if __name__ == "__main__":
+    main()
