@@ -210,8 +210,8 @@ class Reader:
         if "--listen" in words:
             at = words.index("--listen")
             del words[at : at + 2]
-        if "--registry" in words:
-            words[words.index("--registry") + 1] = "127.0.0.1:0"
+        for option in {"--http", "--registry"}.intersection(words):
+            words[words.index(option) + 1] = "127.0.0.1:0"
         command = [*OTTLA, "serve", *words, "--listen", "127.0.0.1:0"]
         self._broker = ServerProcess(
             command, self.directory / ".broker.log", cwd=self.directory, env=self.environment()
