@@ -20,6 +20,8 @@ _FREE_SPACE_DIVISOR: Final = 32
 _UNKNOWN_VOLUME_BYTES: Final = 256 * 1024
 _FILL_BYTES: Final = 32 * 1024
 """Linux caches a file in units as large as the writes that filled it, and a sync scans each dirty unit."""
+_FILL_SYNC_BYTES: Final = 2 * 1024 * 1024
+"""Producers' syncs can wait for ours, so each is kept short."""
 
 
 class JournalFile:
@@ -38,6 +40,8 @@ class JournalFile:
                 file.append(encode_header(Header(self.journal_id, quorum_epoch, 0)))
                 for position in range(HEADER_BYTES, size_bytes, _FILL_BYTES):
                     file.append(bytes(min(_FILL_BYTES, size_bytes - position)))
+                    if position >= _FILL_BYTES and position % _FILL_SYNC_BYTES < _FILL_BYTES:
+                        file.sync()
                 file.sync()
             filesystem.rename(f"{path}.tmp", path)
             undo.callback(filesystem.remove, path)
