@@ -35,6 +35,12 @@ class Appender:
         self.file.close()
 
 
+class Reader(Appender):
+    def step(self):
+        super().step()
+        return self.file.pread(10, 0)
+
+
 class RecordingFiles(LocalFileSystem):
     def __init__(self):
         self.opened = []
@@ -62,6 +68,15 @@ def test_large_tasks_share_a_child_whose_files_the_broker_writes_and_closes(work
     assert (tmp_path / "a").read_bytes() == b"xx"
     assert len(worker.filesystem.opened) == 2
     assert sys.platform == "win32" or {file.descriptor for file in worker.filesystem.opened} == {-1}
+
+
+def test_the_child_reads_without_the_broker_and_sees_its_own_writes(worker, tmp_path, monkeypatch):
+    methods, perform = [], module._ChildTask._perform
+    monkeypatch.setattr(module._ChildTask, "_perform", lambda *call: (methods.append(call[2]), perform(*call))[1])
+    task = worker.start(Reader, str(tmp_path / "a"), MIN_CHILD_BYTES)
+    assert (task.step(), task.step()) == (b"x", b"xx")
+    task.release()
+    assert methods == ["open", "append", "append"]
 
 
 def test_a_small_task_starts_no_child(worker, tmp_path):

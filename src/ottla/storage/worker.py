@@ -1,7 +1,7 @@
 """Runs long computations on files in a child process, because a thread would take the GIL from the event loop.
 
-The child opens none of the broker's files. It sends each file operation through a pipe to the thread that waits for its
-step, which performs it. So a child that has outlived its broker can change nothing, and a task has the same effects
+The child only reads the broker's files. It sends every other file operation through a pipe to the thread that waits for
+its step, which performs it. So a child that has outlived its broker can change nothing, and a task has the same effects
 with and without a child. The child exits when its input ends.
 """
 
@@ -15,7 +15,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from threading import Lock
 from typing import Any, BinaryIO, Final, Generic, Protocol, TypeVar, cast
@@ -240,15 +240,26 @@ class _Remote:
         return lambda *arguments: _result(_tell_broker((self._number, method, arguments)))
 
 
+class _RemoteFile(_Remote):
+    def __init__(self, number: int, path: str) -> None:
+        super().__init__(number)
+        self._path = path
+
+    def pread(self, size_bytes: int, position: int) -> bytes:
+        """Read directly. The pipe would copy each byte several times, partly under the broker's GIL."""
+        with closing(LocalFileSystem().open_read_only(self._path)) as file:
+            return file.pread(size_bytes, position)
+
+
 class _RemoteFileSystem(_Remote):
     def __init__(self) -> None:
         super().__init__(0)
         self._opened = 0
 
-    def open(self, path: str, *, create: bool = False) -> _Remote:
+    def open(self, path: str, *, create: bool = False) -> _RemoteFile:
         self._opened += 1
         _result(_tell_broker((self._opened, "open", (path, create))))
-        return _Remote(self._opened)
+        return _RemoteFile(self._opened, path)
 
 
 def _tell_broker(message: object) -> Any:
