@@ -14,6 +14,7 @@ from ottla.broker.groups.offsets import (
     offset_record,
     offset_tombstone,
 )
+from ottla.broker.runtime.background import BackgroundWork
 from ottla.errors import (
     GroupIdNotFound,
     GroupSubscribedToTopic,
@@ -206,6 +207,23 @@ def test_tombstones_that_are_written_late_spare_a_newer_commit(harness: GroupHar
     harness.commit(("t", 0, 2))
     harness.advance(MINUTE)
     assert (harness.restart().committed(), harness.restart().committed("idle")) == ({("t", 0): 2}, {})
+
+
+@pytest.mark.parametrize("commits", [False, True])
+def test_a_shard_forgets_a_topic_in_the_background_or_before_its_next_request(commits, monkeypatch) -> None:
+    harness, tasks, removals = GroupHarness(), [], []
+    harness.commit(("t", 0, 1), ("t", 1, 1))
+    remove_topics = CommittedOffsets.remove_topics
+    monkeypatch.setattr(CommittedOffsets, "remove_topics", lambda *call: removals.append(call) or remove_topics(*call))
+    with monkeypatch.context() as busy:
+        busy.setattr(BackgroundWork, "add", lambda _, task: tasks.append(task))
+        harness.coordinator.forget_topics(["t"])
+    assert not removals
+    if commits:
+        harness.commit(("t", 0, 2))
+    for task in tasks:
+        list(task)
+    assert harness.committed() == harness.restart().committed() == ({("t", 0): 2} if commits else {})
 
 
 @pytest.mark.parametrize("cause", ["topic deletion", "expiry"])

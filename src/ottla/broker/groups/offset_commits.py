@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence, Set
 from contextlib import suppress
+from functools import partial
 from typing import Final, TypeVar
 
 from ottla.broker.groups.classic.rebalance import GroupServices
@@ -145,6 +146,7 @@ class OffsetCommits:
         self, group_id: str, records: Sequence[CoordinatorRecord], producer: ProducerIdentity | None = None
     ) -> None:
         """Append a request's records. Raises the error to return to the client."""
+        self._shard.apply_deferred()
         if group_id in self._unwritten:  # written later, they could delete these offsets
             self._write_tombstones_of([group_id])
         try:
@@ -158,7 +160,16 @@ class OffsetCommits:
     # -- cleanup ----------------------------------------------------------------------------------------------------
 
     def forget_topics(self, topics: Set[str]) -> None:
-        """Forget the offsets of deleted topics at once, even on a full disk: a new topic must not inherit them."""
+        """Forget the offsets of deleted topics, even on a full disk: a new topic must not inherit them.
+
+        All shards at once would stall the broker, so each does it in the background, or before its next request.
+        """
+        self._shard.deferred.append(partial(self._remove_topics, topics))
+        if self._shard.has_offsets_without_id(topics):
+            self._shard.apply_deferred()
+        self._schedule_tombstones()
+
+    def _remove_topics(self, topics: Set[str]) -> None:
         urgent: dict[str, None] = {}  # a dict as an ordered set
         for group_id, topic, partitions, lacks_id in self._shard.offsets.remove_topics(topics):
             self._unwritten.setdefault(group_id, []).append((topic, partitions))
@@ -166,7 +177,6 @@ class OffsetCommits:
                 urgent[group_id] = None
         with suppress(KafkaError):  # the background task retries and reports it
             self._write_tombstones_of(list(urgent))
-        self._schedule_tombstones()
 
     def forget_missing_topics(self) -> Steps[None]:
         """Like `forget_topics`, for the topic ids that no longer exist. A loading shard has missed their deletion."""
@@ -184,13 +194,14 @@ class OffsetCommits:
         return topic_id != ZERO_TOPIC_ID and self._topics.name_of(topic_id) is None
 
     def _schedule_tombstones(self) -> None:
-        if self._unwritten:
+        if self._unwritten or self._shard.deferred:
             log = self._shard.log
             log.run_in_background(f"delete the offsets of deleted topics in {log}", self.write_tombstones)
 
     def write_tombstones(self) -> Steps[None]:
         """Store the deletion of the forgotten offsets. Raises `KafkaError`."""
-        while self._unwritten:
+        while self._unwritten or self._shard.deferred:
+            self._shard.apply_deferred()
             group_ids, count = [], 0
             for group_id, entries in self._unwritten.items():
                 group_ids.append(group_id)

@@ -83,12 +83,12 @@ def _key(group_id: str, partition: TopicPartition) -> OffsetCommitKey:
 class CommittedOffsets:
     """Offsets by group, topic and partition."""
 
-    __slots__ = ("_by_group", "_pending", "_topics_without_id")
+    __slots__ = ("_by_group", "_pending", "topics_without_id")
 
     def __init__(self) -> None:
         self._by_group: dict[str, GroupOffsets] = {}
         self._pending: dict[int, dict[str, GroupOffsets]] = {}  # by producer id
-        self._topics_without_id: set[str] = set()  # of which some offset was stored without a topic id
+        self.topics_without_id: set[str] = set()  # of which some offset was stored without a topic id
 
     def find(self, group_id: str, topic: str, partition: int) -> CommittedOffset | None:
         return self._by_group.get(group_id, {}).get(topic, {}).get(partition)
@@ -107,8 +107,8 @@ class CommittedOffsets:
 
     def remove_topics(self, topics: Set[str]) -> Iterator[RemovedOffsets]:
         """Remove and yield all offsets of these topics. Takes no time per partition if they have topic ids."""
-        suspects = self._topics_without_id & topics
-        self._topics_without_id -= suspects
+        suspects = self.topics_without_id & topics
+        self.topics_without_id -= suspects
         for table in (self._by_group, *self._pending.values()):
             for group_id in [group_id for group_id, offsets in table.items() if not topics.isdisjoint(offsets)]:
                 offsets = table[group_id]
@@ -175,7 +175,7 @@ class CommittedOffsets:
         table = self._by_group if producer_id == NO_PRODUCER_ID else self._pending.setdefault(producer_id, {})
         table.setdefault(key.group, {}).setdefault(key.topic, {})[key.partition] = committed
         if committed.topic_id == ZERO_TOPIC_ID:
-            self._topics_without_id.add(key.topic)
+            self.topics_without_id.add(key.topic)
 
     def replay_stored(self, stored: StoredOffset, *, record_offset: int, producer_id: int = NO_PRODUCER_ID) -> None:
         """Apply a commit record during loading; like `replay`, without building messages."""
@@ -192,7 +192,7 @@ class CommittedOffsets:
             partitions = topics[topic] = {}
         partitions[number] = committed
         if topic_id == ZERO_TOPIC_ID:
-            self._topics_without_id.add(topic)
+            self.topics_without_id.add(topic)
 
     def replay_end_of_transaction(self, producer_id: int, *, is_commit: bool) -> list[str]:
         """Commit or discard a transaction's pending offsets; return the affected groups."""

@@ -10,7 +10,7 @@ load, because skipping it could rewind a group's offsets.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Set
 from typing import Final
 
 from ottla.broker.groups.group import Group
@@ -47,16 +47,33 @@ Replay = Callable[[CoordinatorRecord], None]
 class GroupShard:
     """The state of one partition. The persistent parts of `groups` and `offsets` change only by replay."""
 
-    __slots__ = ("_loaded", "_make_simple_group", "_replays", "groups", "log", "offsets")
+    __slots__ = ("_loaded", "_make_simple_group", "_offsets", "_replays", "deferred", "groups", "log")
 
     def __init__(self, log: ShardLog, *, make_simple_group: Callable[[str], Group]) -> None:
         """`make_simple_group` creates the group of a client that commits offsets without joining."""
         self.log = log
         self.groups: dict[str, Group] = {}
-        self.offsets = CommittedOffsets()
+        self.deferred: list[Callable[[], None]] = []
+        """Changes to the offsets that are made just before these are next used."""
+        self._offsets = CommittedOffsets()
         self._make_simple_group = make_simple_group
         self._replays: dict[type[Message], Replay] = {}
         self._loaded: list[Callable[[], None]] = []
+
+    @property
+    def offsets(self) -> CommittedOffsets:
+        if self.deferred:
+            self.apply_deferred()
+        return self._offsets
+
+    def apply_deferred(self) -> None:
+        changes, self.deferred = self.deferred, []
+        for change in changes:
+            change()
+
+    def has_offsets_without_id(self, topics: Set[str]) -> bool:
+        """Return whether an offset of these topics may be stored without the topic's id."""
+        return not self._offsets.topics_without_id.isdisjoint(topics)
 
     # -- hooks for group types --------------------------------------------------------------------------------------
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, TypeVar
 
 from ottla.broker.groups.assignors import TopicIdPartition
@@ -102,8 +102,9 @@ class ShareOffsets:
             yield from self._change(group, StateOperation.DELETE, dict.fromkeys(partitions, ShareState()))
             self._record(group, remaining)
 
-    def forget_deleted_topics(self, groups: Iterable[ShareGroup]) -> Steps[None]:
-        for group in list(groups):
+    def forget_deleted_topics(self) -> Steps[None]:
+        # `isinstance` is slow for an abstract base class, and there may be very many other groups.
+        for group in [group for group in self._shard.groups.values() if type(group) is ShareGroup]:
             is_current = self._shard.groups.get(group.group_id) is group
             if is_current and not all(map(self._topics.name_of, group.partitions.topic_ids)):
                 self._record(group, group.partitions)

@@ -121,7 +121,7 @@ class ShareProtocol(ModernProtocol[ShareGroup, ShareMember]):
     def forget_deleted_topics(self) -> None:
         self._shard.log.spawn_retrying(
             f"remove deleted topics from the share groups in {self._shard.log}",
-            lambda: self._offsets.forget_deleted_topics(filter(None, map(self.find, self._shard.groups))),
+            self._offsets.forget_deleted_topics,
         )
 
     @contextmanager
