@@ -28,7 +28,7 @@ from typing import Final, NamedTuple
 from benchmarks import history
 from benchmarks.history import call
 from benchmarks.processes import Running, running
-from benchmarks.report import KAFKA, Sheet, describe_machine, progress
+from benchmarks.report import KAFKA, Sheet, progress, publish
 from benchmarks.systems import System, available
 from benchmarks.target import LoadFailed
 from benchmarks.wire import TIMEOUT_S, Connection, Frame, check_produced, fetch_request, produce_request
@@ -201,8 +201,9 @@ class AgedBroker(ExitStack):
         widths = {"changelog": self._scale * history.CHANGELOG_PARTITIONS, "state": 1, "history": 1, "archive": 1}
         widths |= {f"topic-{number}": 3 for number in range(self._scale * history.TOPICS)} | {"payments": 1}
         request = fetch_request({name: dict.fromkeys(range(count), 0) for name, count in widths.items()}, max_bytes=1)
-        self.connection.call(request, 12)
-        yield self.wait_for_shards()
+        self.wait_for_shards()
+        self.connection.call(request, 12)  # recovers any log that is left, as foreground work
+        yield time.monotonic()
 
     def _compact(self, topic: str, partitions: int) -> Iterator[float]:
         def is_clean() -> bool:
@@ -242,9 +243,8 @@ class AgedBroker(ExitStack):
 
     def retention(self) -> Iterator[float]:
         directory = self._data / "history-0"
-        first = min(directory.glob("*.log"))
         self._configure("history", "retention.ms", "86400000")
-        yield self._wait("retention", lambda: not first.exists())
+        yield time.monotonic()
         yield self._wait("retention", lambda: len(os.listdir(directory)) < 20)
 
     def snapshot(self) -> Iterator[float]:
@@ -279,7 +279,7 @@ JOBS: Final = {
     "partitions": Job("Compacting many partitions"),
     "reader": Job(f"{READERS} readers of old segments"),
     "deletion": Job("Deleting a topic that many groups read"),
-    "retention": Job("Retention of many segments", ["log.retention.check.interval.ms=1000"]),
+    "retention": Job("Retention of many segments", ["log.retention.check.interval.ms=200"]),
     "snapshot": Job("Metadata snapshots, two a second", ["metadata.log.max.snapshot.interval.ms=500"]),
     "scrubbing": Job("Scrubbing", [f"ottla.log.scrub.bytes.per.second={4 << 20}"]),
     "expiry": Job(
@@ -362,13 +362,15 @@ def main() -> int:
     parser.add_argument("--scales", default="1", help="1 is the usual size (%(default)s)")
     parser.add_argument("--systems", default="ottla", help="ottla, ottla-os, kafka (%(default)s)")
     parser.add_argument("--keep", type=Path, help="where aged directories are kept, for less than four days")
+    parser.add_argument("--write", type=Path, metavar="PAGE", help="write the tables into this page")
     options = parser.parse_args()
     if unknown := set(options.jobs) - {*JOBS, "restart"}:
         parser.error(f"unknown jobs: {', '.join(sorted(unknown))}")
     systems, scales = available(options.systems.split(",")), list(map(int, options.scales.split(",")))
     with tempfile.TemporaryDirectory(prefix="bench-aged-") as scratch:
         sheets = measure(systems, scales, options.jobs or list(JOBS), options.keep or Path(scratch))
-    print(f"On {describe_machine()}.", *(sheet.format() for sheet in sheets if sheet.cells or sheet.notes), sep="\n\n")
+    text = "\n\n".join(sheet.format() for sheet in sheets if sheet.cells or sheet.notes)
+    publish(text, options.write, "aged on kafka" if options.systems == "kafka" else "aged")
     return int(any(sheet.notes for sheet in sheets))
 
 
