@@ -15,6 +15,8 @@ from typing import Final, Protocol
 
 from mypy_extensions import mypyc_attr
 
+from ottla.pacer import Pacer
+
 _monotonic: Final = time.monotonic
 _time_ns: Final = time.time_ns
 _real_monotonic: Final[Callable[[], float]] = (
@@ -95,11 +97,13 @@ class Timers:
     rebuilt. This makes it cheap to reschedule a session timer on every heartbeat.
     """
 
-    __slots__ = ("_cancelled", "_heap", "_sequence", "lag_seconds")
+    __slots__ = ("_cancelled", "_heap", "_sequence", "lag_seconds", "pacer")
 
     def __init__(self) -> None:
         self.lag_seconds = 0.0
         """How late the current callbacks run because the event loop stalled; set by the driver."""
+        self.pacer = Pacer()
+        """Shared by the background jobs on this event loop."""
         self._heap: list[Timer] = []
         self._sequence = 0
         self._cancelled = 0

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from ottla.broker.runtime import background
+from ottla import pacer
 from ottla.broker.runtime.loop import run_steps
 from ottla.config.broker_config import BrokerConfig
 from ottla.dialects.kafka.handlers import add_partitions_to_txn, write_txn_markers
@@ -64,7 +64,7 @@ def directory(tmp_path, monkeypatch):
 
     asyncio.run(fill())
     for name, value in (("BURST_SECONDS", 0), ("PAUSE_FACTOR", 1e12), ("MAX_PAUSE_SECONDS", 1e6)):
-        monkeypatch.setattr(background, name, value)
+        monkeypatch.setattr(pacer, name, value)
     return tmp_path
 
 

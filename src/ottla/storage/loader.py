@@ -38,7 +38,6 @@ from ottla.storage.logdir.checkpoint_files import (
 from ottla.storage.logdir.directory import (
     LocalLogDirectory,
 )
-from ottla.storage.pacer import Pacer
 from ottla.storage.partitions.location import Creation, PartitionLocation
 from ottla.storage.partitions.registry import PartitionRegistry
 
@@ -60,7 +59,6 @@ class LogLoader:
         "_deferred",
         "_expiration_ms",
         "_flusher",
-        "_pacer",
         "_recovery_threads",
         "_synced",
         "journals",
@@ -81,7 +79,6 @@ class LogLoader:
         self.opened: dict[TopicPartition, PartitionLog] = {}
         self._context = context
         self._flusher = flusher
-        self._pacer = Pacer(context.clock, context.offload)
         self._expiration_ms = config.integer("producer.id.expiration.ms")
         self._recovery_threads = config.integer("num.recovery.threads.per.data.dir")
         self._synced: set[str] = set()
@@ -135,7 +132,7 @@ class LogLoader:
                     with suppress(KafkaStorageError):  # already logged
                         self.log(partition)
                 finally:
-                    self._pacer.continue_with(self.recover_deferred, started_at)
+                    self._context.continue_paced(self.recover_deferred, started_at)
                 return
         self.record_boot()
 

@@ -220,6 +220,7 @@ class LogManager:
 
     def start_maintenance(self, timers: Timers, settings: BrokerConfig) -> None:
         """Start the periodic tasks and resume interrupted moves."""
+        self._context.pacer = timers.pacer
         self._context.retries.start(timers)
         self._context.open_files.on_read_error = self._report_read_error
         self._maintenance.start(timers, settings)

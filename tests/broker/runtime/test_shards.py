@@ -85,7 +85,7 @@ def test_a_large_shard_loads_in_slices():
 
 
 @pytest.mark.parametrize(
-    ("is_awaited", "has_producers", "seconds"), [(False, False, 0.5), (True, True, 0.5), (True, False, 0.1)]
+    ("is_awaited", "has_producers", "seconds"), [(False, False, 0.6), (True, True, 0.6), (True, False, 0.1)]
 )
 def test_background_work_pauses_unless_it_is_awaited_and_no_records_arrive(is_awaited, has_producers, seconds):
     clock, timers = ManualClock(START_WALL_MS), Timers()
@@ -96,15 +96,16 @@ def test_background_work_pauses_unless_it_is_awaited_and_no_records_arrive(is_aw
             clock.advance(0.001)
             background.has_producers = has_producers
             yield
+        durations.append(clock.monotonic() - started_at)
 
-    started_at, task = clock.monotonic(), work()
+    started_at, task, durations = clock.monotonic(), work(), []
     background.add(task)
     if is_awaited:
         background.hurry(task)
     while (deadline := timers.next_deadline()) is not None:
         clock.advance(max(deadline - clock.monotonic(), 1e-9))
         timers.run_due(clock.monotonic())
-    assert clock.monotonic() - started_at == pytest.approx(seconds, rel=0.1)
+    assert durations == [pytest.approx(seconds, rel=0.1)]
 
 
 def test_a_request_waits_for_no_other_shard_than_its_own():

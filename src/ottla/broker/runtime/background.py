@@ -1,25 +1,19 @@
 """`BackgroundWork`: long work on the event loop that most clients do not need, such as loading a shard.
 
 Time slices limit the longest pause, but work that fills every slice would still take most of the loop from the clients.
-So background tasks run one after another, in short bursts with longer pauses between them.
+So background tasks run one after another, with the pauses that the `Pacer` asks for.
 """
 
 from __future__ import annotations
 
 import logging
 from functools import partial
-from typing import Final
 
 from ottla.broker.runtime.time_slices import Steps, TimeSlices
 from ottla.broker.runtime.waiting import Promise
 from ottla.clock import Clock, Timers
 
 _log = logging.getLogger(__name__)
-
-BURST_SECONDS: Final = 0.003
-PAUSE_FACTOR: Final = 4
-"""A pause is this many times as long as the burst before it."""
-MAX_PAUSE_SECONDS: Final = 0.1
 
 
 class BackgroundWork:
@@ -33,10 +27,9 @@ class BackgroundWork:
         self._hurried: dict[Steps[None], None] = {}
         self._finishing: list[Promise[None]] = []
         self._pause: Promise[None] = Promise()
-        self._burst_seconds = 0.0
         self._is_running = False
         self.has_producers = False
-        """Set whenever records arrive, and cleared after each burst."""
+        """Set whenever records arrive, and cleared when a pause is due."""
 
     def add(self, task: Steps[None]) -> None:
         """Queue a task. If there is no other, it starts before this returns."""
@@ -69,8 +62,10 @@ class BackgroundWork:
 
     def _run(self) -> Steps[None]:
         while self._hurried or self._queued:
+            started_at = self._clock.monotonic()
             self._step()
-            if seconds := self._end_burst():
+            seconds = self._timers.pacer.pause_after(started_at, self._clock.monotonic())
+            if seconds and self._must_pause():
                 self._pause = Promise()
                 yield from self._pause.wait_until(self._timers, self._clock.monotonic() + seconds, None)
             else:
@@ -79,17 +74,12 @@ class BackgroundWork:
         while self._finishing:
             self.wake(self._finishing.pop())
 
-    def _end_burst(self) -> float:
-        """Return how long to pause now."""
-        if self._burst_seconds < BURST_SECONDS:
-            return 0.0
-        must_pause = not self._finishing and (self.has_producers or not self._hurried)
-        seconds = min(PAUSE_FACTOR * self._burst_seconds, MAX_PAUSE_SECONDS)
-        self._burst_seconds, self.has_producers = 0.0, False
-        return seconds if must_pause else 0.0
+    def _must_pause(self) -> bool:
+        had_producers, self.has_producers = self.has_producers, False
+        return not self._finishing and (had_producers or not self._hurried)
 
     def _step(self) -> None:
-        task, started_at = next(iter(self._hurried or self._queued)), self._clock.monotonic()
+        task = next(iter(self._hurried or self._queued))
         if task in self._hurried:  # they take turns, so that a short one does not wait for a long one
             self._hurried[task] = self._hurried.pop(task)
         try:
@@ -100,7 +90,6 @@ class BackgroundWork:
         except Exception as error:
             self.cancel(task)
             _log_failure(error)
-        self._burst_seconds += self._clock.monotonic() - started_at
 
 
 def _log_failure(error: Exception) -> None:

@@ -33,7 +33,6 @@ from ottla.storage.log.segment import SWAP_SUFFIX
 from ottla.storage.log.swap import SwapCompletion, abort_swap, commit_swap
 from ottla.storage.logdir.checkpoint_files import CLEANER_OFFSETS
 from ottla.storage.logdir.directory import LocalLogDirectory
-from ottla.storage.pacer import Pacer
 from ottla.storage.worker import Worker
 
 _log = logging.getLogger(__name__)
@@ -114,7 +113,6 @@ class Cleaner:
         self._compacted: list[TopicPartition] = []
         """The logs that the current round has compacted. One pass may not have been enough."""
         self._is_full_round_due = False
-        self._pacer = Pacer(context.clock, context.offload)
         self._worker = Worker(context.filesystem)
         self._memory_bytes = 0
         self._bytes_per_second = 0.0
@@ -176,7 +174,7 @@ class Cleaner:
                     self._queue.append((found[1].ratio, partition))
         finally:
             if partitions and not self._background.is_stopping:
-                self._pacer.continue_with(partial(self._plan_round, partitions), started_at)
+                self._context.continue_paced(partial(self._plan_round, partitions), started_at)
             else:
                 self._start_round()
 

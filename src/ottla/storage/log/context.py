@@ -9,6 +9,7 @@ from ottla.clock import Clock
 from ottla.engine import Offload
 from ottla.health import Health
 from ottla.model import METADATA_PARTITION, TopicPartition
+from ottla.pacer import Pacer
 from ottla.retries import Retries
 from ottla.storage.flush.flusher import Flushable
 from ottla.storage.fs.file_cache import OpenFiles
@@ -28,6 +29,7 @@ class LogContext:
         "offload",
         "on_advance",
         "open_files",
+        "pacer",
         "retries",
         "schedule_flush",
         "syncs_appends",
@@ -54,6 +56,8 @@ class LogContext:
         self.index_cache = IndexCache()
         self.offload = offload
         self.open_files = open_files
+        self.pacer = Pacer()
+        """Replaced by the event loop's when maintenance starts."""
         self.schedule_flush = schedule_flush
         self.defer_flush = schedule_flush if defer_flush is None else defer_flush
         """Schedules a flush that no request waits for."""
@@ -69,3 +73,11 @@ class LogContext:
         """Report that deletion or truncation changed a log's offsets, once the current operation has finished."""
         if self.on_advance is not None:
             self.offload.call_soon(partial(self.on_advance, partition))
+
+    def continue_paced(self, step: Callable[[], None], started_at: float) -> None:
+        """Schedule the next step of a background job, after one that began at `started_at` and ends now."""
+        seconds = self.pacer.pause_after(started_at, self.clock.monotonic())
+        if seconds:
+            self.offload.call_later(seconds, step)
+        else:
+            self.offload.call_soon(step)
