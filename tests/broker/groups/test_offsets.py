@@ -218,11 +218,13 @@ def test_a_shard_forgets_a_topic_in_the_background_or_before_its_next_request(co
     with monkeypatch.context() as busy:
         busy.setattr(BackgroundWork, "add", lambda _, task: tasks.append(task))
         harness.coordinator.forget_topics(["t"])
+        harness.coordinator.forget_topics(["u"])
     assert not removals
     if commits:
         harness.commit(("t", 0, 2))
     for task in tasks:
         list(task)
+    assert len(removals) == len(tasks)  # one scan for each shard
     assert harness.committed() == harness.restart().committed() == ({("t", 0): 2} if commits else {})
 
 

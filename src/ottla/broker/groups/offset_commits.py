@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence, Set
 from contextlib import suppress
-from functools import partial
 from typing import Final, TypeVar
 
 from ottla.broker.groups.classic.rebalance import GroupServices
@@ -55,12 +54,14 @@ Outcomes = list[KafkaError | None]
 class OffsetCommits:
     """The offsets of one shard's groups."""
 
-    __slots__ = ("_expiry", "_services", "_shard", "_topics", "_unwritten")
+    __slots__ = ("_deleted", "_expiry", "_services", "_shard", "_topics", "_unwritten")
 
     def __init__(self, shard: GroupShard, services: GroupServices, topics: GroupTopics) -> None:
         self._shard = shard
         self._services = services
         self._topics = topics
+        self._deleted: set[str] = set()
+        """The deleted topics whose offsets are still in memory."""
         self._unwritten: dict[str, list[tuple[str, Collection[int]]]] = {}
         """By group, the topics and partitions whose offsets are gone from memory but have no tombstones yet."""
         self._expiry = shard.log.deadline(self._expire)
@@ -164,12 +165,14 @@ class OffsetCommits:
 
         All shards at once would stall the broker, so each does it in the background, or before its next request.
         """
-        self._shard.deferred.append(partial(self._remove_topics, topics))
+        self._deleted |= topics
+        self._shard.deferred = self._remove_deleted
         if self._shard.has_offsets_without_id(topics):
             self._shard.apply_deferred()
         self._schedule_tombstones()
 
-    def _remove_topics(self, topics: Set[str]) -> None:
+    def _remove_deleted(self) -> None:
+        topics, self._deleted = self._deleted, set()
         urgent: dict[str, None] = {}  # a dict as an ordered set
         for group_id, topic, partitions, lacks_id in self._shard.offsets.remove_topics(topics):
             self._unwritten.setdefault(group_id, []).append((topic, partitions))
@@ -194,13 +197,13 @@ class OffsetCommits:
         return topic_id != ZERO_TOPIC_ID and self._topics.name_of(topic_id) is None
 
     def _schedule_tombstones(self) -> None:
-        if self._unwritten or self._shard.deferred:
+        if self._unwritten or self._deleted:
             log = self._shard.log
             log.run_in_background(f"delete the offsets of deleted topics in {log}", self.write_tombstones)
 
     def write_tombstones(self) -> Steps[None]:
         """Store the deletion of the forgotten offsets. Raises `KafkaError`."""
-        while self._unwritten or self._shard.deferred:
+        while self._unwritten or self._deleted:
             self._shard.apply_deferred()
             group_ids, count = [], 0
             for group_id, entries in self._unwritten.items():

@@ -53,8 +53,8 @@ class GroupShard:
         """`make_simple_group` creates the group of a client that commits offsets without joining."""
         self.log = log
         self.groups: dict[str, Group] = {}
-        self.deferred: list[Callable[[], None]] = []
-        """Changes to the offsets that are made just before these are next used."""
+        self.deferred: Callable[[], None] | None = None
+        """A change to the offsets that is made before they are next used."""
         self._offsets = CommittedOffsets()
         self._make_simple_group = make_simple_group
         self._replays: dict[type[Message], Replay] = {}
@@ -62,13 +62,12 @@ class GroupShard:
 
     @property
     def offsets(self) -> CommittedOffsets:
-        if self.deferred:
-            self.apply_deferred()
+        self.apply_deferred()
         return self._offsets
 
     def apply_deferred(self) -> None:
-        changes, self.deferred = self.deferred, []
-        for change in changes:
+        if self.deferred is not None:
+            change, self.deferred = self.deferred, None
             change()
 
     def has_offsets_without_id(self, topics: Set[str]) -> bool:
