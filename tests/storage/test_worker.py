@@ -70,6 +70,7 @@ def test_large_tasks_share_a_child_whose_files_the_broker_writes_and_closes(work
     assert sys.platform == "win32" or {file.descriptor for file in worker.filesystem.opened} == {-1}
 
 
+@pytest.mark.skipif(sys.platform == "win32", reason="reads through the broker")
 def test_the_child_reads_without_the_broker_and_sees_its_own_writes(worker, tmp_path, monkeypatch):
     methods, perform = [], module._ChildTask._perform
     monkeypatch.setattr(module._ChildTask, "_perform", lambda *call: (methods.append(call[2]), perform(*call))[1])

@@ -256,10 +256,11 @@ class _RemoteFileSystem(_Remote):
         super().__init__(0)
         self._opened = 0
 
-    def open(self, path: str, *, create: bool = False) -> _RemoteFile:
+    def open(self, path: str, *, create: bool = False) -> _Remote:
         self._opened += 1
         _result(_tell_broker((self._opened, "open", (path, create))))
-        return _RemoteFile(self._opened, path)
+        # Windows cannot delete a topic while another process has one of its files open.
+        return _Remote(self._opened) if sys.platform == "win32" else _RemoteFile(self._opened, path)
 
 
 def _tell_broker(message: object) -> Any:
