@@ -184,21 +184,7 @@ crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120)
 	SECONDS=$(CRASH_SECONDS) $(BIN)/python -m benchmarks.crash
 
 soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres ## all that CI omits: other Pythons, Wine, installations, the image, tests marked soak, long crash and fuzz runs (MINUTES=10)
-	$(MAKE) test-install test-image test-windows
-	for version in $(PYTHONS_BETWEEN) $(NEWEST_PYTHON); do $(MAKE) test-python-$$version OTTLA_COMPILE=1 || exit 1; done
-	KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 3600 -m soak -o norecursedirs='.* golden clients install' tests
-	$(BIN)/python -m tests.released --all -n $(WORKERS) --dist worksteal
-	for store in database s3; do \
-		KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_TEST_STORE=$$store $(PYTEST) --timeout 300 tests/cluster || exit 1; done
-	PATH="$(CURDIR)/$(POSTGRESQL_18)/bin:$$PATH" \
-		KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_TEST_STORE=database OTTLA_TEST_POSTGRES=$(CURDIR)/$(POSTGRESQL_18) $(PYTEST) --timeout 300 tests/cluster
-	KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=cluster $(PYTEST) --timeout 600 $(addprefix tests/interop/, \
-		test_records_through_clients.py test_kafka_streams.py test_kafka_connect.py groups/test_groups.py \
-		groups/test_consumer_protocol.py transactions/test_exactly_once.py)
-	KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=cluster $(PYTEST) --timeout 600 -m soak tests/interop/test_records_through_clients.py
-	SECONDS=$$(($(MINUTES) * 60)) $(BIN)/python -m benchmarks.crash
-	SEEDS=$$(($(MINUTES) * 2)) $(BIN)/python -m tests.storage.crashes
-	$(MAKE) fuzz FUZZ_SECONDS=$$(($(MINUTES) * 5))
+	@KAFKA=$(KAFKA) POSTGRESQL_18=$(POSTGRESQL_18) PYTHONS="$(PYTHONS_BETWEEN) $(NEWEST_PYTHON)" MINUTES=$(MINUTES) .ci/soak
 
 lock: ## update the lock files from pyproject.toml; UPGRADE=1 also raises existing pins
 	tools/lock $(if $(UPGRADE),--upgrade)
