@@ -11,13 +11,13 @@ from ottla.pacer import MAX_PAUSE_SECONDS, Pacer
 def test_a_burst_of_steps_is_followed_by_a_longer_pause(step_seconds, expected):
     pacer, now, pauses = Pacer(), 0.0, []
     for _ in expected:
-        pauses.append(pacer.pause_after(now, now + step_seconds))
+        pauses.append(pacer.pause_after("job", now, now + step_seconds))
         now += step_seconds + pauses[-1]
     assert pauses == pytest.approx(expected)
 
 
-def test_a_step_during_a_pause_extends_it():
+def test_a_job_has_its_whole_burst_during_the_pause_of_another_and_then_waits_for_both():
     pacer = Pacer()
-    assert pacer.pause_after(0, 0.004) == pytest.approx(0.02)
-    assert pacer.pause_after(0.004, 0.005) == pytest.approx(0.019)
-    assert pacer.pause_after(0.005, 0.008) == pytest.approx(0.036)
+    assert pacer.pause_after("long steps", 0, 0.004) == pytest.approx(0.02)
+    assert pacer.pause_after("short steps", 0.004, 0.005) == 0
+    assert pacer.pause_after("short steps", 0.005, 0.008) == pytest.approx(0.016 + 0.02)

@@ -11,17 +11,22 @@ MAX_PAUSE_SECONDS: Final = 0.25
 
 
 class Pacer:
-    """Counts the time of steps. Each burst of them earns a pause for all jobs, which stays due if a job skips it."""
+    """Each job pauses after a burst of its own steps. The pauses of different jobs add up, so the jobs take turns."""
 
     def __init__(self) -> None:
-        self._burst_seconds = 0.0
+        self._burst_seconds: dict[str, float] = {}
         self._resume_at = 0.0
 
-    def pause_after(self, started_at: float, now: float) -> float:
+    def pause_after(self, job: str, started_at: float, now: float) -> float:
         """Count a step that ends now, and return how many seconds its job should pause."""
-        pause = max(self._resume_at - now, 0.0)
-        self._burst_seconds += now - started_at
-        if self._burst_seconds >= BURST_SECONDS:
-            pause = min(pause + PAUSE_FACTOR * self._burst_seconds, MAX_PAUSE_SECONDS)
-            self._burst_seconds, self._resume_at = 0.0, now + pause
+        burst = self._burst_seconds.pop(job, 0.0) + now - started_at
+        if burst < BURST_SECONDS:
+            self._burst_seconds[job] = burst
+            return 0.0
+        pause = min(max(self._resume_at - now, 0.0) + PAUSE_FACTOR * burst, MAX_PAUSE_SECONDS)
+        self._resume_at = now + pause
         return pause
+
+    def skip_pause(self) -> None:
+        """Note that the last pause is not needed, so that it does not lengthen the next."""
+        self._resume_at = 0.0

@@ -132,7 +132,7 @@ class LogLoader:
                     with suppress(KafkaStorageError):  # already logged
                         self.log(partition)
                 finally:
-                    self._context.continue_paced(self.recover_deferred, started_at)
+                    self._context.continue_paced("recovery", self.recover_deferred, started_at)
                 return
         self.record_boot()
 

@@ -85,16 +85,17 @@ def test_a_large_shard_loads_in_slices():
 
 
 @pytest.mark.parametrize(
-    ("is_awaited", "has_producers", "seconds"), [(False, False, 0.6), (True, True, 0.6), (True, False, 0.1)]
+    ("is_awaited", "busy_steps", "seconds"),
+    [(False, (), 0.6), (True, range(100), 0.6), (True, (), 0.1), (True, [50], 0.115)],
 )
-def test_background_work_pauses_unless_it_is_awaited_and_no_records_arrive(is_awaited, has_producers, seconds):
+def test_background_work_pauses_unless_it_is_awaited_and_no_records_arrive(is_awaited, busy_steps, seconds):
     clock, timers = ManualClock(START_WALL_MS), Timers()
     background = shard_services(None, timers, clock).background
 
     def work():
-        for _ in range(100):
+        for step in range(100):
             clock.advance(0.001)
-            background.has_producers = has_producers
+            background.has_producers |= step in busy_steps
             yield
         durations.append(clock.monotonic() - started_at)
 

@@ -29,7 +29,7 @@ class BackgroundWork:
         self._pause: Promise[None] = Promise()
         self._is_running = False
         self.has_producers = False
-        """Set whenever records arrive, and cleared when a pause is due."""
+        """Set whenever records arrive, and cleared after each burst."""
 
     def add(self, task: Steps[None]) -> None:
         """Queue a task. If there is no other, it starts before this returns."""
@@ -64,8 +64,7 @@ class BackgroundWork:
         while self._hurried or self._queued:
             started_at = self._clock.monotonic()
             self._step()
-            seconds = self._timers.pacer.pause_after(started_at, self._clock.monotonic())
-            if seconds and self._must_pause():
+            if seconds := self._pause_after(started_at):
                 self._pause = Promise()
                 yield from self._pause.wait_until(self._timers, self._clock.monotonic() + seconds, None)
             else:
@@ -74,9 +73,14 @@ class BackgroundWork:
         while self._finishing:
             self.wake(self._finishing.pop())
 
-    def _must_pause(self) -> bool:
-        had_producers, self.has_producers = self.has_producers, False
-        return not self._finishing and (had_producers or not self._hurried)
+    def _pause_after(self, started_at: float) -> float:
+        seconds = self._timers.pacer.pause_after("coordinators", started_at, self._clock.monotonic())
+        if seconds:
+            had_producers, self.has_producers = self.has_producers, False
+            if self._finishing or (self._hurried and not had_producers):
+                self._timers.pacer.skip_pause()
+                return 0.0
+        return seconds
 
     def _step(self) -> None:
         task = next(iter(self._hurried or self._queued))

@@ -174,7 +174,7 @@ class Cleaner:
                     self._queue.append((found[1].ratio, partition))
         finally:
             if partitions and not self._background.is_stopping:
-                self._context.continue_paced(partial(self._plan_round, partitions), started_at)
+                self._context.continue_paced("cleaner", partial(self._plan_round, partitions), started_at)
             else:
                 self._start_round()
 

@@ -74,9 +74,9 @@ class LogContext:
         if self.on_advance is not None:
             self.offload.call_soon(partial(self.on_advance, partition))
 
-    def continue_paced(self, step: Callable[[], None], started_at: float) -> None:
+    def continue_paced(self, job: str, step: Callable[[], None], started_at: float) -> None:
         """Schedule the next step of a background job, after one that began at `started_at` and ends now."""
-        seconds = self.pacer.pause_after(started_at, self.clock.monotonic())
+        seconds = self.pacer.pause_after(job, started_at, self.clock.monotonic())
         if seconds:
             self.offload.call_later(seconds, step)
         else:
