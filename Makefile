@@ -50,7 +50,7 @@ REGISTRY ?= 127.0.0.1:8081
 UPGRADE ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve cluster build test test-all test-pure test-install test-image test-released test-cluster windows test-windows clients interop suites fuzz simulate simulate-client lint docs bench gate crash soak lock clean
+.PHONY: help serve cluster build test test-all test-pure test-install test-image test-released test-cluster windows test-windows clients interop suites fuzz simulate simulate-client lint lint-platforms docs bench gate crash soak lock clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -167,9 +167,11 @@ lint: $(DEPENDENCIES) ## check style, types and import contracts
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
 	$(BIN)/mypy
+	PYTHONPATH=src $(BIN)/lint-imports
+
+lint-platforms: $(DEPENDENCIES) ## check types as on macOS and Windows
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
 	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 --no-warn-unreachable --follow-imports silent --exclude '$(POSIX_CALLS)'
-	PYTHONPATH=src $(BIN)/lint-imports
 
 docs: $(DEPENDENCIES) ## generate docs/reference/ from the code
 	PYTHONPATH=src $(BIN)/python -m tools.reference

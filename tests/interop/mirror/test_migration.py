@@ -227,6 +227,7 @@ def migrate(source, target, mirror, cleanup):
     assert (contents(source.address, *TOPICS), metadata(source.address)) == (original, original_metadata)
 
 
+@pytest.mark.soak
 def test_a_migration_survives_crashes_and_kafka_opens_the_result(tmp_path, start, new_mirror, cleanup):
     port = find_free_port(2)
     target = start(CrossedOttla(tmp_path / "target", port, *BOTH_SIDES))
