@@ -18,7 +18,7 @@ from tests.support.pages import ROOT, Reader, left_to
 from tests.support.ports import find_free_port
 from tests.support.process import launched, serving
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 TEST = "tests/interop/mirror/test_guide.py::test_the_guide_works"
 SCRAM = "org.apache.kafka.common.security.scram.ScramLoginModule required"
