@@ -161,6 +161,7 @@ def measure_startup(rounds: int) -> Sheet:
         for _ in range(rounds):
             begin = time.monotonic()
             with started(SYSTEMS["ottla"], Path(folder)) as target, Connection(target.address) as connection:
+                connection.call(ListTransactionsRequest(state_filters=["Dead"]), 0)  # waits for all shards
                 sheet.put("ottla", "time, s", time.monotonic() - begin)
                 sheet.put("ottla", "CPU, s", target.server.cpu_seconds())
                 sheet.put("ottla", "memory, MB", target.server.resident_mb())
