@@ -59,7 +59,7 @@ def test_both_engines_accept_and_match_the_same(monkeypatch, count):
     expected = {case: outcome(*case) for case in cases}
     monkeypatch.setitem(sys.modules, "re2", None)
     assert {case: (one, found) for case, one in expected.items() if (found := outcome(*case)) != one} == {}
-    assert sum(one not in ("invalid", []) for one in expected.values()) > count // 10
+    assert sum(one not in ("invalid", []) for one in expected.values()) > len(expected) // 10
 
 
 @pytest.mark.parametrize(
