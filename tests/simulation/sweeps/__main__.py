@@ -12,11 +12,12 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.sweeps", description=__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"default: all of {', '.join(SCRIPTS)}")
     parser.add_argument("--step", type=int, default=1, help="crash only every Nth recovery, at every Nth point")
+    parser.add_argument("--first", default="", metavar="REGEX", help="select first crashes by their description")
     options = parser.parse_args()
     ignore_dead_processes()
     for name in options.names or SCRIPTS:
         started = time.process_time()
-        first, second = sweep(name, options.step)
+        first, second = sweep(name, options.step, options.first)
         print(f"{name}: {first} first and {second} second crashes in {time.process_time() - started:.1f} CPU seconds")
 
 

@@ -1,6 +1,7 @@
 """The scripts. Each prepares a broker, calls `begin`, and then causes the file operations at which to crash."""
 
 import asyncio
+import re
 
 from tests.simulation.audit import Auditor
 from tests.simulation.clients.producers import TransactionalProducer
@@ -122,12 +123,13 @@ def _first_crashes(name):
     return crashes
 
 
-def sweep(name, step):
+def sweep(name, step, first_pattern=""):
     """Recover from every crash in a script, and from every `step`th crash in every `step`th of those recoveries.
 
-    Returns the numbers of first and second crashes.
+    `first_pattern` selects first crashes by their description. Returns the numbers of first and second crashes.
     """
-    firsts, second_count = _first_crashes(name), 0
+    firsts, second_count = [one for one in _first_crashes(name) if re.search(first_pattern, one.description)], 0
+    require(firsts, "outdated script", name, "has no crash that matches", first_pattern)
     for number, first in enumerate(firsts):
         turn, skipped = divmod(number, step)
         for second in recover(first, is_recorded=not skipped)[turn % step :: step]:

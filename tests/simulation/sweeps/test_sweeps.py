@@ -9,9 +9,17 @@ from tests.simulation.planted.catalog import SOURCE
 from tests.simulation.sweeps.scripts import CI_STEP, SCRIPTS
 
 
+def check_sweep(*arguments):
+    command = [sys.executable, "-m", "tests.simulation.sweeps", *arguments]
+    result = subprocess.run(command, cwd=SOURCE.parent, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
 @pytest.mark.parametrize("step", [CI_STEP, pytest.param(1, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_the_broker_recovers_from_every_crash_in(name, step):
-    command = [sys.executable, "-m", "tests.simulation.sweeps", name, f"--step={step}"]
-    result = subprocess.run(command, cwd=SOURCE.parent, capture_output=True, text=True, check=False)
-    assert result.returncode == 0, result.stdout + result.stderr
+    check_sweep(name, f"--step={step}")
+
+
+def test_a_swap_that_a_kill_left_unsynced_survives_a_power_cut_in_its_recovery():
+    check_sweep("compaction", "--step=1", r"--first=a kill .*\(size \S+\.log\.swap\)")

@@ -101,6 +101,8 @@ def finish_swaps(filesystem: FileSystem, directory: str) -> set[str]:
     names = set(filesystem.list(directory))
     swaps = file_offsets(names, LOG_SUFFIX + SWAP_SUFFIX)
     ends = [_end_of_swap(filesystem, directory, base_offset) for base_offset in swaps]  # before anything is removed
+    if swaps:  # a killed broker may not have synced the commit, and a power cut could then undo it alone
+        filesystem.sync_directory(directory)
     for name in [name for name in names if name.endswith(_UNFINISHED_SUFFIXES) and is_log_file(name)]:
         filesystem.remove(f"{directory}/{name}")
         names.remove(name)
