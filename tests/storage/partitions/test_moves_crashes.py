@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from random import Random
 
@@ -14,8 +15,8 @@ from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage import crashes
-from tests.storage.crashes import CONFIGS, Workload, at_sampled_cuts, check, open_manager, run_until_cut
-from tests.storage.harness import ManualOffload
+from tests.storage.crashes import CONFIGS, KEPT, Workload, at_sampled_cuts, check, open_manager, run_until_cut
+from tests.storage.harness import ManualOffload, make_batch
 
 STEPS = 60
 DIRECTORIES = ("/data", "/more")
@@ -75,3 +76,31 @@ def resume_moves(manager: LogManager, clock: ManualClock, offload: ManualOffload
 @pytest.mark.parametrize("is_power_cut", [False, True], ids=["killed", "power-cut"])
 def test_moving_logs_survive(seed: int, is_power_cut: bool) -> None:
     at_sampled_cuts(partial(crash, is_power_cut=is_power_cut), seed, STEPS, Moving)
+
+
+def kill_after_the_switch(clock: ManualClock) -> MemoryFileSystem:
+    """Leave a durable log of three records, and its unsynced copy with a fourth."""
+    files, offload = MemoryFileSystem(clock), ManualOffload()
+    manager = open_manager(files, clock, offload)
+    for _ in range(3):
+        manager.begin_append(KEPT, make_batch(), leader_epoch=0)
+    offload.run_all()
+    original = f"{manager.directory_of(KEPT).path}/{KEPT}"
+    (destination,) = (path for path in DIRECTORIES if not original.startswith(path))
+    files = files.kill()
+    open_manager(files, clock, ManualOffload())  # applies the journal, which must not repair the copy
+    files.make_directory(future := f"{destination}/{KEPT}.{'0' * 32}-future")
+    for name in files.list(original):
+        data = files.read(f"{original}/{name}")
+        files.write(f"{future}/{name}", data + (3).to_bytes(8) + make_batch()[8:] if name.endswith(".log") else data)
+    return files.kill()
+
+
+def test_a_power_cut_in_the_recovery_of_an_unsynced_copy_loses_nothing() -> None:
+    clock = ManualClock(START_WALL_MS)
+    assert open_manager(kill_after_the_switch(clock), clock, ManualOffload()).offsets(KEPT).log_end_offset == 4
+    for cut_at in range(80):
+        files, rng = kill_after_the_switch(clock), Random(cut_at)
+        with suppress(PowerCut):
+            open_manager(FaultyFileSystem(files, Faults(rng, cut_at)), clock, ManualOffload())
+        assert open_manager(files.cut_power(rng), clock, ManualOffload()).offsets(KEPT).log_end_offset >= 3, cut_at

@@ -243,12 +243,22 @@ def _recover(
         original = source.partition_path(best.partition)
         if not is_newer(filesystem, best.path, original):
             return best
+        _mark_complete(filesystem, best)
         target = source.discarded_path(best.partition, read_topic_id(filesystem, original), DELETE_SUFFIX)
         _rename_for_deletion(filesystem, source, original, target)
     filesystem.rename(best.path, best.directory.partition_path(best.partition))
     filesystem.sync_directory(best.directory.path)
     _log.warning("%s: completed the interrupted move to %s", best.partition, best.directory.path)
     return None
+
+
+def _mark_complete(filesystem: FileSystem, future: FoundFuture) -> None:
+    """Establish invariant 3. After a kill, the copy may exist only in the page cache."""
+    for name in filesystem.list(future.path):
+        filesystem.sync_file(f"{future.path}/{name}")
+    filesystem.sync_directory(future.path)
+    filesystem.sync_directory(future.directory.path)
+    filesystem.replace(f"{future.path}/{COMPLETE_MARKER}", b"")
 
 
 def _rename_for_deletion(filesystem: FileSystem, directory: LocalLogDirectory, path: str, target: str) -> None:
