@@ -60,6 +60,7 @@ def sweep(call, check, prepare=lambda: None):
             pass
         finally:
             sys.setprofile(None)
+        assert threading.main_thread().is_alive()  # an interrupted `is_alive` can mark it as stopped
         in_other_thread(check)
         if next(steps) <= moment:
             assert moment > 0

@@ -88,10 +88,11 @@ def has_task_finished(reader: asyncio.Task[object] | None, subscriber: asyncio.T
 
 def has_thread_finished() -> bool:
     """Return whether the current thread, which made the last poll, is in its normal flow."""
-    main = threading.main_thread()
-    if threading.get_ident() != main.ident:
+    if threading.get_ident() != threading.main_thread().ident:
         return True
-    is_exiting = not main.is_alive()  # an exit handler cannot know why the program ends
+    # An exit handler cannot know why the program ends. The public test, `is_alive`, is unsafe before Python 3.13:
+    # Ctrl-C during that call marks the thread as stopped for good.
+    is_exiting = threading._SHUTTING_DOWN  # type: ignore[attr-defined]
     return not is_exiting and not _is_in_signal_handler()
 
 
