@@ -104,7 +104,9 @@ def test_our_defaults_differ_only_where_one_node_or_safety_asks_for_it() -> None
 
 def test_settings_of_our_own_start_with_our_name() -> None:
     of_authorizer = {"super.users", "allow.everyone.if.no.acl.found"}
-    assert all(name.startswith("ottla.") for name in [*(OTTLA_SETTINGS.keys() - of_authorizer), *OTTLA_TOPIC_SETTINGS])
+    of_librdkafka = {"ssl.key.location", "ssl.certificate.location"}
+    ours = OTTLA_SETTINGS.keys() - of_authorizer - of_librdkafka
+    assert all(name.startswith("ottla.") for name in [*ours, *OTTLA_TOPIC_SETTINGS])
 
 
 def test_update_modes_are_kafkas_sets_of_dynamic_settings() -> None:

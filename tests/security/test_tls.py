@@ -20,6 +20,7 @@ from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client.errors import ConnectionLost
 from ottla.config.values import ConfigError
+from ottla.engines.base import StartError
 from ottla.protocol.messages.api_versions import ApiVersionsRequest
 from ottla.protocol.messages.fetch import FetchResponse
 from ottla.security.tls.certificates import LOCAL_HOSTS, create_authority, issue_certificate
@@ -197,6 +198,43 @@ async def test_replaced_certificates_apply_to_new_connections_and_bad_ones_are_i
             assert await presented_name(running) == number
         await until(lambda: len(os.listdir("/dev/fd")) <= descriptors)
         assert (await create_token(old)).principal_name == "ANONYMOUS"
+
+
+def two_files(directory, pair):
+    (directory / "key").write_text(pair.key)
+    (directory / "certificate").write_text(pair.certificate)
+    return {f"ssl.{part}.location": str(directory / part) for part in ("key", "certificate")}
+
+
+@pytest.mark.parametrize("order", [("key", "certificate"), ("certificate", "key")])
+@asynchronous
+async def test_a_key_and_a_chain_that_are_renewed_a_moment_apart_cause_no_error(tmp_path, caplog, order):
+    renewed = issue_certificate(CA, "renewed", LOCAL_HOSTS)
+    async with running_broker(TLS_LISTENER | two_files(tmp_path, BROKER)) as running:
+        for part in order:
+            for content in ("", getattr(renewed, part)):  # a file that is rewritten in place is empty at first
+                assert await presented_name(running) == "broker"
+                (tmp_path / part).write_text(content)
+        assert await presented_name(running) == "renewed"
+    assert "keeps its previous certificates" not in caplog.text
+
+
+@asynchronous
+async def test_a_renewal_that_stays_incomplete_is_an_error(tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr("ottla.security.tls.server.RENEWAL_SECONDS", 0)
+    async with running_broker(TLS_LISTENER | two_files(tmp_path, BROKER)) as running:
+        (tmp_path / "key").write_text(ALICE.key)
+        assert await presented_name(running) == await presented_name(running) == "broker"
+    assert caplog.text.count("keeps its previous certificates: ssl.key.location: no certificate") == 1
+
+
+@pytest.mark.parametrize("part", ["key", "certificate"])
+@asynchronous
+async def test_one_of_the_two_files_is_not_enough(tmp_path, part):
+    setting = f"ssl.{part}.location"
+    with pytest.raises(StartError, match="location: set both a key and a certificate chain"):
+        async with running_broker(TLS_LISTENER | {setting: two_files(tmp_path, BROKER)[setting]}):
+            pass
 
 
 @asynchronous

@@ -37,7 +37,7 @@ THREAD_COUNTS: Final = frozenset(
 ABOVE_ZERO: Final = frozenset({"max.connections", "max.connection.creation.rate"})
 """Settings that cannot be altered to 0, because no client could connect to undo it."""
 
-FOR_ONE_LISTENER: Final = ("ssl.key.password", "ssl.keystore.", "ssl.truststore.")
+FOR_ONE_LISTENER: Final = ("ssl.certificate.", "ssl.key.", "ssl.keystore.", "ssl.truststore.")
 """Prefixes of the key store settings, which can only be altered per listener."""
 
 LISTENERS: Final = frozenset({"listeners", "listener.security.protocol.map"})

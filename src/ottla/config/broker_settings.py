@@ -827,6 +827,11 @@ OTTLA_SETTINGS: Final = table(
             doc="Whether the authorizer allows all access to a resource that has no ACL."),
     Setting("super.users", STRING, "", None, MEDIUM, READ_ONLY,
             doc="Principals that bypass ACLs, separated by semicolons: `User:admin;User:ops`."),
+    # librdkafka's names, which Ottla's client accepts too.
+    Setting("ssl.certificate.location", STRING, None, None, MEDIUM, PER_BROKER,
+            doc="PEM file with the certificate chain. With `ssl.key.location`, it replaces `ssl.keystore.location`."),
+    Setting("ssl.key.location", STRING, None, None, MEDIUM, PER_BROKER,
+            doc="PEM file with the private key of `ssl.certificate.location`."),
     Setting("ottla.authentication.timeout.ms", INT, 10_000, at_least(1), LOW, READ_ONLY,
             doc="Milliseconds allowed for a TLS handshake, and again for a SASL exchange."),
     Setting("ottla.auto.create.topics.delay.ms", INT, 0, at_least(0), LOW, READ_ONLY,

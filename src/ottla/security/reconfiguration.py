@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Final
-
+from ottla.config.broker_changes import FOR_ONE_LISTENER
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.broker_settings import is_security_setting
 from ottla.config.listeners import Listener
 from ottla.config.values import ConfigError
-
-_STORE_SETTINGS: Final = ("ssl.key.password", "ssl.keystore.", "ssl.truststore.")
 
 
 def check_security_changes(current: BrokerConfig, proposed: BrokerConfig) -> None:
@@ -17,7 +14,7 @@ def check_security_changes(current: BrokerConfig, proposed: BrokerConfig) -> Non
     for listener in current.listeners:
         changed = _changed_settings(current, proposed, listener) if listener.is_secured else set()
         for name in sorted(changed):
-            if not name.startswith(_STORE_SETTINGS):
+            if not name.startswith(FOR_ONE_LISTENER):
                 raise ConfigError(f"{name} of listener {listener.name} cannot be changed without a restart")
         if changed and listener.uses_tls:
             from ottla.security.tls.server import check_stores

@@ -101,8 +101,7 @@ def _tls_context(certificate: Path | None, key: Path | None) -> ssl.SSLContext |
 
     store = {"ssl.keystore.location": str(certificate)}
     if key is not None:
-        chain, private_key = (path.read_text(errors="replace") for path in (certificate, key))
-        store = {"ssl.keystore.certificate.chain": chain, "ssl.keystore.key": private_key}
+        store = {"ssl.certificate.location": str(certificate), "ssl.key.location": str(key)}
     return reloading_context(server_tls("--tls-cert", {"ssl.keystore.type": "PEM", **store}))
 
 

@@ -8,7 +8,6 @@ from dataclasses import replace
 
 from ottla.client.connection import ConnectionSettings
 from ottla.client.security.sasl import SaslOAuthBearer, SaslPlain, SaslScram
-from ottla.config.files import read_text
 from ottla.config.values import ConfigError
 from ottla.security.sasl import jaas
 
@@ -29,12 +28,6 @@ def apply_security(settings: ConnectionSettings, properties: Mapping[str, str]) 
 def _tls_context(properties: dict[str, str]) -> ssl.SSLContext:
     from ottla.security.tls.contexts import client_context
 
-    for location, inline in (
-        ("ssl.key.location", "ssl.keystore.key"),
-        ("ssl.certificate.location", "ssl.keystore.certificate.chain"),
-    ):
-        if path := properties.get(location):
-            properties[inline] = read_text(location, path)
     if properties.get("ssl.truststore.location") == "probe":  # librdkafka's name for the system's CAs
         del properties["ssl.truststore.location"]
     context = client_context(properties)

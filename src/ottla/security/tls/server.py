@@ -21,11 +21,20 @@ from ottla.security.tls.chains import check_client_usage
 from ottla.security.tls.contexts import base_context
 from ottla.security.tls.names import distinguished_name
 from ottla.security.tls.principals import MAPPING_RULES, PrincipalMapper
-from ottla.security.tls.stores import KEYSTORE_LOCATION, TRUSTSTORE_LOCATION, install_trust_store, load_key_store
+from ottla.security.tls.stores import (
+    CHAIN_LOCATION,
+    KEY_LOCATION,
+    KEYSTORE_LOCATION,
+    TRUSTSTORE_LOCATION,
+    install_trust_store,
+    load_key_store,
+)
 
 CLIENT_AUTH: Final = "ssl.client.auth"
 RETRY_SECONDS: Final = 60.0
 """A failed reload is repeated, since its cause may be temporary, such as a lack of file descriptors."""
+RENEWAL_SECONDS: Final = 10.0
+"""How long a key and a chain in separate files may disagree without an error: a renewal replaces one at a time."""
 _VERIFY_MODES: Final = {"none": ssl.CERT_NONE, "requested": ssl.CERT_OPTIONAL, "required": ssl.CERT_REQUIRED}
 
 _log = logging.getLogger(__name__)
@@ -77,9 +86,10 @@ class ServerTls:
         with self._lock:
             properties = self._properties
             fingerprint = _fingerprint(properties)
-            if fingerprint != self._loaded or time.monotonic() >= self._retry_at:
+            has_changed = fingerprint != self._loaded
+            if has_changed or time.monotonic() >= self._retry_at:
                 self._loaded, self._retry_at = fingerprint, math.inf
-                self._reload(properties)
+                self._reload(properties, may_be_incomplete=has_changed and KEY_LOCATION in properties)
             return self._context
 
     def principal(self, connection: ssl.SSLObject) -> str | None:
@@ -92,15 +102,18 @@ class ServerTls:
         check_client_usage(certificate)
         return None if self._listener.uses_sasl else self._mapper.principal(distinguished_name(certificate))
 
-    def _reload(self, properties: Mapping[str, str]) -> None:
+    def _reload(self, properties: Mapping[str, str], *, may_be_incomplete: bool) -> None:
         try:
             context, certificate = _load(properties)
             if certificate != self.certificate:
                 _check_validity(certificate)
         except ConfigError as error:
-            self.reload_failures += 1
-            self._retry_at = time.monotonic() + RETRY_SECONDS
-            _log.error("listener %s keeps its previous certificates: %s", self._listener.name, error)
+            self._retry_at = time.monotonic() + (RENEWAL_SECONDS if may_be_incomplete else RETRY_SECONDS)
+            if may_be_incomplete:
+                _log.info("listener %s waits for the rest of a renewal: %s", self._listener.name, error)
+            else:
+                self.reload_failures += 1
+                _log.error("listener %s keeps its previous certificates: %s", self._listener.name, error)
         else:
             self._context, self.certificate = context, certificate
             _log.info("listener %s reloaded its certificates", self._listener.name)
@@ -123,7 +136,10 @@ def _tls_properties(config: BrokerConfig, listener: Listener) -> dict[str, str]:
 def _load(properties: Mapping[str, str]) -> tuple[ssl.SSLContext, x509.Certificate]:
     key_store = load_key_store(properties)
     if key_store is None:
-        raise ConfigError(f"{KEYSTORE_LOCATION}: TLS requires a key store; `ottla security init` creates one for tests")
+        raise ConfigError(
+            f"{KEYSTORE_LOCATION}: TLS requires a key store, or {KEY_LOCATION} and {CHAIN_LOCATION}; "
+            "`ottla security init` creates a key store for tests"
+        )
     context = base_context(properties, is_server=True)
     key_store.install(context)
     # Resuming with a ticket would skip the check of a client certificate that has expired since.
@@ -139,7 +155,7 @@ def _load(properties: Mapping[str, str]) -> tuple[ssl.SSLContext, x509.Certifica
 def _check_validity(certificate: x509.Certificate) -> None:
     """Use real time, as clients do. A start date in the future is tolerated: the issuer's clock may be ahead."""
     if certificate.not_valid_after_utc < datetime.now(UTC):
-        raise ConfigError(f"{KEYSTORE_LOCATION}: the certificate expired at {certificate.not_valid_after_utc}")
+        raise ConfigError(f"the certificate expired at {certificate.not_valid_after_utc}")
 
 
 def _check_resumable(connection: ssl.SSLObject) -> None:
@@ -152,7 +168,7 @@ def _check_resumable(connection: ssl.SSLObject) -> None:
 def _fingerprint(properties: Mapping[str, str]) -> list[object]:
     """Return a value that changes when a setting changes or a store is rewritten, replaced or relinked."""
     fingerprint: list[object] = [properties]
-    for setting in (KEYSTORE_LOCATION, TRUSTSTORE_LOCATION):
+    for setting in (KEYSTORE_LOCATION, TRUSTSTORE_LOCATION, KEY_LOCATION, CHAIN_LOCATION):
         try:
             status = os.stat(properties.get(setting, ""))
             fingerprint.append((status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))

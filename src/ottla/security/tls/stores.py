@@ -22,7 +22,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat, pkcs12
 
-from ottla.config.files import read_file
+from ottla.config.files import read_file, read_text
 from ottla.config.values import ConfigError
 from ottla.security.tls.chains import all_certificates, build_chain, trusted_certificates
 from ottla.security.tls.names import distinguished_name
@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 
 KEYSTORE_LOCATION: Final = "ssl.keystore.location"
 TRUSTSTORE_LOCATION: Final = "ssl.truststore.location"
+KEY_LOCATION: Final = "ssl.key.location"
+CHAIN_LOCATION: Final = "ssl.certificate.location"
 
 _JAVA_FORMATS: Final = {b"\xfe\xed\xfe\xed": "JKS", b"\xce\xce\xce\xce": "JCEKS"}
 _PEM_BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----", re.DOTALL)
@@ -60,15 +62,18 @@ class KeyStore(NamedTuple):
 
 
 def load_key_store(properties: Mapping[str, str]) -> KeyStore | None:
-    """Load the key store that the `ssl.keystore.*` properties configure, if any. Raises `ConfigError`."""
+    """Load the configured key store, or the separate key and chain, if there are any. Raises `ConfigError`."""
     path = properties.get(KEYSTORE_LOCATION)
-    key, chain = properties.get("ssl.keystore.key"), properties.get("ssl.keystore.certificate.chain")
+    key_path, chain_path = properties.get(KEY_LOCATION), properties.get(CHAIN_LOCATION)
+    key = read_text(KEY_LOCATION, key_path) if key_path else properties.get("ssl.keystore.key")
+    chain = read_text(CHAIN_LOCATION, chain_path) if chain_path else properties.get("ssl.keystore.certificate.chain")
     key_password, store_password = properties.get("ssl.key.password"), properties.get("ssl.keystore.password")
     _check_type("ssl.keystore.type", properties.get("ssl.keystore.type"))
-    if key or chain:
-        if path or not (key and chain):
-            raise ConfigError(f"ssl.keystore.key: set both a key and a certificate chain, or only {KEYSTORE_LOCATION}")
-        return _pem_key_store("ssl.keystore.key", f"{key}\n{chain}", key_password)
+    if key or chain or key_path or chain_path:
+        setting = KEY_LOCATION if key_path or chain_path else "ssl.keystore.key"
+        if path or not ((key or key_path) and (chain or chain_path)):
+            raise ConfigError(f"{setting}: set both a key and a certificate chain, or only {KEYSTORE_LOCATION}")
+        return _pem_key_store(setting, f"{key}\n{chain}", key_password)
     if not path:
         return None
     data = read_file(KEYSTORE_LOCATION, path)
