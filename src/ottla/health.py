@@ -13,10 +13,13 @@ from enum import StrEnum
 from typing import Final, NamedTuple, TypeAlias
 
 from ottla.model import TopicPartition
+from ottla.waits import Waits
 
 OUTAGES_ENTRY: Final = "ottla-outages"
 """The DescribeConfigs entry with a broker's outages. It is no setting, and is returned only if requested by name."""
 MAX_LISTED: Final = 5
+
+_log = logging.getLogger(__name__)
 
 Subject: TypeAlias = TopicPartition | str
 """What a problem affects. A partition with an outage counts as offline."""
@@ -94,6 +97,9 @@ class ProblemKind(StrEnum):
     leave."""
     DESCRIPTORS = "descriptors"
     """Outage: the process is at its limit of open files, and accepts no connections."""
+    HANG = "hang"
+    """Outage if clients wait for it, otherwise a warning: a disk, thread, child process or outside service has not
+    responded [within its limit](../design/waits.md). Ends when it responds."""
     MEMBERSHIP = "membership"
     """Outage: a cluster broker holds no valid lease, or there are too few brokers for a replication factor or for a
     partition to have a leader. The message gives the remedy."""
@@ -135,6 +141,8 @@ class Health:
     def __init__(self) -> None:
         self._reported: dict[Subject, dict[ProblemKind, tuple[Problem, logging.Logger]]] = {}
         self._checks: list[Callable[[], Iterable[Problem]]] = []
+        self.waits = Waits()
+        self._hanging: set[str] = set()
 
     def report(self, problem: Problem, log: logging.Logger) -> None:
         """Record a problem until `resolve`. Only the first report of its kind and subject is written to `log`."""
@@ -163,7 +171,23 @@ class Health:
         """Call `check` for every probe and scrape. It must not block, and its problems are not logged."""
         self._checks.append(check)
 
+    def check_waits(self) -> None:
+        """Report each kind of operation that has an overdue one, and resolve those that no longer have."""
+        overdue = self.waits.overdue()
+        hanging = {wait.what: wait for wait in sorted(overdue, key=lambda wait: wait.is_awaited)}  # an outage wins
+        for what in sorted(self._hanging - hanging.keys()):
+            self.resolve(ProblemKind.HANG, what)
+        self._hanging = set(hanging)
+        for what, wait in hanging.items():
+            message = f"{what} has not finished in {wait.limit_seconds} s"
+            self.report(Problem(ProblemKind.HANG, what, message, wait.is_awaited), _log)
+        for wait in overdue:
+            abort, wait.on_overdue = wait.on_overdue, None
+            if abort is not None:
+                abort()
+
     def problems(self) -> list[Problem]:
+        self.check_waits()
         checked = [problem for check in self._checks for problem in check()]
         return checked + [problem for by_kind in self._reported.values() for problem, _ in by_kind.values()]
 

@@ -32,6 +32,7 @@ from ottla.engines.local import METADATA_FORMAT_LEVEL, LocalEngine
 from ottla.errors import KafkaStorageError
 from ottla.health import Problem, ProblemKind
 from ottla.storage.fs.files import FileSystem
+from ottla.waits import TICK_SECONDS
 
 __all__ = ["DRAIN_SECONDS", "METADATA_FORMAT_LEVEL", "Server", "StartError"]
 
@@ -84,6 +85,7 @@ class Server:
         self.request_memory: RequestMemory | None = None
         self._engine = self._create_engine(filesystem)
         self._broker: Broker | None = None
+        self._next_tick: asyncio.TimerHandle | None = None
 
     def _create_engine(self, filesystem: FileSystem | None) -> Engine:
         """The engine factory: the only code here that knows where data is stored."""
@@ -120,6 +122,12 @@ class Server:
         messages = (self.control.problems() if self.control else []) or readiness_problems(self.broker)
         return [Problem(ProblemKind.MEMBERSHIP, "broker", message, is_outage=True) for message in messages]
 
+    def _tick(self) -> None:
+        """Runs from startup to the end of the shutdown, in real time: moving a test's clock makes no disk slow."""
+        self._next_tick = asyncio.get_running_loop().call_later(TICK_SECONDS, self._tick)
+        self._engine.health.waits.tick()
+        self._engine.health.check_waits()
+
     # -- start ----------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
@@ -128,6 +136,7 @@ class Server:
         Raises:
             StartError: Startup failed. No directory stays locked and no port stays bound.
         """
+        self._tick()
         try:
             await self._open()
             await self.create_declared_topics()
@@ -287,6 +296,8 @@ class Server:
         await self._engine.close()
         if self._broker is not None:
             self._broker.time_slices.close()
+        if self._next_tick is not None:
+            self._next_tick.cancel()
         self.timers.close()
         self._offload.close()
 

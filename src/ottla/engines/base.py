@@ -52,6 +52,8 @@ class Engine(Protocol):
     Startup steps raise `StartError`, `KafkaStorageError`, `MetadataRefused` or `OSError`.
     """
 
+    health: Health
+
     async def open(self) -> EngineParts:
         """Lock and validate the stored data and load the metadata, without modifying either."""
 

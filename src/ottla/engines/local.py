@@ -81,6 +81,7 @@ class LocalEngine:
         self._filesystem: FileSystem = filesystem if filesystem is not None else LocalFileSystem()
         syncs_metadata = not self._filesystem.is_temporary()
         self._log = LogManager(config, clock, offload, self._filesystem, syncs_metadata=syncs_metadata)
+        self.health = self._log.health
         self._membership = LocalMembership(config.node_id, config.rack)
         self._durable_progress: MetadataProgress | None = None
         self._is_recovered = False

@@ -75,6 +75,7 @@ MODULES: Final = (
     "ottla.dialects.stream",
     "ottla.dialects.tls",
     "ottla.engines.cluster",
+    "ottla.health",
     "ottla.security.sasl.jwks",
     "ottla.security.sasl.oauthbearer",
     "ottla.security.sasl.server",

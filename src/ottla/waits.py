@@ -1,0 +1,83 @@
+"""Tracks what the broker waits for outside its event loop, because an operation that hangs raises no error.
+
+Age is counted in ticks of the loop and not read from a clock. So a wait costs a request no system call, and time in
+which the whole process was paused is not held against a disk. `docs/design/waits.md` lists every wait.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, final
+
+TICK_SECONDS: Final = 1
+AWAITED_SECONDS: Final = 30
+"""The limit if clients wait: their default `request.timeout.ms`."""
+BACKGROUND_SECONDS: Final = 300
+"""The limit for one step of background work, which may have to write or delete gigabytes."""
+
+
+@final
+class Wait:
+    """One outstanding operation, until `end` or the end of its `with` block."""
+
+    __slots__ = ("_outstanding", "is_awaited", "limit_seconds", "on_overdue", "seconds", "what")
+
+    def __init__(
+        self,
+        outstanding: dict[Wait, None],
+        what: str,
+        is_awaited: bool,
+        limit_seconds: int,
+        on_overdue: Callable[[], None] | None,
+    ) -> None:
+        self._outstanding = outstanding
+        self.what = what
+        self.is_awaited = is_awaited
+        self.limit_seconds = limit_seconds
+        self.on_overdue = on_overdue
+        self.seconds = 0
+
+    def note_progress(self) -> None:
+        """Start the limit anew, so that a long operation is overdue only if it stands still."""
+        self.seconds = 0
+
+    def end(self) -> None:
+        self._outstanding.pop(self, None)
+
+    def __enter__(self) -> Wait:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.end()
+
+
+@final
+class Waits:
+    """A broker's outstanding operations. Any thread may begin and end one; `Health` reports the overdue ones."""
+
+    __slots__ = ("_outstanding",)
+
+    def __init__(self) -> None:
+        self._outstanding: dict[Wait, None] = {}  # a dict as an ordered set
+
+    def begin(
+        self, what: str, is_awaited: bool = False, limit_seconds: int = 0, on_overdue: Callable[[], None] | None = None
+    ) -> Wait:
+        """Track an operation. `what` names its kind and completes "... has not finished", as in "an fsync in /data".
+
+        If clients wait for it (`is_awaited`), being overdue is an outage, and the default limit is shorter.
+        `on_overdue` runs once, on the loop, and may abort the operation.
+        """
+        default_seconds = AWAITED_SECONDS if is_awaited else BACKGROUND_SECONDS
+        wait = Wait(self._outstanding, what, is_awaited, limit_seconds or default_seconds, on_overdue)
+        self._outstanding[wait] = None
+        return wait
+
+    def tick(self) -> None:
+        """Age all operations by `TICK_SECONDS`."""
+        for wait in self._outstanding.copy():
+            wait.seconds += TICK_SECONDS
+
+    def overdue(self) -> list[Wait]:
+        """Return the operations that are past their limit, oldest first."""
+        return [wait for wait in self._outstanding.copy() if wait.seconds > wait.limit_seconds]
