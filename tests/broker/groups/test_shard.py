@@ -115,6 +115,11 @@ def test_a_plain_commit_after_one_in_a_transaction_wins() -> None:
     assert log.offset() == 6
 
 
+def test_a_tombstone_deletes_the_offset_of_an_open_transaction() -> None:
+    log = Log().append(commit_of(5), producer_id=9).append(forget())
+    assert not log.load().offsets.is_pending("g", *PARTITION)
+
+
 def test_transactions_of_producers_do_not_mix() -> None:
     log = Log().append(commit_of(5), producer_id=8).append(commit_of(6, "h"), producer_id=9)
     log.end(9, is_commit=True).end(8, is_commit=False)

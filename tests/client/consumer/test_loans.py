@@ -6,6 +6,7 @@ import random
 import sys
 import uuid
 import warnings
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
@@ -50,6 +51,18 @@ def test_few_polls_cross_threads(consumer, monkeypatch):
     monkeypatch.setattr(LoopThread, "run", lambda *arguments: crossings.append(1) or run(*arguments))
     assert [int(record.value) for record in consumer.records(until_end=True)] == list(range(COUNT))
     assert len(crossings) < 30
+
+
+def test_closing_does_not_commit_a_lent_record_that_another_thread_still_holds(address, partition, monkeypatch):
+    monkeypatch.setattr(loan, "LOAN_SECONDS", 1000)
+    group = uuid.uuid4().hex
+    with ThreadPoolExecutor(1) as other, sync.Consumer(address, group=group, auto_offset_reset="earliest") as consumer:
+        consumer.assign([partition])
+        consumer.next_record()
+        held = other.submit(consumer.next_record).result()
+    with sync.Consumer(address, group=group) as successor:
+        successor.assign([partition])
+        assert successor.next_record().offset == held.offset == 1
 
 
 def test_loans_outlast_slow_thread_switches(address, partition, monkeypatch):
