@@ -17,8 +17,8 @@ import click
 import pytest
 
 from ottla.cli.main import main
-from ottla.cli.reference import leaf_commands
 from ottla.testing.cluster import broker_in_thread
+from tools.reference.commands import leaf_commands
 
 DEAD = "127.0.0.1:1"
 

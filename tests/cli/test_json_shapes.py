@@ -14,7 +14,6 @@ import pytest
 
 from ottla.acls import Acl, Operation, Resource
 from ottla.cli.main import main
-from ottla.cli.reference import leaf_commands
 from ottla.client import GroupSettings, sync
 from ottla.client.admin.users import QuotaEntity
 from ottla.client.profiles import write_profile
@@ -24,6 +23,7 @@ from tests.cli.json_shapes import misfit
 from tests.support.acls import AS_SUPER_USER
 from tests.support.batches import batch
 from tests.support.wire import broker_at, produce_request
+from tools.reference.commands import leaf_commands
 from tools.reference.json_shapes import LINES, OFTEN_ABSENT, SHAPES, format_shape
 
 WORDS: Final = {

@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 import yaml
 
-from ottla.cli.reference import example_lines, leaf_commands
 from tests.cluster.brokers import Cluster
 from tests.cluster.tools.harness import contents, fill, serve
 from tests.install.shell import environment, serving, shell
 from tests.interop.brokers import OTTLA
 from tests.support.pages import ROOT, left_to
 from tests.support.ports import find_free_port, is_open
+from tools.reference.commands import example_lines, leaf_commands
 
 PROGRAMS = Path(OTTLA).parent
 

@@ -5,12 +5,12 @@ import shlex
 
 import pytest
 
-from ottla.cli.reference import example_lines, leaf_commands
 from ottla.client import sync
 from ottla.client.profiles import write_profile
 from ottla.testing import EmbeddedBroker
 from tests.cli.json_shapes import misfit
 from tests.mirror.harness import ORDERS, Pair, append, commit, transact, values
+from tools.reference.commands import example_lines, leaf_commands
 from tools.reference.json_shapes import SHAPES
 
 

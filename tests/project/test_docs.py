@@ -15,7 +15,6 @@ import click
 import pytest
 
 from ottla.cli.main import main
-from ottla.cli.reference import example_lines, leaf_commands
 from ottla.cli.registry import COMMANDS
 from ottla.config.documentation import SECTIONS
 from ottla.dialects.kafka.router import Router
@@ -24,6 +23,7 @@ from ottla.protocol.apis import API
 from tests.support.acls import AS_SUPER_USER
 from tests.support.pages import ROOT, Block, Reader, blocks, check_is_taken, check_no_warning, is_like, steps
 from tools.reference.__main__ import PAGES as GENERATED
+from tools.reference.commands import example_lines, leaf_commands
 
 DOCS: Final = ROOT / "docs"
 REFERENCE: Final = DOCS / "reference"

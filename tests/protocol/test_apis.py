@@ -38,7 +38,7 @@ def test_api_versions_and_header_versions_match_kafkas(api: Api) -> None:
 
     assert (api.min_version, api.max_version) == (int(row["min"]), int(row["max"]))
     assert "{}-{}".format(*api.announced) == announced
-    assert {v: api.request_header_version(v) for v in versions} == header_versions(row["request_header_versions"])
+    assert {v: 1 + (v >= api.flexible_from) for v in versions} == header_versions(row["request_header_versions"])
     assert {v: api.response_header_version(v) for v in versions} == header_versions(row["response_header_versions"])
 
 

@@ -60,7 +60,7 @@ def test_headers_are_taken_or_refused_as_kafka_does(cases: list[Json]) -> None:
 
         assert facts(header) == facts(kafka_header(case)), case
         assert len(frame) - position == case["left"], case
-        assert API[header.api_key].request_header_version(header.api_version) == case["headerVersion"], case
+        assert 1 + (header.api_version >= API[header.api_key].flexible_from) == case["headerVersion"], case
 
 
 @pytest.mark.parametrize("cases", of_kind("request").values(), ids=of_kind("request"))

@@ -9,7 +9,7 @@ import pytest
 from ottla.errors import KafkaError
 from ottla.records.batch import RecordBatch
 from ottla.records.compression import Codec
-from ottla.records.filter import PAUSE_EVERY_BYTES, BatchRetention, FilterResult, filter_batches
+from ottla.records.filter import PAUSE_EVERY_BYTES, BatchRetention, filter_batches
 from ottla.records.legacy import LegacyBatch, split_any
 from ottla.records.record import Record
 from tests.records.golden import Case, cases, hex_or_none
@@ -35,7 +35,7 @@ class ListedRetention:
         return int(record.offset) in self.retained_offsets
 
 
-def run(case: Case) -> tuple[FilterResult, list[int]]:
+def run(case: Case) -> tuple[list[bytes], list[int]]:
     retention = ListedRetention(case)
     result = filter_batches(
         bytes.fromhex(case["hex"]), retention, now_ms=case["now"], delete_retention_ms=case["deleteRetentionMs"]
@@ -54,16 +54,9 @@ def test_filtered_batches_equal_kafkas() -> None:
         result, visited = run(case)
         expected = case["result"]
         assert visited == expected["recordsAskedFor"], case["id"]
-        counts = (result.records_read, result.bytes_read, result.records_retained)
-        assert counts == (expected["messagesRead"], expected["bytesRead"], expected["messagesRetained"]), case["id"]
-        last = (result.max_offset, result.max_timestamp_ms, result.last_offset_of_max_timestamp)
-        assert last == (expected["maxOffset"], expected["maxTimestamp"], expected["shallowOffsetOfMaxTimestamp"]), case[
-            "id"
-        ]
-        output = b"".join(result.output)
+        output = b"".join(result)
         if not expected["hasCompressedOutput"]:
             assert output.hex() == expected["hex"], case["id"]
-            assert result.bytes_retained == expected["bytesRetained"], case["id"]
         assert decoded(output) == decoded(bytes.fromhex(expected["hex"])), case["id"]
 
 
@@ -93,7 +86,7 @@ def test_messages_of_old_formats_keep_what_kafka_keeps() -> None:
         assert visited == expected["recordsAskedFor"], case["id"]
         assert [
             (record.offset, record.timestamp, hex_or_none(record.key), hex_or_none(record.value))
-            for batch in split_any(b"".join(result.output))
+            for batch in split_any(b"".join(result))
             for record in batch.records()
         ] == [
             (record["offset"], record["timestamp"], record["key"], record["value"])
@@ -128,6 +121,6 @@ def test_a_large_batch_is_rebuilt_record_by_record_with_pauses():
         peak_bytes = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
-    assert RecordBatch(result.output[0]).decode() == RecordBatch(data).decode()[1:]
+    assert RecordBatch(result[0]).decode() == RecordBatch(data).decode()[1:]
     assert peak_bytes < 10 * payload_bytes
     assert len(pauses) == 2 * (payload_bytes // PAUSE_EVERY_BYTES) > 0

@@ -252,9 +252,9 @@ def test_untouched_partition_keeps_nothing_open(tmp_path: Path) -> None:
     manager = start_manager(tmp_path)
     for number in range(50):
         manager.create(TopicPartition("t", number), TOPIC_ID, LogConfig())
-    assert manager.open_file_count == 0
+    assert manager._context.open_files.count == 0
     manager.begin_append(TP, make_batch(), leader_epoch=0)
-    assert manager.open_file_count == 1
+    assert manager._context.open_files.count == 1
 
 
 def test_a_clean_shutdown_keeps_the_checkpoints_of_unopened_logs(tmp_path: Path) -> None:

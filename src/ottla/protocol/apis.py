@@ -149,10 +149,6 @@ class Api:
         found: type[Message] = getattr(import_module(self.module), self.name + kind)
         return found
 
-    def request_header_version(self, api_version: int) -> int:
-        """2 in flexible versions (tagged fields), else 1."""
-        return 2 if api_version >= self.flexible_from else 1
-
     def response_header_version(self, api_version: int) -> int:
         """1 in flexible versions, else 0; ApiVersions always 0, since its client cannot know what the broker speaks."""
         return 1 if api_version >= self.flexible_from and self.key != ApiKey.API_VERSIONS else 0

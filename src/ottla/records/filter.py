@@ -12,14 +12,12 @@ A small compressed batch can hold millions of records and headers, so records ar
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final, Protocol
 
-from ottla.model import NO_OFFSET, NO_TIMESTAMP_MS, TimestampType
+from ottla.model import NO_TIMESTAMP_MS, TimestampType
 from ottla.records.batch import (
     CONTROL_BIT,
-    HEADER_BYTES,
     TIMESTAMP_TYPE_BIT,
     TRANSACTIONAL_BIT,
     RecordBatch,
@@ -56,43 +54,17 @@ class RetentionFilter(Protocol):
         """Return whether to retain a record. Records of v2 batches are outlines, without values or headers."""
 
 
-@dataclass(slots=True)
-class FilterResult:
-    """The retained batches and their statistics. Sizes are bytes; offsets and times are -1 if none was retained."""
-
-    output: list[bytes] = field(default_factory=list)
-    records_read: int = 0
-    bytes_read: int = 0
-    records_retained: int = 0
-    bytes_retained: int = 0
-    max_offset: int = NO_OFFSET
-    max_timestamp_ms: int = NO_TIMESTAMP_MS
-    last_offset_of_max_timestamp: int = NO_OFFSET
-    """For the time index: the last offset of the first batch with the largest timestamp."""
-
-    def keep(self, data: bytes, records: int, *, max_offset: int, max_timestamp_ms: int, last_offset: int) -> None:
-        """Add a retained batch."""
-        self.output.append(data)
-        self.records_retained += records
-        self.bytes_retained += len(data)
-        self.max_offset = max(self.max_offset, max_offset)
-        if max_timestamp_ms > self.max_timestamp_ms:
-            self.max_timestamp_ms = max_timestamp_ms
-            self.last_offset_of_max_timestamp = last_offset
-
-
 def filter_batches(
     data: bytes, retention: RetentionFilter, *, now_ms: int, delete_retention_ms: int, pause: Pause | None = None
-) -> FilterResult:
-    """Filter the batches in `data` by `retention`, ignoring a truncated last one.
+) -> list[bytes]:
+    """Return what `retention` retains of the batches in `data`, ignoring a truncated last one.
 
     Retained tombstones expire `delete_retention_ms` after `now_ms`. Raises `CorruptMessage` or `InvalidRecord`.
     """
-    result = FilterResult()
+    kept: list[bytes] = []
     horizon_ms = min(now_ms + delete_retention_ms, (1 << 63) - 1)
     for batch in split_any(data):
         fate, is_marker_of_nothing = retention.check_batch(batch)
-        result.bytes_read += int(batch.size_in_bytes)
         if fate == BatchRetention.DELETE:
             continue
         is_retained: list[bool] = []
@@ -101,17 +73,16 @@ def filter_batches(
             retains = retention.should_retain(batch, record)
             is_retained.append(retains)
             has_tombstone = has_tombstone or (retains and record.value is None)
-        result.records_read += len(is_retained)
         count = is_retained.count(True)
         lacks_horizon = isinstance(batch, RecordBatch) and not batch.has_delete_horizon
         needs_horizon = lacks_horizon and (is_marker_of_nothing or has_tombstone)
         if count and count == len(is_retained) and not needs_horizon:
-            _keep_unchanged(batch, count, result)
+            kept.append(bytes(batch.buffer))
         elif count:
-            _keep_records(batch, _pick(batch, is_retained, pause), horizon_ms if needs_horizon else None, result)
+            kept.append(_rebuild(batch, _pick(batch, is_retained, pause), horizon_ms if needs_horizon else None))
         elif fate == BatchRetention.RETAIN_EMPTY and isinstance(batch, RecordBatch):
-            _keep_header(batch, result)
-    return result
+            kept.append(_empty_batch(batch))
+    return kept
 
 
 def outlines(batch: RecordBatch | LegacyBatch, pause: Pause | None = None) -> Iterator[Record]:
@@ -146,19 +117,7 @@ def _visit(batch: RecordBatch, pause: Pause | None) -> Iterator[RecordCursor]:
             pause()
 
 
-def _keep_unchanged(batch: RecordBatch | LegacyBatch, count: int, result: FilterResult) -> None:
-    result.keep(
-        bytes(batch.buffer),
-        count,
-        max_offset=batch.last_offset,
-        max_timestamp_ms=batch.max_timestamp,
-        last_offset=batch.last_offset,
-    )
-
-
-def _keep_records(
-    batch: RecordBatch | LegacyBatch, retained: Iterator[Record], horizon_ms: int | None, result: FilterResult
-) -> None:
+def _rebuild(batch: RecordBatch | LegacyBatch, retained: Iterator[Record], horizon_ms: int | None) -> bytes:
     """Rebuild a batch that loses records or gains a delete horizon. At least one record is retained."""
     record = next(retained)
     base_offset = batch.base_offset if isinstance(batch, RecordBatch) else int(record.offset)
@@ -169,13 +128,7 @@ def _keep_records(
     builder.extend_to(batch.last_offset - base_offset)
     if batch.timestamp_type == TimestampType.LOG_APPEND_TIME:
         builder.set_append_time(batch.max_timestamp)
-    result.keep(
-        builder.build(),
-        builder.count,
-        max_offset=int(record.offset),
-        max_timestamp_ms=builder.max_timestamp,
-        last_offset=batch.last_offset,
-    )
+    return builder.build()
 
 
 def _builder_like(batch: RecordBatch | LegacyBatch, base_offset: int, horizon_ms: int | None) -> BatchBuilder:
@@ -194,9 +147,9 @@ def _builder_like(batch: RecordBatch | LegacyBatch, base_offset: int, horizon_ms
     return builder
 
 
-def _keep_header(batch: RecordBatch, result: FilterResult) -> None:
-    """Retain an empty batch, which preserves its producer's sequence."""
-    header = assemble(
+def _empty_batch(batch: RecordBatch) -> bytes:
+    """Return the batch without its records, which preserves its producer's sequence."""
+    return assemble(
         b"",
         base_offset=batch.base_offset,
         leader_epoch=batch.partition_leader_epoch,
@@ -208,12 +161,4 @@ def _keep_header(batch: RecordBatch, result: FilterResult) -> None:
         producer_epoch=batch.producer_epoch,
         base_sequence=batch.base_sequence,
         count=0,
-    )
-    assert len(header) == HEADER_BYTES
-    result.keep(
-        header,
-        0,
-        max_offset=batch.last_offset,
-        max_timestamp_ms=batch.max_timestamp,
-        last_offset=batch.last_offset,
     )

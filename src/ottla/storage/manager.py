@@ -167,11 +167,6 @@ class LogManager:
     def retries(self) -> Retries:
         return self._context.retries
 
-    @property
-    def open_file_count(self) -> int:
-        """The number of open segment files."""
-        return self._context.open_files.count
-
     # ---- startup and shutdown
 
     def open(self) -> None:

@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from ottla.cli.reference import leaf_commands
 from ottla.testing.cluster import broker_in_thread
 from tests.cli.harness import DEAD, Ottla
 from tests.support.polling import TIMEOUT_SECONDS
+from tools.reference.commands import leaf_commands
 
 DIRECTORIES = Path(__file__).parents[2] / "golden" / "directories"
 

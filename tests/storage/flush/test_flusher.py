@@ -209,7 +209,7 @@ def test_a_log_deleted_before_its_flush_leaves_its_successor_alone(harness: Harn
 
     harness.offload.run_all()
 
-    assert harness.manager.open_file_count == 0
+    assert harness.manager._context.open_files.count == 0
     assert not (tmp_path / "t-0" / "leader-epoch-checkpoint").exists()
     assert harness.append().base_offset == 0
 

@@ -192,7 +192,7 @@ def test_a_deleted_topic_leaves_no_open_file_and_its_successor_starts_empty(tmp_
     manager.delete(TP)
     offload.run_all()
     assert isinstance(ticket.error, KafkaStorageError)
-    assert manager.open_file_count == 0
+    assert manager._context.open_files.count == 0
     manager.create(TP, TOPIC_ID, JAFKA)
     append(manager, b"new")
     offload.run_all()

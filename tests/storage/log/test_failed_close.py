@@ -20,7 +20,7 @@ def close_with_an_error(storage, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(MemoryFile, "close", close)
         storage.manager.close_files()
-    assert not storage.manager.open_file_count
+    assert not storage.manager._context.open_files.count
 
 
 def test_unflushed_records_are_written_again_before_the_journal_is_released(monkeypatch):

@@ -19,8 +19,6 @@ from ottla.model import TopicId
 
 NO_LEADER: Final = -1
 
-ConfigResourceType = ResourceType
-
 
 class PartitionImage(NamedTuple):
     """A partition's replicas, leader and epochs. `leader` is -1 if there is none."""

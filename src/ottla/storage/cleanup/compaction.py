@@ -223,12 +223,12 @@ class Compaction:
 
     def _filter(self, data: bytes, new: Segment, retention: CompactionFilter) -> None:
         config = self._config
-        result = filter_batches(
+        retained = filter_batches(
             data, retention, now_ms=self._now_ms, delete_retention_ms=config.delete_retention_ms, pause=share_gil
         )
-        if result.output:
-            new.file.get().append(b"".join(result.output))
-        for kept in result.output:
+        if retained:
+            new.file.get().append(b"".join(retained))
+        for kept in retained:
             batch = RecordBatch(kept) if kept[MAGIC_AT] == CURRENT_MAGIC else LegacyBatch(kept)
             new.note_batch(len(kept), batch.last_offset, batch.max_timestamp)
             self._bytes_written += len(kept)

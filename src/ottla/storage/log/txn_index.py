@@ -42,13 +42,8 @@ class CollectedTxns(NamedTuple):
     is_complete: bool
 
 
-def encode_aborted(entries: Iterable[AbortedTxn]) -> bytes:
-    """Return the bytes of a `.txnindex` file."""
-    return b"".join(_ENTRY.pack(_VERSION, *aborted) for aborted in entries)
-
-
 def decode_aborted(data: bytes) -> list[AbortedTxn]:
-    """Decode the result of `encode_aborted`."""
+    """Decode the bytes of a `.txnindex` file."""
     return [AbortedTxn(producer, first, last, stable) for _, producer, first, last, stable in _ENTRY.iter_unpack(data)]
 
 
