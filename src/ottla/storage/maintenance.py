@@ -284,6 +284,8 @@ class LogMaintenance:
         self._logs.after_metadata_flush(partial(self._delete_files, self._deletions.take_due()))
 
     def _delete_files(self, paths: list[str]) -> None:
+        if self._context.hold.defers(partial(self._delete_files, paths)):
+            return
         needed = self._registry.find_needed(paths)
         work = partial(remove_all, self._context.filesystem, paths, kept=set(needed))
         self._background.submit(work, partial(self._on_deleted, paths, needed))

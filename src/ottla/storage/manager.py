@@ -57,6 +57,7 @@ from ottla.storage.loader import LogLoader
 from ottla.storage.log.cold_read import find_cold_read
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import REMEDY
+from ottla.storage.log.hold import Hold
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import ProducerState
 from ottla.storage.log.timestamp_search import offset_for_timestamp, prepare_search
@@ -162,6 +163,10 @@ class LogManager:
     @property
     def health(self) -> Health:
         return self._context.health
+
+    @property
+    def hold(self) -> Hold:
+        return self._context.hold
 
     @property
     def retries(self) -> Retries:

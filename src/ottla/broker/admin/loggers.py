@@ -97,6 +97,7 @@ MODULES: Final = (
     "ottla.storage.kraft.log",
     "ottla.storage.loader",
     "ottla.storage.log.derived",
+    "ottla.storage.log.hold",
     "ottla.storage.log.loading",
     "ottla.storage.log.partition_log",
     "ottla.storage.log.replay",

@@ -253,6 +253,9 @@ class Cleaner:
     # ---- the swap
 
     def _commit(self, current: _CompactionPass, group: CleanedGroup) -> None:
+        if self._context.hold.defers(partial(self._on_work_done, current, None)):
+            return
+        current.log.is_swapping = True
         work = partial(commit_swap, self._context.filesystem, current.log.directory, group.segment.base_offset)
         self._rename(current, work, partial(self._swap, current, group))
 
@@ -300,7 +303,7 @@ class Cleaner:
         self._rename(current, completion.run, partial(self._on_swapped, current, group, completion))
 
     def _on_swapped(self, current: _CompactionPass, group: CleanedGroup, completion: SwapCompletion) -> None:
-        current.group = None
+        current.group, current.log.is_swapping = None, False
         self._deletions.add(completion.deleted, self._delete_delay_ms(current.log))
         group.segment.file.release()
         if self._is_deleted(current):

@@ -274,7 +274,7 @@ class RetentionManager:
         )
         if expired.segments and log.is_compacting:
             self._skipped.add(log)
-        elif expired.segments:
+        elif expired.segments and not self._context.hold.defers(self.apply_retention):
             self._remove(log, expired)
 
     def _decide(self, target: RetentionTarget, infos: Sequence[SegmentInfo], end: int) -> Expired:

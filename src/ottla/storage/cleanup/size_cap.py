@@ -48,6 +48,8 @@ from ottla.storage.logdir.directory import JAFKA_SUFFIX
 SETTING: Final = "ottla.log.max.total.bytes"
 MIN_SEGMENTS: Final = 10
 """An active segment is rolled at this fraction of the cap, so that one deletion does not take most of the data."""
+BACKUP_ALLOWANCE: Final = 1.1
+"""The logs may reach this multiple of the cap while a backup holds them. A full broker could otherwise finish none."""
 _LOGS_PER_STEP: Final = 50
 _SCANS_PER_STEP: Final = 500
 """How many logs are judged from their last scans before requests get a turn."""
@@ -295,6 +297,8 @@ class SizeCap:
                 take(target)
         candidates = [one for one in candidates if one.partition not in self._forgotten]
         excess_bytes = self._measure(targets) - size_of(expired) - limit_bytes
+        if self.usage.size_bytes > limit_bytes * BACKUP_ALLOWANCE and size_of([*expired, *candidates]):
+            self._context.hold.end(f"the logs take {self.usage.size_bytes} bytes, and {SETTING} is {limit_bytes}")
         if size_of(expired):
             self._retention.apply_retention()
         if (missing_bytes := excess_bytes - size_of(candidates)) > 0:
@@ -309,7 +313,7 @@ class SizeCap:
 
     def _delete_below(self, partition: TopicPartition, end_offset: int, *, must_roll: bool) -> None:
         """Delete the inactive segments below an offset, and roll the active one if it is among them."""
-        if partition in self._forgotten:
+        if partition in self._forgotten or self._context.hold.defers(self.check):
             return
         log = self._logs.log(partition)
         if not may_delete_early(partition, log.config) or not can_remove_from(log) or log.is_compacting:

@@ -166,6 +166,8 @@ class JafkaLogs:
             self._continue_retention()
 
     def _continue_retention(self) -> None:
+        if self._context.hold.defers(self._continue_retention):
+            return
         for _ in range(min(RETENTION_BATCH_SIZE, len(self._retention_queue))):
             partition = self._retention_queue.popleft()
             try:

@@ -62,7 +62,7 @@ class JafkaMirror(JafkaLog):
         self._truncate(found.position)
         if self._segments[-1].end != found.position:
             raise KafkaStorageError(f"{self._segments[-1].path} ends at {end}, and the log at {found.position}")
-        if 2 * len(needed := self._needed_entries()) < len(positions):
+        if 2 * len(needed := self._needed_entries()) < len(positions) and not self._context.hold.is_active:
             positions.keep(needed)
         self.new_files.note_directory_change()  # the last shutdown may have been unclean
         return found
@@ -74,7 +74,8 @@ class JafkaMirror(JafkaLog):
 
     def _new_work(self, files: Sequence[SegmentFile]) -> FlushWork:
         """Sync the messages, then append and sync their index entry. Under the `os` policy, `_publish` appends it."""
-        if self._has_old_entries or self._appended_entries >= _MAX_APPENDED_ENTRIES:
+        is_due = self._has_old_entries or self._appended_entries >= _MAX_APPENDED_ENTRIES
+        if is_due and not self._context.hold.is_active:
             self.new_files.note_directory_change()
             with suppress(OSError):  # the next flush retries
                 self._positions.keep(self._needed_entries())

@@ -415,6 +415,8 @@ class MetadataLog:
         self._apply_retention()
 
     def _apply_retention(self) -> None:
+        if self._manager.hold.defers(self._apply_retention):
+            return
         try:
             self._remove_obsolete_files()
             self._remove_old()

@@ -14,6 +14,7 @@ from ottla.retries import Retries
 from ottla.storage.flush.flusher import Flushable
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import FileSystem
+from ottla.storage.log.hold import Hold
 from ottla.storage.log.index_cache import IndexCache
 
 
@@ -25,6 +26,7 @@ class LogContext:
         "defer_flush",
         "filesystem",
         "health",
+        "hold",
         "index_cache",
         "offload",
         "on_advance",
@@ -53,6 +55,7 @@ class LogContext:
         self.health = Health() if health is None else health
         self.retries = Retries(self.health, clock)
         self.filesystem = filesystem
+        self.hold = Hold(offload)
         self.index_cache = IndexCache()
         self.offload = offload
         self.open_files = open_files

@@ -85,6 +85,7 @@ class PartitionLog:
         "is_compacting",
         "is_deleting",
         "is_moving",
+        "is_swapping",
         "journal",
         "last_timed_flush",
         "log_end_offset",
@@ -132,6 +133,8 @@ class PartitionLog:
         """Bytes that recovery truncated."""
         self.is_compacting = False
         """True while the cleaner rewrites segments; retention must not delete them."""
+        self.is_swapping = False
+        """True while the cleaner renames files, which then match neither the old segments nor the new ones."""
         self.is_deleting = False
         """True while retention removes files; later segments must not be deleted or compacted before those."""
         self.on_roll: Callable[[Segment], None] | None = None

@@ -254,7 +254,7 @@ class LogMoves:
                 self._copy(move, chunk)
             elif log.first_journaled_offset is not None:  # the journal stays in the source directory
                 self._after(PAUSE_SECONDS, move, self._continue)
-            else:
+            elif not self._context.hold.defers(partial(self._after, 0, move, self._continue)):
                 self._switch(move)
 
     def _copy(self, move: Move, chunk: Chunk) -> None:
