@@ -657,7 +657,7 @@ def test_a_poll_right_after_a_newer_assignment_does_not_apply_the_earlier_one(cl
         await asyncio.sleep(1)
         cluster.reply(ApiKey.CONSUMER_GROUP_HEARTBEAT, assigning(*withdrawn), assigning(0))
         await asyncio.sleep(3)
-        await consumer._group._membership._has_new_target.wait()
+        await consumer._group.membership._has_new_target.wait()
         await consumer.next_record(1000)
         assert events.seen == [("assigned", [0])]
 

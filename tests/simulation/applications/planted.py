@@ -4,7 +4,7 @@ from tests.simulation.planted.catalog import Planted
 
 MEMBERSHIP, CLASSIC = "client/group/membership.py", "client/group/classic.py"
 GROUP, CONSUMER = "client/consumer/group_consumer.py", "client/consumer/consumer.py"
-PROCESSING = "client/consumer/processing.py"
+PROCESSING, COMMITS = "client/consumer/processing.py", "client/consumer/commits.py"
 PLANTED_IN_CLIENT = {
     # Membership
     "no_heartbeats_in_a_rebalance": Planted(
@@ -30,7 +30,7 @@ PLANTED_IN_CLIENT = {
         "client/consumer/unfinished.py", "if task is asyncio.current_task():", "if True:", 31
     ),
     "revocation_does_not_commit": Planted(
-        GROUP, "        await self._auto_commit(partitions)\n        if partitions:", "        if partitions:", 4
+        GROUP, "await self.commits.auto_commit(partitions, is_last=self._is_changing)", "pass", 4
     ),
     "new_topic_starts_at_its_end": Planted(GROUP, "if is_new and default", "if False and default", 25),
     "assign_ignores_committed_offsets": Planted(GROUP, "await self.committed(added) if added and", "{} if", 11),
@@ -44,7 +44,7 @@ PLANTED_IN_CLIENT = {
         "                await self._assigner.revoke(revoked)\n",
         20,
     ),
-    "commit_omits_unchanged_positions": Planted(GROUP, "elif not only_changed:", "elif False:", 6),
+    "commit_omits_unchanged_positions": Planted(COMMITS, "elif not only_changed:", "elif False:", 6),
     # `process`
     "process_commits_its_position": Planted(
         PROCESSING, "if offset is None else min(offset, state.position)", "if True else offset", 3
@@ -54,13 +54,13 @@ PLANTED_IN_CLIENT = {
     ),
     "process_ignores_keys": Planted("client/consumer/schedule.py", "record.key if by_key else lane", "lane", 3),
     "revocation_waits_for_no_handler": Planted(
-        GROUP, "if self._progress is not None:  # the group", "if False:  # the group", 7
+        GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 7
     ),
     # Several brokers
     "seek_forgets_the_epochs": Planted(
         "client/consumer/subscription.py", "or not 0 <= offset <= self.fetch_offset:", "or True:", 12
     ),
-    "plain_commit_has_no_epoch": Planted(GROUP, "len(info.replicas) < 2", "True", 12),
+    "plain_commit_has_no_epoch": Planted(COMMITS, "len(info.replicas) < 2", "True", 12),
     # The producer and the share consumer
     "refused_login_ends_a_producer": Planted(
         "client/producer/sender.py", "self._on_refusal(error, node_id)", "self._give_up(error)", 146

@@ -322,7 +322,7 @@ class Consumer:
             self._collector.acknowledge()
         for partition, committed in (wanted or {}).items():
             self._collector.acknowledge_before(partition, committed.offset)
-        await group.commit(wanted)
+        await group.commits.commit(wanted)
 
     def group_metadata(self) -> GroupMetadata:
         """Identify this consumer for `Producer.send_offsets_to_transaction`.
@@ -333,7 +333,7 @@ class Consumer:
         Raises:
             ValueError: The consumer has no group, or auto-commit is enabled.
         """
-        return self._require_group().metadata()
+        return self._require_group().commits.metadata()
 
     async def seek_to_committed(self) -> None:
         """Rewind all assigned partitions to their committed offsets, for example after an aborted transaction.
@@ -348,7 +348,7 @@ class Consumer:
         states = dict(self._subscription.states)
         committed = await group.committed(list(states)) if states else {}
         self._check_seek(states.values())
-        group.note_own_start()
+        group.commits.note_own_start()
         for partition, state in states.items():
             self._collector.forget(state)
             group.start_at(state, committed.get(partition))
@@ -471,7 +471,7 @@ class Consumer:
     def _before_seek(self, state: PartitionState) -> None:
         self._collector.forget(state)
         if self._group is not None:
-            self._group.note_seek(state.partition)
+            self._group.commits.note_seek(state.partition)
 
     @hot_path
     async def position(self, partition: TopicPartition) -> int:

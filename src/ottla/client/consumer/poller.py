@@ -145,9 +145,9 @@ class Poller:
         if backlog is None:
             return await self.poll(partial(take, NO_LIMIT), timeout_ms)
         result = await backlog.next(take)
-        if result is None and self.group is not None and self.group.auto_commits:
+        if result is None and self.group is not None and self.group.commits.auto_commits:
             self._collector.acknowledge()
-            await self.group.commit()
+            await self.group.commits.commit()
         return result
 
     def open_backlog(
@@ -247,7 +247,7 @@ class Poller:
 
     def _warn_of_last(self, is_finished: bool, unreached: int) -> None:
         """Say that auto-commit leaves out the last result."""
-        if self._collector.last_returned is not None and self.group is not None and self.group.auto_commits:
+        if self._collector.last_returned is not None and self.group is not None and self.group.commits.auto_commits:
             state, seek_count, offset = self._collector.last_returned
             if state.seek_count == seek_count:
                 warn_of_repeat(state.partition, offset, unreached, is_finished=is_finished)

@@ -110,7 +110,7 @@ class Processing:
         if self._options.until_end:
             self._backlog = poller.open_backlog(consumer, is_busy=self._is_busy)
         if group is not None:
-            group.follow(self)
+            group.commits.follow(self)
         reader = poller.sole_reader = self._loop.create_task(self._read())
         reader.add_done_callback(self._on_reader_done)
         self._watch()
@@ -129,7 +129,7 @@ class Processing:
         finally:
             poller.sole_reader = None
             if group is not None:
-                group.follow(None)
+                group.commits.follow(None)
             self._ended.set()
         self._report_errors(self._errors[1:])
         return self._errors[0] if self._errors else None
@@ -146,7 +146,7 @@ class Processing:
             reader.cancel()
             self._workers.close()
         if group is not None:
-            await group.commit_finished()
+            await group.commits.commit_finished()
         await self._workers.wait_closed()
 
     def _restore_positions(self) -> None:

@@ -1,0 +1,350 @@
+"""Commits a consumer's offsets: when the application asks, and automatically.
+
+Auto-commit runs when the application polls, which implies that it has processed the earlier records: periodically,
+before a revocation, and on close. Commits are sent one at a time, so that a retried one never overwrites a later one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple, Protocol
+
+from ottla.client.consumer.subscription import PartitionState, Subscription
+from ottla.client.group.coordinator import CoordinatorLink
+from ottla.client.group.gate import PollGate
+from ottla.client.group.membership import Committed, GroupMembership, GroupSettings, Partitions
+from ottla.client.group.offsets import (
+    NON_MEMBER,
+    GroupMetadata,
+    GroupMetadataWithEpochs,
+    MemberIdentity,
+    OffsetAndMetadata,
+    commit_offsets,
+    topic_id_of,
+)
+from ottla.client.logs import client_logger
+from ottla.errors import (
+    IllegalGeneration,
+    KafkaError,
+    RebalanceInProgress,
+    RequestTimedOut,
+    StaleMemberEpoch,
+    UnknownMemberId,
+)
+from ottla.model import ZERO_TOPIC_ID, TopicPartition
+
+_log = client_logger(__name__)
+
+STALE_EPOCH_ATTEMPTS = 10
+"""A commit is retried if the member's epoch or generation advances while it is in flight."""
+LAST_COMMIT_SECONDS = 25.0
+"""With the time for leaving, closing gives up after 30 seconds, as in Kafka's consumer."""
+
+
+class Commit(NamedTuple):
+    """The offsets to commit, with each partition's state and topic id at the time of the call.
+
+    A partition gets a new state with each assignment, so a different state later means that it was reassigned.
+    """
+
+    offsets: Committed
+    states: Mapping[TopicPartition, PartitionState]
+    topic_ids: Partitions
+
+
+class HandlerProgress(Protocol):
+    """`Consumer.process` as the group sees it. Its positions run ahead of the finished records."""
+
+    def finished_offset(self, state: PartitionState) -> int:
+        """Return the offset to commit for a partition that has a position."""
+
+    async def drain(self, partitions: Sequence[TopicPartition], max_seconds: float) -> None:
+        """End the work on partitions that are being revoked."""
+
+
+class Member(Protocol):
+    """The consumer's place in its group, which changes while commits are under way."""
+
+    identity: MemberIdentity
+    membership: GroupMembership | None
+    """None unless the consumer has subscribed."""
+
+
+class Commits:
+    """The commits of one consumer."""
+
+    def __init__(
+        self, link: CoordinatorLink, settings: GroupSettings, subscription: Subscription, gate: PollGate, member: Member
+    ) -> None:
+        self._link = link
+        self._cluster = link.cluster
+        self._settings = settings
+        self._subscription = subscription
+        self._gate = gate
+        self._member = member
+        self._timer: asyncio.TimerHandle | None = None
+        self._committing: asyncio.Task[None] | None = None
+        self._stored: dict[TopicPartition, OffsetAndMetadata] = {}
+        """What the coordinator is known to have stored for each partition."""
+        self._commit_lock = asyncio.Lock()
+        self._calls = 0
+        self._keeps_own_offsets = False
+        """Whether the application manages the offsets of the partitions that it assigns itself."""
+        self._polls_before_assign = 0
+        self.is_due = False
+        """Whether the next poll must call `commit_in_background`."""
+        self.progress: HandlerProgress | None = None
+
+    # ---- what is committed automatically
+
+    @property
+    def _is_subscribed(self) -> bool:
+        return self._member.membership is not None
+
+    @property
+    def auto_commits(self) -> bool:
+        """Whether positions are committed automatically.
+
+        A consumer that assigns itself partitions begins to do so at its first poll, unless it manages its own offsets.
+        """
+        is_reading = self._gate.polls > self._polls_before_assign and not self._keeps_own_offsets
+        return self._is_auto_commit_enabled and (self._is_subscribed or is_reading)
+
+    @property
+    def _is_auto_commit_enabled(self) -> bool:
+        return self._settings.enable_auto_commit or self.progress is not None
+
+    def follow(self, progress: HandlerProgress | None) -> None:
+        """Commit automatically what `progress` has finished, or with None return to the positions and the settings."""
+        self.progress = progress
+        if not self._settings.enable_auto_commit:
+            if self._timer is not None:
+                self._timer.cancel()
+                self._timer = None
+            self.set_timer()
+
+    def finished_offset(self, state: PartitionState) -> int:
+        return state.position if self.progress is None else self.progress.finished_offset(state)
+
+    def note_stored(self, state: PartitionState, committed: OffsetAndMetadata | None) -> None:
+        """Note what the coordinator has stored for a partition."""
+        self._stored.pop(state.partition, None)
+        if committed is not None:
+            self._stored[state.partition] = committed
+
+    def note_assign(self, *, keeps_own_offsets: bool) -> None:
+        """Note that the application has assigned itself partitions."""
+        self._keeps_own_offsets |= keeps_own_offsets
+        if self._timer is None:
+            self._polls_before_assign = self._gate.polls
+            self.set_timer()
+
+    def note_seek(self, partition: TopicPartition) -> None:
+        """Turn auto-commit off if a consumer with `assign` seeks away from a committed offset before it polls.
+
+        Such a program may only be inspecting or replaying records, and must not move the group's offsets.
+        """
+        if partition in self._stored:
+            self.note_own_start()
+
+    def note_own_start(self) -> None:
+        """Apply the rule that an assigned consumer which chooses its own start does not auto-commit.
+
+        It chooses one if, before its first poll, it seeks in a partition that has a committed offset or calls
+        `seek_to_committed`. Such a program replays records or manages its offsets, so they must not move under it.
+        """
+        is_starting = self._gate.polls == self._polls_before_assign and self._timer is not None
+        if is_starting and not self._is_subscribed and not self._keeps_own_offsets:
+            self._keeps_own_offsets = True
+            _log.warning(
+                "auto-commit is off for group %s, because the consumer seeks before its first poll; "
+                "set enable_auto_commit=False, and call commit if the group's offsets should move",
+                self._settings.group_id,
+            )
+
+    def metadata(self) -> GroupMetadata:
+        """Return the identity under which the partitions are owned.
+
+        It stays the same after the member is removed, so that the coordinator rejects a late commit.
+        """
+        if self._is_subscribed and self._settings.enable_auto_commit:
+            raise ValueError("committing offsets in a transaction requires GroupSettings(enable_auto_commit=False)")
+        self._keeps_own_offsets = True
+        metadata = GroupMetadataWithEpochs(self._settings.group_id, self._committer)
+        metadata.with_epoch, metadata.cluster_id = self._with_epoch, self._cluster.cluster_id
+        return metadata
+
+    # ---- committing
+
+    async def commit(self, offsets: Mapping[TopicPartition, OffsetAndMetadata] | None = None) -> None:
+        """Commit these offsets, or all positions. Raises the first partition error."""
+        if offsets is None:
+            offsets = self._positions(list(self._subscription.states), only_changed=False)
+        wanted = {partition: self._with_epoch(partition, offset) for partition, offset in offsets.items()}
+        self._cluster.check_open()
+        self._calls += 1
+        await self._commit(self._prepare(wanted))
+
+    async def commit_finished(self) -> None:
+        """Auto-commit all partitions, in the time that closing would allow."""
+        await self.auto_commit(list(self._subscription.states), is_last=True)
+
+    async def auto_commit(self, partitions: Sequence[TopicPartition], *, is_last: bool) -> None:
+        """Commit the changed positions if auto-commit is on, and log a failure. `is_last` limits the wait."""
+        if self.auto_commits:
+            try:
+                async with asyncio.timeout(LAST_COMMIT_SECONDS if is_last else None):
+                    await self.commit(self._positions(partitions))
+            except TimeoutError:
+                self._warn_uncommitted(RequestTimedOut(f"not confirmed within {LAST_COMMIT_SECONDS:.0f} s"))
+            except KafkaError as error:
+                self._warn_uncommitted(error)
+
+    @property
+    def _committer(self) -> MemberIdentity:
+        """Partitions that the application assigned itself are committed as a non-member."""
+        return NON_MEMBER if self._subscription.states and not self._is_subscribed else self._member.identity
+
+    def _prepare(self, offsets: Committed) -> Commit:
+        assigned = self._subscription.states
+        states = {partition: assigned[partition] for partition in offsets if partition in assigned}
+        topic_ids = {partition: state.topic_id for partition, state in states.items()}
+        return Commit(offsets, states if self._is_subscribed else {}, topic_ids)
+
+    async def _commit(self, commit: Commit) -> None:
+        async with self._commit_lock:
+            attempt = 0
+            while errors := await self._commit_once(commit):
+                attempt += 1
+                error = next(iter(errors.values()))
+                is_overtaken = isinstance(error, StaleMemberEpoch) or (
+                    isinstance(error, RebalanceInProgress | IllegalGeneration) and errors.keys() <= commit.states.keys()
+                )
+                if not is_overtaken or attempt == STALE_EPOCH_ATTEMPTS:
+                    raise error
+                commit = commit._replace(offsets={key: one for key, one in commit.offsets.items() if key in errors})
+                await asyncio.sleep(self._cluster.retry_delay_seconds(attempt))
+
+    async def _commit_once(self, commit: Commit) -> dict[TopicPartition, KafkaError]:
+        """Commit under the member's current identity, and return the partitions' errors.
+
+        Raises if a partition was taken away since the call, even if it has returned: another member may have committed
+        a later offset in between, and the coordinator would let this commit overwrite it.
+        """
+        membership, (offsets, states, topic_ids) = self._member.membership, commit
+        if offsets and membership is not None and (removal := membership.removal) is not None:
+            raise type(removal)(f"cannot commit: {removal}")
+        for partition in offsets:
+            if partition in states and states[partition] is not self._subscription.states.get(partition):
+                raise RebalanceInProgress(f"cannot commit: {partition} has been taken from this consumer")
+            self._stored.pop(partition, None)  # unknown if the response is lost
+        identity = NON_MEMBER if membership is None else self._member.identity
+        results = await commit_offsets(self._link, offsets, identity, topic_ids)
+        for partition, error in results.items():
+            if error is None and partition in offsets:
+                self._stored[partition] = offsets[partition]
+            is_still_owned = partition in states and states[partition] is self._subscription.states.get(partition)
+            if isinstance(error, UnknownMemberId) and is_still_owned and membership is not None:
+                membership.reject(error)
+        return {partition: error for partition, error in results.items() if error is not None}
+
+    def _positions(self, partitions: Sequence[TopicPartition], *, only_changed: bool = True) -> Committed:
+        """Return the positions to commit.
+
+        Automatic commits omit unchanged ones, so an idle member sends none. The application's own commit includes
+        them, because a previous owner's late commit may have replaced the stored offset.
+        """
+        positions = {}
+        for partition in partitions:
+            state = self._subscription.states[partition]
+            if not state.has_position or self._is_replaced(state):
+                continue
+            offset = self.finished_offset(state)
+            position = OffsetAndMetadata(offset, state.epochs.before(offset) if offset != state.bare_offset else -1)
+            if not self._is_stored(state, offset):
+                positions[partition] = self._with_epoch(partition, position)
+            elif not only_changed:
+                positions[partition] = self._stored[partition]  # keeps its metadata
+        return positions
+
+    def _is_stored(self, state: PartitionState, offset: int) -> bool:
+        """Return whether the group already has this position as its committed offset.
+
+        The leader epoch must match too: after a truncation, the position can reach the same offset in other records.
+        """
+        known = self._stored.get(state.partition) if self._is_subscribed else None
+        epochs = (-1, state.epochs.before(offset))
+        return known is not None and known.offset == offset and known.leader_epoch in epochs
+
+    def _with_epoch(self, partition: TopicPartition, offset: OffsetAndMetadata) -> OffsetAndMetadata:
+        """Add the leader epoch to an offset that lacks it, so that the next owner notices a truncation.
+
+        Only a partition with several replicas can have an unclean election. Other offsets are stored as they are given.
+        """
+        state, info = self._subscription.states.get(partition), self._cluster.partition_info(partition)
+        is_unreplicated = info is not None and len(info.replicas) < 2  # stale metadata may lack the topic
+        if state is None or is_unreplicated or self._is_replaced(state):
+            return offset
+        is_missing = offset.leader_epoch < 0 and 0 <= offset.offset <= state.fetch_offset
+        return offset._replace(leader_epoch=state.epochs.before(offset.offset)) if is_missing else offset
+
+    def _is_replaced(self, state: PartitionState) -> bool:
+        """Return whether the position belongs to an earlier topic of the same name."""
+        current = topic_id_of(self._cluster, state.partition.topic)
+        return (
+            current != state.topic_id
+            and current != ZERO_TOPIC_ID
+            and (state.is_pinned or state.topic_id != ZERO_TOPIC_ID)
+        )
+
+    # ---- the timer
+
+    def set_timer(self) -> None:
+        self.is_due = False
+        if self._is_auto_commit_enabled:
+            seconds = self._settings.auto_commit_interval_ms / 1000
+            self._timer = asyncio.get_running_loop().call_later(seconds, self._commit_soon)
+
+    def _commit_soon(self) -> None:
+        """Commit at the next poll, or now if a poll is waiting."""
+        self.is_due = True
+        if self._gate.waiting:
+            self.commit_in_background()
+
+    def commit_in_background(self) -> None:
+        self.set_timer()
+        positions = self._positions(list(self._subscription.states))
+        if positions and self.auto_commits and (self._committing is None or self._committing.done()):
+            commit = self._commit_quietly(self._prepare(positions), self._calls)
+            self._committing = asyncio.get_running_loop().create_task(commit)
+
+    async def _commit_quietly(self, commit: Commit, calls: int) -> None:
+        try:
+            if calls == self._calls:  # else a later commit has overtaken this task
+                await self._commit(commit)
+        except KafkaError as error:
+            self._warn_uncommitted(error)
+
+    def _warn_uncommitted(self, error: KafkaError) -> None:
+        _log.warning(
+            "auto-commit failed for group %s, so records may be read again: %s", self._settings.group_id, error
+        )
+
+    def cancel(self) -> None:
+        """Stop the timer and the commit that it has started."""
+        for pending in (self._committing, self._timer):
+            if pending is not None:
+                pending.cancel()
+        self._committing = self._timer = None
+        self.is_due = False
+
+    async def end_assigned(self) -> None:
+        """Make the last automatic commit of partitions that the application has assigned itself."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer, self.is_due = None, False
+            try:
+                await self.auto_commit(list(self._subscription.states), is_last=True)
+            finally:
+                self.cancel()
