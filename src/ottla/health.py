@@ -89,6 +89,8 @@ class ProblemKind(StrEnum):
     CERTIFICATE = "certificate"
     """Outage: a listener's certificate has expired, so clients reject new connections. Ends when you
     [replace its key store](../security/tls.md)."""
+    CHILD = "child"
+    """Warning: the process that serves `--http` or `--registry` has exited or hung. Ends when its successor runs."""
     COORDINATOR = "coordinator"
     """Outage: a partition of groups, transactions or share state cannot be loaded; a corrupt one needs a repair.
     Warning: a transaction marker, timeout or expiry cannot be written."""
@@ -100,6 +102,9 @@ class ProblemKind(StrEnum):
     HANG = "hang"
     """Outage if clients wait for it, otherwise a warning: a disk, thread, child process or outside service has not
     responded [within its limit](../design/waits.md). Ends when it responds."""
+    INSTALLATION = "installation"
+    """Warning: Ottla was removed or replaced by another version while the broker runs. Outage: the broker has needed
+    code that it cannot load. Ends with a restart, or when the files are back."""
     MEMBERSHIP = "membership"
     """Outage: a cluster broker holds no valid lease, or there are too few brokers for a replication factor or for a
     partition to have a leader. The message gives the remedy."""

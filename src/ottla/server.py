@@ -282,6 +282,18 @@ class Server:
 
     async def stop(self, drain_seconds: float = DRAIN_SECONDS) -> None:
         """Complete pending requests for at most `drain_seconds`, then flush and close the storage."""
+        try:
+            await self._stop_serving(drain_seconds)
+        finally:  # records that were acknowledged without a flush depend on this
+            await self._engine.close()
+        if self._broker is not None:
+            self._broker.time_slices.close()
+        if self._next_tick is not None:
+            self._next_tick.cancel()
+        self.timers.close()
+        self._offload.close()
+
+    async def _stop_serving(self, drain_seconds: float) -> None:
         if self.control is not None:
             await self.control.hand_over()
         listeners = self.listeners if self._peer_listener is None else [*self.listeners, self._peer_listener]
@@ -293,13 +305,6 @@ class Server:
         if self._broker is not None:
             self._engine.resign_coordinators(self._broker)
             self._broker.close()
-        await self._engine.close()
-        if self._broker is not None:
-            self._broker.time_slices.close()
-        if self._next_tick is not None:
-            self._next_tick.cancel()
-        self.timers.close()
-        self._offload.close()
 
 
 def _cannot_listen(host: str, port: int, error: OSError) -> StartError:

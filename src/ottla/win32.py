@@ -27,6 +27,8 @@ from subprocess import STARTUPINFO, list2cmdline
 from threading import current_thread, main_thread
 from typing import Any, Final
 
+from ottla.launcher import interpreter
+
 ERROR_ACCESS_DENIED: Final = 5
 ERROR_SHARING_VIOLATION: Final = 32
 ERROR_DIR_NOT_EMPTY: Final = 145
@@ -201,15 +203,6 @@ def socket_pair() -> tuple[_socket.socket, _socket.socket]:
 
 
 # -- processes --
-
-
-def interpreter(environment: Mapping[str, str]) -> tuple[str, dict[str, str]]:
-    """Return the program and environment that start Python as a direct child.
-
-    The `python.exe` of a virtual environment is a launcher, whose process id is not that of the interpreter.
-    """
-    program: str = getattr(sys, "_base_executable", sys.executable)
-    return program, {**environment, **({} if program == sys.executable else {"__PYVENV_LAUNCHER__": sys.executable})}
 
 
 class WindowsProcess:

@@ -7,10 +7,12 @@ import os
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
 
+from ottla import launcher
 from ottla.storage import worker as module
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.worker import MIN_CHILD_BYTES, Worker
@@ -39,6 +41,11 @@ class Reader(Appender):
     def step(self):
         super().step()
         return self.file.pread(10, 0)
+
+
+class Greedy(Appender):
+    def step(self):
+        raise MemoryError
 
 
 class RecordingFiles(LocalFileSystem):
@@ -136,7 +143,43 @@ def test_a_child_whose_broker_dies_during_a_step_exits_without_writing(worker, t
 
 
 def test_a_child_of_another_version_is_not_used_and_reported_once(worker, tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(module, "_GREETING", b"ottla 0.0.1\n")
+    monkeypatch.setattr(launcher, "__version__", "0.0.1")
     assert run_once(worker, tmp_path / "a") == run_once(worker, tmp_path / "a") == os.getpid()
     assert caplog.text.count("cannot start a child process") == 1
+    assert "found another version than 0.0.1" in caplog.text
     assert worker.process_id is None
+
+
+@posix_only
+def test_a_child_that_hangs_fails_its_task_and_is_replaced(worker, tmp_path):
+    task = worker.start(Appender, str(tmp_path / "a"), MIN_CHILD_BYTES)
+    os.kill(first := task.step(), signal.SIGSTOP)
+    watchdog = worker.running_child()._watchdog
+    with ThreadPoolExecutor(1) as thread:
+        step = thread.submit(task.step)
+        wait_until(lambda: watchdog.check() or step.done())
+    with pytest.raises(ChildProcessError, match="did not respond for 45 s, and was killed"):
+        step.result()
+    task.release()
+    assert run_once(worker, tmp_path / "a") not in (first, os.getpid())
+
+
+def test_a_child_that_waits_for_the_broker_is_not_hung(worker, tmp_path):
+    """As during the I/O throttle, or while the broker syncs its output."""
+    first = run_once(worker, tmp_path / "a")
+    for _ in range(3 * launcher.SILENT_CHECKS):
+        worker.running_child()._watchdog.check()
+    assert run_once(worker, tmp_path / "a") == first
+
+
+def test_a_child_that_hangs_while_it_starts_is_not_used(worker, tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(launcher, "CHECK_SECONDS", 0.001)
+    monkeypatch.setattr(launcher, "program", lambda _: ["-c", "input()"])
+    assert run_once(worker, tmp_path / "a") == os.getpid()
+    assert "did not respond" in caplog.text
+
+
+def test_a_child_that_runs_out_of_memory_says_so_and_is_replaced(worker, tmp_path):
+    with pytest.raises(ChildProcessError, match="MemoryError"):
+        worker.start(Greedy, "", MIN_CHILD_BYTES).step()
+    assert run_once(worker, tmp_path / "a") == worker.process_id

@@ -123,6 +123,11 @@ class Coordinators:
         except (OSError, ImportError) as error:  # an import needs a file descriptor
             raise CoordinatorNotAvailable(f"the coordinator of {topic} cannot start: {error}") from error
 
+    def started(self) -> dict[str, ShardSet[Any]]:
+        """Return the shards of the coordinators that exist, by topic. Unlike `shards_of`, this imports nothing."""
+        coordinators = (self._transactions, self._groups, self._share_state)
+        return {one.shards.topic: one.shards for one in coordinators if one is not None}
+
     def find_shards(self, topic: str) -> ShardSet[Any] | None:
         """Like `shards_of`, but return None for other topics and once the coordinators are closed."""
         return self.shards_of(topic) if topic in COORDINATOR_TOPICS and not self.is_closed else None
@@ -174,9 +179,8 @@ class Coordinators:
         self._retries.close()
         if self._groups is not None:
             self._groups.write_tombstones()
-        for name in COORDINATOR_TOPICS:
-            if name in self._topics.by_name:
-                self.shards_of(name).close()
+        for shards in self.started().values():
+            shards.close()
 
     def _shard_services(self) -> ShardServices:
         from ottla.broker.runtime.shards import ShardServices

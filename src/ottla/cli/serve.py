@@ -27,6 +27,7 @@ from ottla.cli.serve_config import read_config
 from ottla.cli.supervisor import notify_systemd, open_health_socket, status_line
 from ottla.config.broker_config import BrokerConfig, ConfigError
 from ottla.config.redaction import hide_private_keys
+from ottla.installation import Installation
 from ottla.system import new_event_loop, raise_descriptor_limit, retain_freed_memory
 
 if TYPE_CHECKING:
@@ -166,6 +167,9 @@ async def _serve_until(stopped: asyncio.Event, config: BrokerConfig, options: ar
         async with AsyncExitStack() as stack:
             ports = await _open_ports(stack, server, options)
             await server.start()
+            Installation(server.broker.health)
+            for port in ports:
+                server.broker.health.add_check(port.health.problems)
             if server.failure is not None:
                 server.failure.add_done_callback(lambda _: stopped.set())
             await _report_ready_until(stopped, server, options, ports)

@@ -8,6 +8,7 @@ from abc import ABC, abstractmethod
 from typing import Self
 
 from ottla.cli.serve_listeners import OwnListeners
+from ottla.health import Health
 from ottla.server import Server, StartError
 from ottla.web.link import Calls
 from ottla.web.listening import CannotListen, listen
@@ -22,6 +23,8 @@ class ChildPort(ABC):
         self._listeners = OwnListeners(server)
         self._worker = worker
         self._log = log
+        self.health = Health()
+        """The failures of the process, which starts before the broker."""
         try:
             self._socket = listen(flag, address)
         except CannotListen as error:
@@ -31,7 +34,7 @@ class ChildPort(ABC):
     async def __aenter__(self) -> Self:
         calls: Calls = {"target": lambda: asyncio.shield(self._target), "certificate": self._listeners.certificate}
         calls = {**calls, **self._calls()}
-        self._supervisor = asyncio.create_task(supervise(self._worker, self._socket, calls, self._log))
+        self._supervisor = asyncio.create_task(supervise(self._worker, self._socket, calls, self._log, self.health))
         await asyncio.sleep(0)  # spawn the process before recovery occupies the loop
         return self
 

@@ -181,11 +181,10 @@ class LocalEngine:
         Kafka would otherwise resume them before it has registered. Its registration briefly leaves all partitions
         without a leader, and it then completes a transaction without markers, taking the partitions for deleted.
         """
-        topic = broker.find_topic(TRANSACTION_TOPIC)
-        if topic is None or self._is_read_only or not self._is_recovered:
+        topic, shards = broker.find_topic(TRANSACTION_TOPIC), broker.coordinators.started().get(TRANSACTION_TOPIC)
+        if topic is None or shards is None or self._is_read_only or not self._is_recovered:
             return
         with suppress(KafkaStorageError):  # a failed disk must not prevent the shutdown
-            shards = broker.transactions.shards
             unfinished = [shard.log.shard.partition for shard in shards.loaded() if shard.open_transactions()]
             for partition in (*unfinished, *shards.replaying()):
                 self._metadata.resign(topic.topic_id, partition)

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from ottla.broker.broker import Broker
+from ottla.broker.coordinators import COORDINATOR_TOPICS
 from ottla.broker.groups.group import GroupType
 from ottla.broker.groups.share.offsets import ShareProgress
 from ottla.broker.runtime.loop import run_steps
@@ -29,6 +30,9 @@ OFFSET_SUM: Final = Family("kafka_consumergroup_current_offset_sum", "Sum of the
 LAG: Final = Family("kafka_consumergroup_lag", "Retained offsets that the group has not consumed.", _PARTITION)
 LAG_SUM: Final = Family("kafka_consumergroup_lag_sum", "Sum of the partitions' lags.", _TOPIC)
 LAG_SECONDS: Final = Family("ottla_consumergroup_lag_seconds", "Age of the next unconsumed record.", _PARTITION)
+LOADING: Final = Family(
+    "ottla_coordinator_loading_partitions", "Partitions whose groups or transactions are not loaded yet.", ("topic",)
+)
 SHARE_STATE_SECONDS: Final = 2.0
 """How long a scrape waits for share coordinators in total."""
 LOADING_SECONDS: Final = 2.0
@@ -36,11 +40,14 @@ LOADING_SECONDS: Final = 2.0
 
 
 async def collect_groups(scrape: Scrape, broker: Broker, reader: LagReader) -> None:
-    if broker.find_topic(OFFSETS_TOPIC) is None:
-        return
     with suppress(TimeoutError):
         async with asyncio.timeout(LOADING_SECONDS):
             await run_steps(broker.time_slices, broker.coordinators.wait_for_groups())
+    started = broker.coordinators.started()
+    for topic in COORDINATOR_TOPICS:  # before their state is read, so that 0 means that nothing is left out
+        scrape.add(LOADING, started[topic].loading_count if topic in started else 0, topic)
+    if OFFSETS_TOPIC not in started:
+        return
     shares = await _share_progress(broker)
     reader.begin_scrape()
     for group in list(broker.groups.groups()):

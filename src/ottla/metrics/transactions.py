@@ -35,13 +35,14 @@ class TransactionMetrics:
         """`unstable` had open transactions a moment ago. Never pauses, so that partitions and coordinators agree."""
         broker = self._broker
         is_unused = broker.find_topic(TRANSACTION_TOPIC) is None
-        shards = () if is_unused else broker.transactions.shards.loaded()
+        started = broker.coordinators.started().get(TRANSACTION_TOPIC)
+        shards = () if started is None else started.loaded()
         transactions = [transaction for shard in shards for transaction in shard.open_transactions()]
         now_ms = broker.clock.wall_ms()
         oldest_ms = min((one.started_ms for one in transactions if 0 <= one.started_ms < now_ms), default=now_ms)
         scrape.add(OPEN, len(transactions))
         scrape.add(AGE, (now_ms - oldest_ms) / 1000)
-        sees_all = is_unused or len(shards) == broker.transactions.shards.partition_count
+        sees_all = is_unused or (started is not None and len(shards) == started.partition_count)
         scrape.add(HANGING, self._count_hanging(unstable, transactions, sees_all=sees_all))
 
     def _count_hanging(self, unstable: list[Partition], transactions: list[Transaction], *, sees_all: bool) -> int:

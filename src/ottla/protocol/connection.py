@@ -58,6 +58,18 @@ class InvalidFrame(ValueError):
     """The peer sent an invalid frame or an unexpected response. The connection must be closed."""
 
 
+def describe_other_protocol(size: int) -> str | None:
+    """Name the protocol whose first four bytes were read as the size of a frame, if it is a common one."""
+    start = (size & 0xFFFFFFFF).to_bytes(4, "big")
+    if start.startswith((b"\x16\x03", b"\x15\x03")):
+        return "the peer uses TLS on a connection without it; check the port and security.protocol"
+    if start in b"GET |HEAD|POST|PUT |DELE|PATC|OPTI|CONN|PRI |HTTP".split(b"|"):
+        return "the peer uses HTTP; check the port"
+    if start in (b"PROX", b"\r\n\r\n"):
+        return "the peer uses the PROXY protocol, which is not supported; turn it off in the load balancer"
+    return None
+
+
 class ReceiveBuffers:
     """The receive buffers of one event loop: a shared scratch buffer and a pool of large ones."""
 
@@ -170,7 +182,8 @@ class FrameReader:
             size: int = _read_size(self._source, at)[0]
             if size < self.minimum_bytes or size > self.limit_bytes:
                 raise InvalidFrame(
-                    f"invalid frame of {size} bytes (expected {self.minimum_bytes} to {self.limit_bytes})"
+                    describe_other_protocol(size)
+                    or f"invalid frame of {size} bytes (expected {self.minimum_bytes} to {self.limit_bytes})"
                 )
             if left >= size + 4:
                 self.skip(size + 4)

@@ -45,5 +45,5 @@ def _topic(target: OwnRegistry, listener: LoginListener, link: BrokerLink) -> Sc
     return KafkaTopic(Admin(listener.bootstrap, cluster=properties.cluster_settings(listener.cluster)))
 
 
-if __name__ == "__main__":
-    run_worker(_serve)
+def main(*arguments: str) -> None:
+    run_worker(_serve, arguments)

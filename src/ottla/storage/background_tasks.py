@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable
 from functools import partial
 
@@ -44,6 +45,8 @@ class BackgroundTasks:
             callback()
 
     def _finish(self, done: Callable[[BaseException | None], None], error: BaseException | None) -> None:
+        if isinstance(error, MemoryError):  # its text is empty, and like other shortages it is worth a retry
+            error = OSError(errno.ENOMEM, "out of memory (MemoryError)")
         try:
             done(error)
         finally:

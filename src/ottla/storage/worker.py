@@ -2,7 +2,7 @@
 
 The child only reads the broker's files. It sends every other file operation through a pipe to the thread that waits for
 its step, which performs it. So a child that has outlived its broker can change nothing, and a task has the same effects
-with and without a child. The child exits when its input ends.
+with and without a child. A child that sends no message while one is awaited is killed, which fails its task.
 """
 
 from __future__ import annotations
@@ -11,16 +11,15 @@ import gc
 import logging
 import os
 import pickle
-import signal
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from threading import Lock
 from typing import Any, BinaryIO, Final, Generic, Protocol, TypeVar, cast
 
-from ottla._version import __version__
+from ottla import launcher
 from ottla.storage.fs.files import File, FileSystem, LocalFileSystem
 from ottla.system import enlarge_pipe
 
@@ -29,9 +28,6 @@ _log = logging.getLogger(__name__)
 MIN_CHILD_BYTES = 64 * 1024  # not `Final`: tests lower it
 """A smaller task holds the GIL for about as long as its messages would."""
 NICENESS: Final = 10
-_PROGRAM: Final = f"import sys; sys.path[:] = sys.argv[1:]; from {__name__} import serve; serve()"
-_GREETING: Final = f"ottla {__version__}\n".encode()
-"""Differs if the package was upgraded while the broker was running."""
 
 T_co = TypeVar("T_co", covariant=True)
 A = TypeVar("A")
@@ -58,7 +54,7 @@ class Worker:
         self._has_warned = False
         # Test brokers and simulations stay in one process. A frozen application has no interpreter to start.
         is_real = isinstance(filesystem, LocalFileSystem) and not filesystem.is_temporary()
-        self._may_have_child = is_real and bool(sys.executable) and not getattr(sys, "frozen", False)
+        self._may_have_child = is_real and launcher.HAS_INTERPRETER
 
     @property
     def process_id(self) -> int | None:
@@ -109,55 +105,33 @@ class _WorkerProcess:
 
     def __init__(self) -> None:
         """Raises `OSError`."""
-        program, environment, flags = sys.executable, None, 0
-        if sys.platform == "win32":
-            from ottla import win32
-
-            program, environment = win32.interpreter(os.environ)
-            flags = subprocess.CREATE_NO_WINDOW | subprocess.BELOW_NORMAL_PRIORITY_CLASS
-        with _stop_signals_blocked():
-            self.process = subprocess.Popen(
-                [program, "-P", "-c", _PROGRAM, *map(str, sys.path)],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.DEVNULL,
-                env=environment,
-                creationflags=flags,
-            )
+        pipe, program = subprocess.PIPE, launcher.program(__name__)
+        self.process = launcher.start(program, is_background=True, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL)
         self._requests, self._responses = cast(BinaryIO, self.process.stdin), cast(BinaryIO, self.process.stdout)
         enlarge_pipe(self._requests.fileno())
         enlarge_pipe(self._responses.fileno())
-        if self._responses.readline(len(_GREETING)) != _GREETING:
-            self.close()
-            raise ChildProcessError(f"{program} did not load Ottla {__version__}")
+        self._watchdog, self._watching = launcher.Watchdog(self.process.kill), ExitStack()
+        self._watching.enter_context(self._watchdog.on_thread())
+        self._wait(partial(pickle.load, self._responses))
 
     def exchange(self, message: object) -> Any:
         """Send a message and return the next one from the child. Raises `ChildProcessError`."""
+        return self._wait(partial(_exchange, self._requests, self._responses, message))
+
+    def _wait(self, receive: Callable[[], object]) -> Any:
+        self._watchdog.reset()
         try:
-            return _exchange(self._requests, self._responses, message)
+            return receive()
         except Exception as error:  # after any, the pipes may hold part of a message
             self.close()
-            raise ChildProcessError(f"the child process ended with status {self.process.returncode}") from error
+            reason = self._watchdog.describe_exit(self.process.returncode)
+            raise ChildProcessError(f"the child process {reason}") from error
+        finally:
+            self._watchdog.reset(is_awaited=False)
 
     def close(self) -> None:
-        with suppress(OSError), self.process:  # its input may be a broken pipe
+        with self._watching, suppress(OSError), self.process:  # its input may be a broken pipe
             self.process.kill()
-
-
-@contextmanager
-def _stop_signals_blocked() -> Iterator[None]:
-    """A terminal or systemd signals all of the broker's processes, but only the broker may end its child.
-
-    A child inherits this thread's mask, which protects it even while its interpreter starts.
-    """
-    if sys.platform == "win32":
-        yield  # the child has a console of its own
-    else:
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGTERM, signal.SIGHUP))
-        try:
-            yield
-        finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
 def _exchange(output: BinaryIO, source: BinaryIO, message: object) -> Any:
@@ -270,16 +244,17 @@ def _tell_broker(message: object) -> Any:
         os._exit(0)
 
 
-def serve() -> None:
+def main() -> None:
     """Run the child."""
     if sys.platform != "win32":
         with suppress(OSError):
             os.nice(NICENESS)
-    sys.stdout.buffer.write(_GREETING)
-    sys.stdout.buffer.flush()
-    first = pickle.load(sys.stdin.buffer)
+    first = _tell_broker(None)  # it has started
     while True:
         task, first = first[0](_RemoteFileSystem(), first[1]), None
         gc.collect()  # the previous task may hold much memory in a cycle
         while first is None:
-            first = _tell_broker(_outcome(task.step))
+            error, result = _outcome(task.step)
+            if isinstance(error, MemoryError):  # exit, so that the next attempt gets a new process
+                raise error
+            first = _tell_broker((error, result))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import faulthandler
-import gc
 import itertools
 import logging
 import os
@@ -63,8 +62,6 @@ class Brokers:
 
 
 def main(argument: str) -> None:
-    gc.freeze()
-    gc.enable()
     logging.lastResort = logging.NullHandler()
     sockets = receive_sockets(argument)
     if (first := next(sockets, None)) is None:

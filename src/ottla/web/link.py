@@ -73,7 +73,7 @@ class BrokerLink:
             async with asyncio.timeout(timeout):
                 result = await future
         except TimeoutError:
-            raise BrokerUnavailable(f"the broker did not respond within {timeout} s") from None
+            raise BrokerUnavailable(f"the broker did not respond within {timeout} s; a disk may hang") from None
         finally:
             del self._pending[call_id]
         if isinstance(result, BrokerUnavailable):

@@ -1,4 +1,7 @@
-"""Keep an HTTP process running. The broker holds the listening socket, so connections queue during a restart."""
+"""Keep an HTTP process running. The broker holds the listening socket, so connections queue during a restart.
+
+The process sends heartbeats from its event loop, and is replaced if they stop.
+"""
 
 from __future__ import annotations
 
@@ -10,8 +13,11 @@ import subprocess
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
+from functools import partial
 from typing import Final, NoReturn
 
+from ottla import launcher
+from ottla.health import Health, Problem, ProblemKind
 from ottla.web.link import Calls, serve_calls
 
 if sys.platform == "win32":
@@ -20,35 +26,65 @@ if sys.platform == "win32":
 RESTART_SECONDS: Final = 1.0
 
 
-async def supervise(module: str, listener: socket.socket, calls: Calls, log: logging.Logger) -> NoReturn:
-    """Run `module` as an HTTP process and serve its calls until cancelled."""
+async def supervise(
+    module: str, listener: socket.socket, calls: Calls, log: logging.Logger, health: Health
+) -> NoReturn:
+    """Run `module` as an HTTP process and serve its calls until cancelled. Its failure is a problem in `health`."""
+    port, resolve = listener.getsockname()[1], partial(health.resolve, ProblemKind.CHILD, module)
 
     async def write_log(level: int, text: str) -> None:
         log.log(level, "%s", text)
 
     while True:
         try:
-            code = await run_child(module, [listener], {**calls, "log": write_log})
-            log.error("the HTTP process exited; restarting it", extra={"exit_code": code})
+            reason = await run_child(module, [listener], {**calls, "log": write_log}, on_heartbeat=resolve)
         except OSError as error:
-            log.error("cannot start the HTTP process: %s", error)
+            reason = f"cannot be started: {error}"
+        if health.is_reported(ProblemKind.CHILD, module):  # it did not even start, so clients would wait in vain
+            _drop_connections(listener)
+        message = f"the HTTP process {reason}; restarting it for port {port}"
+        health.report(Problem(ProblemKind.CHILD, module, message), log)
         await asyncio.sleep(RESTART_SECONDS)
 
 
+def _drop_connections(listener: socket.socket) -> None:
+    listener.setblocking(False)
+    with suppress(OSError):
+        for _ in range(socket.SOMAXCONN):
+            listener.accept()[0].close()
+
+
 async def run_child(
-    module: str, sockets: Sequence[socket.socket], calls: Calls, on_close: Callable[[], None] = lambda: None
-) -> int:
-    """Run `module` once with `sockets`, serve its calls and return its exit code. Raises `OSError`."""
-    process, link = _start(["-P", "-m", module], sockets)
+    module: str,
+    sockets: Sequence[socket.socket],
+    calls: Calls,
+    on_close: Callable[[], None] = lambda: None,
+    on_heartbeat: Callable[[], None] = lambda: None,
+) -> str:
+    """Run `module` once with `sockets`, serve its calls and return why it ended. Raises `OSError`."""
+    process, link = _start(launcher.program(module), sockets)
+    watchdog = launcher.Watchdog(process.kill)
+
+    async def note_heartbeat() -> None:
+        watchdog.reset()
+        on_heartbeat()
+
+    async def watch() -> None:
+        while True:
+            await asyncio.sleep(launcher.CHECK_SECONDS)
+            watchdog.check()
+
+    watching = asyncio.create_task(watch())
     with link:
         try:
             reader, writer = await asyncio.open_connection(sock=link.dup())
             with closing(writer):
-                await serve_calls(calls, reader, writer, on_close)
+                await serve_calls({**calls, "heartbeat": note_heartbeat}, reader, writer, on_close)
         finally:
+            watching.cancel()
             process.kill()  # it has nothing to save
-            code = await asyncio.to_thread(process.wait)
-    return code
+            status = await asyncio.to_thread(process.wait)
+    return watchdog.describe_exit(status)
 
 
 if sys.platform == "win32":
@@ -68,11 +104,6 @@ else:
         ours, theirs = socket.socketpair()
         descriptors = [shared.fileno() for shared in (*sockets, theirs)]
         with ours, theirs:
-            process = subprocess.Popen(
-                [sys.executable, *arguments, *map(str, descriptors)],
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.DEVNULL,
-                pass_fds=descriptors,
-                process_group=0,  # Ctrl-C is for the broker
-            )
+            null, command = subprocess.DEVNULL, [*arguments, *map(str, descriptors)]
+            process = launcher.start(command, stdin=null, stdout=null, pass_fds=descriptors)
             return process, ours.dup()

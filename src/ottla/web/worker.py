@@ -5,29 +5,27 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import signal
 import socket
 import sys
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from itertools import islice
 from typing import Any
 
+from ottla.launcher import CHECK_SECONDS
 from ottla.system import new_selector
 from ottla.web.link import BrokerLink
 
 Serve = Callable[..., Coroutine[Any, Any, None]]
 
 
-def run_worker(serve: Serve, socket_count: int = 1) -> None:
+def run_worker(serve: Serve, arguments: Sequence[str], socket_count: int = 1) -> None:
     """Call `serve` with the sockets that were passed to this process, followed by the link to its parent."""
     if sys.platform == "win32":
         from ottla.win32 import receive_sockets
 
-        sockets = list(islice(receive_sockets(sys.argv[1]), socket_count + 1))
+        sockets = list(islice(receive_sockets(arguments[0]), socket_count + 1))
     else:
-        for number in (signal.SIGTERM, signal.SIGHUP):  # systemd signals every process of a service
-            signal.signal(number, signal.SIG_IGN)
-        sockets = [socket.socket(fileno=int(descriptor)) for descriptor in sys.argv[1:]]
+        sockets = [socket.socket(fileno=int(descriptor)) for descriptor in arguments]
     with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(new_selector())) as runner:
         runner.run(_run(serve, sockets[:-1], sockets[-1]))
 
@@ -37,8 +35,15 @@ async def _run(serve: Serve, sockets: list[socket.socket], to_parent: socket.soc
     logging.basicConfig(format="%(message)s", handlers=[_LogForwarder(link)])
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(serve(*sockets, link))
+        tasks.create_task(_send_heartbeats(link))
         await link.run()
         os._exit(0)  # release the port at once: a killed broker's successor needs it
+
+
+async def _send_heartbeats(link: BrokerLink) -> None:
+    while True:
+        link.notify("heartbeat")
+        await asyncio.sleep(CHECK_SECONDS)
 
 
 class _LogForwarder(logging.Handler):

@@ -497,7 +497,7 @@ def test_a_pass_whose_child_is_killed_is_reported_and_repeated(tmp_path, childre
     os.kill(children[0].pid, getattr(signal, "SIGKILL", signal.SIGTERM))
     children[0].wait()
     topic.advance(10)
-    assert "t-0 cannot be compacted: the child process ended" in caplog.text
+    assert "t-0 cannot be compacted: the child process exited" in caplog.text
     assert len(newest(topic.records())) == 10 < len(topic.records())
     for _ in range(60):
         topic.advance(1)

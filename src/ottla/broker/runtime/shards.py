@@ -282,6 +282,7 @@ class ShardSet(Generic[StateT]):
         self._loaded: dict[int, StateT] = {}
         self._unreadable: dict[int, Timer | None] = {}  # with the next attempt to load
         self._expected: set[int] = set()
+        self._loading_since: float | None = None  # if that was logged
         self._waiting: dict[int, list[Promise[None]]] = {}  # requests, by the loading shard that they need
 
     def open(self, partition_count: int) -> None:
@@ -308,7 +309,9 @@ class ShardSet(Generic[StateT]):
         partition = log.shard.partition
         try:
             state = self._create(log)
-            yield from state.load()
+            for wait in state.load():
+                self._announce_loading()  # only a shard with some history pauses
+                yield wait
             if self._on_load is not None:
                 yield from self._on_load(state)
         except Exception as error:  # whatever went wrong, the waiting requests need a response
@@ -323,6 +326,11 @@ class ShardSet(Generic[StateT]):
         self._loaded[partition] = state
         self._forget_failure(partition)
         self._wake(partition)
+
+    def _announce_loading(self) -> None:
+        if self._loading_since is None:
+            self._loading_since = self._services.clock.monotonic()
+            _log.info("loading %s; requests for its state wait, and its metrics are incomplete", self.topic)
 
     def _fail_load(self, log: ShardLog, error: Exception, retry_seconds: float) -> None:
         """Report the outage, and try again unless the stored bytes are at fault."""
@@ -364,6 +372,9 @@ class ShardSet(Generic[StateT]):
     def _wake(self, partition: int) -> None:
         for waiter in self._waiting.pop(partition, ()):
             self._services.background.wake(waiter)
+        if self._loading_since is not None and not self.loading_count:
+            seconds, self._loading_since = self._services.clock.monotonic() - self._loading_since, None
+            _log.info("loaded %d partitions of %s in %.1f s", len(self._loaded), self.topic, seconds)
 
     def wait_for(self, partition: int) -> Steps[None]:
         """Wait while this broker replays a shard. Call `get` afterwards, because the load may fail."""
@@ -426,9 +437,13 @@ class ShardSet(Generic[StateT]):
         return len(self._logs) > len(self._loaded)
 
     @property
+    def loading_count(self) -> int:
+        return len(self._logs) + len(self._expected) - len(self._loaded)
+
+    @property
     def is_loading(self) -> bool:
         """Whether a shard is still loading, so that a listing would be incomplete."""
-        return len(self._logs) + len(self._expected) > len(self._loaded) or self._is_lease_expired()
+        return self.loading_count > 0 or self._is_lease_expired()
 
     def _is_lease_expired(self) -> bool:
         lease = self._services.lease

@@ -16,7 +16,7 @@ from typing import Final
 import click
 
 from ottla.cli.common.options import MAX_SECONDS, Amount, bootstrap_option, cluster_settings, examples, json_option
-from ottla.cli.common.output import DONE, code_of, describe_error, print_json, run, say, say_error
+from ottla.cli.common.output import DONE, UNREACHABLE, code_of, describe_error, print_json, run, say, say_error
 from ottla.cli.supervisor import READY, read_health_socket
 from ottla.client.admin.admin import Admin, NewTopic
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ResourceType
@@ -41,6 +41,7 @@ from ottla.protocol.messages.describe_configs import (
 
 FENCED_BROKERS_VERSION: Final = 2
 PROBE_TOPIC: Final = "ottla-ready-probe"
+SILENCE: Final = "a running broker may be recovering, or blocked by a disk that hangs"
 PAUSE_SECONDS: Final = 0.05
 NO_GROUPS_STATE: Final = "Dead"
 """Listing groups in this state returns nothing, or the error of a coordinator that is still loading."""
@@ -78,7 +79,9 @@ def ready(timeout_seconds: float, quiet: bool, socket: str | None, as_json: bool
                     say(f"ready after {seconds:.1f} s")
                 return DONE
             if time.monotonic() + PAUSE_SECONDS >= deadline:
-                error = previous or error  # the deadline may have interrupted the last attempt
+                # The deadline may have interrupted the last attempt, which counts only if it got further.
+                if previous is not None and (code_of(previous) != UNREACHABLE or code_of(error) == UNREACHABLE):
+                    error = previous
                 break
             await asyncio.sleep(PAUSE_SECONDS)
         if as_json:
@@ -92,11 +95,17 @@ def ready(timeout_seconds: float, quiet: bool, socket: str | None, as_json: bool
 
 async def why_not_ready(bootstrap: str, timeout_seconds: float, socket: str | None = None) -> KafkaError | None:
     """Probe the cluster, or a health socket, once. Returns the first failure, or None if it is ready."""
+    steps: list[str] = []
     try:
         async with asyncio.timeout(timeout_seconds):
-            return await (_reported_failure(socket) if socket else _first_failure(bootstrap, timeout_seconds))
+            error = await (_reported_failure(socket) if socket else _first_failure(bootstrap, timeout_seconds, steps))
     except TimeoutError:
-        return ClusterUnreachable({socket or bootstrap: f"no response within {timeout_seconds:.1f} s"})
+        if not steps:
+            return ClusterUnreachable({socket or bootstrap: f"no response within {timeout_seconds:.1f} s; {SILENCE}"})
+        return BrokerNotAvailable(f"the cluster responds, but is still {steps[-1]}")
+    if steps and isinstance(error, ConnectionLost):
+        return BrokerNotAvailable(f"the cluster responds, but failed while {steps[-1]}: {error}")
+    return error
 
 
 async def _reported_failure(socket: str) -> KafkaError | None:
@@ -107,17 +116,21 @@ async def _reported_failure(socket: str) -> KafkaError | None:
     return None if status == READY else BrokerNotAvailable(status)
 
 
-async def _first_failure(bootstrap: str, timeout_seconds: float) -> KafkaError | None:
+async def _first_failure(bootstrap: str, timeout_seconds: float, steps: list[str]) -> KafkaError | None:
+    """Add each step to `steps` as it begins, but only those after every broker has proved to be reachable."""
     settings = cluster_settings(patience_ms=int(timeout_seconds * 1000))
     admin = Admin(bootstrap, cluster=replace(settings, api_timeout_ms=0))  # retries would hide the cause in a timeout
     try:
         await admin.start()
         await _check_brokers(admin)
+        steps.append("checking that a topic can be created")
         probe = await admin.create_topics([NewTopic(PROBE_TOPIC, 1, 1)], validate_only=True)
         result = probe.get(PROBE_TOPIC)
         if isinstance(result, KafkaError) and result.retriable:
             return result
+        steps.append("allocating a producer id")
         await admin.acquire_producer_id()
+        steps.append("loading its groups")
         with suppress(UnsupportedVersion):  # brokers before 2.6 cannot filter, and listing all groups is expensive
             await admin.groups.list_groups(states=[NO_GROUPS_STATE])
     except (ConnectionLost, ClusterUnreachable) as error:

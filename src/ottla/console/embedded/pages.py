@@ -38,5 +38,5 @@ async def _serve(link: BrokerLink) -> None:
             tasks.create_task(respond(*await call("accept")))
 
 
-if __name__ == "__main__":
-    run_worker(_serve, socket_count=0)
+def main(*arguments: str) -> None:
+    run_worker(_serve, arguments, socket_count=0)

@@ -68,8 +68,8 @@ class Relay:
             "finish": self._finish,
         }
         try:
-            code = await run_child("ottla.console.embedded.pages", [], calls, self._end)
-            _log.error("the console's process exited with code %d; the next visit restarts it", code)
+            reason = await run_child("ottla.console.embedded.pages", [], calls, self._end)
+            _log.error("the console's process %s; the next visit restarts it", reason)
         except OSError as error:
             _log.error("cannot start the console's process: %s", error)
         finally:

@@ -76,5 +76,5 @@ async def _serve(listener: socket.socket, link: BrokerLink) -> None:
     await serve_http(Starlette(routes=routes, exception_handlers={BrokerUnavailable: _unavailable}), listener)
 
 
-if __name__ == "__main__":
-    run_worker(_serve)
+def main(*arguments: str) -> None:
+    run_worker(_serve, arguments)

@@ -24,6 +24,7 @@ import grpc_tools  # type: ignore[import-untyped]
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 from google.protobuf.message import DecodeError
 
+from ottla import launcher
 from ottla.schemas.model import InvalidSchema
 
 MAX_CPU_SECONDS: Final = 3.0
@@ -38,12 +39,10 @@ _MESSAGE: Final = re.compile(r"(?P<file>[^:]+):(?:(?P<line>\d+):(?P<column>\d+):
 if sys.platform == "win32":
     from ottla import win32
 
-    _PYTHON: Final = win32.interpreter({})[0]
     _TIMED_OUT: Final = 1
     _CRASHED: Final = (3, 0xC0000005, 0xC00000FD, 0xC0000409, 0xE06D7363)
     """`abort`, an access violation, a stack overflow, a failed check and a C++ exception."""
 else:
-    _PYTHON: Final = sys.executable
     _TIMED_OUT: Final = -signal.SIGPROF
     _CRASHED: Final = (-signal.SIGABRT, -signal.SIGSEGV, -signal.SIGBUS, -signal.SIGILL, -signal.SIGTRAP)
 
@@ -56,6 +55,7 @@ class Protoc:
         self._lock = threading.Lock()
         self._child: subprocess.Popen[bytes] | None = None
         self._job = contextlib.ExitStack()
+        self._watchdog = launcher.Watchdog(self._kill)
 
     def compile(self, schema: str | FileDescriptorProto, imports: Mapping[str, str]) -> list[FileDescriptorProto]:
         """Return the descriptors of a schema's imports, each after its own imports, and last that of the schema.
@@ -114,7 +114,7 @@ class Protoc:
     def _run(self, directory: Path, arguments: list[str]) -> list[str] | None:
         """Return protoc's errors, or None if it succeeded."""
         errors: list[str] = []
-        with self._lock:
+        with self._lock, self._watchdog.on_thread():  # no thread remains, which would make a fork of this process warn
             try:
                 child = self._running_child()
                 assert child.stdin is not None and child.stdout is not None
@@ -134,33 +134,32 @@ class Protoc:
                 self.close()  # after an interruption, its response would reach the next caller
                 raise
 
+    def _kill(self) -> None:
+        if (child := self._child) is not None:
+            child.kill()
+
     def _running_child(self) -> subprocess.Popen[bytes]:
         if self._child is None or self._child.poll() is not None:
             self.close()
-            program = Path(__file__).with_name("protoc_child.py")
-            library_path = Path(grpc_tools.__file__).parent.parent
-            limits = [str(self._max_cpu_seconds), str(MAX_MEMORY_BYTES)]
-            self._child = subprocess.Popen(
-                [_PYTHON, "-I", "-S", program, library_path, *limits],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT,
-                start_new_session=True,  # Ctrl-C is for the parent; the child ends with its input
-                creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),
-            )
+            program = ["-I", "-S", *launcher.program(f"{__name__}_child"), str(Path(grpc_tools.__file__).parent.parent)]
+            limits, pipe = [str(self._max_cpu_seconds), str(MAX_MEMORY_BYTES)], subprocess.PIPE
+            self._child = launcher.start([*program, *limits], stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT)
             if sys.platform == "win32":  # elsewhere, the child limits itself
                 self._job.enter_context(win32.job(self._child.pid, max_memory_bytes=MAX_MEMORY_BYTES))
             assert self._child.stdout is not None
             if b"ready" not in map(bytes.rstrip, self._child.stdout):
-                raise OSError("protoc did not start; check that `python -m grpc_tools.protoc --version` works")
+                raise OSError(
+                    f"protoc did not start: it {self._watchdog.describe_exit(self._child.wait())}; "
+                    "check that `python -m grpc_tools.protoc --version` works"
+                )
         return self._child
 
     def _failure(self, status: int) -> Exception:
-        if status == _TIMED_OUT:
+        if status == _TIMED_OUT and not self._watchdog.has_killed:
             return InvalidSchema(f"the schema is too complex: compiling it takes over {self._max_cpu_seconds:g} s")
         if status in _CRASHED:
             return InvalidSchema("the schema is too complex or malformed: protoc crashed or ran out of memory")
-        return OSError(f"protoc ended unexpectedly with status {status}; try again")
+        return OSError(f"protoc {self._watchdog.describe_exit(status)}; try again")
 
 
 def _explain(errors: Iterable[str], names: Mapping[str, str], root: str) -> str:

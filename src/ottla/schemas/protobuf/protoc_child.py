@@ -1,4 +1,4 @@
-"""The program that `protoc.py` starts. It runs protoc once for each line of its input, and imports nothing of Ottla."""
+"""The program that `protoc.py` starts. It runs protoc once for each line of its input."""
 
 import contextlib
 import faulthandler
@@ -26,7 +26,7 @@ def exiting_after(cpu_seconds: float) -> Iterator[None]:
         signal.setitimer(signal.ITIMER_PROF, 0)
 
 
-def main(library_path: str, max_cpu_seconds: float, max_memory_bytes: int) -> None:
+def main(library_path: str, max_cpu_seconds: str, max_memory_bytes: str) -> None:
     """Read a directory and arguments from each line, and follow protoc's messages with its exit status."""
     sys.path.append(library_path)
     compiler = import_module("grpc_tools._protoc_compiler")
@@ -35,17 +35,13 @@ def main(library_path: str, max_cpu_seconds: float, max_memory_bytes: int) -> No
 
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
         with contextlib.suppress(ValueError, OSError):  # macOS refuses this limit
-            resource.setrlimit(resource.RLIMIT_DATA, (max_memory_bytes, max_memory_bytes))
+            resource.setrlimit(resource.RLIMIT_DATA, (int(max_memory_bytes), int(max_memory_bytes)))
     print("ready", flush=True)
     for line in sys.stdin:
         directory, arguments = json.loads(line)
         os.chdir(directory)
-        with exiting_after(max_cpu_seconds):
+        with exiting_after(float(max_cpu_seconds)):
             status = compiler.run_main([argument.encode() for argument in arguments])
         os.chdir(os.pardir)  # Windows cannot delete a working directory
         # protoc never sees the random name, so no schema can make it print this line.
         print(f"\n{os.path.basename(directory)} {status}", flush=True)
-
-
-if __name__ == "__main__":
-    main(sys.argv[1], float(sys.argv[2]), int(sys.argv[3]))

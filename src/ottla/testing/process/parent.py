@@ -14,6 +14,7 @@ from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
+from ottla import launcher
 from ottla.testing.options import Options
 from ottla.testing.process.channel import CallChannel
 from ottla.testing.process.parent_clock import serve_clock
@@ -26,11 +27,7 @@ else:
     from ottla.testing.process.posix import PosixProcess as Process
     from ottla.testing.process.posix import socket_pair
 
-_MAIN: Final = (
-    "import gc, sys; gc.disable(); sys.path += sys.argv[1:-1]; from ottla.testing.child import main; main(sys.argv[-1])"
-)
-_IMPORT_ROOT: Final = __file__[: -len(f"/{__name__}.py")]
-_ARGUMENTS: Final = ["-S", "-P", "-c", _MAIN, *map(str, sys.path), _IMPORT_ROOT]
+_ARGUMENTS: Final = ["-S", *launcher.program("ottla.testing.child")]
 """`-S` keeps out the tools that patch every interpreter from a `.pth` file or `sitecustomize`."""
 _ENVIRONMENT: Final = current_environment()
 

@@ -20,9 +20,10 @@ from contextlib import closing, suppress
 from struct import Struct
 from typing import Final
 
+from ottla.launcher import interpreter
+
 PARENT_CHECK_SECONDS: Final = 0.25
 
-_PROGRAM: Final = sys.executable
 _STDIN: Final = 0
 _STDOUT: Final = 1
 _CONTROL: Final = 3
@@ -42,14 +43,15 @@ class PosixProcess:
     """A Python child in a process group of its own. Its last argument is for `receive_sockets`."""
 
     def __init__(self, arguments: Sequence[str], environment: Mapping[str, str]) -> None:
+        python, variables = interpreter(environment)
         self._control, theirs = socket_pair()
-        command = [_PROGRAM, *arguments, str(posix.getpid())]
+        command = [python, *arguments, str(posix.getpid())]
         actions = [
             (posix.POSIX_SPAWN_DUP2, theirs.fileno(), _CONTROL),
             *((posix.POSIX_SPAWN_OPEN, stream, "/dev/null", posix.O_RDWR, 0) for stream in (_STDIN, _STDOUT)),
         ]
         with closing(theirs):
-            self.pid = posix.posix_spawn(_PROGRAM, command, environment, file_actions=actions, setpgroup=0)
+            self.pid = posix.posix_spawn(python, command, variables, file_actions=actions, setpgroup=0)
 
     def send_socket(self, shared: _socket.socket) -> None:
         """Give the child a duplicate of a socket. Raises `OSError`."""

@@ -1,0 +1,132 @@
+"""Starts child interpreters, and ends those that hang.
+
+A child runs the same code as its parent. It gets the parent's `sys.path`, which launchers such as pex and shiv set
+themselves, and exits if it finds another version there. It also exits when its input ends.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from importlib import import_module
+from typing import Any, Final
+
+from ottla._version import __version__
+
+CHECK_SECONDS = 5.0  # not `Final`: tests lower it
+SILENT_CHECKS: Final = 9
+"""A child is hung after this many checks without a sign of life. They are counted instead of seconds, so that a pause
+of the whole machine ends no child."""
+HAS_INTERPRETER: Final = bool(sys.executable) and not getattr(sys, "frozen", False)
+
+_PYTHON: Final = sys.executable
+_IMPORT_ROOT: Final = __file__[: -len(f"/{__name__}.py")]
+"""An editable installation is not in `sys.path`."""
+_OUT_OF_MEMORY: Final = 71
+_OTHER_VERSION: Final = 72
+
+
+def interpreter(environment: Mapping[str, str]) -> tuple[str, dict[str, str]]:
+    """Return the executable and environment that start Python as a direct child. Raises `OSError`."""
+    if not HAS_INTERPRETER:
+        raise OSError("this application is frozen or embedded, and has no Python interpreter to start")
+    # On Windows, the `python.exe` of a virtual environment starts the interpreter as a further process.
+    python: str = getattr(sys, "_base_executable", _PYTHON) if sys.platform == "win32" else _PYTHON
+    return python, {**environment, **({} if python == _PYTHON else {"__PYVENV_LAUNCHER__": _PYTHON})}
+
+
+def program(module: str) -> list[str]:
+    """Return the interpreter's arguments that call `module.main` with those that follow."""
+    path = [*map(str, sys.path), _IMPORT_ROOT]
+    call = f"from {__name__} import run; run({module!a}, {__version__!a})"
+    return ["-P", "-c", f"import sys; sys.path[:] = {path!a}; {call}"]
+
+
+def run(module: str, version: str) -> None:
+    """In the child, run the program. Parents of other releases call this too, so its signature must not change."""
+    if version != __version__:
+        sys.exit(_OTHER_VERSION)
+    try:
+        gc.disable()  # imports allocate many objects but little garbage
+        main = import_module(module).main
+        gc.freeze()
+        gc.enable()
+        main(*sys.argv[1:])
+    except MemoryError:
+        os._exit(_OUT_OF_MEMORY)
+    except Exception:
+        sys.excepthook(*sys.exc_info())
+        os._exit(1)  # a normal exit would close its sockets first, and its parent's kill would replace the status
+
+
+def start(arguments: Sequence[str], *, is_background: bool = False, **options: Any) -> subprocess.Popen[bytes]:
+    """Start an interpreter with the `options` of `Popen`. Raises `OSError`.
+
+    A terminal or systemd signals all processes, but only the parent may end a child. The child inherits this thread's
+    signal mask, which protects it even while its interpreter starts. On Windows, it has a console of its own.
+    """
+    python, environment = interpreter(os.environ)
+    if sys.platform == "win32":
+        flags = subprocess.CREATE_NO_WINDOW | (subprocess.BELOW_NORMAL_PRIORITY_CLASS if is_background else 0)
+        return subprocess.Popen([python, *arguments], env=environment, creationflags=flags, **options)
+    else:
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGTERM, signal.SIGHUP))
+        try:
+            return subprocess.Popen([python, *arguments], env=environment, process_group=0, **options)
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
+class Watchdog:
+    """Kills a child that stays silent while it is awaited, which it is from its start."""
+
+    def __init__(self, kill: Callable[[], None]) -> None:
+        self._kill = kill
+        self._silent_checks = 0
+        self._is_awaited = True
+        self.has_killed = False
+
+    def reset(self, *, is_awaited: bool = True) -> None:
+        """Note a sign of life, or a new request."""
+        self._silent_checks, self._is_awaited = 0, is_awaited
+
+    def check(self) -> None:
+        """Call this every `CHECK_SECONDS`."""
+        self._silent_checks += self._is_awaited
+        if self._silent_checks > SILENT_CHECKS:
+            self.has_killed = True
+            self._kill()
+
+    @contextmanager
+    def on_thread(self) -> Iterator[None]:
+        """Check within the context, for a parent that blocks on its child."""
+        ended, self.has_killed = threading.Event(), False
+        self.reset()
+
+        def watch() -> None:
+            while not ended.wait(CHECK_SECONDS):
+                self.check()
+
+        thread = threading.Thread(target=watch, name="ottla-watchdog", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            ended.set()
+            thread.join()
+
+    def describe_exit(self, status: int) -> str:
+        """Return why the child has ended, as the rest of a sentence about it."""
+        if self.has_killed:
+            return f"did not respond for {SILENT_CHECKS * CHECK_SECONDS:g} s, and was killed"
+        return {
+            _OUT_OF_MEMORY: "ran out of memory (MemoryError)",
+            _OTHER_VERSION: f"found another version than {__version__} in {_IMPORT_ROOT}; restart its parent",
+            -9: "exited with status -9 (SIGKILL), which the system sends if memory runs out",
+        }.get(status, f"exited with status {status}")
