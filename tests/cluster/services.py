@@ -26,6 +26,7 @@ BUCKET, REGION, ACCESS_KEY, SECRET_KEY = "ottla", "us-east-1", "test-access-key"
 
 class Service:
     user = None
+    listen = "127.0.0.1"
     stop_signal = signal.SIGKILL
 
     def __init__(self):
@@ -71,9 +72,9 @@ class Postgres(Service):
     user = "nobody" if os.geteuid() == 0 else None  # PostgreSQL refuses to run as root
     stop_signal = signal.SIGQUIT
 
-    def __init__(self, *, primary=None, fsync=False):
+    def __init__(self, *, primary=None, fsync=False, port=None):
         super().__init__()
-        (self.port,) = free_ports(1)
+        self.port = port or free_ports(1)[0]
         self._primary, self._fsync = primary, fsync
         self.login = ["-h", "127.0.0.1", "-p", str(self.port), "-U", "ottla"]
 
@@ -83,7 +84,7 @@ class Postgres(Service):
             self._run(_program("pg_basebackup"), *self._primary.login, "-D", data, "-R", "-c", "fast", "--no-sync")
         elif not data.exists():
             self._run(_program("initdb"), "-D", data, "-U", "ottla", "-A", "trust", "--no-sync", "--no-locale")
-        options = ["-h", "127.0.0.1", "-p", str(self.port), "-k", "", "-c", f"fsync={self._fsync}"]
+        options = ["-h", self.listen, "-p", str(self.port), "-k", "", "-c", f"fsync={self._fsync}"]
         self._launch(
             [_program("postgres"), "-D", data, *options],
             lambda: not self._run(_program("pg_isready"), *self.login, "-d", "postgres", check=False).returncode,
@@ -170,7 +171,7 @@ class PgBouncer(Service):
     def start(self):
         (self.directory / "pgbouncer.ini").write_text(
             f"[databases]\n* = host=127.0.0.1 port={self._target_port} user={self._role}\n"
-            f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {self.port}\nunix_socket_dir =\n"
+            f"[pgbouncer]\nlisten_addr = {self.listen}\nlisten_port = {self.port}\nunix_socket_dir =\n"
             f"auth_type = any\npool_mode = {self._mode}\n"
         )
         program = shutil.which("pgbouncer") or "/usr/sbin/pgbouncer"
@@ -209,6 +210,7 @@ class SeaweedFS(Service):
             "dir": self.directory,
             "ip": "127.0.0.1",
             "ip.bind": "127.0.0.1",
+            "s3.ip.bind": self.listen,
             "metricsIp": "127.0.0.1",
             "metricsPort": self.metrics_port,
             "master.telemetry": "false",
