@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 import asyncpg
 import pytest
 
-from ottla.cluster import stalled_sessions
+from ottla.cluster import connector, stalled_sessions
 from ottla.cluster.database import Database
 from ottla.cluster.database_url import parse_database_url
 from ottla.cluster.errors import ClusterError, DatabaseError
@@ -247,3 +247,55 @@ def test_only_ottlas_stalled_sessions_are_ended(database_url, monkeypatch):
 
     monkeypatch.setattr(stalled_sessions, "STALL_SECONDS", 0)
     run(database_url, scenario)
+
+
+@pytest.mark.parametrize("is_stated", [True, False], ids=["this release", "0.6.0"])
+def test_a_session_that_cannot_send_its_result_is_ended_once_its_process_has_given_up(
+    postgres, database_url, monkeypatch, is_stated
+):
+    """The proxy hides the loss from the server's kernel, as a pooler does."""
+
+    async def download(session, timeout, responses):
+        async with session.use(timeout) as connection:
+            if not is_stated and timeout == 60:
+                await connection.execute("select pg_advisory_unlock_shared($1, 60)", connector.LIMIT_MARK)
+            elif timeout == 60:  # its process has been paused for the rest
+                await session._state_limit(connection, 0)
+            await responses.wait()
+            proxy.responses.clear()
+            return await connection.execute("select repeat('x', 1000000) from generate_series(1, 32)")
+
+    async def scenario(database):
+        responses = asyncio.Barrier(2)
+        lost, slow = (asyncio.create_task(download(database.session(), one, responses)) for one in (60, 600))
+        with closing(Database(database_url)) as other:
+            session = other.session()
+            blocked = "select count(*) from pg_stat_activity where wait_event = 'ClientWrite'"
+
+            async def has_blocked(count):
+                return await query(session, blocked) == count
+
+            await until(lambda: has_blocked(2))
+            async with session.use() as connection:
+                await stalled_sessions.end_stalled_sessions(connection)
+            await until(lambda: has_blocked(1), seconds=20)
+        proxy.restore()
+        assert await slow == "SELECT 32"
+        with pytest.raises(DatabaseError):
+            await lost
+
+    monkeypatch.setattr(stalled_sessions, "STALL_SECONDS", 0)
+    monkeypatch.setattr(stalled_sessions, "UNSTATED_SECONDS", 60 if is_stated else 0)
+    with Proxy(postgres.port) as proxy:
+        run(proxy.route(database_url), scenario)
+
+
+@pytest.mark.parametrize("has_schema", [False, True])
+def test_the_error_for_a_role_without_privileges_has_a_statement_that_grants_them(postgres, database_url, has_schema):
+    role = f"role_{database_url.rpartition('_')[2]}"
+    postgres.sql(f"create role {role} login; {'create schema ottla' if has_schema else ''}", database_url)
+    url = database_url.replace("//ottla@", f"//{role}@")
+    with pytest.raises(ClusterError, match=f"the role {role} may not create") as refusal:
+        asyncio.run(open_services(url, "database"))
+    postgres.sql(str(refusal.value).split("`")[-2], database_url)
+    assert asyncio.run(open_services(url, "database")).state == "active"

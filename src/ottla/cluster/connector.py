@@ -19,6 +19,10 @@ STALL_SECONDS: Final = 5
 """How long a transaction may wait for its process. See also `stalled_sessions.py`."""
 SESSION_MARK: Final = int.from_bytes(b"ottla-s")
 """A shared advisory lock that tells Ottla's sessions from those of other programs."""
+TIMEOUT_SECONDS: Final = 10
+"""How long a process waits for a session, unless it has stated a longer limit."""
+LIMIT_MARK: Final = int.from_bytes(b"ottl")
+"""The first key of a shared advisory lock whose second key is that limit, so that other processes can read it."""
 DRIVER_ERRORS: Final = (OSError, asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError)
 
 _SETTINGS: Final = {
@@ -37,6 +41,8 @@ _SETTINGS: Final = {
     "tcp_keepalives_idle": "30",
     "tcp_keepalives_interval": "10",
     "tcp_keepalives_count": "3",
+    # Keepalives do not apply while a result is unsent, and its snapshot would stop all vacuuming for 15 minutes.
+    "tcp_user_timeout": "30s",
 }
 _SET_UP: Final = "".join(f"set {name} = '{value}';" for name, value in _SETTINGS.items())
 """Statements, because a pooler rejects or silently drops startup parameters."""
@@ -72,7 +78,8 @@ class Connector:
         """The URLs of the hosts that also acted as primaries when all were asked."""
         self._url = url
         self._set_up_statements = (
-            f"{_SET_UP} set ottla.format_version = {format_version}; select pg_advisory_lock_shared({SESSION_MARK})"
+            f"{_SET_UP} set ottla.format_version = {format_version}; "
+            f"select pg_advisory_lock_shared({SESSION_MARK}), pg_advisory_lock_shared({LIMIT_MARK}, {TIMEOUT_SECONDS})"
         )
         self._hosts_with_own_sessions: set[int] = set()
         self._is_suspect = False

@@ -11,14 +11,13 @@ from typing import Final, NamedTuple
 
 import asyncpg
 
-from ottla.cluster.connector import DRIVER_ERRORS, Connection, Connector, describe_error
+from ottla.cluster.connector import DRIVER_ERRORS, LIMIT_MARK, TIMEOUT_SECONDS, Connection, Connector, describe_error
 from ottla.cluster.database_url import parse_database_url
 from ottla.cluster.errors import ClusterError, DatabaseError, DatabaseFull, ServiceError
 from ottla.cluster.schema import FORMAT_VERSION
 
 __all__ = ["Connection", "Database", "DatabaseSession"]
 
-TIMEOUT_SECONDS: Final = 10.0
 IDLE_SECONDS: Final = 1.0
 """A connection that was unused for this long is tested first, because a firewall may have dropped it silently."""
 PING_SECONDS: Final = 2.0
@@ -105,6 +104,7 @@ class DatabaseSession:
         self._problem: str | None = None
         self._failure: _Failure | None = None
         self._used_at = -math.inf
+        self._stated_seconds = TIMEOUT_SECONDS
 
     @property
     def lasting_failure(self) -> DatabaseError | None:
@@ -126,6 +126,7 @@ class DatabaseSession:
             try:
                 connection = await self._live_connection()
                 with self._guard(connection, timeout):
+                    await self._state_limit(connection, max(math.ceil(timeout), TIMEOUT_SECONDS))
                     yield connection
             except DatabaseError as error:
                 self._failure = _Failure(error, self._failure is not None, time.monotonic())
@@ -158,10 +159,19 @@ class DatabaseSession:
                 await self._connection.execute("select")
         if self._connection is None or self._connection.is_closed():
             self.database.sessions.add(self)
-            self._connection = await self.database.connect()
+            self._connection, self._stated_seconds = await self.database.connect(), TIMEOUT_SECONDS
             with self._guard(self._connection, PING_SECONDS):  # the server may have closed it already
                 self._connection.add_log_listener(self._on_warning)
         return self._connection
+
+    async def _state_limit(self, connection: Connection, seconds: int) -> None:
+        """Tell other processes how long this one waits for a result. See `stalled_sessions.py`."""
+        if seconds != self._stated_seconds:
+            await connection.execute(
+                f"select pg_advisory_lock_shared({LIMIT_MARK}, {seconds}), "
+                f"pg_advisory_unlock_shared({LIMIT_MARK}, {self._stated_seconds})"
+            )
+            self._stated_seconds = seconds
 
     @contextmanager
     def _guard(self, connection: Connection, timeout: float) -> Iterator[None]:

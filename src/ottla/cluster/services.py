@@ -162,8 +162,7 @@ async def _create(session: DatabaseSession, database: Database, store: Store, cl
         services = await _read_cluster(connection, database, store)
         if services is None:
             services = Services(database, store, cluster_id, store_id, CREATING)
-            if not await connection.fetchval("select true from pg_namespace where nspname = 'ottla'"):
-                await connection.execute("create schema ottla")
+            await _create_schema(connection, database)
             await connection.execute(TABLES)
             insert = "insert into cluster (id, store_id, format_version, state) values ($1, $2, $3, $4)"
             await connection.execute(insert, cluster_id, store_id, version, CREATING)
@@ -172,6 +171,28 @@ async def _create(session: DatabaseSession, database: Database, store: Store, cl
     async with session.use() as connection:
         update = "update cluster set state = case state when $1 then $2 else state end returning state"
         return services._replace(state=await connection.fetchval(update, CREATING, state))
+
+
+async def _create_schema(connection: Connection, database: Database) -> None:
+    """An administrator may have created the schema for a role that cannot do so itself."""
+    ((role, name, may_create, may_use),) = await connection.fetch(
+        """select quote_ident(current_user), quote_ident(current_database()),
+                  has_database_privilege(current_database(), 'create'),
+                  (select has_schema_privilege(oid, 'create') and has_schema_privilege(oid, 'usage')
+                   from pg_namespace where nspname = 'ottla')"""
+    )
+    if may_use is None and may_create:
+        await connection.execute("create schema ottla")
+    elif may_use is None:
+        raise ClusterError(
+            f"the role {role} may not create the schema ottla in {database.name}; as an administrator, run "
+            f"`grant create on database {name} to {role}` or `create schema ottla authorization {role}`"
+        )
+    elif not may_use:
+        raise ClusterError(
+            f"the role {role} may not create tables in the schema ottla of {database.name}; as an administrator, run "
+            f"`grant all on schema ottla to {role}`"
+        )
 
 
 async def _read_cluster(connection: Connection, database: Database, store: Store) -> Services | None:

@@ -1,8 +1,11 @@
-"""Ends the database sessions in which a paused or unreachable Ottla process holds locks.
+"""Ends the database sessions in which a paused or unreachable Ottla process holds locks or a snapshot.
 
 PostgreSQL ends a session that is idle in a transaction, but only between two requests. A request consists of several
 messages, and the server waits for the next one, or for the client to read a result, without any limit. Locks on the
 broker's lease or on the cluster's row would then block its failover. So other processes apply the same limit there.
+
+A session that only reads keeps its snapshot meanwhile, so nothing in the database is vacuumed and a cap fills. A large
+result may rightly take long, so each session states how long its process waits for it, and is ended after that.
 """
 
 from __future__ import annotations
@@ -15,20 +18,26 @@ from typing import Final
 
 import asyncpg
 
-from ottla.cluster.connector import SESSION_MARK, STALL_SECONDS
+from ottla.cluster.connector import LIMIT_MARK, SESSION_MARK, STALL_SECONDS
 from ottla.cluster.database import Connection, Database
 from ottla.cluster.errors import ClusterError
 
 POLL_SECONDS: Final = 1.0
+UNSTATED_SECONDS: Final = 60
+"""The limit for the sessions of releases up to 0.6.0, which state none."""
 
-# A transaction that has locked or changed a row holds an exclusive lock on its own id. `set_config` silences the
-# warning about a session that another broker has just ended.
+# A transaction that has locked or changed a row holds an exclusive lock on its own id. PostgreSQL counts a session as
+# idle in its transaction while it still sends the end of a result. `set_config` silences the warning about a session
+# that another broker has just ended.
 _END: Final = f"""select set_config('client_min_messages', 'error', true), pid, pg_terminate_backend(pid)
     from pg_stat_activity as session
-    where datname = current_database() and state = 'active' and wait_event_type = 'Client'
+    where datname = current_database() and wait_event_type = 'Client'
+    and (state = 'active' or (state <> 'idle' and wait_event = 'ClientWrite'))
     and state_change < now() - $1::float * interval '1 second'
     and (select bool_or(locktype = 'advisory' and (classid::bigint << 32 | objid::bigint) = {SESSION_MARK})
-            and bool_or(mode = 'ExclusiveLock' and locktype <> 'virtualxid')
+            and (bool_or(mode = 'ExclusiveLock' and locktype <> 'virtualxid')
+                 or state_change < now() - interval '1 second' * coalesce(
+                    max(objid::bigint) filter (where locktype = 'advisory' and classid = {LIMIT_MARK}), $2::float))
          from pg_locks where pid = session.pid and granted)"""
 _IS_LOCK_AWAITED: Final = """select true from pg_stat_activity
     where datname = current_database() and wait_event_type = 'Lock'"""
@@ -39,8 +48,8 @@ _log = logging.getLogger(__name__)
 async def end_stalled_sessions(connection: Connection) -> None:
     """Roll back the transactions that have waited for their process too long. Other programs' are left alone."""
     try:
-        for _, process_id, _ in await connection.fetch(_END, STALL_SECONDS):
-            _log.warning("ended database session %d, in which a paused or unreachable broker held locks", process_id)
+        for _, process_id, _ in await connection.fetch(_END, STALL_SECONDS, UNSTATED_SECONDS):
+            _log.warning("ended database session %d, which waited for a paused or unreachable process", process_id)
     except asyncpg.InsufficientPrivilegeError as error:
         _log.debug("cannot end stalled sessions: %s", error)
 

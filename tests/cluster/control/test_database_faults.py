@@ -94,7 +94,7 @@ async def test_health_only_warns_of_a_snapshot_that_keeps_old_renewals(nodes, da
         return found if (found := await nodes.tool(read_health)).warnings else None
 
     health = await until(health_with_warnings)
-    assert f"session {backup.get_server_pid()} keeps old rows" in health.warnings[0]
+    assert f"session {backup.get_server_pid()} (from 127.0.0.1) keeps old rows" in health.warnings[0]
     assert health.problems == []
 
 

@@ -165,7 +165,8 @@ async def test_a_broker_that_joins_a_capped_cluster_accepts_records_only_after_i
 
 
 @on_loop
-async def test_a_dump_makes_producers_wait_until_it_ends(cluster):
+async def test_a_dump_makes_producers_wait_until_it_ends(cluster, monkeypatch):
+    monkeypatch.setattr(size_cap, "HOLDER_SECONDS", 0)
     node = await cluster.start(TP, settings=cap_of(5))
     async with cluster.services.database.session().transaction(600, is_snapshot=True) as dump:
         await dump.execute("set idle_in_transaction_session_timeout = 0; select from wal")
@@ -175,7 +176,7 @@ async def test_a_dump_makes_producers_wait_until_it_ends(cluster):
         assert is_waiting(node)
         cluster.clock.advance(size_cap.REPORT_AFTER_SECONDS)
         assert not await has_room_after_freeing(node)
-        assert "end any dump" in problems(node)
+        assert f"end database session {dump.get_server_pid()} ('ottla', from 127.0.0.1), whose" in problems(node)
     await until(lambda: has_room_after_freeing(node))
     assert not problems(node)
 

@@ -24,6 +24,7 @@ from ottla.cluster.data.usage import CAP_SETTING, LogUsage, Usage, read_oldest, 
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database import DatabaseSession
+from ottla.cluster.neighbours import HIDDEN_HOLDERS, describe_oldest_snapshot
 from ottla.health import Health, Problem, ProblemKind
 from ottla.model import NO_TIMESTAMP_MS, TopicPartition
 from ottla.storage.remote import (
@@ -46,6 +47,8 @@ PAUSE_FACTOR: Final = 10
 """Between two checks, at least this many times as long as the measurement took, unless producers are waiting."""
 QUERY_SECONDS: Final = 60.0
 REPORT_AFTER_SECONDS: Final = 15.0
+HOLDER_SECONDS: Final = 5.0
+"""A younger transaction is not named as the cause of such a wait."""
 
 _log = logging.getLogger(__name__)
 
@@ -120,6 +123,7 @@ class ClusterCap:
         async with self._session.transaction(QUERY_SECONDS, is_snapshot=True) as connection:
             usage = await read_usage(connection, is_in_database=self._resources.services.store.is_in_database)
             oldest = await read_oldest(connection, usage) if usage.size_bytes > limit_bytes else {}
+        holder = await self._find_snapshot_holder()
         self._checked_at = self._clock.monotonic()
         self._paused_until = self._checked_at + (self._checked_at - started_at) * PAUSE_FACTOR
         self._usage.limit_bytes = limit_bytes
@@ -134,14 +138,21 @@ class ClusterCap:
         was_exceeded, self.is_exceeded = self.is_exceeded, choice.kept_bytes > limit_bytes
         if self.is_exceeded and not was_exceeded:  # compaction skips active segments
             to_roll |= {name for name in keys if known[name].config.is_compacted}
-        self._admit(usage, choice.kept_bytes, committed_bytes)
+        self._admit(usage, choice.kept_bytes, committed_bytes, holder)
         for partition in [one for one in self._partitions if keys.get(one.log.partition) == one.key]:
             if self._resources.settings.integer(CAP_SETTING) != limit_bytes:
                 return None
             await self._shorten(partition, choice, usage.logs[partition.key], partition.log.partition in to_roll)
         return None
 
-    def _admit(self, usage: Usage, kept_bytes: int, committed_bytes: int) -> None:
+    async def _find_snapshot_holder(self) -> str | None:
+        """Name the session that may be the reason why producers have been waiting."""
+        if self._clock.monotonic() - self._full_since < REPORT_AFTER_SECONDS:
+            return None
+        async with self._session.use() as connection:
+            return await describe_oldest_snapshot(connection, seconds=HOLDER_SECONDS)
+
+    def _admit(self, usage: Usage, kept_bytes: int, committed_bytes: int, holder: str | None) -> None:
         """Allot room to producers. `committed_bytes` is the part of their bytes that `usage` includes."""
         limit_bytes, now = self._usage.limit_bytes, self._clock.monotonic()
         headroom_bytes = max(limit_bytes, MIN_HEADROOM_BYTES)
@@ -160,9 +171,10 @@ class ClusterCap:
             store = self._resources.services.store
             delay_ms = delete_delay_ms(self._resources.settings, store, is_urgent=True)
             remedy = f"unset {DELETE_DELAY}, " if store.is_in_database and delay_ms > SHORT_DELAY_MS else ""
+            remedy += f"end {holder}, whose snapshot keeps them" if holder else f"look for {HIDDEN_HOLDERS}"
             self._report(
                 f"producers wait, because deleted records are not freed yet: {usage.occupied_bytes} bytes are occupied "
-                f"under a cap of {limit_bytes}; {remedy}end any dump or other long transaction, or raise the cap"
+                f"under a cap of {limit_bytes}; {remedy}, or raise the cap"
             )
         else:
             self._report(None)

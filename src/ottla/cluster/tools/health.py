@@ -15,9 +15,10 @@ from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.metadata_log import load_state
 from ottla.cluster.control.reports import read_reports, wait_for_new_reports
 from ottla.cluster.data.usage import CAP_SETTING, read_usage
+from ottla.cluster.database import Connection
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.failover import explain_silent_leases, find_missing_standby
-from ottla.cluster.neighbours import describe_publications
+from ottla.cluster.neighbours import HIDDEN_HOLDERS, describe_oldest_snapshot, describe_publications
 from ottla.cluster.schema import ACTIVE
 from ottla.cluster.services import Services
 from ottla.cluster.store_owner import is_known, not_owner, read_claim
@@ -31,10 +32,6 @@ _TOTALS: Final = """select
     (select count(*) from garbage) as garbage_objects"""
 OLD_LEASE_VERSIONS: Final = 1500
 """For each broker, whose default lease is renewed that often in 50 minutes. Each of its commits visits them all."""
-_OLD_SNAPSHOT: Final = """select (
-        select pid from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()
-        and age(backend_xmin) >= $1 order by age(backend_xmin) desc limit 1)
-    where pg_stat_get_dead_tuples('lease'::regclass) >= $1"""
 
 
 class BrokerHealth(NamedTuple):
@@ -76,9 +73,7 @@ async def read_health(services: Services) -> ClusterHealth:
         reports = await read_reports(connection)
         totals = await connection.fetchrow(_TOTALS)
         warnings = await describe_publications(connection)
-        with suppress(*UNAVAILABLE_FUNCTION):  # the server may hide its sessions
-            old_snapshots = await connection.fetch(_OLD_SNAPSHOT, OLD_LEASE_VERSIONS * max(len(live), 1))
-            warnings += [_describe_old_snapshot(process_id) for (process_id,) in old_snapshots]
+        warnings += await _describe_old_snapshot(connection, OLD_LEASE_VERSIONS * max(len(live), 1))
     async with session.transaction(SCAN_SECONDS, is_snapshot=True) as connection:
         usage = await read_usage(connection, is_in_database=services.store.is_in_database)
     led = Counter(one.leader for topic in metadata.topics() for one in topic.partitions)
@@ -116,11 +111,14 @@ def _describe(broker: BrokerImage, live: set[UUID], partitions: int) -> BrokerHe
     return BrokerHealth(broker.node_id, address, state, partitions)
 
 
-def _describe_old_snapshot(process_id: int | None) -> str:
-    holder = f"the transaction of database session {process_id}"
-    if process_id is None:
-        holder = "a long transaction, a standby or a replication slot"
-    return f"{holder} keeps old rows from being vacuumed, which slows every commit; end it, unless it is a backup"
+async def _describe_old_snapshot(connection: Connection, versions: int) -> list[str]:
+    with suppress(*UNAVAILABLE_FUNCTION):  # the server may hide its statistics
+        if await connection.fetchval("select pg_stat_get_dead_tuples('lease'::regclass) >= $1", versions):
+            holder = await describe_oldest_snapshot(connection, transactions=versions) or HIDDEN_HOLDERS
+            return [
+                f"{holder} keeps old rows from being vacuumed, which slows every commit; end it, unless it is a backup"
+            ]
+    return []
 
 
 def _find_problems(state: str, brokers: list[BrokerHealth], partitions: int) -> list[str]:
