@@ -84,6 +84,7 @@ class Server:
         self._offload.stalls = self.timers.stalls
         self.request_memory: RequestMemory | None = None
         self._engine = self._create_engine(filesystem)
+        self._offload.waits = self._engine.health.waits
         self._broker: Broker | None = None
         self._next_tick: asyncio.TimerHandle | None = None
 

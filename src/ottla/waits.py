@@ -6,21 +6,49 @@ which the whole process was paused is not held against a disk. `docs/design/wait
 
 from __future__ import annotations
 
+import sys
+import time
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from threading import get_ident
 from typing import Final, final
 
 TICK_SECONDS: Final = 1
 AWAITED_SECONDS: Final = 30
 """The limit if clients wait: their default `request.timeout.ms`."""
 BACKGROUND_SECONDS: Final = 300
-"""The limit for one step of background work, which may have to write or delete gigabytes."""
+"""The limit for one step of background work, in which a single system call may write or delete gigabytes."""
+
+
+@final
+class Awaited:
+    """Marks work for `Offload.submit` that clients wait for. `what` is as in `Waits.begin`."""
+
+    __slots__ = ("_work", "what")
+
+    def __init__(self, what: str, work: Callable[[], None]) -> None:
+        self.what = what
+        self._work = work
+
+    def __call__(self) -> None:
+        self._work()
 
 
 @final
 class Wait:
     """One outstanding operation, until `end` or the end of its `with` block."""
 
-    __slots__ = ("_outstanding", "is_awaited", "limit_seconds", "on_overdue", "seconds", "what")
+    __slots__ = (
+        "_cpu_seconds",
+        "_outstanding",
+        "cpu_clock",
+        "is_awaited",
+        "limit_seconds",
+        "on_overdue",
+        "seconds",
+        "what",
+    )
 
     def __init__(
         self,
@@ -36,6 +64,16 @@ class Wait:
         self.limit_seconds = limit_seconds
         self.on_overdue = on_overdue
         self.seconds = 0
+        self.cpu_clock: Callable[[], float] | None = None
+        self._cpu_seconds = 0.0
+
+    def tick(self) -> None:
+        self.seconds += TICK_SECONDS
+        if self.cpu_clock is not None:
+            with suppress(OSError):  # the thread has just ended
+                cpu_seconds = self.cpu_clock()
+                if cpu_seconds != self._cpu_seconds:
+                    self._cpu_seconds, self.seconds = cpu_seconds, 0
 
     def note_progress(self) -> None:
         """Start the limit anew, so that a long operation is overdue only if it stands still."""
@@ -73,10 +111,17 @@ class Waits:
         self._outstanding[wait] = None
         return wait
 
+    def begin_on_thread(self, what: str, is_awaited: bool = False) -> Wait:
+        """Track the calling thread's work. On Linux it makes progress whenever it uses CPU time, however little."""
+        wait = self.begin(what, is_awaited)
+        if sys.platform == "linux":
+            wait.cpu_clock = partial(time.clock_gettime, time.pthread_getcpuclockid(get_ident()))
+        return wait
+
     def tick(self) -> None:
         """Age all operations by `TICK_SECONDS`."""
         for wait in self._outstanding.copy():
-            wait.seconds += TICK_SECONDS
+            wait.tick()
 
     def overdue(self) -> list[Wait]:
         """Return the operations that are past their limit, oldest first."""

@@ -46,10 +46,11 @@ class SecureListeners:
     async def _with_sasl(self, listener: Listener, kafka: KafkaDialect) -> SaslDialect:
         broker = self._broker
         store = MetadataCredentials(broker.metadata, broker.clock)
-        mechanisms = await asyncio.to_thread(load_mechanisms, broker.config, listener.name, store, broker.clock)
+        with broker.health.waits.begin(f"loading the SASL settings and keys of {listener.name}", is_awaited=True):
+            mechanisms = await asyncio.to_thread(load_mechanisms, broker.config, listener.name, store, broker.clock)
         for mechanism in mechanisms.values():
             if mechanism.start is not None:
-                mechanism.start(broker.timers)
+                mechanism.start(broker.timers, broker.health.waits)
         self.sasl[listener.name] = SaslDialect(kafka, mechanisms, self._sasl_workers)
         return self.sasl[listener.name]
 

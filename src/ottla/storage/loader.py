@@ -173,7 +173,8 @@ class LogLoader:
         """Recover one log on a pool thread. It gets its own descriptor cache, so no lock is needed."""
         location = self.registry.location(partition)
         try:
-            return self._load(partition, location, OpenFiles(self._context.filesystem, RECOVERY_OPEN_FILES))
+            with self._context.health.waits.begin_on_thread(f"the recovery of {partition}"):
+                return self._load(partition, location, OpenFiles(self._context.filesystem, RECOVERY_OPEN_FILES))
         except KafkaStorageError as error:
             self.report_failed_open(partition, error, self.log)
             return None

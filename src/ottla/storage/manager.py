@@ -76,6 +76,7 @@ from ottla.storage.partitions.location import Creation, Ownership, Removal, coll
 from ottla.storage.partitions.moves import LogMoves
 from ottla.storage.partitions.registry import PartitionRegistry
 from ottla.storage.shutdown import prepare_close, shut_down
+from ottla.waits import Awaited
 
 if TYPE_CHECKING:
     from ottla.storage.cleanup.size_cap import CapUsage
@@ -120,7 +121,7 @@ class LogManager:
         health = Health()
         self._flusher = Flusher(
             offload,
-            max_concurrent=flush_concurrency(filesystem.descriptor_limit()),
+            max_concurrent=flush_concurrency(filesystem.descriptor_limit() // max(1, len(config.log_dirs))),
             health=health,
             is_awaited=config.flushes_before_ack,
         )
@@ -455,7 +456,7 @@ class LogManager:
             return
         if load is not None and not self._background.is_stopping:
             loaded = self._new_ticket()
-            self._background.submit(load, lambda _: loaded.settle())
+            self._background.submit(Awaited("a read from disk", load), lambda _: loaded.settle())
             raise Pending(loaded)
 
     def _new_ticket(self) -> Ticket:

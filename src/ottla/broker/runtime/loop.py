@@ -1,23 +1,24 @@
 """Event-loop implementations of blocking work and timers.
 
 `LoopOffload` runs blocking work on threads and reports completion on the loop. `LoopTimers` drives the timer heap with
-at most one loop timer, so an idle broker never wakes up.
+at most one loop timer.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Final
 
 from ottla.broker.runtime.async_fsync import AsyncFsync
-from ottla.broker.runtime.stalls import Stalls
+from ottla.broker.runtime.stalls import Stalls, callback_name
+from ottla.broker.runtime.threads import Threads
 from ottla.broker.runtime.time_slices import Steps, T, TimeSlices
 from ottla.clock import Clock, Timer, Timers
 from ottla.engine import Sync
+from ottla.waits import Awaited, Wait, Waits
 
-THREADS: Final = 8
 SYNCED_BY_THREADS: Final = 64
 """The number of fsyncs run on threads before switching to asynchronous I/O."""
 SHORTEST_SECONDS: Final = 0.001
@@ -27,25 +28,31 @@ SHORTEST_SECONDS: Final = 0.001
 class LoopOffload:
     """The `engine.Offload` of an event loop. Threads start on demand."""
 
-    __slots__ = ("_executor", "_is_closed", "_kernel", "_loop", "_synced_by_threads", "stalls")
+    __slots__ = ("_is_closed", "_kernel", "_loop", "_synced_by_threads", "_threads", "stalls", "waits")
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._is_closed = False
         self.stalls = Stalls()
+        self.waits = Waits()
         self._kernel = AsyncFsync(loop)
         self._synced_by_threads = 0
-        self._executor = ThreadPoolExecutor(THREADS, thread_name_prefix="ottla-blocking")
+        self._threads = Threads(loop)
 
     def submit(self, work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
         """Run `work` on a thread, then `done` on the loop with what it raised. Neither is run after `close`."""
-        if not self._is_closed:
-            self._executor.submit(self._run, work, done)
+        if self._is_closed:
+            return
+        if isinstance(work, Awaited):
+            self._threads.submit(work, partial(self._complete, done, self.waits.begin(work.what, is_awaited=True)))
+        else:
+            self._threads.submit(partial(self._run_in_background, work), partial(self._complete, done, None))
 
     def sync(self, syncs: Sequence[Sync]) -> None:
         """Sync open files, then run each callback on the loop. Does nothing after `close`.
 
-        Threads run the first fsyncs, because setting up asynchronous I/O would delay startup.
+        The caller tracks the wait, because it knows the disk. Threads run the first fsyncs, because setting up
+        asynchronous I/O would delay startup.
         """
         if self._is_closed:
             return
@@ -54,7 +61,7 @@ class LoopOffload:
             begun = self._kernel.begin(syncs)
         self._synced_by_threads += len(syncs) - begun
         for file, done in syncs[begun:]:
-            self.submit(file.sync, done)
+            self._threads.submit(file.sync, partial(self._complete, done, None))
 
     def call_soon(self, callback: Callable[[], None]) -> None:
         """Run `callback` on the loop after the current callbacks."""
@@ -67,17 +74,17 @@ class LoopOffload:
         """Wait for submitted work; its callbacks still run on the loop."""
         self._is_closed = True
         self._kernel.close()
-        self._executor.shutdown(wait=True)
+        self._threads.close()
 
-    def _run(self, work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
-        error: BaseException | None = None
-        try:
+    def _run_in_background(self, work: Callable[[], None]) -> None:
+        with self.waits.begin_on_thread(f"background work ({callback_name(work)})"):
             work()
-        except BaseException as raised:
-            error = raised
-        self._loop.call_soon_threadsafe(self._complete, done, error)
 
-    def _complete(self, done: Callable[[BaseException | None], None], error: BaseException | None) -> None:
+    def _complete(
+        self, done: Callable[[BaseException | None], None], wait: Wait | None, error: BaseException | None
+    ) -> None:
+        if wait is not None:
+            wait.end()
         started_at = self.stalls.begin()
         done(error)
         if self.stalls.is_stall(started_at):

@@ -95,7 +95,11 @@ class Stalls:
 
     def report_callback(self, started_at: float, callback: object) -> None:
         """Record a stall under the name of the function that caused it."""
-        while isinstance(callback, partial):
-            callback = callback.func
-        name = str(getattr(callback, "__qualname__", type(callback).__name__))
-        self.report(started_at, name.partition(".<locals>")[0])
+        self.report(started_at, callback_name(callback))
+
+
+def callback_name(callback: object) -> str:
+    """Return the name of a function, or of the one that defines it."""
+    while isinstance(callback, partial):
+        callback = callback.func
+    return str(getattr(callback, "__qualname__", type(callback).__name__)).partition(".<locals>")[0]

@@ -20,9 +20,11 @@ from ottla._version import __version__
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.values import ConfigError
+from ottla.waits import Waits
 
 JWKS_URL: Final = "sasl.oauthbearer.jwks.endpoint.url"
 FETCH_TIMEOUT_SECONDS: Final = 10.0
+HANG_SECONDS: Final = 60
 WAIT_SECONDS: Final = 2.0
 """How long after a refresh begins logins wait for it. Later ones use the cached keys."""
 CHECK_SECONDS: Final = 0.5
@@ -62,6 +64,7 @@ class SigningKeys:
         self._thread: threading.Thread | None = None
         self._wait_until = 0.0
         self._is_failing = False
+        self._waits = Waits()
         self._keys = self._first_fetch()
         self._fetched_at = self._retry_at = clock.monotonic()
         if not self._keys:
@@ -73,13 +76,14 @@ class SigningKeys:
             self._start_refresh(self._retry_at, is_periodic=False).join(max(0.0, self._wait_until - time.monotonic()))
         return self._matching(key_id)
 
-    def keep_fresh(self, timers: Timers) -> None:
+    def keep_fresh(self, timers: Timers, waits: Waits) -> None:
         """Refresh the keys from now on without logins, so that an outage finds recent ones. Does not block."""
+        self._waits = waits
         now = self._clock.monotonic()
         due_at = max(self._fetched_at + self._max_age, self._retry_at if self._is_failing else 0.0)
         if now >= due_at:
             self._start_refresh(due_at, is_periodic=True)
-        timers.call_at(max(due_at, now + CHECK_SECONDS), partial(self.keep_fresh, timers))
+        timers.call_at(max(due_at, now + CHECK_SECONDS), partial(self.keep_fresh, timers, waits))
 
     def _matching(self, key_id: str | None) -> list[Jwk]:
         return [key for key in self._keys if key_id is None or key.get("kid") == key_id]
@@ -99,7 +103,9 @@ class SigningKeys:
     def _refresh(self, is_periodic: bool) -> None:
         previous = self._keys
         try:
-            self._keys = self._fetch()
+            # The timeout applies to each read, so it ends neither a name lookup nor a response that trickles.
+            with self._waits.begin(f"a request to {JWKS_URL}", limit_seconds=HANG_SECONDS):
+                self._keys = self._fetch()
         except ConfigError as error:
             if not self._is_failing:
                 _log.warning("%s; keeping the cached keys and retrying", error)

@@ -16,6 +16,7 @@ from ottla.security.sasl.exchange import ServerExchange
 from ottla.security.sasl.oauthbearer import OAuthBearerServer
 from ottla.security.sasl.plain import PlainServer
 from ottla.security.sasl.scram import HASHES, CredentialStore, ScramServer
+from ottla.waits import Waits
 
 _log = logging.getLogger(__name__)
 
@@ -25,7 +26,7 @@ class ServerMechanism(NamedTuple):
 
     new_exchange: Callable[[], ServerExchange]
     max_session_ms: int
-    start: Callable[[Timers], None] | None = None
+    start: Callable[[Timers, Waits], None] | None = None
     """Starts its background work. Call it on the event loop."""
 
 

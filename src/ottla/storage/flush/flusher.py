@@ -3,6 +3,7 @@
 A flush starts after the event loop's current callbacks, so appends of one iteration share it and flushes of several
 logs are submitted together. Appends that arrive while it runs share the next one. Deferred flushes, for which no
 request waits, have a queue of their own and an eighth of the concurrent flushes, so neither kind holds up the other.
+Each log directory has its own queues and limit, so that a hung disk holds up only its own logs.
 
 Most flushes sync one open file and go to the kernel (`Offload.sync`); the others run on a thread. A flush that cannot
 open a file is retried after a pause. A failed sync is passed to the log.
@@ -29,11 +30,12 @@ from ottla.storage.fs.file_cache import SegmentFile
 from ottla.storage.fs.files import File, FileSystem, is_out_of_descriptors
 from ottla.storage.fs.rename_lock import RenameLock
 from ottla.system import SyncNotStarted
+from ottla.waits import Wait
 
 _log = logging.getLogger(__name__)
 
 MAX_CONCURRENT_FLUSHES = 64  # not `Final`: the simulation lowers it
-"""Limits concurrent flushes, because each keeps its files open."""
+"""Limits the concurrent flushes of a log directory, because each keeps its files open."""
 _DEFERRED_DIVISOR: Final = 8
 """Deferred flushes get this fraction of them. More would delay the others in the disk's queue."""
 PAUSE_SECONDS: Final = 0.1
@@ -59,9 +61,11 @@ class FlushWork:
         "_replacements",
         "_side_files",
         "callbacks",
+        "disk",
         "end_offset",
         "lacks_replacement",
         "started_at",
+        "wait",
     )
 
     def __init__(self, filesystem: FileSystem, end_offset: int, files: Sequence[SegmentFile]) -> None:
@@ -73,6 +77,9 @@ class FlushWork:
         """True if an error prevented replacing a small file, which a later flush must retry."""
         self.callbacks: list[Callable[[], None]] | None = None
         """See `Flusher.after_flush`."""
+        self.disk: _Disk | None = None
+        """Set by the flusher, as is `wait`."""
+        self.wait: Wait | None = None
         self._filesystem = filesystem
         self._files: list[tuple[SegmentFile, File]] = []
         self._new_files: list[str] = []
@@ -167,6 +174,9 @@ class Flushable(Protocol):
     def partition(self) -> TopicPartition: ...
 
     @property
+    def directory(self) -> str: ...
+
+    @property
     def failure(self) -> KafkaError | None: ...
 
     @property
@@ -182,6 +192,24 @@ class Flushable(Protocol):
         """Handle a flush that could not start."""
 
 
+def describe_sync(log_directory: str) -> str:
+    """Name the wait for a disk, which flushes and the journal share."""
+    return f"an fsync in {log_directory}"
+
+
+class _Disk:
+    """The flushes of one log directory."""
+
+    __slots__ = ("begun", "deferred", "deferred_begun", "queue", "syncing")
+
+    def __init__(self, path: str) -> None:
+        self.syncing = describe_sync(path)
+        self.queue: deque[Flushable] = deque()
+        self.deferred: OrderedDict[Flushable, None] = OrderedDict()
+        self.begun = 0
+        self.deferred_begun: set[Flushable] = set()
+
+
 def flush_concurrency(descriptor_limit: int) -> int:
     """Return the number of concurrent flushes that a file descriptor limit allows."""
     return max(1, min(MAX_CONCURRENT_FLUSHES, descriptor_limit // 8))
@@ -195,11 +223,9 @@ class Flusher:
     """Flushes logs off the event loop. All methods are called on the loop."""
 
     __slots__ = (
-        "_begun",
         "_blocked",
         "_callbacks",
-        "_deferred",
-        "_deferred_begun",
+        "_disks",
         "_health",
         "_is_awaited",
         "_is_beginning",
@@ -207,7 +233,6 @@ class Flusher:
         "_offload",
         "_pause",
         "_pauses_left",
-        "_queue",
         "_waiting",
         "_when_idle",
         "observer",
@@ -231,10 +256,7 @@ class Flusher:
         self._offload = offload
         self._max_concurrent = max_concurrent
         self._pause = pause
-        self._begun = 0
-        self._queue: deque[Flushable] = deque()
-        self._deferred: OrderedDict[Flushable, None] = OrderedDict()
-        self._deferred_begun: set[Flushable] = set()
+        self._disks: dict[str, _Disk] = {}
         self._is_beginning = False
         """True while `_begin_queued` is scheduled."""
         self._waiting: list[Callable[[], None]] = []
@@ -260,7 +282,8 @@ class Flusher:
         elif state == RUNNING:
             log.flush_state = RUNNING_AND_REQUESTED
         elif state == DEFERRED:
-            del self._deferred[log]
+            for disk in self._disks.values():  # the log may have moved since
+                disk.deferred.pop(log, None)
             self._enqueue(log)
 
     def defer(self, log: Flushable) -> None:
@@ -268,7 +291,7 @@ class Flusher:
         if log.flush_state == IDLE:
             self.running += 1
             log.flush_state = DEFERRED
-            self._deferred[log] = None
+            self._disk_of(log).deferred[log] = None
             self._begin_soon()
         elif log.flush_state == RUNNING:
             log.flush_state = RUNNING_AND_REQUESTED
@@ -297,8 +320,18 @@ class Flusher:
 
     def _enqueue(self, log: Flushable) -> None:
         log.flush_state = SCHEDULED
-        self._queue.append(log)
+        self._disk_of(log).queue.append(log)
         self._begin_soon()
+
+    def _disk_of(self, log: Flushable) -> _Disk:
+        path = log.directory.rpartition("/")[0]
+        disk = self._disks.get(path)
+        if disk is None:
+            disk = self._disks[path] = _Disk(path)
+        return disk
+
+    def _has_waiters(self, log: Flushable) -> bool:
+        return self._is_awaited or log.partition == METADATA_PARTITION
 
     def _begin_soon(self) -> None:
         if not self._is_beginning:
@@ -309,28 +342,33 @@ class Flusher:
         """Start queued flushes, up to the concurrency limit."""
         self._is_beginning = False
         syncs: list[Sync] = []
-        while self._begun < self._max_concurrent:
-            is_deferred = bool(self._deferred) and len(self._deferred_begun) * _DEFERRED_DIVISOR < self._max_concurrent
+        for disk in list(self._disks.values()):  # the callbacks of a failed log may add one
+            self._begin_on(disk, syncs)
+        if syncs:
+            self._offload.sync(syncs)
+
+    def _begin_on(self, disk: _Disk, syncs: list[Sync]) -> None:
+        while disk.begun < self._max_concurrent:
+            is_deferred = bool(disk.deferred) and len(disk.deferred_begun) * _DEFERRED_DIVISOR < self._max_concurrent
             if is_deferred:
-                log = self._deferred.popitem(last=False)[0]
+                log = disk.deferred.popitem(last=False)[0]
                 log.flush_state = SCHEDULED
-            elif self._queue:
-                log = self._queue.popleft()
+            elif disk.queue:
+                log = disk.queue.popleft()
             else:
                 break
             work = self._begin(log)
             if work is None:
                 continue
-            self._begun += 1
+            disk.begun += 1
             if is_deferred:
-                self._deferred_begun.add(log)
+                disk.deferred_begun.add(log)
+            work.disk, work.wait = disk, self._health.waits.begin(disk.syncing, self._has_waiters(log))
             file = work.only_file
             if file is None:
                 self._run(log, work)
             else:
                 syncs.append((file, partial(self._finish, log, work)))
-        if syncs:
-            self._offload.sync(syncs)
 
     def _begin(self, log: Flushable) -> FlushWork | None:
         """Return the log's flush work, or None if it cannot be flushed now."""
@@ -377,8 +415,11 @@ class Flusher:
             self._try_again(log, partial(self._run_again, log, work, error), error)
             return
         self._unblock(log)
-        self._begun -= 1
-        self._deferred_begun.discard(log)
+        disk, wait = work.disk, work.wait
+        assert disk is not None and wait is not None
+        wait.end()
+        disk.begun -= 1
+        disk.deferred_begun.discard(log)
         if self.observer is not None and work.started_at:
             self.observer(time.perf_counter() - work.started_at)
         try:
@@ -390,7 +431,7 @@ class Flusher:
                 self._enqueue(log)
             else:
                 self._set_idle(log)
-                if self._queue or self._deferred:
+                if disk.queue or disk.deferred:
                     self._begin_soon()
 
     def _run_again(self, log: Flushable, work: FlushWork, error: BaseException | None) -> None:
@@ -403,7 +444,7 @@ class Flusher:
         message = f"flushes wait for a file that cannot be opened: {error}"
         if is_out_of_descriptors(error):
             message = f"flushes wait for file descriptors; raise the limit of open files: {error}"
-        is_awaited = self._is_awaited or log.partition == METADATA_PARTITION
+        is_awaited = self._has_waiters(log)
         self._health.report(Problem(ProblemKind.FLUSH, log.partition, f"{log.partition}: {message}", is_awaited), _log)
         self._blocked.add(log)
         self._waiting.append(flush)

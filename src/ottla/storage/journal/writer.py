@@ -21,7 +21,7 @@ from typing import Final
 from ottla.health import Problem, ProblemKind
 from ottla.model import TopicId
 from ottla.storage.background_tasks import BackgroundTasks
-from ottla.storage.flush.flusher import IDLE
+from ottla.storage.flush.flusher import IDLE, describe_sync
 from ottla.storage.fs.files import may_exist
 from ottla.storage.journal.file import JournalFile, affordable_bytes, partition_paths, remove_journal, sync_deleted
 from ottla.storage.journal.gathering import MAX_WAIT_SECONDS, Gathering
@@ -31,6 +31,7 @@ from ottla.storage.log.journal_link import JournalLink
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import DELETED_SUFFIX, LOG_SUFFIX, Segment, format_offset
 from ottla.storage.logdir.directory import LocalLogDirectory
+from ottla.waits import Wait
 
 _log = logging.getLogger(__name__)
 
@@ -181,6 +182,7 @@ class Journal:
         """The live generations: the current one, preceded by the one that is being checkpointed."""
         self._directory = directory
         self._path = f"{directory.path}/{FILE_NAME}"
+        self._syncing = describe_sync(directory.path)
         self._max_bytes = max_bytes
         self._context = context
         self._background = background
@@ -254,7 +256,8 @@ class Journal:
             self._end_frame()
             return
         parts = frame.build(file.journal_id, generation.number)
-        done = partial(self._on_frame_synced, written, time.perf_counter())
+        wait = self._context.health.waits.begin(self._syncing, is_awaited=True)
+        done = partial(self._on_frame_synced, written, wait, time.perf_counter())
         assert generation.position + frame.size_bytes <= generation.end, "the frame would overrun its half"
         self._is_frame_in_flight = True
         try:
@@ -302,7 +305,8 @@ class Journal:
         generation.note_entry(link, active.base_offset)
         return True
 
-    def _on_frame_synced(self, written: Written, started_at: float, error: BaseException | None) -> None:
+    def _on_frame_synced(self, written: Written, wait: Wait, started_at: float, error: BaseException | None) -> None:
+        wait.end()
         self._is_frame_in_flight = False
         if self.observer is not None:
             self.observer(time.perf_counter() - started_at)

@@ -1,0 +1,81 @@
+"""The threads for blocking work.
+
+A few threads suffice while disks respond, and more would only compete for them. But a hung disk keeps every thread that
+touches it, and would soon have them all. So when no job has finished for a second, the running and queued ones stop
+counting against the limit, and work for other disks gets new threads.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final
+
+THREADS: Final = 8
+MAX_THREADS: Final = 512
+"""Including the stuck ones."""
+STUCK_SECONDS: Final = 1.0
+
+
+class _Job:
+    def __init__(self, work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
+        self.work = work
+        self.done = done
+
+
+class Threads:
+    """Runs jobs in the order of their arrival. All methods are called on the event loop."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._executor = ThreadPoolExecutor(MAX_THREADS, thread_name_prefix="ottla-blocking")
+        self._queue: deque[_Job] = deque()
+        self._counted: set[_Job] = set()
+        self._has_progressed = False
+        self._is_watching = False
+
+    def submit(self, work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
+        """Run `work` on a thread, then `done` on the loop with what it raised."""
+        self._queue.append(_Job(work, done))
+        self._start_queued()
+
+    def close(self) -> None:
+        """Run the queued jobs, and wait for all."""
+        self._start_all()
+        self._executor.shutdown(wait=True)
+
+    def _start_queued(self) -> None:
+        while self._queue and len(self._counted) < THREADS:
+            self._counted.add(job := self._queue.popleft())
+            self._executor.submit(self._run, job)
+        if self._queue and not self._is_watching:
+            self._is_watching, self._has_progressed = True, False
+            self._loop.call_later(STUCK_SECONDS, self._check_progress)
+
+    def _check_progress(self) -> None:
+        self._is_watching = False
+        if self._queue and not self._has_progressed:
+            self._start_all()
+        self._start_queued()
+
+    def _start_all(self) -> None:
+        self._counted.clear()
+        while self._queue:
+            self._executor.submit(self._run, self._queue.popleft())
+
+    def _run(self, job: _Job) -> None:
+        """Runs on a thread."""
+        error: BaseException | None = None
+        try:
+            job.work()
+        except BaseException as raised:
+            error = raised
+        self._loop.call_soon_threadsafe(self._complete, job, error)
+
+    def _complete(self, job: _Job, error: BaseException | None) -> None:
+        self._counted.discard(job)
+        self._has_progressed = True
+        self._start_queued()
+        job.done(error)
