@@ -36,7 +36,7 @@ class Awaited:
 
 
 @final
-class Wait:
+class OutsideWait:
     """One outstanding operation, until `end` or the end of its `with` block."""
 
     __slots__ = (
@@ -52,7 +52,7 @@ class Wait:
 
     def __init__(
         self,
-        outstanding: dict[Wait, None],
+        outstanding: dict[OutsideWait, None],
         what: str,
         is_awaited: bool,
         limit_seconds: int,
@@ -82,7 +82,7 @@ class Wait:
     def end(self) -> None:
         self._outstanding.pop(self, None)
 
-    def __enter__(self) -> Wait:
+    def __enter__(self) -> OutsideWait:
         return self
 
     def __exit__(self, *exception: object) -> None:
@@ -96,22 +96,22 @@ class Waits:
     __slots__ = ("_outstanding",)
 
     def __init__(self) -> None:
-        self._outstanding: dict[Wait, None] = {}  # a dict as an ordered set
+        self._outstanding: dict[OutsideWait, None] = {}  # a dict as an ordered set
 
     def begin(
         self, what: str, is_awaited: bool = False, limit_seconds: int = 0, on_overdue: Callable[[], None] | None = None
-    ) -> Wait:
+    ) -> OutsideWait:
         """Track an operation. `what` names its kind and completes "... has not finished", as in "an fsync in /data".
 
         If clients wait for it (`is_awaited`), being overdue is an outage, and the default limit is shorter.
         `on_overdue` runs once, on the loop, and may abort the operation.
         """
         default_seconds = AWAITED_SECONDS if is_awaited else BACKGROUND_SECONDS
-        wait = Wait(self._outstanding, what, is_awaited, limit_seconds or default_seconds, on_overdue)
+        wait = OutsideWait(self._outstanding, what, is_awaited, limit_seconds or default_seconds, on_overdue)
         self._outstanding[wait] = None
         return wait
 
-    def begin_on_thread(self, what: str, is_awaited: bool = False) -> Wait:
+    def begin_on_thread(self, what: str, is_awaited: bool = False) -> OutsideWait:
         """Track the calling thread's work. On Linux it makes progress whenever it uses CPU time, however little."""
         wait = self.begin(what, is_awaited)
         if sys.platform == "linux":
@@ -123,6 +123,6 @@ class Waits:
         for wait in self._outstanding.copy():
             wait.tick()
 
-    def overdue(self) -> list[Wait]:
+    def overdue(self) -> list[OutsideWait]:
         """Return the operations that are past their limit, oldest first."""
         return [wait for wait in self._outstanding.copy() if wait.seconds > wait.limit_seconds]

@@ -17,7 +17,7 @@ from ottla.broker.runtime.threads import Threads
 from ottla.broker.runtime.time_slices import Steps, T, TimeSlices
 from ottla.clock import Clock, Timer, Timers
 from ottla.engine import Sync
-from ottla.waits import Awaited, Wait, Waits
+from ottla.waits import Awaited, OutsideWait, Waits
 
 SYNCED_BY_THREADS: Final = 64
 """The number of fsyncs run on threads before switching to asynchronous I/O."""
@@ -71,7 +71,7 @@ class LoopOffload:
         self._loop.call_later(seconds, callback)
 
     def close(self) -> None:
-        """Wait for submitted work; its callbacks still run on the loop."""
+        """OutsideWait for submitted work; its callbacks still run on the loop."""
         self._is_closed = True
         self._kernel.close()
         self._threads.close()
@@ -81,7 +81,7 @@ class LoopOffload:
             work()
 
     def _complete(
-        self, done: Callable[[BaseException | None], None], wait: Wait | None, error: BaseException | None
+        self, done: Callable[[BaseException | None], None], wait: OutsideWait | None, error: BaseException | None
     ) -> None:
         if wait is not None:
             wait.end()

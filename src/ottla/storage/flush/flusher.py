@@ -30,7 +30,7 @@ from ottla.storage.fs.file_cache import SegmentFile
 from ottla.storage.fs.files import File, FileSystem, is_out_of_descriptors
 from ottla.storage.fs.rename_lock import RenameLock
 from ottla.system import SyncNotStarted
-from ottla.waits import Wait
+from ottla.waits import OutsideWait
 
 _log = logging.getLogger(__name__)
 
@@ -79,7 +79,7 @@ class FlushWork:
         """See `Flusher.after_flush`."""
         self.disk: _Disk | None = None
         """Set by the flusher, as is `wait`."""
-        self.wait: Wait | None = None
+        self.wait: OutsideWait | None = None
         self._filesystem = filesystem
         self._files: list[tuple[SegmentFile, File]] = []
         self._new_files: list[str] = []

@@ -31,7 +31,7 @@ from ottla.storage.log.journal_link import JournalLink
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import DELETED_SUFFIX, LOG_SUFFIX, Segment, format_offset
 from ottla.storage.logdir.directory import LocalLogDirectory
-from ottla.waits import Wait
+from ottla.waits import OutsideWait
 
 _log = logging.getLogger(__name__)
 
@@ -305,7 +305,9 @@ class Journal:
         generation.note_entry(link, active.base_offset)
         return True
 
-    def _on_frame_synced(self, written: Written, wait: Wait, started_at: float, error: BaseException | None) -> None:
+    def _on_frame_synced(
+        self, written: Written, wait: OutsideWait, started_at: float, error: BaseException | None
+    ) -> None:
         wait.end()
         self._is_frame_in_flight = False
         if self.observer is not None:
