@@ -517,7 +517,7 @@ class Offload(Protocol):
     def submit(self, work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
         """Run `work` off the loop, then call `done` on the loop with its exception or None.
 
-        Wrap work that clients wait for in `waits.Awaited`, so that it is an outage if it hangs.
+        Wrap work that clients wait for in `waits.AwaitedWork`, so that it is an outage if it hangs.
         """
 
     def sync(self, syncs: Sequence[Sync]) -> None:

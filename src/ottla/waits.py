@@ -22,7 +22,7 @@ BACKGROUND_SECONDS: Final = 300
 
 
 @final
-class Awaited:
+class AwaitedWork:
     """Marks work for `Offload.submit` that clients wait for. `what` is as in `Waits.begin`."""
 
     __slots__ = ("_work", "what")

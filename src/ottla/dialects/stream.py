@@ -28,7 +28,7 @@ from ottla.dialects.request_memory import RequestMemory
 from ottla.dialects.session import Encryption, Part, Session
 from ottla.engine import FileSpan, Offload
 from ottla.system import SEND_MORE, BorrowedSocket, send_file
-from ottla.waits import Awaited
+from ottla.waits import AwaitedWork
 
 SENDFILE_FROM_BYTES: Final = 32 * 1024
 """Smaller spans are cheaper to read and join into one write."""
@@ -488,7 +488,7 @@ class Stream(asyncio.BufferedProtocol):
             else:
                 self._pump()
 
-        self._offload.submit(Awaited("a read from disk", read), done)
+        self._offload.submit(AwaitedWork("a read from disk", read), done)
 
     def _release_all(self) -> None:
         """Release unsent spans. A span that a thread is reading is released when the read finishes."""

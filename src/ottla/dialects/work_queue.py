@@ -8,7 +8,7 @@ from concurrent.futures import Future
 from typing import Any, Final, TypeVar
 
 from ottla.engine import Offload
-from ottla.waits import Awaited
+from ottla.waits import AwaitedWork
 
 MAX_THREADS: Final = 2
 
@@ -46,4 +46,4 @@ class WorkQueue:
             done(outcome)
 
         self._running += 1
-        self._offload.submit(Awaited("a TLS handshake or login", lambda: outcome.set_result(work())), finish)
+        self._offload.submit(AwaitedWork("a TLS handshake or login", lambda: outcome.set_result(work())), finish)

@@ -76,7 +76,7 @@ from ottla.storage.partitions.location import Creation, Ownership, Removal, coll
 from ottla.storage.partitions.moves import LogMoves
 from ottla.storage.partitions.registry import PartitionRegistry
 from ottla.storage.shutdown import prepare_close, shut_down
-from ottla.waits import Awaited
+from ottla.waits import AwaitedWork
 
 if TYPE_CHECKING:
     from ottla.storage.cleanup.size_cap import CapUsage
@@ -456,7 +456,7 @@ class LogManager:
             return
         if load is not None and not self._background.is_stopping:
             loaded = self._new_ticket()
-            self._background.submit(Awaited("a read from disk", load), lambda _: loaded.settle())
+            self._background.submit(AwaitedWork("a read from disk", load), lambda _: loaded.settle())
             raise Pending(loaded)
 
     def _new_ticket(self) -> Ticket:

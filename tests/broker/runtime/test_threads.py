@@ -8,7 +8,7 @@ import pytest
 
 from ottla.broker.runtime import threads
 from ottla.broker.runtime.loop import LoopOffload
-from ottla.waits import AWAITED_SECONDS, BACKGROUND_SECONDS, Awaited
+from ottla.waits import AWAITED_SECONDS, BACKGROUND_SECONDS, AwaitedWork
 from tests.support.polling import until
 
 
@@ -61,7 +61,7 @@ def test_a_burst_of_jobs_shares_a_few_threads_and_close_runs_the_rest(monkeypatc
 def test_work_that_clients_wait_for_is_tracked_until_its_callback():
     async def scenario(offload, released):
         ended = []
-        offload.submit(Awaited("a read from disk", released.wait), ended.append)
+        offload.submit(AwaitedWork("a read from disk", released.wait), ended.append)
         assert overdue_after(offload.waits, AWAITED_SECONDS) == [("a read from disk", True)]
         released.set()
         await until(lambda: ended)

@@ -17,7 +17,7 @@ from ottla.broker.runtime.threads import Threads
 from ottla.broker.runtime.time_slices import Steps, T, TimeSlices
 from ottla.clock import Clock, Timer, Timers
 from ottla.engine import Sync
-from ottla.waits import Awaited, OutsideWait, Waits
+from ottla.waits import AwaitedWork, OutsideWait, Waits
 
 SYNCED_BY_THREADS: Final = 64
 """The number of fsyncs run on threads before switching to asynchronous I/O."""
@@ -43,7 +43,7 @@ class LoopOffload:
         """Run `work` on a thread, then `done` on the loop with what it raised. Neither is run after `close`."""
         if self._is_closed:
             return
-        if isinstance(work, Awaited):
+        if isinstance(work, AwaitedWork):
             self._threads.submit(work, partial(self._complete, done, self.waits.begin(work.what, is_awaited=True)))
         else:
             self._threads.submit(partial(self._run_in_background, work), partial(self._complete, done, None))

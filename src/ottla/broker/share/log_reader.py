@@ -12,7 +12,7 @@ from ottla.engine import AbortedTransaction, Offload, Pending, Ticket
 from ottla.model import IsolationLevel
 from ottla.records.batch import RecordBatch
 from ottla.records.reading import Aborted, Batches, split_readable
-from ottla.waits import Awaited
+from ottla.waits import AwaitedWork
 
 FIRST_READ_BYTES: Final = 16 * 1024
 MAX_CHUNK_BYTES: Final = 4 << 20
@@ -96,7 +96,7 @@ class LogReader:
             self._is_warmed = True
             ticket.settle()
 
-        self._offload.submit(Awaited("a read from disk", load), done)
+        self._offload.submit(AwaitedWork("a read from disk", load), done)
         return ticket
 
 
