@@ -80,6 +80,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Hanging transactions block {{ $value }} partitions; run ottla transactions find-hanging."
+      # 26 hours, for nightly backups. The second factor keeps it silent until the first one.
+      - alert: OttlaBackupOverdue
+        expr: (time() - ottla_last_backup_timestamp_seconds) * (ottla_last_backup_timestamp_seconds > bool 0) > 93600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup is {{ $value | humanizeDuration }} old; check the job that runs ottla backup create."
       - alert: OttlaMirrorBehind
         expr: max by (topic) (ottla_mirror_lag_seconds) > 60
         for: 5m

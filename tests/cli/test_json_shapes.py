@@ -72,12 +72,17 @@ WORDS: Final = {
     "perf produce": ("load", "-n", "10"),
     "perf consume": ("load",),
     "perf latency": ("load", "-n", "10"),
+    "backup create": ("nightly", "--data", "{stopped}"),
+    "backup verify": ("nightly",),
+    "backup restore": ("nightly", "--data", "restored"),
     "storage info": ("{data}",),
     "storage verify": ("{stopped}",),
     "storage repair": ("copy",),
     "dump-log": ("{log}", "--records"),
 }
 FIRST: Final = {
+    "backup verify": "backup create",
+    "backup restore": "backup create",
     "configs unset": "configs set",
     "groups forget": "groups reset",
     "groups delete": "groups reset",
@@ -168,7 +173,7 @@ def test_json_output_matches_the_declared_shape(
         shutil.copytree(places["stopped"], "copy")
     if first := FIRST.get(path):
         with pytest.raises(SystemExit):
-            main([*first.split(), *WORDS[first]])
+            main([*first.split(), *(word.format(**places) for word in WORDS[first])])
     capsys.readouterr()
     words = [word.format(**places) for word in WORDS.get(path, ())]
 

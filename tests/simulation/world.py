@@ -78,6 +78,8 @@ class World:
             "ottla.server.ProtocolListener": SimulatedListener,
             "ottla.metrics.broker.LOOP_PROBE_SECONDS": HOUR,
             "ottla.metrics.lag.monotonic": lambda: 0.0,
+            "ottla.storage.backup.responder.POLL_SECONDS": HOUR,  # `backups.py` makes the broker look
+            "ottla.storage.backup.responder.MIN_FREE_BYTES": 1024,
             "os.urandom": Random(self.random.random()).randbytes,
             "time.sleep": self.threads.sleep,
             **self.thresholds,

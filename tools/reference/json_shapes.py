@@ -21,6 +21,13 @@ RECORD: Final[dict[str, Shape]] = {
     "value": "text?",
     "headers": [{"name": "text", "value": "text?"}],
 }
+BACKUP: Final[dict[str, Shape]] = {
+    "backup": "text",
+    "time_ms": "number?",
+    "cluster_id": "text?",
+    "files": "number?",
+    "size_bytes": "number?",
+}
 SCHEMA_USED: Final[Shape] = {"id": "any", "type": "text"}
 SCHEMA_VERSION: Final[dict[str, Shape]] = {"subject": "text", "version": "number", "id": "number", "type": "text"}
 TOPIC: Final[dict[str, Shape]] = {"topic": "text", "topic_id": "text"}
@@ -311,6 +318,14 @@ SHAPES: Final[dict[str, Shape]] = {
         "aborted_transactions": [{**PLACE, "producer_id": "number", "start_offset": "number"}],
         "problems": ["text"],
     },
+    "backup create": {**BACKUP, "shared_bytes": "number", "offline_partitions": ["text"]},
+    "backup verify": {**BACKUP, "findings": [{"path": "text", "problem": "text"}]},
+    "backup restore": {
+        **BACKUP,
+        "data": ["text"],
+        "settings": ["text"],
+        "findings": [{"path": "text", "problem": "text"}],
+    },
     "storage info": {
         "directory": "text",
         "cluster_id": "text?",
@@ -345,6 +360,7 @@ OFTEN_ABSENT: Final = {
     "consume": ("key_schema", "value_schema", "key_error", "value_error"),
     "topics offsets": ("offset_at_time",),
     "decode": ("error",),
+    "backup restore": ("data", "settings"),
     "storage info": ("problem",),
 }
 """Fields that appear only when requested or applicable."""

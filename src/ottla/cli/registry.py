@@ -63,6 +63,7 @@ COMMANDS: Final = {
         "ottla.cli.commands.commitlog", "commitlog", "Append to, read and check plain commit log files."
     ),
     "perf": Entry("ottla.cli.commands.perf.command", "perf", "Measure throughput and latency with a bounded load."),
+    "backup": Entry("ottla.cli.commands.backup", "backup", "Create, verify and restore a backup of a single broker."),
     "storage": Entry("ottla.cli.commands.storage", "storage", "Inspect, verify and repair a log directory."),
     "dump-log": Entry("ottla.cli.commands.dump_log", "dump_log", "Dump segments, indexes, snapshots and checkpoints."),
     "security": Entry("ottla.cli.commands.security", "security", "Set up TLS, SASL and ACLs for development."),

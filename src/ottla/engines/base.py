@@ -17,6 +17,7 @@ from ottla.health import Health
 if TYPE_CHECKING:
     from ottla.broker.adapters.jafka_topics import ByteLogs
     from ottla.cluster.control.plane import ControlPlane
+    from ottla.storage.backup.responder import BackupStatus
     from ottla.storage.cleanup.size_cap import CapUsage
 
 StorageOperation = Literal["flush", "commit", "upload"]
@@ -71,6 +72,9 @@ class Engine(Protocol):
 
     def cap_usage(self) -> CapUsage | None:
         """Return the figures of the cap on the logs' total size, if there is one."""
+
+    def backup_status(self) -> BackupStatus | None:
+        """Return the figures of `ottla backup create`, if this broker answers it."""
 
     def jafka_logs(self) -> ByteLogs:
         """Return the logs that Jafka listeners serve. Raises `StartError` if the engine does not support them."""

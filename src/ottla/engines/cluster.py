@@ -115,6 +115,9 @@ class ClusterEngine:
         self.services.database.on_commit = observer_for("commit")
         self.services.store.on_upload = observer_for("upload")
 
+    def backup_status(self) -> None:
+        """A cluster is backed up through its database."""
+
     def cap_usage(self) -> CapUsage:
         return self.log.cap_usage
 

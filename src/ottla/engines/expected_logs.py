@@ -39,6 +39,7 @@ def read_expected_logs(filesystem: FileSystem, path: str) -> ExpectedLogs | None
         },
         is_only_directory=list(registration.log_dirs) == [meta.directory_id],
         topic_ids={topic.topic_id for topic in state.topics()},
+        directory_ids=registration.log_dirs,
     )
 
 

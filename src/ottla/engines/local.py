@@ -32,6 +32,8 @@ from ottla.errors import KafkaError, KafkaStorageError
 from ottla.model import TRANSACTION_TOPIC, TopicId, TopicPartition, format_uuid
 from ottla.random_ids import random_uuid
 from ottla.records.compression import Codec
+from ottla.storage.backup.responder import BackupResponder, BackupStatus
+from ottla.storage.backup.state import check_retention, check_usable, forget_restore, read_retention, store_retention
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
 from ottla.storage.kraft.log import MetadataLog, find_metadata_directory, metadata_log_config
 from ottla.storage.kraft.snapshots import ControlBodies
@@ -41,6 +43,7 @@ from ottla.storage.logdir.metadata_progress import MetadataProgress, forget_prog
 from ottla.storage.logdir.quorum_state import CorruptQuorumState
 from ottla.storage.logdir.reserve import release_reserve, renew_reserve
 from ottla.storage.manager import LogManager
+from ottla.storage.partitions.registry import directory_paths
 from ottla.storage.state_store import LocalStateStore, ReadOnlyStateStore
 
 if TYPE_CHECKING:
@@ -51,6 +54,8 @@ _log = logging.getLogger("ottla.storage.kraft.log")
 
 METADATA_FORMAT_LEVEL: Final = 33
 """The `metadata.version` of new directories: that of Kafka 4.4."""
+_MAX_AGE_MS: Final = 10 * 365 * 86_400_000
+"""Keeps a wrong file time from using up the producer ids."""
 
 
 class LocalEngine:
@@ -84,6 +89,8 @@ class LocalEngine:
         self.health = self._log.health
         self._membership = LocalMembership(config.node_id, config.rack)
         self._durable_progress: MetadataProgress | None = None
+        self._backups: BackupResponder | None = None
+        self._is_restored = False
         self._is_recovered = False
         """True once all logs are recovered. Before that, `close` must not record a clean shutdown."""
 
@@ -91,6 +98,8 @@ class LocalEngine:
         with _as_start_error():
             if self._is_read_only:
                 self._check_directories_exist()
+            paths = directory_paths(self._config)
+            self._is_restored = check_usable(self._filesystem, paths, is_read_only=self._is_read_only)
             self._log.open()
             self._meta = self._claim_directories()
             self._log.find_logs()
@@ -101,6 +110,9 @@ class LocalEngine:
             self._metadata_log.check()
             self._metadata.load()
             self._check_directories(self._metadata.view)
+            if not self._is_read_only:
+                stored = read_retention(self._filesystem, self._metadata_log.directory.path)
+                check_retention(stored, self._config, is_restored=self._is_restored)
         offsets_codec = Codec.of(self._config.integer("offsets.topic.compression.codec"))
         state = LocalStateStore(self._log, self._clock, offsets_codec)
         return EngineParts(
@@ -140,8 +152,9 @@ class LocalEngine:
         self._metadata.settings.watch(self._apply_settings)
         self._metadata.register(self._identity(self._meta, listeners))
         if not self._is_read_only:
-            if self._metadata_log.was_cut or loaded.is_behind(known):
+            if self._metadata_log.was_cut or loaded.is_behind(known) or self._is_restored:
                 self._skip_lost_ids(known)
+            store_retention(self._filesystem, self._metadata_log.directory.path, self._config)
             self._log.metadata_progress = self._find_durable_progress
         if foreign := self._log.foreign_logs():
             self._adopt_jafka_logs(foreign)
@@ -151,6 +164,20 @@ class LocalEngine:
     def start_background_tasks(self) -> None:
         if not self._is_read_only:
             self._log.start_maintenance(self._timers, self._metadata.settings.values)
+        if not self._filesystem.is_temporary():  # test brokers, whose clocks leap, and read-only ones
+            self._backups = BackupResponder(
+                self._log,
+                self._metadata_log.directory,
+                self._config,
+                filesystem=self._filesystem,
+                offload=self._offload,
+                timers=self._timers,
+                clock=self._clock,
+            )
+            self._backups.start()
+
+    def backup_status(self) -> BackupStatus | None:
+        return None if self._backups is None else self._backups.status()
 
     def observe_durations(self, observer_for: ObserverFactory) -> None:
         self._log.observe_flushes(observer_for("flush"))
@@ -190,6 +217,8 @@ class LocalEngine:
                 self._metadata.resign(topic.topic_id, partition)
 
     async def close(self) -> None:
+        if self._backups is not None:
+            self._backups.stop()
         if self._is_recovered:
             self._log.prepare_close()
             await self.wait_until_idle()
@@ -314,11 +343,19 @@ class LocalEngine:
     def _skip_lost_ids(self, known: MetadataProgress) -> None:
         from ottla.broker.metadata.lost_ids import skip_lost_ids  # rarely needed
 
-        _log.warning("the metadata was cut or is an older copy, so the topics that it lacks are not served")
-        skip_lost_ids(self._metadata, known.next_producer_id)
+        age_ms = 0
+        if self._is_restored:
+            _log.info("this is the first start after a restore: skipping the producer ids and epochs given out since")
+            created_ms = self._filesystem.modified_ms(f"{self._metadata_log.directory.path}/{META_PROPERTIES}")
+            age_ms = max(self._clock.wall_ms() - created_ms, 0) % _MAX_AGE_MS
+        else:
+            _log.warning("the metadata was cut or is an older copy, so the topics that it lacks are not served")
+        skip_lost_ids(self._metadata, known.next_producer_id, age_ms)
         with suppress(OSError):  # as on a full disk; the next startup skips more ids
             self._metadata.snapshot()  # makes the records durable, and keeps them from a later cut
             self._metadata_log.forget_cut()
+            if self._is_restored:
+                forget_restore(self._filesystem, [directory.path for directory in self._log.all_directories])
             for directory in self._log.all_directories:  # now, because the operator may restore another copy next
                 checkpoint = self._progress.checkpoint(directory)
                 directory.write_checkpoint(checkpoint.name, checkpoint.offsets)

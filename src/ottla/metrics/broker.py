@@ -47,6 +47,10 @@ CAP_OCCUPIED: Final = Family(
     "ottla_cluster_cap_occupied_bytes", "The same with copies and space not yet freed. Producers wait at twice the cap."
 )
 CAP_DELETED: Final = Family("ottla_log_cap_deleted_bytes_total", "Bytes that the cap deleted early.", ("topic",))
+LAST_BACKUP: Final = Family(
+    "ottla_last_backup_timestamp_seconds", "When the last online backup was complete; 0 if none."
+)
+BACKUP_HOLD: Final = Family("ottla_backup_hold_seconds", "For how long a running backup has held back retention.")
 STORAGE: Final[dict[StorageOperation, Family]] = {
     "flush": Family("ottla_flush_duration_seconds", "Duration of an fsync of a partition or the journal."),
     "commit": Family("ottla_cluster_commit_duration_seconds", "Duration of a database commit, with retries."),
@@ -127,6 +131,9 @@ class BrokerMetrics:
         await collect_mirrors(scrape, self._broker)
         self._collect_broker(scrape)  # after the topics, because opening a log can reveal a problem
         self._collect_cap(scrape)
+        if (backups := self._engine.backup_status()) is not None:
+            scrape.add(LAST_BACKUP, backups.last_backup_ms / 1000)
+            scrape.add(BACKUP_HOLD, backups.held_seconds)
         self._formatted = scrape.formatted
         return await scrape.format(PROCESS_COLLECTOR.collect())
 

@@ -81,6 +81,8 @@ MODULES: Final = (
     "ottla.security.sasl.server",
     "ottla.security.tls.server",
     "ottla.security.tls.stores",
+    "ottla.storage.backup.responder",
+    "ottla.storage.backup.state",
     "ottla.storage.cleanup.cleaner",
     "ottla.storage.cleanup.retention",
     "ottla.storage.cleanup.size_cap",

@@ -15,6 +15,7 @@ from ottla.cli.common.options import examples, json_option
 from ottla.cli.common.output import UNKNOWN, count_text, print_json, print_line, print_table, say, say_error
 from ottla.errors import KafkaStorageError
 from ottla.model import METADATA_TOPIC, TopicPartition
+from ottla.storage.backup.state import check_usable
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
 from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.journal.file import unapplied_names
@@ -47,7 +48,7 @@ directory_argument = click.argument("directory", type=click.Path(exists=True, fi
 @json_option
 def info(directory: Path, as_json: bool) -> None:
     """Show the directory's cluster id, node id and partitions."""
-    _partitions(directory)
+    _partitions(directory, is_read_only=True)
     found = describe_directory(LocalFileSystem(), str(directory))
     if as_json:
         print_json(found)
@@ -77,7 +78,7 @@ def info(directory: Path, as_json: bool) -> None:
 @json_option
 def verify(directory: Path, as_json: bool) -> None:
     """Read every partition and list the problems found. Modifies nothing; exits 1 if there are any."""
-    paths = _partitions(directory)
+    paths = _partitions(directory, is_read_only=True)
     filesystem = read_only_filesystem()
     with _locked(filesystem, directory):
         journals = _replay_journals(filesystem, directory)
@@ -109,7 +110,7 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
     The records in ottla-journal.*.unapplied files are restored first, where they continue their segments.
     """
     filesystem: FileSystem = read_only_filesystem() if dry_run else LocalFileSystem()
-    paths = _partitions(directory)
+    paths = _partitions(directory, is_read_only=dry_run)
     with keeping_owner([] if dry_run else [str(directory), *paths]), _locked(filesystem, directory):
         journals = _replay_journals(filesystem, directory)
         findings = journals.applied + journals.remaining
@@ -228,12 +229,13 @@ def _display(value: object) -> object:
     return UNKNOWN if value is None else value
 
 
-def _partitions(directory: Path) -> list[str]:
+def _partitions(directory: Path, *, is_read_only: bool) -> list[str]:
     """Return the partition paths. Raises `click.ClickException` if this is not a log directory."""
     filesystem = LocalFileSystem()
     if not directory.is_dir():
         raise click.ClickException(f"{directory} is not a directory")
     try:
+        check_usable(filesystem, [str(directory)], is_read_only=is_read_only)
         found = partition_directories(filesystem, str(directory))
     except DirectoryError as error:
         raise click.ClickException(str(error)) from None

@@ -45,15 +45,23 @@ from ottla.storage.partitions.stale_offsets import RemovedLogs
 _log = logging.getLogger(__name__)
 
 
+def directory_paths(config: BrokerConfig) -> list[str]:
+    """Return `log.dirs`, followed by a separate `metadata.log.dir`."""
+    paths, metadata_path = list(dict.fromkeys(config.log_dirs)), config.text("metadata.log.dir")
+    if metadata_path and os.path.realpath(metadata_path) not in map(os.path.realpath, paths):
+        paths.append(metadata_path)
+    return paths
+
+
 class PartitionRegistry:
     """Every partition's location. Call `open`, `find` and `begin` in this order."""
 
     __slots__ = (
+        "_all_paths",
         "_by_partition",
         "_default_config",
         "_directory_paths",
         "_filesystem",
-        "_metadata_path",
         "_preferred",
         "_unsynced_removals",
         "all_directories",
@@ -65,7 +73,7 @@ class PartitionRegistry:
         self.all_directories: Sequence[LocalLogDirectory] = ()
         """`directories`, plus a separate `metadata.log.dir`."""
         self._directory_paths = config.log_dirs
-        self._metadata_path = config.text("metadata.log.dir")
+        self._all_paths = directory_paths(config)
         self._default_config = LogConfig.resolve(config, {}, {})
         self._filesystem = filesystem
         self._by_partition: dict[TopicPartition, PartitionLocation] = {}
@@ -78,10 +86,7 @@ class PartitionRegistry:
 
     def open(self) -> None:
         """Lock the log directories and read their identities. Raises `DirectoryError`."""
-        paths = list(dict.fromkeys(self._directory_paths))
-        if self._metadata_path and os.path.realpath(self._metadata_path) not in map(os.path.realpath, paths):
-            paths.append(self._metadata_path)
-        self.all_directories = open_directories(self._filesystem, paths)
+        self.all_directories = open_directories(self._filesystem, self._all_paths)
         self.directories = self.all_directories[: len(set(self._directory_paths))]
 
     def find(self) -> None:

@@ -28,6 +28,7 @@ class ExpectedLogs(NamedTuple):
     is_only_directory: bool
     """True if the broker has no other log directory that could hold them."""
     topic_ids: Collection[TopicId] = ()
+    directory_ids: Collection[bytes] = ()
 
 
 def find_missing(filesystem: FileSystem, path: str, expected: ExpectedLogs | None) -> Iterator[Finding]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
+import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
@@ -25,6 +26,18 @@ def keeping_owner(directories: Sequence[str]) -> Iterator[None]:
                 _restore_owner(descriptor)
             finally:
                 os.close(descriptor)
+
+
+def give_to_owner(directory: str) -> None:
+    """Give everything that root has created in a tree to the owner of that tree. Raises `OSError`."""
+    owner = os.stat(directory)
+    if sys.platform == "win32" or os.geteuid() != 0 or owner.st_uid == 0:
+        return
+    for _, directories, files, parent in os.fwalk(os.path.realpath(directory)):
+        for name in (*directories, *files):
+            found = os.stat(name, dir_fd=parent, follow_symlinks=False)
+            if found.st_uid == 0 and (stat.S_ISDIR(found.st_mode) or found.st_nlink == 1):  # a link may lead anywhere
+                os.chown(name, owner.st_uid, owner.st_gid, dir_fd=parent, follow_symlinks=False)
 
 
 def _restore_owner(directory: int) -> None:

@@ -1,0 +1,222 @@
+"""`ottla backup`: create, verify and restore a backup of a single broker."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from collections.abc import Callable, Collection, Iterator
+from contextlib import closing, contextmanager, suppress
+from datetime import UTC, datetime
+from functools import partial
+from typing import Final
+
+import click
+
+from ottla.cli.common.options import examples, json_option
+from ottla.cli.common.output import Refused, count_text, print_json, print_line, run_blocking, say, say_error, warn
+from ottla.cli.common.progress import transfer_progress
+from ottla.cli.serve import serve_parser
+from ottla.cli.serve_config import read_config
+from ottla.clock import SystemClock
+from ottla.config.broker_config import BrokerConfig
+from ottla.storage.backup.create import IN_CLUSTER, Creation, StartProgress
+from ottla.storage.backup.files import BackupError, LocalBackupFiles
+from ottla.storage.backup.manifest import Manifest, read_manifest
+from ottla.storage.backup.restore import Damaged, adopt_snapshot, restore_in_place
+from ottla.storage.backup.restore import restore as restore_backup
+from ottla.storage.backup.restore import verify as verify_backup
+from ottla.storage.backup.state import format_retention, read_retention
+from ottla.storage.fs.read_only import read_only_filesystem
+from ottla.storage.logdir.directory import DirectoryError
+from ottla.storage.partitions.registry import directory_paths
+from ottla.storage.tools.ownership import give_to_owner
+
+_NICENESS: Final = 10
+_LARGE_BYTES: Final = 50_000_000
+_HOURS_IN_TWO_DAYS: Final = 48
+
+backup_argument = click.argument("directory", metavar="BACKUP", type=click.Path(exists=True, file_okay=False))
+properties_argument = click.argument(
+    "properties", metavar="[server.properties]", required=False, type=click.Path(exists=True, dir_okay=False)
+)
+data_option = click.option(
+    "--data", metavar="DIR", help="The data directory (log.dirs; several: DIR,DIR). Default: as for `ottla serve`."
+)
+
+
+@click.group()
+def backup() -> None:
+    """Create, verify and restore a backup of a single broker."""
+
+
+@backup.command(epilog=examples("ottla backup create nightly --data ottla-data"))
+@click.argument("directory", metavar="BACKUP", type=click.Path(file_okay=False))
+@properties_argument
+@data_option
+@json_option
+def create(directory: str, properties: str | None, data: str | None, as_json: bool) -> None:
+    """Copy one instant of a running or stopped broker into the new directory BACKUP.
+
+    Run it on the broker's host, as the broker's user or as root. Exits 1 if a partition is offline, although the
+    backup is then written.
+    """
+
+    def work() -> int:
+        config = _read_config(properties, data)
+        with _reporting(as_json), transfer_progress() as start_progress:
+            creation = Creation(
+                LocalBackupFiles(), SystemClock(), _normalize(directory), partial(_start_politely, start_progress)
+            )
+            with closing(creation.run(directory_paths(config), _registered_ids, format_retention(config))) as steps:
+                for seconds in steps:
+                    if seconds:
+                        time.sleep(seconds)
+        summary = {**_describe(directory, creation.manifest), "shared_bytes": creation.shared_bytes}
+        if as_json:
+            print_json({**summary, "offline_partitions": creation.offline})
+        say(f"created {_summarize(directory, creation.manifest)}")
+        if creation.shared_bytes:
+            say(f"{_size(creation.shared_bytes)} are hard links to the broker's files: copy the backup to another disk")
+        for partition in creation.offline:
+            say_error(f"{partition} is offline and was copied as it is; see the broker's log, and keep earlier backups")
+        return 1 if creation.offline else 0
+
+    run_blocking(work)
+
+
+@backup.command(epilog=examples("ottla backup verify nightly"))
+@backup_argument
+@json_option
+def verify(directory: str, as_json: bool) -> None:
+    """Check every file against the manifest. Lists the changed, missing and extra ones, and then exits 1."""
+
+    def work() -> int:
+        files, path = LocalBackupFiles(), _normalize(directory)
+        with _reporting(as_json), transfer_progress() as start_progress:
+            manifest = read_manifest(files, path)
+            verify_backup(files, path, manifest, start_progress(manifest.size_bytes))
+        if as_json:
+            print_json({**_describe(directory, manifest), "findings": []})
+        say(f"verified {_summarize(directory, manifest)}")
+        return 0
+
+    run_blocking(work)
+
+
+@backup.command(epilog=examples("ottla backup restore nightly --data restored"))
+@backup_argument
+@properties_argument
+@data_option
+@click.option("--in-place", is_flag=True, help="Turn BACKUP itself into the data directory, instead of copying it.")
+@click.option(
+    "--snapshot",
+    is_flag=True,
+    help="BACKUP is a writable copy of an atomic volume snapshot. Prepare it in place; no checksums are verified.",
+)
+@json_option
+def restore(
+    directory: str, properties: str | None, data: str | None, in_place: bool, snapshot: bool, as_json: bool
+) -> None:
+    """Verify a backup and copy it into an empty data directory.
+
+    The first start of the broker then skips the producer ids and leader epochs that clients may still hold, and refuses
+    to run without the retention settings of the original.
+    """
+    if in_place + snapshot + (data is not None or properties is not None) > 1:
+        raise click.UsageError("--in-place, --snapshot and a data directory exclude each other")
+
+    def work() -> int:
+        files, path, manifest = LocalBackupFiles(), _normalize(directory), None
+        paths = [path] if in_place or snapshot else directory_paths(_read_config(properties, data))
+        with _reporting(as_json), transfer_progress() as start_progress:
+            if snapshot:
+                adopt_snapshot(files, path)
+            else:
+                manifest = read_manifest(files, path)
+                advance = start_progress(manifest.size_bytes)
+                if in_place:
+                    paths = restore_in_place(files, path, manifest, advance)
+                else:
+                    restore_backup(files, path, manifest, list(map(_normalize, paths)), advance)
+        for one in paths:
+            give_to_owner(one)
+        settings = [line for one in paths for line in read_retention(files, one).splitlines()]
+        if as_json:
+            print_json({**_describe(directory, manifest), "data": paths, "settings": settings, "findings": []})
+        say(f"restored {directory if manifest is None else _summarize(directory, manifest)} as {','.join(paths)}")
+        say("start the broker with its properties file" + (f", which had {', '.join(settings)}" if settings else ""))
+        say("retention then deletes what has expired since; `ottla serve --read-only` keeps it")
+        say("restart all clients, because later offsets and schema ids will be used again")
+        return 0
+
+    run_blocking(work)
+
+
+def _read_config(properties: str | None, data: str | None) -> BrokerConfig:
+    options = serve_parser().parse_args([])
+    options.properties, options.data = properties, data
+    config = read_config(options)
+    if config.is_clustered:
+        raise Refused(IN_CLUSTER)
+    return config
+
+
+def _start_politely(start_progress: StartProgress, total_bytes: int) -> Callable[[int], None]:
+    """Hashing keeps a core busy, so a large backup runs at a lower priority than the broker and its clients."""
+    if sys.platform != "win32" and total_bytes >= _LARGE_BYTES:
+        with suppress(OSError):
+            os.nice(_NICENESS)
+    return start_progress(total_bytes)
+
+
+def _registered_ids(path: str) -> Collection[bytes]:
+    from ottla.engines.expected_logs import read_expected_logs  # imports much of the broker
+
+    expected = read_expected_logs(read_only_filesystem(), path)
+    if expected is None:
+        warn(f"{path} has no readable cluster metadata, so a missing log directory would go unnoticed")
+    return () if expected is None else expected.directory_ids
+
+
+@contextmanager
+def _reporting(as_json: bool) -> Iterator[None]:
+    """Print the findings of a damaged backup, and turn failures into `Refused`."""
+    try:
+        yield
+    except Damaged as error:
+        if as_json:
+            findings = [{"path": one.path, "problem": one.problem} for one in error.findings]
+            print_json({**_describe(error.backup, error.manifest), "findings": findings})
+        for finding in () if as_json else error.findings:
+            print_line(f"{finding.path}: {finding.problem}")
+        raise Refused(str(error)) from None
+    except (BackupError, DirectoryError) as error:
+        raise Refused(str(error)) from None
+
+
+def _normalize(path: str) -> str:
+    return os.path.normpath(path).replace(os.sep, "/")
+
+
+def _describe(directory: str, manifest: Manifest | None) -> dict[str, object]:
+    """A snapshot has no manifest."""
+    return {
+        "backup": directory,
+        "time_ms": manifest and manifest.time_ms,
+        "cluster_id": manifest and manifest.cluster_id,
+        "files": manifest and len(manifest.files),
+        "size_bytes": manifest and manifest.size_bytes,
+    }
+
+
+def _summarize(directory: str, manifest: Manifest) -> str:
+    hours = max(0, time.time() - manifest.time_ms / 1000) // 3600
+    age = count_text(int(hours // 24), "day") if hours >= _HOURS_IN_TWO_DAYS else count_text(int(hours), "hour")
+    taken = f"{datetime.fromtimestamp(manifest.time_ms / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
+    details = f"{count_text(len(manifest.files), 'file')}, {_size(manifest.size_bytes)}, taken {taken}"
+    return f"{directory} ({details}{f', {age} ago' if hours else ''})"
+
+
+def _size(size_bytes: int) -> str:
+    return f"{size_bytes / 1e6:,.1f} MB"

@@ -1,0 +1,1 @@
+"""Backups of a single broker; `docs/design/backup.md` gives the design."""

@@ -1,0 +1,158 @@
+"""The file work that creating, verifying and restoring a backup share."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from typing import Final, Protocol
+
+from ottla.storage.backup.responder import spare_bytes
+from ottla.storage.backup.state import STATE_FILE, State, read_state, write_state
+from ottla.storage.fs.files import File, FileSystem, LocalFileSystem, Lock
+from ottla.storage.fs.volumes import sync_crowded_volumes
+from ottla.storage.logdir.directory import LOCK_FILE, is_system_name
+
+CHUNK_BYTES: Final = 1 << 20
+_SYNC_BYTES: Final = 64 << 20
+"""A copy is synced this often, because a broker's fsync may have to wait for all that is unwritten."""
+_MANY_FILES: Final = 256
+_LEFTOVER: Final = rf"\.lock|\.ottla-.*|\.(?:kafka|jafka)_cleanshutdown|{STATE_FILE}\.tmp"
+"""What `rm -r DIR/*`, or an interruption at the very start, leaves in a directory."""
+
+
+class BackupError(Exception):
+    """The message says what failed and what to do."""
+
+
+class ShortFile(BackupError):
+    """A file has become shorter since it was measured."""
+
+
+class BackupFiles(FileSystem, Protocol):
+    """What the commands need beyond a broker's calls."""
+
+    def open_read_only(self, path: str) -> File: ...
+
+    def lock_shared(self, path: str) -> Lock | None: ...
+
+    def link(self, source: str, target: str) -> None: ...
+
+    def set_modified_ms(self, path: str, modified_ms: int) -> None: ...
+
+    def make_private(self, path: str) -> None:
+        """Give a directory the mode 0700."""
+
+    def create_public(self, path: str, data: bytes) -> None:
+        """Create a file that a broker of another user can read and lock. Raises `FileExistsError`, also for a link."""
+
+
+class LocalBackupFiles(LocalFileSystem):
+    def link(self, source: str, target: str) -> None:
+        os.link(os.path.realpath(source), target)
+
+    def set_modified_ms(self, path: str, modified_ms: int) -> None:
+        os.utime(path, ns=(modified_ms * 1_000_000,) * 2)
+
+    def make_private(self, path: str) -> None:
+        os.chmod(path, 0o700)
+
+    def create_public(self, path: str, data: bytes) -> None:
+        with open(path, "xb") as file:
+            os.chmod(file.fileno() if os.chmod in os.supports_fd else path, 0o644 if data else 0o666)
+            file.write(data)
+
+
+def read_chunks(files: BackupFiles, path: str, size_bytes: int) -> Iterator[bytes]:
+    """Yield the first `size_bytes` of a file. Raises `ShortFile`."""
+    with closing(files.open_read_only(path)) as file:
+        for position in range(0, size_bytes, CHUNK_BYTES):
+            wanted = min(CHUNK_BYTES, size_bytes - position)
+            chunk = file.pread(wanted, position)
+            if len(chunk) < wanted:
+                raise ShortFile(f"{path} has only {position + len(chunk)} bytes (expected {size_bytes}); try again")
+            yield chunk
+
+
+def write_chunks(files: BackupFiles, path: str, chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Write a new file, and yield each chunk once it is written."""
+    files.make_directory(os.path.dirname(path))
+    with closing(files.open(path, create=True)) as file:
+        for count, chunk in enumerate(chunks, 1):
+            file.append(chunk)
+            if count * CHUNK_BYTES % _SYNC_BYTES == 0:
+                file.sync()
+            yield chunk
+
+
+def check_space(files: BackupFiles, directory: str, size_bytes: int) -> None:
+    """Keep a large copy from filling a volume, which may be the broker's."""
+    if size_bytes > max(spare_bytes(files, directory), CHUNK_BYTES):
+        raise BackupError(
+            f"the volume of {directory} has {files.volume_bytes(directory)[1]} bytes free, and {size_bytes} more would "
+            "nearly fill it; free some space, or choose another volume"
+        )
+
+
+def sync_all(files: BackupFiles, paths: Sequence[str]) -> None:
+    """Make files durable, with their names and those of their directories."""
+    synced = sync_crowded_volumes(files, paths, _MANY_FILES)
+    unsynced = [path for path in paths if path not in synced]
+    for path in unsynced:
+        files.sync_file(path)
+    for directory in dict.fromkeys(map(os.path.dirname, unsynced)):
+        files.sync_directory(directory)
+
+
+def own_names(files: BackupFiles, directory: str) -> list[str]:
+    """List a directory without its lock and the volume's own directories, such as `lost+found`."""
+
+    def is_foreign(name: str) -> bool:
+        is_log = re.search(r"-(?:[0-9]+|delete|future|stray)$", name)  # a topic's name may begin with a dot too
+        return is_system_name(name) and not is_log and files.is_directory(f"{directory}/{name}")
+
+    return sorted(name for name in files.list(directory) if name != LOCK_FILE and not is_foreign(name))
+
+
+def is_inside(path: str, directory: str) -> bool:
+    return os.path.join(os.path.realpath(path), "").startswith(os.path.join(os.path.realpath(directory), ""))
+
+
+def lock_directory(files: BackupFiles, directory: str) -> Lock:
+    lock = files.lock(f"{directory}/{LOCK_FILE}")
+    if lock is None:
+        raise BackupError(f"{directory} is in use by a broker or another backup command; stop that first")
+    return lock
+
+
+@contextmanager
+def filling(files: BackupFiles, directories: Sequence[str], state: State) -> Iterator[None]:
+    """Lock empty directories and mark them as incomplete. What an earlier attempt, or this one, leaves is removed."""
+    for path in directories:
+        names = own_names(files, path) if files.exists(path) else []
+        if not all(re.fullmatch(_LEFTOVER, name) for name in names) and read_state(files, path) != state:
+            raise BackupError(f"{path} is not empty; choose a new directory, or remove this one first")
+    with ExitStack() as locks:
+        for path in directories:
+            files.make_directory(path)
+            locks.callback(lock_directory(files, path).release)
+            write_state(files, path, state)
+            _empty(files, path)
+            with suppress(PermissionError):  # the parent of a mount point may be unreadable
+                files.sync_directory(os.path.dirname(os.path.abspath(path)))
+        try:
+            yield
+        except BaseException:
+            with suppress(OSError):  # they stay marked
+                for path in [one for one in directories if read_state(files, one) == state]:
+                    _empty(files, path)
+            raise
+
+
+def _empty(files: BackupFiles, directory: str) -> None:
+    for path in [f"{directory}/{name}" for name in own_names(files, directory) if name != STATE_FILE]:
+        if files.is_directory(path):
+            files.remove_tree(path)
+        else:
+            files.remove(path)

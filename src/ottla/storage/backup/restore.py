@@ -1,0 +1,138 @@
+"""Verifies a backup, and turns it or a snapshot into log directories. Raises `BackupError` or `OSError`."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack
+
+from ottla.model import METADATA_PARTITION
+from ottla.storage.backup.files import (
+    BackupError,
+    BackupFiles,
+    filling,
+    is_inside,
+    lock_directory,
+    own_names,
+    read_chunks,
+    sync_all,
+    write_chunks,
+)
+from ottla.storage.backup.manifest import MANIFEST_FILE, Entry, Manifest, prefixes
+from ottla.storage.backup.state import STATE_FILE, State, check_usable, write_state
+from ottla.storage.logdir.directory import BOOT_ID, CLUSTER_CACHE_MARKER, META_PROPERTIES
+from ottla.storage.tools.finding import Finding
+
+Advance = Callable[[int], None]
+
+
+class Damaged(BackupError):
+    """The files of a backup differ from its manifest."""
+
+    def __init__(self, backup: str, manifest: Manifest, findings: list[Finding]) -> None:
+        super().__init__(f"{backup} differs from its manifest; fetch it again, or use another backup")
+        self.backup, self.manifest, self.findings = backup, manifest, findings
+
+
+def verify(
+    files: BackupFiles, backup: str, manifest: Manifest, advance: Advance, targets: Mapping[str, str] | None = None
+) -> None:
+    """Raise `Damaged` with every changed, missing and extra file. Until the first, those in `targets` are copied."""
+    directories = {name[:at] for name in manifest.files for at, letter in enumerate(name) if letter == "/"}
+    extra = [name for name in _walk(files, backup, "", directories) if name not in manifest.files]
+    findings = [Finding(f"{backup}/{name}", "is not in the manifest") for name in extra if name != MANIFEST_FILE]
+    for name, entry in manifest.files.items():
+        target = None if findings or targets is None else targets.get(name)
+        if problem := _check_file(files, f"{backup}/{name}", entry, target, advance):
+            findings.append(Finding(f"{backup}/{name}", problem))
+    if findings:
+        raise Damaged(backup, manifest, sorted(findings))
+
+
+def _walk(files: BackupFiles, backup: str, prefix: str, directories: set[str]) -> Iterator[str]:
+    """Yield the relative paths of all files, and of the directories that are not among `directories`."""
+    for name in own_names(files, f"{backup}/{prefix}".removesuffix("/")):
+        if prefix + name in directories and files.is_directory(f"{backup}/{prefix}{name}"):
+            yield from _walk(files, backup, f"{prefix}{name}/", directories)
+        else:
+            yield prefix + name
+
+
+def _check_file(files: BackupFiles, path: str, entry: Entry, target: str | None, advance: Advance) -> str | None:
+    if not files.exists(path) or files.is_directory(path):
+        return "is missing"
+    if (size_bytes := files.size(path)) != entry.size_bytes:
+        return f"has changed: it has {size_bytes} bytes (expected {entry.size_bytes})"
+    digest, chunks = hashlib.sha256(), read_chunks(files, path, size_bytes)
+    try:
+        for chunk in chunks if target is None else write_chunks(files, target, chunks):
+            digest.update(chunk)
+            advance(len(chunk))
+    except OSError as error:
+        if target is not None:  # it may be the copy that failed
+            raise
+        return f"cannot be read: {error.strerror}"
+    return None if digest.hexdigest() == entry.sha256 else "has changed: its SHA-256 differs"
+
+
+def restore(files: BackupFiles, backup: str, manifest: Manifest, directories: Sequence[str], advance: Advance) -> None:
+    """Copy a backup into empty log directories, which a broker refuses until they are complete."""
+    if len(directories) != manifest.directories:
+        raise BackupError(
+            f"{backup} has {manifest.directories} log directories, but {len(directories)} were given; "
+            "list as many as --data DIR,DIR, in the order in which they were backed up"
+        )
+    for number, path in enumerate(directories):
+        if any(is_inside(path, other) for other in (backup, *directories[:number], *directories[number + 1 :])):
+            raise BackupError(f"{path} is inside the backup or another log directory; choose another place")
+    targets = _targets(manifest, directories)
+    with filling(files, directories, State.INCOMPLETE_RESTORE):
+        verify(files, backup, manifest, advance, targets)
+        _finish(files, manifest, targets, directories)
+
+
+def restore_in_place(files: BackupFiles, backup: str, manifest: Manifest, advance: Advance) -> list[str]:
+    """Turn a backup itself into log directories, and return their paths."""
+    directories = [f"{backup}/{prefix}".removesuffix("/") for prefix in prefixes(manifest.directories)]
+    with ExitStack() as locks:
+        for path in dict.fromkeys([backup, *filter(files.is_directory, directories)]):
+            locks.callback(lock_directory(files, path).release)
+        verify(files, backup, manifest, advance)
+        _finish(files, manifest, _targets(manifest, directories), directories)
+        files.remove(f"{backup}/{MANIFEST_FILE}")
+        if backup not in directories:
+            files.remove(f"{backup}/{STATE_FILE}")
+    return directories
+
+
+def adopt_snapshot(files: BackupFiles, directory: str) -> None:
+    """Mark an atomic copy of a log directory as restored. It is recovered as after a power cut, even in this boot."""
+    check_usable(files, [directory])
+    is_complete = all(files.exists(f"{directory}/{name}") for name in (META_PROPERTIES, METADATA_PARTITION))
+    if not is_complete or files.exists(f"{directory}/{CLUSTER_CACHE_MARKER}"):
+        raise BackupError(f"{directory} lacks {META_PROPERTIES} or {METADATA_PARTITION}; specify a broker's data")
+    lock = lock_directory(files, directory)
+    try:
+        files.remove(f"{directory}/{BOOT_ID}")
+        write_state(files, directory, State.RESTORED)
+    finally:
+        lock.release()
+
+
+def _targets(manifest: Manifest, directories: Sequence[str]) -> dict[str, str]:
+    """Return the place of each file in the log directories."""
+    return {
+        name: f"{directory}/{name.removeprefix(prefix)}"
+        for prefix, directory in zip(prefixes(manifest.directories), directories, strict=True)
+        for name in manifest.files
+        if name.startswith(prefix) and name != prefix + STATE_FILE
+    }
+
+
+def _finish(files: BackupFiles, manifest: Manifest, targets: Mapping[str, str], directories: Sequence[str]) -> None:
+    for name, path in targets.items():
+        if files.modified_ms(path) != manifest.files[name].modified_ms:
+            files.set_modified_ms(path, manifest.files[name].modified_ms)
+    sync_all(files, list(targets.values()))
+    for path in directories:
+        write_state(files, path, State.RESTORED)

@@ -1,0 +1,120 @@
+"""The command's side of the conversation that `responder` describes."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Generator
+from contextlib import suppress
+from itertools import count
+from typing import Any, Final, TypeAlias, TypeVar
+
+from ottla.clock import Clock
+from ottla.random_ids import random_uuid
+from ottla.storage.backup.cut import DirectoryCut, LogCut, LogFiles
+from ottla.storage.backup.files import BackupError, BackupFiles
+from ottla.storage.backup.responder import ANSWER_FILE, LOCK_FILE, PROTOCOL_VERSION, REQUEST_FILE
+from ottla.storage.fs.files import Lock
+from ottla.storage.logdir.directory import LOCK_FILE as BROKER_LOCK_FILE
+
+T = TypeVar("T")
+Pausing: TypeAlias = Generator[float, None, T]
+"""Work that yields how many seconds to sleep, so that the simulation can run a broker in between."""
+
+ANSWER_SECONDS: Final = 30
+_PAUSE_SECONDS: Final = 0.02
+_PAUSES_PER_SECOND: Final = 50
+_LOCK_ATTEMPTS: Final = 10
+"""The broker takes the lock for a moment, to see whether an earlier command is dead."""
+
+
+def post(files: BackupFiles, path: str, text: str) -> None:
+    """Replace a file in the broker's directory."""
+    files.remove(f"{path}.tmp")
+    files.create_public(f"{path}.tmp", text.encode())
+    files.rename(f"{path}.tmp", path)
+
+
+class Session:
+    """Call `begin`, then `note_progress` while copying, then `end`, and always `close`. Raises `BackupError`."""
+
+    def __init__(self, files: BackupFiles, clock: Clock, home: str) -> None:
+        self._files = files
+        self._clock = clock
+        self._home = home
+        self._token = random_uuid().hex()
+        self._lock: Lock | None = None
+        self._run_id: str | None = None
+        self._steps = count(1)
+        self._posted_at = 0.0
+
+    def begin(self) -> Pausing[tuple[dict[str, DirectoryCut], int]]:
+        """Make the broker hold its files. Returns the cut and its time."""
+        with suppress(FileExistsError):
+            self._files.create_public(f"{self._home}/{LOCK_FILE}", b"")
+        for _ in range(_LOCK_ATTEMPTS):
+            self._lock = self._files.lock(f"{self._home}/{LOCK_FILE}")
+            if self._lock is not None:
+                break
+            yield _PAUSE_SECONDS
+        else:
+            raise BackupError(f"another backup of {self._home} is running; wait for it, or stop it")
+        answer = yield from self._ask("begin")
+        return {
+            key: DirectoryCut([LogCut._make([*fields, LogFiles(*files)]) for *fields, files in logs], texts)
+            for key, (logs, texts) in answer["cut"].items()
+        }, answer["time_ms"]
+
+    def note_progress(self) -> None:
+        """Keep the hold, and stop early if it has ended."""
+        if self._clock.monotonic() - self._posted_at >= 1:
+            self._take_answer()
+            self._post(f"copy {next(self._steps)}")
+
+    def end(self) -> Pausing[None]:
+        """End the hold, and check that it has lasted since the cut."""
+        yield from self._ask("end")
+
+    def close(self) -> None:
+        if self._lock is not None:
+            with suppress(OSError):  # the broker removes them too
+                self._files.remove(f"{self._home}/{REQUEST_FILE}")
+                self._files.remove(f"{self._home}/{ANSWER_FILE}")
+            self._lock.release()
+            self._lock = None
+
+    def _post(self, step: str) -> None:
+        post(self._files, f"{self._home}/{REQUEST_FILE}", f"{self._token} {step}")
+        self._posted_at = self._clock.monotonic()
+
+    def _ask(self, step: str) -> Pausing[dict[str, Any]]:
+        self._post(step)
+        for pauses in range(1, ANSWER_SECONDS * _PAUSES_PER_SECOND):
+            yield _PAUSE_SECONDS
+            if (answer := self._take_answer()) is not None:
+                return answer
+            if pauses % _PAUSES_PER_SECOND == 0 and (
+                lock := self._files.lock_shared(f"{self._home}/{BROKER_LOCK_FILE}")
+            ):
+                lock.release()
+                raise BackupError("the broker stopped during the backup; try again")
+        raise BackupError(
+            f"the process that uses {self._home} has not answered for {ANSWER_SECONDS} s; if it is a broker that is "
+            "starting, try again later, and if it is Kafka or an earlier release of Ottla, stop it for the backup"
+        )
+
+    def _take_answer(self) -> dict[str, Any] | None:
+        try:
+            answer: dict[str, Any] = json.loads(self._files.read(f"{self._home}/{ANSWER_FILE}"))
+        except (FileNotFoundError, ValueError):  # a power cut may have torn an earlier one
+            return None
+        if answer.get("token") != self._token:
+            return None
+        self._files.remove(f"{self._home}/{ANSWER_FILE}")  # if that was a newer one, the next step gets it again
+        if answer["version"] != PROTOCOL_VERSION:
+            raise BackupError("the broker runs another release of Ottla; use the `ottla` command of that release")
+        if self._run_id not in (None, answer["run"]):
+            raise BackupError("the broker was restarted during the backup; try again")
+        if answer.get("error"):
+            raise BackupError(f"the broker abandoned the backup, because {answer['error']}; try again")
+        is_known, self._run_id = "cut" in answer and self._run_id is not None, answer["run"]
+        return None if is_known else answer
