@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 import pytest
 
 from ottla.client import TopicPartition, sync
-from ottla.times import ExactTime, InvalidTime, parse_time
+from ottla.times import ExactTime, InvalidTime, as_instant, parse_time
 
 NOW_MS = 1_777_896_000_000
 SECONDS = NOW_MS // 1000
@@ -20,6 +20,9 @@ SECONDS = NOW_MS // 1000
         *((digits, "looks like a date") for digits in (2026, 202612, 20261226, 202612261200, 20261226120000)),
         *((digits, "looks like a date") for digits in (26122026, 12262026, "01022026", 261220261200, 261226, 122626)),
         ("04052026093000", "looks like a date"),
+        *((digits, "looks like a date") for digits in (199912261200, 19991226120000)),
+        ("yesterday", "is not a time"),
+        ("2026-05-04T12:00[Europe/Paris]", "is not a time"),
         (NOW_MS * 10, "implausible"),
         (NOW_MS // 100, "implausible"),
     ],
@@ -30,7 +33,21 @@ def test_an_implausible_time_is_refused(text, reason):
 
 
 @pytest.mark.parametrize(
-    "number", [0, 25, 2000, 60_000, 120_000, 250_000, 10_102_000, 10**12, NOW_MS, 4_102_444_800_000, 2**63 - 1]
+    "number",
+    [
+        0,
+        25,
+        2000,
+        60_000,
+        120_000,
+        250_000,
+        10_102_000,
+        10**12,
+        NOW_MS,
+        1_901_011_234_567,
+        4_102_444_800_000,
+        2**63 - 1,
+    ],
 )
 def test_milliseconds_are_accepted(number):
     assert parse_time(str(number), NOW_MS) == number
@@ -42,6 +59,28 @@ def test_milliseconds_are_accepted(number):
 )
 def test_the_ends_of_the_calendar_mean_no_limit(text, expected_ms):
     assert parse_time(text, NOW_MS) == expected_ms
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "2026-05-04T12:00",
+        "2026-05-04 12:00:00 UTC",
+        "2026-05-04t12z",
+        "20260504T120000.0001",
+        "2026-05-04T14:00:00+02:00[Europe/Paris]",
+    ],
+)
+def test_options_and_filters_read_a_time_alike(text):
+    assert parse_time(text, 0) == as_instant(text)[0] * 1000 == NOW_MS
+
+
+@pytest.mark.parametrize(
+    ("text", "ago_ms"),
+    [("-90s", 90_000), ("-1d", 86_400_000), ("2026-05-04", 43_200_000), ("2026-W19-1T12", 0), ("2026-05-04_12:00", 0)],
+)
+def test_options_also_take_ages_and_rarer_spellings(text, ago_ms):
+    assert parse_time(text, NOW_MS) == NOW_MS - ago_ms
 
 
 @pytest.mark.parametrize("year", [226, 1026, 3000])

@@ -1,12 +1,13 @@
 """The one rule for input that is valid but probably a mistake, such as a timestamp in seconds.
 
 Report a doubt before acting on the input. A strict command then stops; anything else warns once and continues.
+A doubt is about what the user typed. Code that copies stored data does so within `only_warning`.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Final
@@ -24,17 +25,26 @@ class Doubt(Exception):
 
 
 class Doubts:
-    """Passes the first doubt of each kind to `warn`. With `way_on`, raises every doubt with that advice instead."""
+    """Decides what doubts do. By default, the first doubt of each kind is passed to `warn`.
 
-    def __init__(self, warn: Callable[[str], None] = _log.warning, *, way_on: str | None = None) -> None:
+    A strict command passes `way_on`, the advice on how to continue. Every doubt is then raised as an error that ends
+    with it. A command also passes `has_options`, so that its doubts name the option that is the remedy.
+    """
+
+    def __init__(
+        self, warn: Callable[[str], None] = _log.warning, *, way_on: str | None = None, has_options: bool = False
+    ) -> None:
         self._warn = warn
         self._way_on = way_on
+        self._has_options = has_options
         self._reported: set[str] = set()
 
-    def report(self, problem: str, kind: str | None = None) -> None:
+    def report(self, problem: str, kind: str | None = None, *, option: str = "") -> None:
         """Warn or raise `Doubt`. Within `applied`, that instance decides instead of this one."""
-        rule, kind = _APPLIED.get(self), kind or problem
-        if rule._way_on is not None:
+        rule, kind, excused = _APPLIED.get(self), kind or problem, _EXCUSED.get(())
+        if option and rule._has_options:
+            problem += f"; {option}"
+        if rule._way_on is not None and not (excused is None or kind in excused or problem in excused):
             raise Doubt(f"{problem} ({rule._way_on})")
         if kind not in rule._reported:
             rule._reported.add(kind)
@@ -51,8 +61,22 @@ class Doubts:
 
 
 _APPLIED: Final[ContextVar[Doubts]] = ContextVar("doubts")
+_EXCUSED: Final[ContextVar[Container[str] | None]] = ContextVar("excused doubts")
 
 
-def doubt(problem: str, kind: str | None = None) -> None:
-    """Report a doubt of the running command. Outside a command, each call logs a warning."""
-    Doubts().report(problem, kind)
+def doubt(problem: str, kind: str | None = None, *, option: str = "") -> None:
+    """Report a doubt of the running command or page. Elsewhere, each call logs a warning.
+
+    `option` is a remedy that applies only on the command line, such as "select with --partition".
+    """
+    Doubts().report(problem, kind, option=option)
+
+
+@contextmanager
+def only_warning(excused: Container[str] | None = None) -> Iterator[None]:
+    """Let a block's doubts warn even in a strict command: all of them, or those whose kind or text is `excused`."""
+    token = _EXCUSED.set(excused)
+    try:
+        yield
+    finally:
+        _EXCUSED.reset(token)

@@ -7,14 +7,19 @@ doubtful if its digits spell a date or it is not a plausible time; `is_plausible
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
+from decimal import Decimal
 from typing import Final
 
 from ottla.doubts import doubt
 
 MAX_TIMESTAMP_MS: Final = 2**63 - 1
+IMPLAUSIBLE: Final = "implausible times"
+"""The kind of doubt about a number in a record's field that is no plausible time."""
 
-_MAX_AHEAD_MS: Final = 300_000  # allows for wrong clocks, but not for a forgotten time zone
+Instant = tuple[int, Decimal]
+"""Seconds since the epoch, and their fraction. `datetime` would cut off nanoseconds."""
+
 _UNITS_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
 _AGO: Final = re.compile(r"-(\d{1,100})(ms|s|m|h|d|w)")
 _SPECIAL_MS: Final = (
@@ -24,7 +29,7 @@ _SPECIAL_MS: Final = (
     range(MAX_TIMESTAMP_MS, MAX_TIMESTAMP_MS + 2),
 )
 _DIGITS_OF_DATE: Final = re.compile(
-    r"19\d\d{month}{day}\d{{4,6}}|"
+    r"19\d\d{month}{day}(\d{{4}}|\d{{6}})|"
     r"{year}({month}({day}{time})?)?|({day}{month}|{month}{day})({year}{time}|{yy})|{yy}{month}{day}{time}".format(
         year=r"20(?!00)\d\d",
         yy=r"[23]\d",
@@ -36,6 +41,16 @@ _DIGITS_OF_DATE: Final = re.compile(
 """Such as 2026, 20261226 and 26122026, which fall within the plausible ranges. Refusing more would break scripts."""
 _CENTURY_SECONDS: Final = range(946_684_800, 4_102_444_800)
 """The years 2000 to 2099."""
+_ISO_TIME: Final = re.compile(
+    r"""(?P<date>\d{4}-\d\d-\d\d|\d{8}(?=T))
+    (?:[T\ ](?P<hour>[01]\d|2[0-4])(?::?(?P<minute>[0-5]\d)(?::?(?P<second>[0-5]\d|60)(?:[.,](?P<fraction>\d+))?)?)?
+    \ ?(?:Z|UTC|(?P<sign>[-+])(?P<zone_hour>[01]\d|2[0-3])(?::?(?P<zone_minute>[0-5]\d))?)?
+    (?:\[[\w/+-]+\])?)?  # Java adds the zone's name""",
+    re.VERBOSE | re.ASCII | re.IGNORECASE,
+)
+_ONLY_ZONE_NAME: Final = re.compile(r"[Tt ][\d:.,]+ ?\[")
+"""A name such as [Europe/Paris] without an offset before it. Zones are not looked up, so it would count as UTC."""
+_EPOCH_DAY: Final = date(1970, 1, 1).toordinal()
 
 
 class InvalidTime(ValueError):
@@ -66,7 +81,8 @@ def doubt_about(digits: str) -> str | None:
     number = int(digits)
     if _DIGITS_OF_DATE.fullmatch(digits):
         return "looks like a date"
-    if number < 10**8 or (number >= 10**11 and is_plausible(number)):  # tests use small ones; no record is from 1972
+    # Small timestamps are accepted, because tests use them. Larger ones before 1973 are probably seconds.
+    if number < 10**8 or (number >= 10**11 and is_plausible(number)):
         return None
     for unit, per_second in (("seconds", 1), ("microseconds", 10**6), ("nanoseconds", 10**9)):  # only for the message
         if number // per_second in _CENTURY_SECONDS:
@@ -74,12 +90,11 @@ def doubt_about(digits: str) -> str | None:
     return "is implausible as milliseconds since 1970"
 
 
-def parse_time(text: str, now_ms: int, if_future: str | None = None) -> int:
+def parse_time(text: str, now_ms: int) -> int:
     """Parse a time into milliseconds since the epoch.
 
     Accepts ISO 8601 (UTC by default), epoch milliseconds, or a relative time such as -90s, -2h or -1d. Raises
-    `InvalidTime` for a doubtful number, and reports an implausible year as a doubt. For a command that changes
-    something, `if_future` says what harm a time in the future does; that and a small number are then doubts too.
+    `InvalidTime` for a doubtful number, and reports an implausible year as a doubt.
     """
     ago = _AGO.fullmatch(text)
     if ago is not None:
@@ -91,20 +106,37 @@ def parse_time(text: str, now_ms: int, if_future: str | None = None) -> int:
             raise InvalidTime(f"{text!r} {problem}; write a date as 2026-05-04 or 2026-05-04T12:00")
         time_ms = int(text)
     else:
-        try:
-            moment = datetime.fromisoformat(text)
-        except ValueError:
-            raise InvalidTime(
-                f"{text!r} is not a time; use a form like 2026-05-04T12:00, 1777896000000 (ms) or -2h"
-            ) from None
-        time_ms = round(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp() * 1000)
-    if if_future and time_ms > now_ms + _MAX_AHEAD_MS:
-        doubt(f"{format_time(time_ms)} is in the future, so {if_future}")
-    elif if_future and text.isdecimal() and not is_plausible(time_ms):
-        doubt(f"@{text} is a time in the first days of 1970; for an offset, leave out the @")
-    elif abs(time_ms) > 10**10 and not is_plausible(time_ms):
-        doubt(f"{text!r} is in the year {text[:4].lstrip('0')}; is that a typing error?")
+        time_ms = _iso_time_ms(text)
+    if abs(time_ms) > 10**10 and not is_plausible(time_ms):
+        doubt(f"{text!r} is in the year {text[:4].lstrip('0')}; is that a typing error?", text)
     return ExactTime(max(time_ms, 0))  # negative ones have special meanings in ListOffsets
+
+
+def _iso_time_ms(text: str) -> int:
+    if (instant := as_instant(text)) is not None and not _ONLY_ZONE_NAME.search(text):
+        return instant[0] * 1000 + round(instant[1] * 1000)
+    try:  # Python reads further spellings, such as week dates, which a filter cannot tell from other text
+        moment = datetime.fromisoformat(text)
+    except ValueError:
+        raise InvalidTime(
+            f"{text!r} is not a time; use a form like 2026-05-04T12:00, 1777896000000 (ms) or -2h"
+        ) from None
+    return round(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp() * 1000)
+
+
+def as_instant(text: str) -> Instant | None:
+    """Read an ISO 8601 date, or a date with a time, or return None. The defaults are midnight and UTC."""
+    if (found := _ISO_TIME.fullmatch(text)) is None:
+        return None
+    try:
+        day = date.fromisoformat(found["date"]).toordinal() - _EPOCH_DAY
+    except ValueError:
+        return None
+    hour, minute, second, zone_hour, zone_minute = (
+        int(found[name] or 0) for name in ("hour", "minute", "second", "zone_hour", "zone_minute")
+    )
+    zone = (zone_hour * 60 + zone_minute) * (-1 if found["sign"] == "-" else 1)
+    return ((day * 24 + hour) * 60 + minute - zone) * 60 + second, Decimal(f"0.{found['fraction'] or 0}")
 
 
 def format_time(timestamp_ms: int) -> str:

@@ -5,6 +5,8 @@ import shlex
 
 import pytest
 
+from ottla.acls import Acl, Operation, Resource
+from ottla.cli.main import main
 from ottla.client import sync
 from ottla.client.profiles import write_profile
 from ottla.testing import EmbeddedBroker
@@ -12,6 +14,8 @@ from tests.cli.json_shapes import misfit
 from tests.mirror.harness import ORDERS, Pair, append, commit, transact, values
 from tools.reference.commands import example_lines, leaf_commands
 from tools.reference.json_shapes import SHAPES
+
+AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 
 
 def test_the_examples_work(orders, monkeypatch):
@@ -104,3 +108,16 @@ def test_each_side_has_its_own_credentials(ottla, tmp_path, secure_side):
         assert ottla("mirror", "status", "-b", target.address, *options).code == 0
         pair.promote(*options, "--skip", "acls")
         assert values(target) == [b"a"]
+
+
+def test_a_strict_mirror_copies_an_acl_that_would_be_doubted_if_it_were_typed():
+    settings = {"authorizer.class.name": AUTHORIZER, "super.users": "User:ANONYMOUS"}
+    doubtful = Acl("Group:operators", Operation.READ, Resource.TOPIC, "orders")
+    with EmbeddedBroker(settings) as source, EmbeddedBroker(settings) as target:
+        source.produce("orders", b"a")
+        with sync.Admin(source.address) as admin:
+            admin.acls.create([doubtful])
+        with pytest.raises(SystemExit) as ended:
+            main(["mirror", "run", "--source", source.address, "-b", target.address, "--until", "end", "--strict"])
+        with sync.Admin(target.address) as admin:
+            assert (ended.value.code, admin.acls.describe()) == (0, [doubtful])

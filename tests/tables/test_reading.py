@@ -161,6 +161,21 @@ def test_a_start_that_is_already_deleted_gives_a_warning(ottla_broker, fill, col
     assert caplog.messages == ["t-0 has offsets 2 to 3, so reading begins at 2"]
 
 
+@pytest.mark.parametrize(
+    ("start", "end", "problem"),
+    [
+        ("-1h", "-2h", "ends before it starts"),
+        (2, 1, "ends before it starts"),
+        ({0: 2}, {0: 1}, "ends before it starts"),
+        (datetime(2162, 5, 4, tzinfo=UTC), None, "is in the future"),
+    ],
+)
+def test_bounds_that_select_nothing_give_one_warning(fill, column, caplog, start, end, problem):
+    fill(*numbered(3))
+    assert column("_offset", start=start, end=end, partitions=[0]) == []
+    assert [problem in message and "--" not in message for message in caplog.messages] == [True]
+
+
 def test_retention_during_the_read_raises(ottla_broker, read, small_steps):
     small_steps()
     batches = read().batches()

@@ -37,9 +37,6 @@ SPELLINGS: Final = {
 }
 """Each of our spellings, and those that it replaces. They are named in an error, since only one is to be learnt."""
 
-POSITIONS: Final = {"earliest": "start", "beginning": "start", "oldest": "start", "latest": "end", "newest": "end"}
-"""Other names for the ends of a partition, which are accepted."""
-
 _WITH_VALUE: Final = ("-b", "--bootstrap", "-X", "-F", "--config", "--command-config", "--profile", "--registry")
 _WITHOUT_VALUE: Final = ("-v", "--verbose", "--use-bootstrap-address", "--json", "--strict", "--no-strict")
 

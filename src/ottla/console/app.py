@@ -35,6 +35,7 @@ from ottla.console.sessions import Sessions
 from ottla.console.settings import ConsoleSettings
 from ottla.console.static_files import static_routes
 from ottla.console.visit import Page, Visit, cookie_name, url
+from ottla.doubts import Doubts
 from ottla.errors import SaslAuthenticationFailed
 
 TIMEOUT_SECONDS: Final = 30
@@ -127,7 +128,8 @@ class Console:
                     await _accept_form(visit)
                 if page is not login.log_out:
                     await self._sessions.verify(session, is_refresh=visit.is_refresh)
-                return await page(visit)
+                with Doubts(visit.doubts.append).applied():
+                    return await page(visit)
         except ClientDisconnect:
             return Response(status_code=400)
         except EXPECTED as error:

@@ -13,6 +13,7 @@ from typing import Final
 from ottla.console.formats import content, size
 from ottla.console.forms import parse_pairs
 from ottla.console.queries.writing import ChosenSchema
+from ottla.doubts import Doubts, only_warning
 from ottla.records.record import Headers
 from ottla.schemas.wire import unframe
 from ottla.search.parts import MESSAGE_PACK, Part, as_text
@@ -48,7 +49,7 @@ def editor_for(part: Part, schema: ChosenSchema | None, headers: Headers, *, is_
     decoded = shown.text if shown.view == "json" else ""
     if max(len(stored), len(part.data or b""), len(decoded.encode())) > MAX_EDITED_BYTES:
         return Editor(stored, "", f"It is too large to edit ({size(len(stored))}), and is sent as stored.", None)
-    if schema is not None and decoded and (encode := _with_schema(schema, stored, headers, is_key)):
+    if schema is not None and decoded and (encode := _with_schema(schema, stored, decoded, headers, is_key)):
         return Editor(stored, decoded, f"JSON. If you edit it, it is encoded again with {schema.label}.", encode)
     with suppress(ValueError):
         if part.format == MESSAGE_PACK and json_as_message_pack(decoded) == stored:
@@ -61,13 +62,23 @@ def editor_for(part: Part, schema: ChosenSchema | None, headers: Headers, *, is_
     return Editor(stored, stored.hex(" "), "Bytes in hex.", partial(parse_bytes, encoding="hex"))
 
 
-def _with_schema(schema: ChosenSchema, stored: bytes, headers: Headers, is_key: bool) -> Callable[[str], bytes] | None:
+def _with_schema(
+    schema: ChosenSchema, stored: bytes, decoded: str, headers: Headers, is_key: bool
+) -> Callable[[str], bytes] | None:
     """Keep the schema's name where it was: in front of the payload, or in a header with the payload's first bytes."""
     framed = unframe(stored, headers, is_key=is_key)
     if framed is None or schema.parsed.has_unknown_fields(framed.payload):  # its JSON lacks them
         return None
     in_front = len(stored) - len(framed.payload)
-    return lambda text: stored[: max(in_front, 0)] + schema.payload(text)[max(-in_front, 0) :]
+
+    def encode(text: str) -> bytes:
+        about_stored: list[str] = []  # the visitor has not typed what was doubtful before the edit
+        with suppress(ValueError), Doubts(about_stored.append).applied():
+            schema.payload(decoded)
+        with only_warning(about_stored):
+            return stored[: max(in_front, 0)] + schema.payload(text)[max(-in_front, 0) :]
+
+    return encode
 
 
 def parse_bytes(text: str, encoding: str) -> bytes:

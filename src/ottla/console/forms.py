@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, NamedTuple
+from contextlib import nullcontext
+from typing import Any, Final, NamedTuple
 
 from starlette.responses import Response
 
 from ottla.console.problems import EXPECTED, Rejected, explain
 from ottla.console.visit import Visit
+from ottla.doubts import Doubt, Doubts
 
 
 class FormField(NamedTuple):
@@ -27,6 +29,11 @@ class FormField(NamedTuple):
     is_required: bool = False
     example: str = ""
     examples: Mapping[str, str] = {}
+
+
+_ANYWAY: Final = FormField("anyway", "Continue anyway", "checkbox")
+_WAY_ON: Final = f"if that is meant, tick “{_ANYWAY.label}”"
+_REJECTIONS: Final = (*EXPECTED, Doubt)
 
 
 class InvalidFields(Rejected):
@@ -52,7 +59,10 @@ class Form(NamedTuple):
 
 
 async def run_form(visit: Visit, form: Form, submit: Callable[[], Awaitable[Response]]) -> Response:
-    """Show the form, or submit it. After a failure it is shown again with the visitor's input."""
+    """Show the form, or submit it. After a failure it is shown again with the visitor's input.
+
+    A doubt stops it as it stops a command at a terminal, and the form then offers a checkbox to continue.
+    """
     if not visit.is_post:
         return visit.render("form.html", form=form, problem=None, errors={})
     try:
@@ -62,22 +72,27 @@ async def run_form(visit: Visit, form: Form, submit: Callable[[], Awaitable[Resp
             if field.choices and visit.text(field.name, field.value) not in field.choices:
                 labels = field.choices.values() if isinstance(field.choices, Mapping) else field.choices
                 raise Rejected(f"{field.label}: expected one of {', '.join(labels)}")
-        return await submit()
-    except EXPECTED as error:
+        with nullcontext() if visit.form.get(_ANYWAY.name) else Doubts(way_on=_WAY_ON).applied():
+            return await submit()
+    except _REJECTIONS as error:
         problem, errors = explain(error), error.errors if isinstance(error, InvalidFields) else {}
+        if isinstance(error, Doubt) or isinstance(error.__cause__, Doubt):
+            form = form._replace(fields=[*form.fields, _ANYWAY])
         return visit.render("form.html", problem.status, form=form, problem=problem, errors=errors)
 
 
 def encode_fields(encoders: Mapping[str, Callable[[], Any]]) -> dict[str, Any]:
-    """Call each field's encoder. Raises `InvalidFields` with all their `ValueError`s."""
-    results, errors = {}, {}
+    """Call each field's encoder. Raises `InvalidFields` with all their `ValueError`s and doubts."""
+    results, errors, doubt = {}, {}, None
     for name, encode in encoders.items():
         try:
             results[name] = encode()
         except ValueError as error:
             errors[name] = str(error)
+        except Doubt as error:
+            errors[name], doubt = str(error), error
     if errors:
-        raise InvalidFields(errors)
+        raise InvalidFields(errors) from doubt
     return results
 
 

@@ -85,6 +85,8 @@ class Visit:
         self.can_write = not settings.is_read_only
         self.needs_login = bool(settings.mechanisms) and session is sessions.anonymous
         self.form: Mapping[str, str] = {}
+        self.doubts: list[str] = []
+        """The likely mistakes in this request, which the page shows."""
 
     async def read_form(self, max_bytes: int) -> None:
         """Read a URL-encoded body. Raises `Rejected`."""

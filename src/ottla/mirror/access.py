@@ -10,6 +10,7 @@ from typing import Final
 
 from ottla.acls import WILDCARD, Acl, AclFilter, Pattern, Resource
 from ottla.client.admin.users import QuotaEntity
+from ottla.doubts import only_warning
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled, UnsupportedVersion
 from ottla.mirror.model import ACLS, QUOTAS, Selection
 from ottla.mirror.side import Side
@@ -81,7 +82,8 @@ class AccessCopier:
         acls = self._target.admin.acls
         current = set(await acls.describe())
         revoked = (self._acls - wanted) & current
-        results = [*(await acls.create(sorted(wanted - current))).values()]
+        with only_warning():  # the source's ACLs are data, and a standby needs them all
+            results = [*(await acls.create(sorted(wanted - current))).values()]
         deleted = await acls.delete([AclFilter(*acl) for acl in sorted(revoked)])
         for result in (*results, *deleted.values()):
             if isinstance(result, KafkaError):

@@ -10,9 +10,9 @@ from unicodedata import normalize
 
 from ottla.search.errors import SearchError, Unexaminable
 from ottla.search.fields import QUOTED, FieldPath, Fields, spelled, unquote
-from ottla.search.instants import as_instant
 from ottla.search.matching import TextFilter
 from ottla.search.parts import as_integer
+from ottla.times import as_instant
 
 OPERATOR: Final = r"(?:==|!=|<=|>=|[=<>~])"
 _COMPARISON: Final = re.compile(rf'((?:{QUOTED}|[^"=!<>~])++)({OPERATOR})(.*)', re.DOTALL)

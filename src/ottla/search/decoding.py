@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from ottla.client.registry.client import RegistryClient
 from ottla.client.registry.decoder import Decoded, RecordDecoder, Undecoded, json_text, named_schema
+from ottla.client.registry.errors import RegistryError
 from ottla.errors import UnsupportedVersion
 from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment, ConsumerProtocolSubscription
 from ottla.protocol.internal.framing import RawCoordinatorRecord, decode_versioned
@@ -84,6 +85,14 @@ def decoder_for(topic: str, registry: RegistryClient | None, *, is_bounded: bool
 def may_name_schema(data: bytes | None, headers: Headers, *, is_key: bool) -> bool:
     """Return whether a key or value looks as if a registry's serializer wrote it."""
     return _schema_id(data, headers, is_key) is not None
+
+
+async def has_value_schema(registry: RegistryClient, topic: str, seconds: float) -> bool:
+    """Return whether the topic's values have a subject. It only serves a warning, so any failure means no."""
+    with suppress(RegistryError, TimeoutError):
+        async with asyncio.timeout(seconds):
+            return bool(await registry.versions(f"{topic}-value"))
+    return False
 
 
 def lacks_schema(record: Record) -> bool:

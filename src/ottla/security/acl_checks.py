@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from ipaddress import ip_network
 
 from ottla.acls import ANONYMOUS, EVERYONE, OPERATIONS, WILDCARD, Acl, Operation, Pattern, Resource
@@ -15,6 +15,26 @@ def acl_problems(acl: Acl) -> Iterator[str]:
     return filter(
         None, (principal_problem(acl.principal), name_problem(acl), host_problem(acl.host), operation_problem(acl))
     )
+
+
+def problems_of_all(acls: Sequence[Acl]) -> list[str]:
+    """Return the distinct problems of ACLs that are created together.
+
+    "Read and write on a topic and a group" also pairs write with the group, which no request needs. Such a pair is no
+    mistake if its operation and its resource are each of use in another pair.
+    """
+    useful = [acl for acl in acls if operation_problem(acl) is None]
+    operations = {(acl.principal, acl.operation) for acl in useful}
+    resources = {(acl.principal, acl.resource, acl.name) for acl in useful}
+    problems: list[str] = []
+    for acl in acls:
+        is_surplus = (acl.principal, acl.operation) in operations and (
+            acl.principal,
+            acl.resource,
+            acl.name,
+        ) in resources
+        problems += acl_problems(acl._replace(operation=Operation.ALL) if is_surplus else acl)
+    return list(dict.fromkeys(problems))
 
 
 def principal_problem(principal: str) -> str | None:

@@ -18,6 +18,7 @@ import pyarrow.compute as pc
 import pyarrow.json
 from pyarrow import types
 
+from ottla.schemas.iso_times import parse_iso
 from ottla.schemas.json_text import Number, compact, exact, is_numeral, load_value, shown
 from ottla.tables.columns import DECIMAL_DIGITS, JSON, MAX_FIELDS, NO_COLUMN, array_of, replaced
 from ottla.tables.errors import Path, TableError, Unfit
@@ -30,7 +31,6 @@ _EXACT_INTEGERS: Final = 2**53
 _LONG_NUMERAL: Final = r"[0-9.]{17}|[0-9][eE]-[0-9]{3}"
 """Occurs in every number that a double may not hold, except for some integers."""
 _FRACTION: Final = re.compile(rb"(?<![\d.])\d++(?:\.\d++(?:[eE][+-]?\d{1,5})?|[eE][+-]?\d{1,5})")
-_SECOND_FRACTION: Final = re.compile(r"(?<=:\d\d)[.,](\d+)")
 _EPOCH: Final = datetime(1970, 1, 1)
 _DIGITS_OF_UNIT: Final = {"s": 0, "ms": 3, "us": 6, "ns": 9}
 
@@ -242,9 +242,9 @@ def _timestamp(digits: int, has_zone: bool, value: int | str) -> int:
     """Return the count of the column's unit since 1970, which a number is taken to be."""
     if isinstance(value, int):
         return value
-    fraction = found[1].rstrip("0") if (found := _SECOND_FRACTION.search(value)) else ""  # Python stops at six digits
-    moment = datetime.fromisoformat(_SECOND_FRACTION.sub("", value, 1))
-    if len(fraction) > digits or moment.microsecond or (moment.tzinfo is not None) != has_zone:
+    moment, decimals, _ = parse_iso(datetime, value)
+    fraction = (decimals or f"{moment.microsecond:06}").rstrip("0")
+    if len(fraction) > digits or (moment.tzinfo is not None) != has_zone:
         raise ValueError
     seconds = (moment - _EPOCH.replace(tzinfo=UTC if has_zone else None)) // timedelta(seconds=1)
     return int(seconds * 10**digits + int(fraction.ljust(digits, "0") or 0))

@@ -58,6 +58,14 @@ SLIPS = [
     ("groups reset billing --to @2162-05-04", "", "use --to end"),
     ("consume orders --until end --group billing --filter z", "", "enable.auto.commit"),
     ("consume orders --from @-1h --until @-2h", "", "nothing is read"),
+    ("consume orders --from 2 --until @-2h", "", "nothing is read"),
+    ("consume orders --until @2", "", "first days of 1970"),
+    ("topics offsets orders --at 2", "", "first days of 1970"),
+    ("export orders a.parquet --from @-1h --until @-2h", "", "nothing is read"),
+    ("export orders b.parquet --from 2 --until 1", "", "nothing is read"),
+    ("export orders c.parquet --from -1 --until @-2h", "", "nothing is read"),
+    ("export orders d.parquet --from @2162-05-04", "", "is in the future"),
+    ("export orders e.parquet --until @2", "", "leave out the @"),
     ("groups forget billing --topic orders --topic nope", "", "no offsets to forget"),
     (FUTURE_TRIM, "", "use --before end"),
     ("produce orders -k 42", '{"order":42,"paid":true}\n' * 2, "use --key for a key"),
@@ -72,6 +80,8 @@ SLIPS = [
     ("produce orders -i json", '{"value":1,"timestamp_ms":1772619300}\n' * 2, "looks like seconds"),
     ("quotas unset --user alice producer_byte_rate", "", "ottla quotas list"),
     ("acls add alice read --topic orders*", "", "may never match"),
+    ("acls add alice read alter --group billing", "", "no request needs ALTER"),
+    ("acls add alice write --topic orders --group billing", "", "no request needs WRITE"),
     ("commitlog append values.log visit.avsc", "", "standard input"),
     ("profiles set local linger.sm=5", "", "did you mean linger.ms"),
 ]
@@ -110,6 +120,66 @@ def test_a_trim_at_one_offset_or_at_a_local_time_is_a_doubt(ottla, ottla_broker)
     assert [ottla(f"topics trim t --strict --before {where}").code for where in ("1", f"@{local}")] == [1, 1]
     assert len(ottla_broker.records("t")) == 2
     assert ottla("topics trim t --strict --before 1 -p 0 -p 1").code == 0
+
+
+def test_a_reset_to_one_offset_is_a_doubt_if_it_skips_records_of_unnamed_partitions(ottla, ottla_broker):
+    for topic in "ab":
+        ottla_broker.create_topic(topic, partitions=2)
+        for partition in (0, 0, 0, 1, 1, 1):
+            ottla_broker.produce(topic, "v", partition=partition)
+    ottla("groups reset g --to 1 -t a -t b")
+    for selection, remedy in (("", "--partition"), ("-t a", "--partition"), ("-p 0", "--topic")):
+        stopped = ottla(f"groups reset g --to 2 --strict {selection}")
+        assert (stopped.code, f"select with {remedy}" in stopped.err) == (1, True)
+    for meant in ("2 -t a -p 0", "2 -t a", "2 -p 1 -t a -t b", "+1", "1", "0"):
+        done = ottla(f"groups reset g --strict --to {meant}")
+        assert (done.code, done.err) == (0, ""), meant
+
+
+def test_a_reset_says_that_it_creates_a_group(ottla):
+    said = [ottla(f"groups reset biling --to 1 -t orders --strict {flag}").err for flag in ("--dry-run", "", "")]
+    assert "'biling' did not exist and would be created" in said[0]
+    assert said[1:] == ["group 'biling' did not exist and was created\n", ""]
+
+
+@pytest.mark.ottla({"authorizer.class.name": AUTHORIZER, "super.users": "User:ANONYMOUS"})
+@pytest.mark.parametrize("flag", ["", "--deny"])
+def test_a_surplus_pair_of_operation_and_resource_is_no_doubt(ottla, flag):
+    done = ottla(f"acls add billing read write --topic orders --group billing --strict {flag}")
+    assert (done.code, done.err) == (0, "")
+
+
+def test_plain_values_for_a_topic_with_a_schema_draw_a_warning_and_one_request(ottla, monkeypatch):
+    with scripted_registry({"/subjects/orders-value/versions": (200, [1])}) as server:
+        monkeypatch.setenv("OTTLA_REGISTRY", server.url)
+        for options, stdin in (("", "{}\n{}\n"), ("-i csv", "id\n1\n2\n")):
+            done = ottla(f"produce orders --strict {options}", stdin)
+            assert (done.code, done.err.count("add --encode")) == (0, 1)
+        assert len(server.paths) == 2
+        for command, stdin in (("other", "{}\n"), ("orders --null x", "x\n"), ("orders -i json", '{"value":"a"}\n')):
+            assert ottla(f"produce {command} --strict -q", stdin) == (0, "", "")
+        server.failure = 500, {"error_code": 50001}
+        assert ottla("produce orders --strict -q", "{}\n") == (0, "", "")
+    for unusable in (server.url, "no-url"):
+        monkeypatch.setenv("OTTLA_REGISTRY", unusable)
+        assert ottla("produce orders --strict -q", "{}\n") == (0, "", "")
+
+
+def test_lines_for_an_internal_topic_draw_a_warning(ottla):
+    done = ottla("produce _schemas --key k --strict", "v\n")
+    assert (done.code, "can lose the registry's schemas" in done.err) == (0, True)
+
+
+def test_a_strict_copy_does_not_stop_at_what_is_stored(ottla, ottla_broker, monkeypatch):
+    monkeypatch.setenv("OTTLA_REGISTRY", ottla_broker.registry_url)
+    other = VISIT | {"name": "Call"}
+    Path("either.avsc").write_text(json.dumps([VISIT, other]))
+    line = '{"value":{"Call":{"at":1772619300000000}},"timestamp_ms":1772619300}\n'
+    assert ottla("produce visits -i json --schema either.avsc", line).code == 0
+    copied = ottla("produce copies -i json --strict", ottla("consume visits --until end --decode --json").out)
+    assert copied.code == 0, copied
+    (original,), (copy,) = ottla_broker.records("visits"), ottla_broker.records("copies")
+    assert (copy.value, copy.timestamp_ms) == (original.value, original.timestamp_ms)
 
 
 def test_the_environment_makes_a_whole_script_strict(ottla, monkeypatch):
@@ -161,6 +231,16 @@ def test_a_registry_that_fails_is_not_taken_for_a_missing_one(ottla):
         failed = ottla(f"schemas list --registry {server.url} -X max.retries=0")
     assert (failed.code, "cannot run protoc" in failed.err) == (1, True)
     assert "cannot reach" not in failed.err and "running?" not in failed.err
+
+
+@pytest.mark.parametrize("code", [50001, 50002])
+def test_a_registry_without_its_cluster_counts_as_unreachable(ottla, code):
+    replay = '{"value":1,"value_schema":{"id":1,"type":"AVRO"}}\n'
+    with scripted_registry() as server:
+        server.failure = 500, {"error_code": code, "message": "The registry cannot use the Kafka cluster"}
+        for command in ("schemas list", "schemas check visits-value visit.avsc", "produce orders -i json"):
+            failed = ottla(f"{command} -X schema.registry.url={server.url} -X max.retries=0", replay)
+            assert (failed.code, "running?" in failed.err) == (3, False), failed
 
 
 def test_plain_json_lines_are_refused_with_the_remedy(ottla):

@@ -10,6 +10,7 @@ from ottla.cli.commands.consume.standalone import ReadRange, StandaloneReader
 from ottla.client import Consumer, FetchSettings, OffsetAndMetadata
 from ottla.client.consumer.epochs import EpochEnd, EpochHistory
 from ottla.client.errors import LogTruncated
+from ottla.client.positions import END, START
 from ottla.protocol.apis import ApiKey
 from ottla.records.batch import stamp
 from tests.client.scripted import BOOTSTRAP, T0, settings, silence
@@ -235,7 +236,7 @@ def test_consume_without_a_group_stops_at_the_end_of_a_truncated_log(cluster, ca
         return [record.value for record in records]
 
     async def work():
-        wanted = ReadRange("start", start_ms=None, until_end=True, until_ms=None, count=None)
+        wanted = ReadRange(START, END, count=None)
         selector = RecordSelector(None, None, suggests_decoding=False, is_following=False)
         cluster.reply(ApiKey.FETCH, truncate)
         async with asyncio.timeout(60):

@@ -20,10 +20,10 @@ from ottla.cli.common.output import (
     run,
     warn,
 )
-from ottla.cli.common.safety import check_retention, force_option, unless_forced
+from ottla.cli.common.safety import force_option, unless_forced
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
-from ottla.client.admin.rules import check_topic_settings
+from ottla.client.admin.rules import check_retention, check_topic_settings
 from ottla.config.effects import is_known_setting, similar_setting
 from ottla.doubts import doubt
 from ottla.errors import KafkaError

@@ -14,7 +14,6 @@ from ottla.cli.common.options import bootstrap_option, examples
 from ottla.cli.common.output import DONE, Refused, run, warn
 from ottla.client.security.sasl import SaslPlain
 from ottla.console.settings import CLIENT_DEFAULTS, REGISTRY_DEFAULTS, ConsoleSettings, RegistryTarget
-from ottla.doubts import Doubts
 from ottla.schemas.extra import MissingExtra, require_extra
 from ottla.web.listening import CannotListen, is_loopback, listen, url_of
 from ottla.web.logins import MECHANISMS
@@ -73,8 +72,7 @@ def console(
             await _serve(settings, listener)
         return DONE
 
-    with Doubts().applied():  # a visitor's input is no doubt of this command
-        run(work())
+    run(work())
 
 
 def _connection_settings(bootstrap: str, login: bool) -> ConsoleSettings:

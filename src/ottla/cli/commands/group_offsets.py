@@ -6,7 +6,6 @@ As in Kafka's tool, an out-of-range offset is clamped to the log.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import Final
 
 import click
 
@@ -17,8 +16,7 @@ from ottla.cli.common.options import (
     cluster_settings,
     examples,
     json_option,
-    parse_time,
-    standard_position,
+    position_of,
 )
 from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, report_changes, run, say
 from ottla.client.admin.admin import Admin
@@ -26,18 +24,15 @@ from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.offset_reset import (
     PlannedOffset,
     ResetRefused,
-    ResetTarget,
     TopicRequired,
     apply_reset,
     plan_reset,
 )
-from ottla.clock import SystemClock
+from ottla.client.positions import RESET
 from ottla.doubts import doubt
 from ottla.errors import GroupSubscribedToTopic, KafkaError, NonEmptyGroup
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey
-
-_SKIPS: Final = "the group would skip its unread records; to do that, use --to end"
 
 topic_option = click.option(
     "-t", "--topic", "topics", multiple=True, help="Only this topic, even if the group has no offsets for it."
@@ -74,7 +69,6 @@ async def _predict(
     "where",
     required=True,
     metavar="WHERE",
-    callback=standard_position,
     help="start, end, an offset, +N or -N from the committed offset, or @TIME (@-1h, @2026-05-04T12:00).",
 )
 @topic_option
@@ -93,18 +87,15 @@ def reset(
 ) -> None:
     """Reset a group's offsets. The group must have no members.
 
-    An offset outside the log is replaced by the nearest valid one. One past the end, or a time in the future, skips
-    unread records and is a likely mistake; see --strict.
+    An offset outside the log is replaced by the nearest valid one. A reset that skips unread records is a likely
+    mistake if it is past the end, in the future, or to one offset in several partitions; see --strict.
     """
-    to = _parse_target(where)
+    to = position_of(where, RESET, "--to")
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             try:
-                changes = await plan_reset(admin, name, to, topics, partitions)
-                for row, offset, remark in changes if to.timestamp_ms is None else ():
-                    if remark and row.beginning != offset == row.high_watermark != row.committed:
-                        doubt(f"{row.partition} {remark}, so {_SKIPS}", _SKIPS)
+                changes, is_new = await plan_reset(admin, name, to, topics, partitions)
                 offsets = {change.row.partition: change.offset for change in changes}
                 results = await (
                     _predict(admin, name, offsets, Operation.READ) if dry_run else apply_reset(admin, name, offsets)
@@ -115,21 +106,13 @@ def reset(
         for change in changes:
             if change.remark is not None:
                 say(f"{change.row.partition} {change.remark}: using {change.offset}")
+        if is_new and None in results.values():
+            say(f"group {name!r} did not exist and {'would be' if dry_run else 'was'} created")
         if dry_run:
             say("nothing was changed; omit --dry-run to apply")
         return failed_rows((str(partition), error) for partition, error in results.items())
 
     run(work())
-
-
-def _parse_target(text: str) -> ResetTarget:
-    """Raises `click.BadParameter`."""
-    if text.startswith("@"):
-        return ResetTarget(text, parse_time(text[1:], SystemClock().wall_ms(), _SKIPS))
-    number = text[1:] if text[:1] in ("+", "-") else text
-    if text not in ("start", "end") and not number.isdecimal():
-        raise click.BadParameter(f"expected start, end, OFFSET, +N, -N or @TIME, got {text!r}", param_hint="--to")
-    return ResetTarget(text)
 
 
 def _print_changes(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 
 import click
 
@@ -13,20 +13,18 @@ from ottla.cli.common.options import (
     cluster_settings,
     examples,
     json_option,
-    parse_time,
-    standard_position,
+    position_of,
 )
 from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, run, say
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.topic_settings import source_in, topic_settings
 from ottla.client.metadata import TopicInfo
-from ottla.client.results import all_or_raise
-from ottla.clock import SystemClock
+from ottla.client.positions import TRIM, Kind, check_one_offset, resolve
 from ottla.config.topic_settings import MIRROR
-from ottla.doubts import doubt
 from ottla.errors import InvalidTopicException, KafkaError, PolicyViolation
-from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
+from ottla.model import IsolationLevel, TopicPartition
 from ottla.protocol.apis import ApiKey
+from ottla.search.fetching import log_ranges
 
 
 @click.command(
@@ -42,7 +40,6 @@ from ottla.protocol.apis import ApiKey
     "before",
     required=True,
     metavar="WHERE",
-    callback=standard_position,
     help="The first record to keep: an offset, @TIME (@-7d, @2026-05-04), or end to delete all.",
 )
 @click.option(
@@ -63,10 +60,7 @@ def trim(name: str, before: str, partitions: tuple[int, ...], dry_run: bool, as_
     Nothing is deleted if the offset is past the end of any selected partition. A time in the future
     is a likely mistake; see --strict.
     """
-    harm = "records up to the present would be deleted; to delete all, use --before end"
-    timestamp_ms = parse_time(before[1:], SystemClock().wall_ms(), harm) if before.startswith("@") else None
-    if timestamp_ms is None and before != "end" and not before.isdecimal():
-        raise click.BadParameter(f"expected OFFSET, @TIME or end, got {before!r}", param_hint="--before")
+    position = position_of(before, TRIM, "--before")
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
@@ -75,17 +69,19 @@ def trim(name: str, before: str, partitions: tuple[int, ...], dry_run: bool, as_
             if partitions and max(partitions) >= count:
                 raise Refused(f"topic {name!r} has partitions 0 to {count - 1}, not {max(partitions)}")
             selected = [TopicPartition(name, number) for number in sorted(set(partitions or range(count)))]
-            beginnings = await _offsets(admin, selected, EARLIEST_TIMESTAMP)
-            targets = await _targets(admin, selected, before, timestamp_ms)
-            targets = {partition: max(offset, beginnings[partition]) for partition, offset in targets.items()}
-            if before.isdecimal() and not partitions and sum(targets[one] > beginnings[one] for one in selected) > 1:
-                doubt(f"each partition has its own offsets, and all are trimmed at {before}; select with --partition")
+            logs = await log_ranges(admin, selected, IsolationLevel.READ_UNCOMMITTED)
+            for key, log in logs.items():
+                if position.kind is Kind.OFFSET and position.number > log.stop:
+                    raise Refused(f"offset {before} is past the end of {key} ({log.stop}); nothing was deleted")
+            targets = {key: one.offset for key, one in (await resolve(position, logs, admin.list_offsets)).items()}
+            moves = {key: offset - logs[key].start for key, offset in targets.items()}
+            check_one_offset(position, moves, names_topics=True, names_partitions=bool(partitions))
             results = await _trim(admin, topic, targets, dry_run=dry_run)
         rows = [
             (
                 name,
                 partition.partition,
-                beginnings[partition],
+                logs[partition].start,
                 *((None, result.name) if isinstance(result, KafkaError) else (result, None)),
             )
             for partition, result in sorted(results.items())
@@ -129,24 +125,3 @@ async def _refusal(admin: Admin, topic: TopicInfo) -> KafkaError | None:
     if policy and "delete" not in policy:
         return PolicyViolation(f"{name} has cleanup.policy={policy}; records can be deleted only if it includes delete")
     return None
-
-
-async def _targets(
-    admin: Admin, partitions: Sequence[TopicPartition], before: str, timestamp_ms: int | None
-) -> dict[TopicPartition, int]:
-    # Read the ends first, so that a record appended after the time lookup is never deleted.
-    ends = await _offsets(admin, partitions, LATEST_TIMESTAMP)
-    if timestamp_ms is not None:
-        found = await _offsets(admin, partitions, timestamp_ms)
-        return {partition: offset if offset >= 0 else ends[partition] for partition, offset in found.items()}
-    if before == "end":
-        return ends
-    for partition, end in ends.items():
-        if int(before) > end:
-            raise Refused(f"offset {before} is past the end of {partition} ({end}); nothing was deleted")
-    return dict.fromkeys(partitions, int(before))
-
-
-async def _offsets(admin: Admin, partitions: Sequence[TopicPartition], timestamp_ms: int) -> dict[TopicPartition, int]:
-    results = all_or_raise(await admin.list_offsets(dict.fromkeys(partitions, timestamp_ms)))
-    return {partition: result.offset for partition, result in results.items()}

@@ -1,4 +1,4 @@
-"""Options shared by commands, and parsers for settings, headers and times."""
+"""Options shared by commands, and parsers for settings, headers and positions."""
 
 from __future__ import annotations
 
@@ -13,12 +13,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 import click
 
 from ottla import times
-from ottla.cli.habits import POSITIONS
+from ottla.clock import SystemClock
 from ottla.config.redaction import without_value
 from ottla.doubts import Doubt, Doubts, doubt
 
 if TYPE_CHECKING:
     from ottla.client.cluster import ClusterSettings
+    from ottla.client.positions import Position, Use
     from ottla.client.producer.producer import ProducerSettings
 
 DEFAULT_BOOTSTRAP: Final = "localhost:9092"
@@ -164,7 +165,7 @@ def strict_option(command: F, kind: type[click.Option] = click.Option) -> F:
         is_attended = sys.stderr.isatty() and (sys.stdout.isatty() or sys.stdin.isatty())
         stops = is_attended and not arguments.get("force") if strict is None else strict
         try:
-            with Doubts(warn, way_on="--no-strict continues anyway" if stops else None).applied():
+            with Doubts(warn, way_on="--no-strict continues anyway" if stops else None, has_options=True).applied():
                 return command(**arguments)
         except Doubt as error:
             raise click.ClickException(str(error)) from None
@@ -259,11 +260,6 @@ def proto_options(command: F) -> F:
         click.option("--key-message", metavar="NAME", help="Keys are this message of --proto; values need --message."),
     )
     return with_options(cast(F, invoke), *options)
-
-
-def standard_position(ctx: click.Context, parameter: click.Parameter, value: str | None) -> str | None:
-    """An option's callback that accepts other tools' names for `start` and `end`."""
-    return value and POSITIONS.get(value, value)
 
 
 def delimiter_option(command: F) -> F:
@@ -429,12 +425,17 @@ def parse_headers(pairs: Iterable[str]) -> tuple[tuple[str, bytes | None], ...]:
     return tuple(headers)
 
 
-def parse_time(text: str, now_ms: int, if_future: str | None = None) -> int:
-    """Like `ottla.times.parse_time`, but raises `click.BadParameter`."""
+def position_of(text: str, use: Use, option: str) -> Position:
+    """Parse the value of an option. Raises `click.BadParameter`.
+
+    A command calls it itself, because an option's callback would run before --strict decides what a doubt does.
+    """
+    from ottla.client.positions import InvalidPosition, parse_position
+
     try:
-        return times.parse_time(text, now_ms, if_future)
-    except times.InvalidTime as error:
-        raise click.BadParameter(str(error)) from None
+        return parse_position(text, use, SystemClock().wall_ms())
+    except (InvalidPosition, times.InvalidTime) as error:
+        raise click.BadParameter(str(error), param_hint=option) from None
 
 
 format_time: Final = times.format_time

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
@@ -28,16 +28,3 @@ def check_names(names: Sequence[str], remedy: str) -> None:
     """Doubt a number that follows the name of a topic, where an option was probably left out."""
     if names[-1].isdecimal() and not names[0].isdecimal():
         doubt(f"{names[-1]} is taken as the name of another topic; {remedy}")
-
-
-def check_retention(settings: Mapping[str, str | None]) -> None:
-    """Doubt a limit that was probably meant in a larger unit, since the broker soon deletes what exceeds it."""
-    for name, text in settings.items():
-        if not (text := (text or "").strip()).isdecimal() or len(text) > 7:
-            continue
-        number, what = int(text), name.removeprefix("log.")
-        is_round = number and number % (1000 if number < 60_000 else 60_000) == 0  # whole seconds or minutes
-        if what == "retention.ms" and number < 3_600_000 and not is_round:
-            doubt(f"{name}={text} deletes records after {number / 1000:g} seconds; if that is meant, add --force")
-        if what in ("retention.bytes", "ottla.log.max.total.bytes", "ottla.cluster.max.total.bytes") and number < 2**20:
-            doubt(f"{name}={text} keeps less than 1 MiB; if that is meant, add --force")

@@ -58,15 +58,21 @@ async def using(registry: RegistryClient) -> AsyncIterator[None]:
         async with registry:
             yield
     except RegistryUnavailable as error:
-        if error.status == HTTPStatus.INTERNAL_SERVER_ERROR:
-            raise Refused(str(error)) from None
-        raise Unreachable(f"{error}. Is a registry running? Set its address with --registry URL") from None
+        raise registry_outage(error) from None
     except RegistryError as error:
         hint = "; use -X basic.auth.user.info=USER:PASSWORD, or -X basic.auth.credentials.source=SASL_INHERIT"
         lacks_login = error.status == HTTPStatus.UNAUTHORIZED and "requires credentials" in str(error)
         raise Refused(" ".join(str(error).split()).rstrip(".") + hint * lacks_login) from None
     except (InvalidSchema, InvalidValue) as error:
         raise Refused(str(error)) from None
+
+
+def registry_outage(error: RegistryUnavailable) -> Refused:
+    """Return the command's error. Its exit code is 3, so that a script tries again, unless the registry has a fault."""
+    if error.status != HTTPStatus.INTERNAL_SERVER_ERROR:
+        return Unreachable(f"{error}. Is a registry running? Set its address with --registry URL")
+    # A registry without its cluster also responds with status 500, but with a longer code, such as 50001.
+    return Refused(str(error)) if error.code == HTTPStatus.INTERNAL_SERVER_ERROR else Unreachable(str(error))
 
 
 def split_version(text: str) -> tuple[str, int | None]:

@@ -13,15 +13,13 @@ from ottla.cli.common.options import (
     F,
     bootstrap_option,
     cluster_settings,
-    parse_time,
+    position_of,
     registry_option,
-    standard_position,
     with_options,
 )
-from ottla.cli.common.output import Refused, Unreachable, no_topic
-from ottla.clock import SystemClock
+from ottla.cli.common.output import Refused, no_topic
+from ottla.client.positions import READ_FROM, READ_UNTIL
 from ottla.errors import UnknownTopicOrPartition
-from ottla.times import MAX_TIMESTAMP_MS, ExactTime
 
 if TYPE_CHECKING:
     from ottla.client.registry.client import RegistryClient
@@ -31,22 +29,6 @@ OpenTopic = Callable[[str], "TopicTable"]
 
 _FORMAT: Final = click.Choice(["auto", "json", "connect", "registry", "text", "bytes"])
 _ARGUMENTS: Final = ("partitions", "start", "end", "latest", "format", "key_format", "sample", "on_error")
-
-
-def _position(ctx: click.Context, parameter: click.Parameter, value: str) -> str:
-    text = standard_position(ctx, parameter, value) or ""
-    if not (text in ("start", "end") or text.startswith("@") or text.removeprefix("-").isdecimal()):
-        raise click.BadParameter(f"expected start, end, OFFSET, -N or @TIME, got {value!r}")
-    return text
-
-
-def _bound(text: str) -> int:
-    """Return a position as `read_topic` takes it."""
-    if text.startswith("@"):
-        return ExactTime(parse_time(text[1:], SystemClock().wall_ms()))
-    if text == "end" or (text.startswith("-") and not int(text)):
-        return ExactTime(MAX_TIMESTAMP_MS)
-    return 0 if text == "start" else int(text)
 
 
 def _sample(ctx: click.Context, parameter: click.Parameter, value: str) -> int | None:
@@ -72,7 +54,6 @@ _OPTIONS: Final = (
         default="start",
         show_default=True,
         metavar="WHERE",
-        callback=_position,
         help="start, an offset, -N for the last N of each partition, or @TIME (@-1h, @2026-05-04T12:00).",
     ),
     click.option(
@@ -82,7 +63,6 @@ _OPTIONS: Final = (
         default="end",
         show_default=True,
         metavar="WHERE",
-        callback=_position,
         help="Stop at the current end, or before an offset or @TIME.",
     ),
     click.option("--latest", is_flag=True, help="Keep only each key's last record, and no deleted keys."),
@@ -115,8 +95,8 @@ def table_options(command: F) -> F:
     def invoke(*, bootstrap: str, **arguments: Any) -> Any:
         require_tables("pyarrow")
         options = {name: arguments.pop(name) for name in _ARGUMENTS}
-        options["start"] = _bound(options["start"])
-        options["end"] = None if options["end"] == "end" else _bound(options["end"])
+        options["start"] = position_of(options["start"], READ_FROM, "--from")
+        options["end"] = position_of(options["end"], READ_UNTIL, "--until")
         options |= {"partitions": options["partitions"] or None, "progress": not arguments["quiet"]}
         options |= {"cluster": cluster_settings(), "registry": _registry()}
         return command(open_topic=partial(_open_topic, bootstrap, options), **arguments)
@@ -159,6 +139,7 @@ def _open_topic(bootstrap: str, options: dict[str, Any], topic: str) -> TopicTab
 @contextmanager
 def table_errors() -> Iterator[None]:
     """Turn the errors of a table into those of a command."""
+    from ottla.cli.common.schema_registry import registry_outage
     from ottla.client.registry.errors import RegistryError, RegistryUnavailable
     from ottla.schemas.extra import MissingExtra
     from ottla.schemas.model import InvalidSchema
@@ -170,6 +151,6 @@ def table_errors() -> Iterator[None]:
         hint = "--sample all takes the columns from all records, and --on-error column keeps those that do not fit"
         raise Refused(f"{error.topic}-{error.partition} at offset {error.offset}: {error.problem}; {hint}") from None
     except RegistryUnavailable as error:
-        raise Unreachable(f"{error}. Is a registry running? Set its address with --registry URL") from None
+        raise registry_outage(error) from None
     except (TableError, Unfit, RegistryError, InvalidSchema, MissingExtra) as error:
         raise Refused(str(error)) from None

@@ -75,10 +75,10 @@ class Acls:
         Returns:
             Each ACL's error, or None.
         """
-        from ottla.security.acl_checks import acl_problems
+        from ottla.security.acl_checks import problems_of_all
 
         acls = list(acls)
-        for problem in dict.fromkeys(problem for acl in acls for problem in acl_problems(acl)):
+        for problem in problems_of_all(acls):
             doubt(f"an ACL may never match: {problem}")
         errors: list[KafkaError | None] = []
         for chunk in chunks(acls, ITEMS_PER_REQUEST):

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, GroupDescription, PartitionLag
 from ottla.client.group.offsets import OffsetAndMetadata
-from ottla.client.results import all_or_raise
+from ottla.client.positions import RESET, Kind, Position, check_one_offset, resolve
+from ottla.doubts import doubt
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.model import TopicPartition
 
@@ -24,30 +24,6 @@ class TopicRequired(ResetRefused):
     """The group has no offsets, so the reset must name a topic."""
 
 
-@dataclass(frozen=True, slots=True)
-class ResetTarget:
-    """A reset target: start, end, an offset, a relative shift or a time."""
-
-    text: str
-    timestamp_ms: int | None = None
-
-    def in_partition(self, row: PartitionLag, at_time: int | None) -> PlannedOffset:
-        """Resolve the target for one partition. `at_time` is the offset found for the timestamp, if any.
-
-        Raises `ResetRefused` for a relative shift without a committed offset.
-        """
-        beginning, end = row.beginning or 0, row.high_watermark or 0
-        if self.text in ("start", "end"):
-            return PlannedOffset(row, beginning if self.text == "start" else end)
-        if self.timestamp_ms is not None:
-            return _clamp(row, end, "has no record at or after that time") if at_time is None else _clamp(row, at_time)
-        if self.text[0] not in "+-":
-            return _clamp(row, int(self.text))
-        if row.committed is None:
-            raise ResetRefused(f"the group has no offset in {row.partition} to shift from; specify an absolute offset")
-        return _clamp(row, row.committed + int(self.text))
-
-
 class PlannedOffset(NamedTuple):
     """A partition's new offset, with a remark if it differs from the requested one."""
 
@@ -56,27 +32,33 @@ class PlannedOffset(NamedTuple):
     remark: str | None = None
 
 
-def _clamp(row: PartitionLag, offset: int, remark: str | None = None) -> PlannedOffset:
-    """Clamp an offset to the log's range."""
-    beginning, end = row.beginning or 0, row.high_watermark or 0
-    if offset < beginning:
-        return PlannedOffset(row, beginning, f"begins at {beginning}, and {offset} is before that")
-    if offset > end:
-        return PlannedOffset(row, end, f"ends at {end}, and {offset} is after that")
-    return PlannedOffset(row, offset, remark)
+class ResetPlan(NamedTuple):
+    """The new offsets. Applying them creates the group if it `is_new`."""
+
+    changes: list[PlannedOffset]
+    is_new: bool
 
 
 async def plan_reset(
-    admin: Admin, name: str, to: ResetTarget, topics: Sequence[str], partitions: Sequence[int]
-) -> list[PlannedOffset]:
-    """Return a group's new offsets without changing any. Empty `topics` or `partitions` select all.
+    admin: Admin, name: str, to: Position, topics: Sequence[str], partitions: Sequence[int]
+) -> ResetPlan:
+    """Plan a reset without changing anything, and doubt one that skips records by mistake.
 
-    Raises `ResetRefused` or `KafkaError`.
+    Empty `topics` or `partitions` select all. Raises `ResetRefused` or `KafkaError`.
     """
-    _check_is_idle(await _find_group(admin, name))
-    rows = await _rows_of(admin, name, topics, partitions)
-    times = await _offsets_at_time(admin, to.timestamp_ms, rows)
-    return [to.in_partition(row, times.get(row.partition)) for row in rows]
+    _check_is_idle(group := await _find_group(admin, name))
+    rows = {row.partition: row for row in await _rows_of(admin, name, topics, partitions)}
+    logs = {key: range(row.beginning or 0, row.high_watermark or 0) for key, row in rows.items()}
+    committed = {key: row.committed for key, row in rows.items() if row.committed is not None}
+    if to.kind is Kind.SHIFT and (lacking := rows.keys() - committed):
+        raise ResetRefused(f"the group has no offset in {min(lacking)} to shift from; specify an absolute offset")
+    resolved = await resolve(to, logs, admin.list_offsets, committed)
+    for key, (offset, remark) in resolved.items():
+        if remark and to.kind is not Kind.TIME and logs[key].start != offset == logs[key].stop != committed.get(key):
+            doubt(f"{key} {remark}, so {RESET.harm}", RESET.harm, option=RESET.option)
+    moves = {key: one.offset - max(committed.get(key, 0), logs[key].start) for key, one in resolved.items()}
+    check_one_offset(to, moves, names_topics=bool(topics), names_partitions=bool(partitions))
+    return ResetPlan([PlannedOffset(rows[key], *one) for key, one in resolved.items()], is_new=group is None)
 
 
 async def apply_reset(
@@ -126,13 +108,3 @@ async def _rows_of(admin: Admin, name: str, topics: Sequence[str], partitions: S
             f"unavailable partitions: {', '.join(unavailable)}; nothing was reset, so retry or select the others"
         )
     return rows
-
-
-async def _offsets_at_time(
-    admin: Admin, timestamp_ms: int | None, rows: Sequence[PartitionLag]
-) -> dict[TopicPartition, int]:
-    if timestamp_ms is None:
-        return {}
-    results = await admin.list_offsets(dict.fromkeys((row.partition for row in rows), timestamp_ms))
-    found = all_or_raise(results)  # treating an error as "no such record" would skip to the end
-    return {partition: result.offset for partition, result in found.items() if result.offset >= 0}

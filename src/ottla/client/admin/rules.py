@@ -14,6 +14,7 @@ from ottla.acls import Acl, Permission
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.controller import only
+from ottla.doubts import doubt
 from ottla.errors import InvalidTxnState, KafkaError
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
 from ottla.security.acl_checks import (
@@ -104,6 +105,12 @@ def check_not_internal(topic: str, action: str) -> None:
         raise UnsafeChange(f"{topic} is an internal topic: {action} it can lose {_INTERNAL_STATE[topic]}")
 
 
+def check_written_by_hand(topic: str) -> None:
+    """Doubt a typed record for an internal topic. It is not refused, because that is also how one is repaired."""
+    if topic in _INTERNAL_STATE:
+        doubt(f"{topic} is an internal topic: writing to it can lose {_INTERNAL_STATE[topic]}")
+
+
 def check_new_topic(topic: str, settings: Mapping[str, str]) -> None:
     """Raise `UnsafeChange` for an internal topic whose state would expire under these settings and the defaults."""
     check_topic_settings(topic, {"cleanup.policy": None, "retention.ms": None, **settings})
@@ -117,6 +124,20 @@ def check_topic_settings(topic: str, changes: Mapping[str, str | None]) -> None:
     for name, value in required.items():
         if name in changes and (changes[name] or "").strip() != value:
             check_not_internal(topic, f"without {name}={value},")
+
+
+def check_retention(settings: Mapping[str, str | None]) -> None:
+    """Doubt a limit that was probably meant in a larger unit, since the broker soon deletes what exceeds it."""
+    option = "if that is meant, add --force"
+    for name, text in settings.items():
+        if not (text := (text or "").strip()).isdecimal() or len(text) > 7:
+            continue
+        number, what = int(text), name.removeprefix("log.")
+        is_round = number and number % (1000 if number < 60_000 else 60_000) == 0  # whole seconds or minutes
+        if what == "retention.ms" and number < 3_600_000 and not is_round:
+            doubt(f"{name}={text} deletes records after {number / 1000:g} seconds", option=option)
+        if what in ("retention.bytes", "ottla.log.max.total.bytes", "ottla.cluster.max.total.bytes") and number < 2**20:
+            doubt(f"{name}={text} keeps less than 1 MiB", option=option)
 
 
 async def abort_transaction(admin: Admin, name: str, started_ms: int | None = None, *, force: bool = False) -> None:

@@ -9,7 +9,8 @@ from starlette.responses import Response
 from ottla.client.admin.controller import only
 from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.lag import total_lag
-from ottla.client.admin.offset_reset import PlannedOffset, ResetRefused, ResetTarget, apply_reset, plan_reset
+from ottla.client.admin.offset_reset import PlannedOffset, ResetRefused, apply_reset, plan_reset
+from ottla.client.positions import RESET, parse_position
 from ottla.client.results import all_or_raise
 from ottla.console.forms import Form, FormField, run_form
 from ottla.console.problems import Rejected, explain
@@ -19,7 +20,7 @@ from ottla.console.tables import paginate, search
 from ottla.console.visit import INT64_MAX, Visit, parse_integer, url
 from ottla.errors import UnknownTopicOrPartition
 from ottla.model import TopicPartition
-from ottla.times import InvalidTime, parse_time
+from ottla.times import InvalidTime
 
 
 async def index(visit: Visit) -> Response:
@@ -80,16 +81,17 @@ async def reset(visit: Visit) -> Response:
 async def _preview(visit: Visit) -> list[PlannedOffset]:
     to, at = visit.text("to"), visit.text("at").strip()
     if to in ("start", "end"):
-        target = ResetTarget(to)
+        text = to
     elif to == "time":
-        target = ResetTarget(at, parse_time(at, visit.now_ms))
+        text = f"@{at}"
     elif to in (signs := {"offset": "", "back": "-", "forward": "+"}):
-        target = ResetTarget(f"{signs[to]}{parse_integer('Value', at, 0, INT64_MAX)}")
+        text = f"{signs[to]}{parse_integer('Value', at, 0, INT64_MAX)}"
     else:
         return []
     partition = visit.integer("partition")
     partitions = [] if partition is None else [partition]
-    return await plan_reset(visit.admin, visit.text("id"), target, visit.text("topic").split(), partitions)
+    target = parse_position(text, RESET, visit.now_ms)
+    return (await plan_reset(visit.admin, visit.text("id"), target, visit.text("topic").split(), partitions)).changes
 
 
 def _parse_plan(text: str) -> dict[TopicPartition, int]:

@@ -9,6 +9,7 @@ from typing import Final
 
 from starlette.responses import Response
 
+from ottla.client.admin.rules import check_written_by_hand
 from ottla.client.metadata import TopicInfo
 from ottla.client.producer.producer import Producer
 from ottla.client.registry.errors import RegistryError
@@ -79,6 +80,7 @@ async def produce(visit: Visit) -> Response:
     async def submit() -> Response:
         encoded = encode_fields({part: partial(_encode, visit, part, schemas[part]) for part in schemas})
         headers = tuple((name, text.encode()) for name, text in parse_pairs("Headers", visit.text("headers")))
+        check_written_by_hand(topic.name)
         return await send(visit, topic, encoded["key"], encoded["value"], headers)
 
     fields = [

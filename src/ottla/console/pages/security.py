@@ -14,6 +14,7 @@ from ottla.console.forms import Form, FormField, run_form
 from ottla.console.problems import Rejected
 from ottla.console.tables import paginate, search
 from ottla.console.visit import Visit
+from ottla.doubts import only_warning
 from ottla.errors import KafkaError, SecurityDisabled
 from ottla.security.acl_checks import acl_problems
 
@@ -64,7 +65,8 @@ async def create_acl(visit: Visit) -> Response:
     async def submit() -> Response:
         acl = _parse_acl(visit)._replace(principal=parse_principal(visit.text("principal")))
         await check_acls(visit.admin, [acl])
-        only(await visit.admin.acls.create([acl]))
+        with only_warning():  # a mistyped grant opens nothing, and the next page marks it
+            only(await visit.admin.acls.create([acl]))
         problem = next(acl_problems(acl), None)
         return visit.redirect(
             "/acls", f"Created the ACL, but it may never match: {problem}." if problem else "Created the ACL."

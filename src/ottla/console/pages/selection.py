@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from ottla.client.metadata import TopicInfo
+from ottla.client.positions import READ_FROM, START, Kind, Position, parse_position, resolve
 from ottla.client.registry.client import RegistryClient
-from ottla.client.registry.errors import RegistryError
 from ottla.console.problems import Rejected
 from ottla.console.queries.browsing import Search
 from ottla.console.queries.partitions import Offsets, partitions_of
@@ -18,11 +18,10 @@ from ottla.console.visit import INT64_MAX, Visit, parse_integer
 from ottla.errors import OffsetOutOfRange
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.schemas.extra import MissingExtra
-from ottla.search.decoding import Decoder, decoder_for
-from ottla.search.fetching import Ranges, RecordRun, list_offsets, log_ranges, read_ranges
+from ottla.search.decoding import Decoder, decoder_for, has_value_schema
+from ottla.search.fetching import Ranges, RecordRun, log_ranges, read_ranges
 from ottla.search.fields import parse_columns
 from ottla.search.filtering import RecordFilter
-from ottla.times import parse_time
 
 MAX_PARTITIONS: Final = 1000
 """How many partitions a page merges."""
@@ -58,11 +57,8 @@ def registry_of(visit: Visit) -> RegistryClient | None:
 
 async def has_schema(visit: Visit, topic: str) -> bool:
     """Return whether the registry is known to have a subject for the topic's values."""
-    with suppress(RegistryError, TimeoutError):
-        async with asyncio.timeout(SUBJECT_SECONDS):
-            registry = registry_of(visit)
-            return registry is not None and bool(await registry.versions(f"{topic}-value"))
-    return False
+    registry = registry_of(visit)
+    return registry is not None and await has_value_schema(registry, topic, SUBJECT_SECONDS)
 
 
 def decoder_of(visit: Visit) -> Decoder:
@@ -87,13 +83,13 @@ def available(topic: TopicInfo) -> list[TopicPartition]:
 async def selected_ranges(visit: Visit, partitions: Iterable[TopicPartition], isolation: IsolationLevel) -> Ranges:
     """Return the offsets from the requested offset or time on."""
     logs = await log_ranges(visit.admin, partitions, isolation)
+    at = visit.text("at").strip()
     if visit.text("from") == "offset":
-        starts = dict.fromkeys(logs, parse_integer("offset", visit.text("at"), 0, INT64_MAX))
-    elif visit.text("from") == "time":
-        starts = await list_offsets(visit.admin, logs, parse_time(visit.text("at").strip(), visit.now_ms), isolation)
+        start = Position(Kind.OFFSET, parse_integer("offset", at, 0, INT64_MAX))
     else:
-        return logs
-    return narrow(logs, starts, is_newest_first=False)
+        start = parse_position(f"@{at}", READ_FROM, visit.now_ms) if visit.text("from") == "time" else START
+    found = await resolve(start, logs, partial(visit.admin.list_offsets, isolation_level=isolation))
+    return {key: range(one.offset, logs[key].stop) for key, one in found.items()}
 
 
 def narrow(logs: Ranges, positions: Offsets, *, is_newest_first: bool) -> Ranges:

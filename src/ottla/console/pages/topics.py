@@ -15,7 +15,7 @@ from starlette.responses import Response
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
 from ottla.client.admin.controller import only
-from ottla.client.admin.rules import check_new_topic, check_not_internal, check_topic_settings
+from ottla.client.admin.rules import check_new_topic, check_not_internal, check_retention, check_topic_settings
 from ottla.client.admin.topic_settings import mirror_source, source_in, topic_settings
 from ottla.client.metadata import TopicInfo
 from ottla.config.documentation import has_effect, sentence
@@ -133,6 +133,7 @@ async def edit_setting(visit: Visit) -> Response:
     async def submit() -> Response:
         value = None if visit.form.get("reset") else visit.text("value").strip()
         check_topic_settings(topic, {name: value})
+        check_retention({name: value})
         only(await visit.admin.alter_configs({ConfigResource.topic(topic): {name: value}}))
         return await _changed(visit, back, f"Saved {name}.")
 
@@ -152,6 +153,7 @@ async def create(visit: Visit) -> Response:
         name = visit.text("name").strip()
         configs = {key: value.strip() for key, value in parse_pairs("Settings", visit.text("settings"))}
         check_new_topic(name, configs)
+        check_retention(configs)
         await visit.admin.create_topic(
             name,
             partitions=visit.integer("partitions", 1) or BROKER_DEFAULT,

@@ -7,10 +7,9 @@ from dataclasses import dataclass
 
 from ottla.client.registry.client import RegistryClient, load_schema, unless_missing
 from ottla.client.registry.decoder import named_schema
-from ottla.doubts import Doubt, Doubts
 from ottla.records.record import Headers
 from ottla.schemas.json_text import load_value
-from ottla.schemas.model import InvalidValue, ParsedSchema
+from ottla.schemas.model import ParsedSchema
 from ottla.search.parts import schema_format
 
 
@@ -24,12 +23,8 @@ class ChosenSchema:
     message: str | None = None
 
     def payload(self, text: str) -> bytes:
-        """Encode a JSON document, without the schema's id. Raises `InvalidValue`."""
-        try:  # a visitor does not see the log
-            with Doubts(way_on="`ottla produce --no-strict` stores it anyway").applied():
-                return self.parsed.encode(load_value(text), from_json=True, message=self._selector)
-        except Doubt as error:
-            raise InvalidValue(str(error)) from None
+        """Encode a JSON document, without the schema's id. Raises `InvalidValue` or `Doubt`."""
+        return self.parsed.encode(load_value(text), from_json=True, message=self._selector)
 
     def example(self) -> str:
         """Return JSON to start from. Raises `InvalidValue` for a Protobuf schema without a message."""

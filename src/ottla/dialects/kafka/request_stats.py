@@ -6,13 +6,17 @@ from typing import Final, NamedTuple, final
 
 from ottla.broker.runtime.histogram import Histogram
 from ottla.clock import Clock
-from ottla.errors import KafkaError
-from ottla.protocol.apis import API
+from ottla.errors import GroupIdNotFound, KafkaError
+from ottla.protocol.apis import API, ApiKey
 
 MAX_FAILURES: Final = 10
 """Distinct failures that are kept for each connection."""
 MAX_TEXT: Final = 300
 """Text that a client controls is truncated to this length."""
+_ASKS_FOR_TYPE: Final = frozenset(
+    map(int, (ApiKey.CONSUMER_GROUP_DESCRIBE, ApiKey.SHARE_GROUP_DESCRIBE, ApiKey.STREAMS_GROUP_DESCRIBE))
+)
+"""Clients find a group's type by trying these in turn, so GROUP_ID_NOT_FOUND from them is no failure of the client."""
 
 
 class FailedRequest(NamedTuple):
@@ -65,6 +69,8 @@ class ConnectionStats:
         """Count an error. Its message is shown to operators, so it must contain no secret."""
         errors = self._apis[api_key].errors
         errors[error.name] = errors.get(error.name, 0) + 1
+        if api_key in _ASKS_FOR_TYPE and isinstance(error, GroupIdNotFound):
+            return
         topic = None if topic is None else topic[:MAX_TEXT]
         key = (api_key, error.name, topic)
         earlier = self.failures.pop(key, None)

@@ -19,7 +19,7 @@ from ottla.doubts import Doubt
 from ottla.schemas.iso_times import parse_iso
 from ottla.schemas.json_text import exact, is_numeral, shown, usual_numeral
 from ottla.schemas.mismatch import Mismatch
-from ottla.times import ExactTime, is_plausible, is_plausible_field
+from ottla.times import IMPLAUSIBLE, ExactTime, is_plausible, is_plausible_field
 
 
 class _Moment(NamedTuple):
@@ -46,7 +46,6 @@ _MAX_DECIMAL_BYTES: Final = 512
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0e-\x1f]")
 _DIGIT: Final = re.compile(r"[0-9]")
 TRUNCATED: Final = "truncated times"
-IMPLAUSIBLE: Final = "implausible times"
 
 
 def logical_type(type_: Any) -> str | None:
@@ -130,10 +129,10 @@ class _Moments:
 
     def _parsed(self, text: str) -> date | time:
         try:
-            moment, decimals = parse_iso(self._kind, text)
+            moment, decimals, is_usual = parse_iso(self._kind, text)
         except ValueError:
             raise Mismatch(f"expected a {self._name} in ISO 8601 format, got {shown(text)}") from None
-        if decimals is None:
+        if not is_usual:
             problem = f"{shown(text)} counts as {moment.isoformat()}; write it in that form"
             raise Doubt(problem, "unusual spellings of times", self.stored(moment))
         if self._is_local and isinstance(moment, datetime) and moment.utcoffset():

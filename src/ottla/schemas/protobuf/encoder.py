@@ -276,15 +276,15 @@ def _well_known(descriptor: Descriptor, plain: _Converter) -> _Converter:
 def _parse_timestamp(text: str, doubts: Doubts) -> dict[str, int]:
     """Accept the spellings of Avro's timestamps that Protobuf's JSON mapping lacks."""
     try:
-        moment, decimals = parse_iso(datetime, text)
-        if moment.utcoffset() is None or len(decimals or "") > 9:
+        moment, decimals, is_usual = parse_iso(datetime, text)
+        if moment.utcoffset() is None or (is_usual and len(decimals) > 9):
             raise ValueError(text)
         moment = moment.astimezone(UTC)
     except (ValueError, OverflowError):
         raise unexpected("a google.protobuf.Timestamp with a time zone, such as 2026-03-04T10:15:00Z", text) from None
-    if decimals is None:
+    if not is_usual:
         doubts.report(f"{text!r} counts as {moment.isoformat()}; write it in that form", "unusual spellings of times")
-    return _timestamp(moment) | ({"nanos": int(decimals.ljust(9, "0"))} if decimals else {})
+    return _timestamp(moment) | ({"nanos": int(decimals.ljust(9, "0"))} if is_usual and decimals else {})
 
 
 def _timestamp(moment: datetime) -> dict[str, int]:

@@ -14,25 +14,25 @@ from ottla.cli.common.options import (
     bootstrap_option,
     delimiter_option,
     examples,
-    parse_time,
+    position_of,
     proto_options,
     registry_option,
-    standard_position,
 )
 from ottla.cli.common.output import run, warn
+from ottla.client.positions import END, READ_FROM, START, Kind, Position, Use, check_order
 from ottla.clock import SystemClock
 from ottla.doubts import doubt
 from ottla.model import IsolationLevel
 
 if TYPE_CHECKING:
     from ottla.cli.commands.consume.decoding import SchemaDecoder
-    from ottla.cli.commands.consume.standalone import ReadRange
     from ottla.cli.common.formats import Writer
     from ottla.search.filtering import RecordFilter
 
 COMMIT_INTERVAL_MS: Final = 1000
-DEFAULT_POSITIONS: Final = {"start": "earliest", "end": "latest"}
-"""The `auto.offset.reset` value for each --from keyword."""
+DEFAULT_POSITIONS: Final = {Kind.START: "earliest", Kind.END: "latest", Kind.TIME: "by_duration:PT0S"}
+"""The `auto.offset.reset` value for each kind of --from that a group can begin at."""
+_UNTIL: Final = Use((Kind.END, Kind.TIME))
 
 
 @click.command(
@@ -64,14 +64,12 @@ DEFAULT_POSITIONS: Final = {"start": "earliest", "end": "latest"}
     default="start",
     show_default=True,
     metavar="WHERE",
-    callback=standard_position,
     help="start, end, an offset, -N for the last N of each partition, or @TIME (@-1h, @2026-05-04T12:00).",
 )
 @click.option(
     "-u",
     "--until",
     metavar="WHERE",
-    callback=standard_position,
     help="Stop at the current end, or at @TIME. By default, follow new records.",
 )
 @click.option("-n", "--count", type=click.IntRange(min=1), metavar="N", help="Stop after printing N records.")
@@ -155,6 +153,7 @@ def consume(
              \\n newline  \\t tab  \\0 zero byte  \\xHH any byte  \\\\ backslash
     """
     from ottla.cli.commands.consume.selecting import RecordSelector
+    from ottla.cli.commands.consume.standalone import ReadRange, StandaloneReader
     from ottla.cli.common.client_config import client_properties, is_given
     from ottla.client.consumer.fetcher import FetchSettings
     from ottla.client.group.membership import GroupSettings
@@ -190,8 +189,10 @@ def consume(
     if committed:
         fetch = replace(fetch, isolation_level=IsolationLevel.READ_COMMITTED)
     configured_reset = None if is_given("start") else properties.get("auto.offset.reset")
-    wanted = _range(start if configured_reset is None else _start_of(configured_reset), until, count)
-    reset = (configured_reset or DEFAULT_POSITIONS.get(start)) if wanted.start_ms is None else "by_duration:PT0S"
+    first = position_of(start, READ_FROM, "--from") if configured_reset is None else _start_of(configured_reset)
+    wanted = ReadRange(first, None if until is None else position_of(until, _UNTIL, "--until"), count)
+    check_order(first, wanted.until or END)
+    reset = configured_reset if configured_reset and first.kind is not Kind.TIME else DEFAULT_POSITIONS.get(first.kind)
     if group_id := properties.get("group.id"):
         if not partitions and reset is not None and (until is None or group is not None):
             from ottla.cli.commands.consume.group import GroupReader
@@ -214,8 +215,6 @@ def consume(
         if group is not None:
             raise click.UsageError("--group cannot be used with --partition or an offset in --from")
         warn("ignoring group.id with --partition, --until or an offset in --from; confirm with -X group.id=")
-    from ottla.cli.commands.consume.standalone import StandaloneReader
-
     standalone = StandaloneReader(bootstrap, fetch, wanted, write, selector, is_quiet=quiet)
     run(selector.reporting(standalone.run(topics, partitions)))
 
@@ -256,7 +255,10 @@ def _filter(text: str | None, part: str | None, where: tuple[str, ...]) -> Recor
 
 
 def _check_names(matching: RecordFilter) -> None:
-    """A field that no record had is named at the end, which is too late for a group that commits."""
+    """Refuse a field name that looks like mistyped syntax, before a group commits every record as not matching.
+
+    Other readers only get a warning at the end, which names each field that no record had.
+    """
     if name := matching.odd_name:
         raise click.BadParameter(
             f"{name[:80]!r} is taken as the name of a field. Put it in double quotes if it is one, "
@@ -281,28 +283,13 @@ def _check_share_options(group_id: str) -> None:
         )
 
 
-def _start_of(reset: str) -> str:
-    """Return the --from value that is equivalent to an `auto.offset.reset` policy."""
+def _start_of(reset: str) -> Position:
+    """Return the position that is equivalent to an `auto.offset.reset` policy."""
     from ottla.config.offset_reset import OffsetReset
 
     if reset.startswith("by_duration"):
-        return f"@{OffsetReset(reset, SystemClock().wall_ms).timestamp_ms()}"
-    return "end" if reset == "latest" else "start"
-
-
-def _range(start: str, until: str | None, count: int | None) -> ReadRange:
-    from ottla.cli.commands.consume.standalone import ReadRange
-
-    now_ms = SystemClock().wall_ms()
-    start_ms = parse_time(start[1:], now_ms, "reading begins at the end") if start.startswith("@") else None
-    if start_ms is None and start not in ("start", "end") and not start.removeprefix("-").isdecimal():
-        raise click.BadParameter(f"expected start, end, OFFSET, -N or @TIME, got {start!r}", param_hint="--from")
-    if until is not None and until != "end" and not until.startswith("@"):
-        raise click.BadParameter(f"expected end or @TIME, got {until!r}", param_hint="--until")
-    until_ms = parse_time(until[1:], now_ms) if until is not None and until != "end" else None
-    if start_ms is not None and until_ms is not None and until_ms < start_ms:
-        doubt(f"--until {until} is before --from {start}, so nothing is read; swap them")
-    return ReadRange(start, start_ms, until == "end", until_ms, count)
+        return Position(Kind.TIME, OffsetReset(reset, SystemClock().wall_ms).timestamp_ms() or 0)
+    return END if reset == "latest" else START
 
 
 def _writer(

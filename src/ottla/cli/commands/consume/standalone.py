@@ -19,6 +19,7 @@ from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.consumer import Consumer, partitions_of_topics, poller_of
 from ottla.client.consumer.fetcher import FetchSettings
 from ottla.client.consumer.records import ConsumerBatch
+from ottla.client.positions import Kind, Position, check_resolved_order, missed_starts, resolve
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 
@@ -34,17 +35,19 @@ LONG_READ_RECORDS: Final = 100_000
 
 @dataclass(frozen=True, slots=True)
 class ReadRange:
-    """The range to read. `start` is a keyword, an offset or a negative count from the end."""
+    """The range to read. Without `until`, new records are followed."""
 
-    start: str
-    start_ms: int | None
-    until_end: bool
-    until_ms: int | None
+    start: Position
+    until: Position | None
     count: int | None
 
     @property
     def is_bounded(self) -> bool:
-        return self.until_end or self.until_ms is not None
+        return self.until is not None
+
+    @property
+    def until_ms(self) -> int | None:
+        return self.until.number if self.until and self.until.kind is Kind.TIME else None
 
 
 class StandaloneReader:
@@ -109,21 +112,12 @@ class StandaloneReader:
 
     async def _seek(self, assigned: Sequence[TopicPartition]) -> Mapping[TopicPartition, int]:
         """Seek to the start of the range and return the offsets."""
-        start = self._range.start
         beginnings = await self._consumer.beginning_offsets(assigned)
-        ends = await self._consumer.end_offsets(assigned)
-        if self._range.start_ms is not None:
-            found = await self._consumer.offsets_for_times(dict.fromkeys(assigned, self._range.start_ms))
-            starts = {tp: result.offset if result is not None else ends[tp] for tp, result in found.items()}
-        elif start.startswith("-"):
-            starts = {tp: max(beginnings[tp], ends[tp] - int(start[1:])) for tp in assigned}
-        elif start.isdecimal():
-            starts = {tp: max(beginnings[tp], min(int(start), ends[tp])) for tp in assigned}
-            for tp, offset in starts.items():
-                if offset != int(start) and not self._is_quiet:
-                    say(f"{tp} has offsets {beginnings[tp]} to {ends[tp]}: reading begins at {offset}")
-        else:
-            starts = dict(beginnings if start == "start" else ends)
+        logs = {tp: range(beginnings[tp], end) for tp, end in (await self._consumer.end_offsets(assigned)).items()}
+        resolved = await resolve(self._range.start, logs, self._consumer.offsets_for_times)
+        for remark in () if self._is_quiet else missed_starts(self._range.start, logs, resolved):
+            say(remark)
+        starts = {tp: start.offset for tp, start in resolved.items()}
         for tp, offset in starts.items():
             self._consumer.seek(tp, offset)
         return starts
@@ -131,8 +125,10 @@ class StandaloneReader:
     async def _open_backlog(self, starts: Mapping[TopicPartition, int]) -> Backlog:
         """Find where a bounded read stops, and pause the partitions with nothing to read."""
         backlog = poller_of(self._consumer).open_backlog(self._consumer, self._range.until_ms)
-        total = 0
-        for tp, stop in (await backlog.ends()).items():
+        stops, total = await backlog.ends(), 0
+        if self._range.until_ms is not None:
+            check_resolved_order(starts, stops)
+        for tp, stop in stops.items():
             if stop > starts[tp]:
                 total += stop - starts[tp]
             else:

@@ -7,8 +7,10 @@ import os
 import re
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import cache
+from typing import Final
 
 import click
 
@@ -30,7 +32,6 @@ from ottla.cli.common.options import (
 )
 from ottla.cli.common.output import (
     DONE,
-    FAILED,
     code_of,
     count_text,
     describe_error,
@@ -39,9 +40,13 @@ from ottla.cli.common.output import (
     say,
     say_error,
 )
+from ottla.client.admin.rules import check_written_by_hand
 from ottla.client.producer.producer import ACKS, Producer
-from ottla.doubts import doubt
+from ottla.doubts import doubt, only_warning
 from ottla.errors import KafkaError, MessageTooLarge
+
+SUBJECT_SECONDS: Final = 2.0
+"""How long plain input waits to learn whether its topic has a schema."""
 
 
 @click.command(
@@ -184,6 +189,10 @@ def produce(
         if schemas.key or schemas.value or schemas.proto or form == "json":
             source = replace(reader, conversion=await _conversion(topic, key_fields, schemas, is_json=form == "json"))
         sender = TopicSender(bootstrap, topic, settings, is_quiet=quiet)
+        if form in ("lines", "csv") and encoding != BINARY and not (schemas.value or schemas.proto):
+            sender.plain_value_warning = await _plain_value_warning(topic)
+            with only_warning():
+                check_written_by_hand(topic)
         report = ProduceReport(sender.producer, topic, as_json=as_json, is_quiet=quiet, is_atomic=is_atomic)
         try:
             async with sender:
@@ -195,7 +204,7 @@ def produce(
         report.show(problem)
         if problem is None:
             return DONE
-        return code_of(problem) if isinstance(problem, KafkaError) else FAILED
+        return code_of(problem) if isinstance(problem, KafkaError) else problem.exit_code
 
     run(work())
 
@@ -220,6 +229,22 @@ async def _conversion(topic: str, key_fields: Sequence[str], schemas: SchemaOpti
     prepared = {name: one.encoding for name, one in encoders.items() if isinstance(one.encoding, Encoding)}
     replayer = Replayer(connect, topic, schemas, prepared) if is_json and registry_url() else None
     return Conversion(key_fields, encoders.get("key"), encoders.get("value"), replayer, missing, local.keys())
+
+
+async def _plain_value_warning(topic: str) -> str | None:
+    """Return a warning if a registry is configured and has a schema for the topic's values. It asks only once."""
+    from ottla.cli.common.client_config import client_properties
+
+    if client_properties().get("schema.registry.url") is None:
+        return None
+    from ottla.cli.common.schema_registry import registry_client
+    from ottla.search.decoding import has_value_schema
+
+    with suppress(click.ClickException, ValueError, OSError):  # plain values need no usable registry
+        async with registry_client(max_retries=0) as registry:
+            if await has_value_schema(registry, topic, SUBJECT_SECONDS):
+                return f"{topic} has a schema, so its consumers may fail on plain values; add --encode to use it"
+    return None
 
 
 def _unescaped(text: str) -> bytes:

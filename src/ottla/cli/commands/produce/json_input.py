@@ -12,7 +12,7 @@ from ottla.cli.commands.produce.sending import InputRecord
 from ottla.cli.common.options import MAX_PARTITIONS, MAX_TIMESTAMP_MS
 from ottla.cli.common.output import Refused
 from ottla.config.values import INT32_MAX
-from ottla.doubts import doubt
+from ottla.doubts import doubt, only_warning
 from ottla.model import NO_TIMESTAMP_MS, TopicPartition
 from ottla.records.record import Headers
 from ottla.schemas.json_text import InvalidJson, Number, Repeating, compact, load_value
@@ -100,7 +100,8 @@ class JsonParser:
         partition = _integer(fields, "partition", 0, MAX_PARTITIONS) if self._keep_partition else None
         timestamp_ms = _integer(fields, "timestamp_ms", NO_TIMESTAMP_MS, MAX_TIMESTAMP_MS)
         if timestamp_ms is not None and timestamp_ms > 0 and (problem := doubt_about(str(timestamp_ms))):
-            doubt(f"{where}: timestamp_ms {timestamp_ms} {problem}; retention depends on it", "timestamp_ms")
+            with only_warning(["timestamp_ms"] if _origin(fields) else ()):  # a copy keeps the stored timestamp
+                doubt(f"{where}: timestamp_ms {timestamp_ms} {problem}; retention depends on it", "timestamp_ms")
         record = DecodedRecord(
             where,
             _bytes(fields, "key") if "key" in fields or "key_base64" in fields else self._key,

@@ -18,10 +18,11 @@ from ottla.client.registry.client import RegistryClient, context_of, context_pre
 from ottla.client.registry.errors import INVALID_SCHEMA, RegistryError
 from ottla.client.registry.model import Schema
 from ottla.client.registry.serializers import Encoding
-from ottla.doubts import doubt
+from ottla.doubts import doubt, only_warning
 from ottla.schemas.json_text import load_value
 from ottla.schemas.model import ParsedSchema
 from ottla.schemas.wire import frame, frame_in_header
+from ottla.times import IMPLAUSIBLE
 
 _CAPACITY: Final = 1000
 
@@ -58,7 +59,9 @@ class Replayer:
         """Return the "key" or "value", and the header that it needs, if any. Raises `InvalidValue` or `Refused`."""
         choice = self._choices[name]
         schema_id, schema, parsed = await self._targets.load((name, writer), partial(self._find, name, writer))
-        payload = parsed.encode(load_value(text), from_json=True, message=(choice and choice.message) or writer.message)
+        message = (choice and choice.message) or writer.message
+        with only_warning([IMPLAUSIBLE]):  # a stored time beyond the calendar is printed as a number
+            payload = parsed.encode(load_value(text), from_json=True, message=message)
         if isinstance(schema_id, int):
             return frame(schema_id, payload), None
         return frame_in_header(schema_id, payload, schema.type, is_key=name == "key")

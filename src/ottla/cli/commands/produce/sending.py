@@ -87,11 +87,13 @@ class TopicSender:
     Attributes:
         producer: The underlying producer, for its counts.
         max_record_bytes: No larger record can be delivered, so readers need not buffer more.
+        plain_value_warning: Printed at the first value that names no schema. Tombstones need none.
     """
 
     def __init__(self, bootstrap: str, topic: str, settings: ProducerSettings, *, is_quiet: bool = False) -> None:
         self.producer = Producer(bootstrap, settings=settings, cluster=cluster_settings(allow_auto_create_topics=True))
         self.max_record_bytes = settings.max_request_size
+        self.plain_value_warning: str | None = None
         self._bootstrap = bootstrap
         self._topic = topic
         self._settings = settings
@@ -204,6 +206,8 @@ class TopicSender:
         for record in records:
             if record.origin is not None and record.key is not None and record.partition is None:
                 self._check_placement(record.where, record.key, record.origin)
+            if self.plain_value_warning is not None:
+                self._warn_if_plain(record, self.plain_value_warning)
             # A rejected record fails its whole batch while later batches succeed, so send a risky one on its own.
             is_risky = self._rules.may_reject(record)
             if is_risky:
@@ -225,6 +229,13 @@ class TopicSender:
                     await delivery
             except (MessageTooLarge, InvalidRecord, InvalidTimestamp, UnknownTopicOrPartition) as error:
                 raise type(error)(f"{record.where}: {error}") from None
+
+    def _warn_if_plain(self, record: InputRecord, warning: str) -> None:
+        from ottla.search.decoding import may_name_schema
+
+        if record.value is not None and not may_name_schema(record.value, record.headers, is_key=False):
+            warn(warning)
+            self.plain_value_warning = None
 
     def _check_placement(self, where: str, key: bytes, origin: TopicPartition) -> None:
         new = KEY_PLACEMENTS[self._settings.partitioner](key, self._partition_count)

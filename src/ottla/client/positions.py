@@ -1,0 +1,185 @@
+"""Positions in a partition as people write them, such as `start`, `22`, `-10` or `@-2h`, and their offsets.
+
+The commands, the console and `read_topic` all parse, check and resolve them here. A `Use` says which kinds a caller
+takes, so that a check which is added for one caller also reaches the others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from enum import Enum
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from ottla.doubts import doubt
+from ottla.errors import KafkaError
+from ottla.model import TopicPartition
+from ottla.times import ExactTime, format_time, is_plausible, parse_time
+
+if TYPE_CHECKING:
+    from ottla.client.list_offsets import OffsetAndTimestamp
+
+    TimeLookup = Callable[
+        [Mapping[TopicPartition, int]], Awaitable[Mapping[TopicPartition, OffsetAndTimestamp | KafkaError | None]]
+    ]
+    """`Admin.list_offsets` or `Consumer.offsets_for_times`."""
+
+_MAX_AHEAD_MS: Final = 300_000  # allows for wrong clocks, but not for a forgotten time zone
+_SYNONYMS: Final = {"earliest": "start", "beginning": "start", "oldest": "start", "latest": "end", "newest": "end"}
+
+
+class Kind(Enum):
+    """The values are how messages name each kind."""
+
+    START = "start"
+    END = "end"
+    OFFSET = "OFFSET"
+    LAST = "-N"  # counts back from the end
+    SHIFT = "+N, -N"  # counts from a group's committed offset
+    TIME = "@TIME"
+
+
+class Position(NamedTuple):
+    """`number` is the offset, the signed count, or the time in milliseconds."""
+
+    kind: Kind
+    number: int = 0
+
+
+class Use(NamedTuple):
+    """What a position is for: its kinds, the harm of one that lies beyond the end, and the option for meaning that."""
+
+    kinds: tuple[Kind, ...]
+    harm: str = ""
+    option: str = ""
+
+
+START: Final = Position(Kind.START)
+END: Final = Position(Kind.END)
+
+READ_FROM: Final = Use((Kind.START, Kind.END, Kind.OFFSET, Kind.LAST, Kind.TIME), "reading begins at the end")
+READ_UNTIL: Final = Use(READ_FROM.kinds)
+TRIM: Final = Use(
+    (Kind.OFFSET, Kind.TIME, Kind.END), "records up to the present would be deleted", "to delete all, use --before end"
+)
+RESET: Final = Use(
+    (Kind.START, Kind.END, Kind.OFFSET, Kind.SHIFT, Kind.TIME),
+    "the group would skip its unread records",
+    "to do that, use --to end",
+)
+
+
+class InvalidPosition(ValueError):
+    """The text is no position of a kind that is allowed."""
+
+
+class Resolved(NamedTuple):
+    """A position's offset within a log. If that is not the requested one, `remark` continues "The partition ..."."""
+
+    offset: int
+    remark: str | None = None
+
+
+def parse_position(text: str, use: Use, now_ms: int) -> Position:
+    """Parse a position, and doubt a time that is probably a mistake. Raises `InvalidPosition` or `InvalidTime`."""
+    word = _SYNONYMS.get(text, text)
+    position = {"start": START, "end": END}.get(word)
+    if word.startswith("@"):
+        position = Position(Kind.TIME, _checked_time(word[1:], use, now_ms))
+    elif word.isdecimal():
+        position = Position(Kind.OFFSET, int(word))
+    elif word.startswith(("+", "-")) and word[1:].isdecimal():
+        position = Position(Kind.LAST if word[0] == "-" and Kind.LAST in use.kinds else Kind.SHIFT, int(word))
+    if position is None or position.kind not in use.kinds:
+        *others, last = (kind.value for kind in use.kinds)
+        raise InvalidPosition(f"expected {', '.join(others)} or {last}, got {text!r}")
+    return position
+
+
+def _checked_time(text: str, use: Use, now_ms: int) -> int:
+    time_ms = parse_time(text, now_ms)
+    if use.harm and time_ms > now_ms + _MAX_AHEAD_MS:
+        doubt(f"{format_time(time_ms)} is in the future, so {use.harm}", text, option=use.option)
+    elif text.isdecimal() and not is_plausible(time_ms):
+        option = "for an offset, leave out the @" if Kind.OFFSET in use.kinds else ""
+        doubt(f"{text} is a time in the first days of 1970", option=option)
+    return time_ms
+
+
+async def resolve(
+    position: Position,
+    logs: Mapping[TopicPartition, range],
+    look_up: TimeLookup,
+    committed: Mapping[TopicPartition, int] = {},
+) -> dict[TopicPartition, Resolved]:
+    """Return a position's offset in each log, or the nearest one that the log has. Raises `KafkaError`.
+
+    `logs` are looked up first and bound the result, so a record that is appended meanwhile is never skipped or
+    deleted. A shift needs the `committed` offset of each partition.
+    """
+    kind, number = position
+    found = await look_up(dict.fromkeys(logs, ExactTime(number))) if kind is Kind.TIME else {}
+    resolved = {}
+    for key, log in logs.items():
+        if kind is not Kind.TIME:
+            origin = committed[key] if kind is Kind.SHIFT else log.stop if kind in (Kind.END, Kind.LAST) else 0
+            resolved[key] = Resolved(log.start) if kind is Kind.START else _nearest(origin + number, log)
+        elif isinstance(result := found[key], KafkaError):
+            raise result  # taking it for "no such record" would skip to the end
+        elif result is None or result.offset < 0:
+            resolved[key] = Resolved(log.stop, "has no record at or after that time")
+        else:
+            resolved[key] = Resolved(_nearest(result.offset, log).offset)
+    return resolved
+
+
+def _nearest(offset: int, log: range) -> Resolved:
+    if offset < log.start:
+        return Resolved(log.start, f"begins at {log.start}, and {offset} is before that")
+    if offset > log.stop:
+        return Resolved(log.stop, f"ends at {log.stop}, and {offset} is after that")
+    return Resolved(offset)
+
+
+def missed_starts(
+    position: Position, logs: Mapping[TopicPartition, range], starts: Mapping[TopicPartition, Resolved]
+) -> list[str]:
+    """Describe each log that lacks the offset at which a read should begin. Offset 0 is a way to say "start"."""
+    return [
+        f"{key} has offsets {logs[key].start} to {logs[key].stop}, so reading begins at {start.offset}"
+        for key, start in starts.items()
+        if start.remark and position.kind is Kind.OFFSET and position.number
+    ]
+
+
+def check_order(start: Position, until: Position) -> None:
+    """Doubt swapped bounds of one kind, whatever the topic holds."""
+    if start.kind is until.kind and until.number < start.number:
+        _doubt_order()
+
+
+def check_resolved_order(starts: Mapping[TopicPartition, int], stops: Mapping[TopicPartition, int]) -> None:
+    """Doubt swapped bounds that only their offsets reveal, such as an offset and a time."""
+    lengths = [stop - starts[key] for key, stop in stops.items() if key in starts]
+    if lengths and min(lengths) < 0 and max(lengths) <= 0:
+        _doubt_order()
+
+
+def _doubt_order() -> None:
+    doubt("the range ends before it starts, so nothing is read", option="swap --from and --until")
+
+
+def check_one_offset(
+    position: Position, moves: Mapping[TopicPartition, int], *, names_topics: bool, names_partitions: bool
+) -> None:
+    """Doubt an offset that moves several partitions which the user has not named, if one of them loses records.
+
+    `moves` says by how much each partition's beginning or committed offset would advance.
+    """
+    moved = [key for key, distance in moves.items() if distance]
+    if position.kind is not Kind.OFFSET or not position.number or all(moves[key] < 0 for key in moved):
+        return
+    problem = f"each partition has its own offsets, but {len(moved):,} partitions would be moved to {position.number}"
+    if not names_partitions and len({key.partition for key in moved}) > 1:
+        doubt(problem, option="select with --partition")
+    elif not names_topics and len({key.topic for key in moved}) > 1:
+        doubt(problem, option="select with --topic")
