@@ -108,7 +108,7 @@ def parse_time(text: str, now_ms: int) -> int:
     else:
         time_ms = _iso_time_ms(text)
     if abs(time_ms) > 10**10 and not is_plausible(time_ms):
-        doubt(f"{text!r} is in the year {text[:4].lstrip('0')}; is that a typing error?", text)
+        doubt(f"{text!r} is in the year {text[:4].lstrip('0')}; is that a typing error?")
     return ExactTime(max(time_ms, 0))  # negative ones have special meanings in ListOffsets
 
 

@@ -6,7 +6,7 @@ takes, so that a check which is added for one caller also reaches the others.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from enum import Enum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -98,7 +98,7 @@ def parse_position(text: str, use: Use, now_ms: int) -> Position:
 def _checked_time(text: str, use: Use, now_ms: int) -> int:
     time_ms = parse_time(text, now_ms)
     if use.harm and time_ms > now_ms + _MAX_AHEAD_MS:
-        doubt(f"{format_time(time_ms)} is in the future, so {use.harm}", text, option=use.option)
+        doubt(f"{format_time(time_ms)} is in the future, so {use.harm}", option=use.option)
     elif text.isdecimal() and not is_plausible(time_ms):
         option = "for an offset, leave out the @" if Kind.OFFSET in use.kinds else ""
         doubt(f"{text} is a time in the first days of 1970", option=option)
@@ -151,21 +151,11 @@ def missed_starts(
     ]
 
 
-def check_order(start: Position, until: Position) -> None:
-    """Doubt swapped bounds of one kind, whatever the topic holds."""
-    if start.kind is until.kind and until.number < start.number:
-        _doubt_order()
-
-
-def check_resolved_order(starts: Mapping[TopicPartition, int], stops: Mapping[TopicPartition, int]) -> None:
-    """Doubt swapped bounds that only their offsets reveal, such as an offset and a time."""
-    lengths = [stop - starts[key] for key, stop in stops.items() if key in starts]
-    if lengths and min(lengths) < 0 and max(lengths) <= 0:
-        _doubt_order()
-
-
-def _doubt_order() -> None:
-    doubt("the range ends before it starts, so nothing is read", option="swap --from and --until")
+def check_order(start: Position, until: Position, lengths: Collection[int] = ()) -> None:
+    """Doubt swapped bounds. Those of different kinds only show in the `lengths` from start to end in each partition."""
+    is_reversed = min(lengths, default=0) < 0 and max(lengths) <= 0
+    if is_reversed or (start.kind is until.kind and until.number < start.number):
+        doubt("the range ends before it starts, so nothing is read", option="swap --from and --until")
 
 
 def check_one_offset(

@@ -16,6 +16,7 @@ from ottla.cli.common.options import (
     cluster_settings,
     examples,
     json_option,
+    partition_option,
     position_of,
 )
 from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, report_changes, run, say
@@ -36,9 +37,6 @@ from ottla.protocol.apis import ApiKey
 
 topic_option = click.option(
     "-t", "--topic", "topics", multiple=True, help="Only this topic, even if the group has no offsets for it."
-)
-partition_option = click.option(
-    "-p", "--partition", "partitions", type=click.IntRange(min=0), multiple=True, help="Only this partition."
 )
 dry_run_option = click.option("-n", "--dry-run", is_flag=True, help="Show the changes without applying them.")
 

@@ -13,6 +13,7 @@ from ottla.cli.common.options import (
     cluster_settings,
     examples,
     json_option,
+    partition_option,
     position_of,
 )
 from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, run, say
@@ -42,15 +43,7 @@ from ottla.search.fetching import log_ranges
     metavar="WHERE",
     help="The first record to keep: an offset, @TIME (@-7d, @2026-05-04), or end to delete all.",
 )
-@click.option(
-    "-p",
-    "--partition",
-    "partitions",
-    type=click.IntRange(min=0),
-    metavar="N",
-    multiple=True,
-    help="Only this partition.",
-)
+@partition_option
 @click.option("-n", "--dry-run", is_flag=True, help="Show the new beginning offsets without deleting anything.")
 @json_option
 @bootstrap_option

@@ -192,6 +192,12 @@ def json_option(command: F) -> F:
     return click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")(command)
 
 
+def partition_option(command: F) -> F:
+    """Add -p/--partition, passed as `partitions`."""
+    number, text = click.IntRange(min=0), "Only this partition."
+    return click.option("-p", "--partition", "partitions", type=number, metavar="N", multiple=True, help=text)(command)
+
+
 def registry_option(command: F) -> F:
     """Add --registry, which takes effect through `client_properties`. The command does not receive it."""
 

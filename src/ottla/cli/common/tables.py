@@ -13,6 +13,7 @@ from ottla.cli.common.options import (
     F,
     bootstrap_option,
     cluster_settings,
+    partition_option,
     position_of,
     registry_option,
     with_options,
@@ -38,15 +39,7 @@ def _sample(ctx: click.Context, parameter: click.Parameter, value: str) -> int |
 
 
 _OPTIONS: Final = (
-    click.option(
-        "-p",
-        "--partition",
-        "partitions",
-        type=click.IntRange(min=0),
-        metavar="N",
-        multiple=True,
-        help="Only this partition.",
-    ),
+    partition_option,
     click.option(
         "-f",
         "--from",

@@ -14,6 +14,7 @@ from ottla.cli.common.options import (
     bootstrap_option,
     delimiter_option,
     examples,
+    partition_option,
     position_of,
     proto_options,
     registry_option,
@@ -48,15 +49,7 @@ _UNTIL: Final = Use((Kind.END, Kind.TIME))
     )
 )
 @click.argument("topics", nargs=-1, required=True, metavar="TOPIC...")
-@click.option(
-    "-p",
-    "--partition",
-    "partitions",
-    type=click.IntRange(min=0),
-    metavar="N",
-    multiple=True,
-    help="Only this partition.",
-)
+@partition_option
 @click.option(
     "-f",
     "--from",

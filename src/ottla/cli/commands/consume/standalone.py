@@ -19,7 +19,7 @@ from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.consumer import Consumer, partitions_of_topics, poller_of
 from ottla.client.consumer.fetcher import FetchSettings
 from ottla.client.consumer.records import ConsumerBatch
-from ottla.client.positions import Kind, Position, check_resolved_order, missed_starts, resolve
+from ottla.client.positions import END, Kind, Position, check_order, missed_starts, resolve
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 
@@ -126,8 +126,7 @@ class StandaloneReader:
         """Find where a bounded read stops, and pause the partitions with nothing to read."""
         backlog = poller_of(self._consumer).open_backlog(self._consumer, self._range.until_ms)
         stops, total = await backlog.ends(), 0
-        if self._range.until_ms is not None:
-            check_resolved_order(starts, stops)
+        check_order(self._range.start, self._range.until or END, [stop - starts[tp] for tp, stop in stops.items()])
         for tp, stop in stops.items():
             if stop > starts[tp]:
                 total += stop - starts[tp]
