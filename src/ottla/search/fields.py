@@ -139,7 +139,8 @@ class FieldPath:
         is_key = self._part == "key"
         part = record.key if is_key else record.value
         is_number = is_key and not self._steps and as_integer(part.data) is not None
-        if is_number and (part.is_mismatch or not part.problem):  # a small one starts like a schema id
+        # A small binary integer starts with a zero byte, as a schema id does. Such a key is no undecoded record.
+        if is_number and (part.is_mismatch or not part.problem):
             return ""
         if part.problem or not (self._steps or is_key) or record.parse(part.data):
             return part.problem

@@ -42,7 +42,10 @@ SLOW_READ_SECONDS = 0.001  # not `Final`: the simulation lowers it
 CHECKED_READS: Final = 256
 """How many reads check the page cache after one that was slow or had to wait for a thread."""
 MAX_LOADS: Final = 2
-"""For a segment's indexes and then its records. The read then proceeds, even if they were evicted again."""
+"""How often a read waits for a thread to load cold data: once for a segment's indexes, and once for its records.
+
+After that it reads on the event loop, so that data which is evicted again at once cannot hold it up forever.
+"""
 WAKES_PER_STEP = 128  # not `Final`: the simulation lowers it
 
 FindPartition = Callable[[FetchEntry], Partition]
