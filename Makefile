@@ -48,9 +48,12 @@ PORT ?= 9092
 HTTP ?= 127.0.0.1:9080
 REGISTRY ?= 127.0.0.1:8081
 UPGRADE ?=
+STEPS ?=
+KAFKA_VERSION ?= 4.4.0
+GOLDEN ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve cluster build test test-all test-pure test-install test-image test-released test-cluster windows test-windows clients interop suites fuzz simulate simulate-client lint lint-platforms docs bench gate crash soak lock clean
+.PHONY: help serve cluster build test test-all test-pure test-install test-image test-released test-cluster windows test-windows clients interop suites fuzz simulate simulate-client lint lint-platforms docs golden bench gate crash soak lock clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -176,6 +179,11 @@ lint-platforms: $(DEPENDENCIES) ## check types as on macOS and Windows
 docs: $(DEPENDENCIES) ## generate docs/reference/ from the code
 	PYTHONPATH=src $(BIN)/python -m tools.reference
 
+golden: $(DEPENDENCIES) ## record tests/golden/messages and behaviour again from KAFKA_VERSION, and print what changed; GOLDEN=--check writes nothing
+	@$(if $(filter newest,$(KAFKA_VERSION)),rm -rf .cache/kafka-newest)
+	@tools/kafka-home .cache/kafka-$(KAFKA_VERSION) $(patsubst newest,RELEASE,$(KAFKA_VERSION))
+	@PYTHONPATH=src $(BIN)/python -m tools.golden .cache/kafka-$(KAFKA_VERSION) $(GOLDEN)
+
 bench: $(INSTALLED) ## measure and rewrite every table of docs/performance.md (about 50 minutes, or SECTIONS=defaults)
 	$(BIN)/python -m benchmarks.page $(SECTIONS)
 
@@ -185,8 +193,8 @@ gate: $(INSTALLED) ## check broker CPU per request and per GB against the C base
 crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120); no acknowledged record may be lost
 	SECONDS=$(CRASH_SECONDS) $(BIN)/python -m benchmarks.crash
 
-soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres ## all that CI omits: other Pythons, Wine, installations, the image, tests marked soak, long crash and fuzz runs (MINUTES=10)
-	@KAFKA=$(KAFKA) POSTGRESQL_18=$(POSTGRESQL_18) PYTHONS="$(PYTHONS_BETWEEN) $(NEWEST_PYTHON)" MINUTES=$(MINUTES) .ci/soak
+soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres ## all that CI omits: other Pythons, Wine, installations, the image, tests marked soak, long crash and fuzz runs (MINUTES=10); resumes, or runs STEPS
+	@KAFKA=$(KAFKA) POSTGRESQL_18=$(POSTGRESQL_18) PYTHONS="$(PYTHONS_BETWEEN) $(NEWEST_PYTHON)" MINUTES=$(MINUTES) STEPS="$(STEPS)" .ci/soak
 
 lock: ## update the lock files from pyproject.toml; UPGRADE=1 also raises existing pins
 	tools/lock $(if $(UPGRADE),--upgrade)

@@ -83,16 +83,21 @@ class Run:
             await self._drop(name)
 
     async def _step_difference(self, step: dict[str, Json]) -> str | None:
-        response = await self.response_to(step)
+        response = await self.own_response_to(step)
         if "response" not in step:
             return None
         if response is None:
             return "there was no response"
-        if isinstance(response, dict):
-            self.variables.capture(step, response)
-            self.variables.keep_only_ours(step, response)
         expected = self.variables.put_into(step["response"])
         return self.comparison.difference(expected, response, ordered=step.get("ordered", False))
+
+    async def own_response_to(self, step: dict[str, Json]) -> Json:
+        """Return the response without the rows of other runs, and capture what later steps need."""
+        response = await self.response_to(step)
+        if "response" in step and isinstance(response, dict):
+            self.variables.capture(step, response)
+            self.variables.keep_only_ours(step, response)
+        return response
 
     async def response_to(self, step: dict[str, Json]) -> Json:
         """Do what a step says; returns the response, None when there is nothing to compare."""
@@ -221,7 +226,7 @@ async def await_coordinator(host: str, port: int, key_type: int) -> bool:
         "api": "FindCoordinator",
         "key": 10,
         "version": 6,
-        "request": {"keyType": key_type, "coordinatorKeys": ["first"]},
+        "request": {"keyType": key_type, "coordinatorKeys": [f"first:{'A' * 22}:0"]},  # valid for share state too
         "retry_while": {"at": "/coordinators/0/errorCode", "in": [14]},
     }
     run = Run(host, port)

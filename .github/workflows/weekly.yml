@@ -1,0 +1,54 @@
+name: Weekly
+
+on:
+  schedule:
+    - cron: "17 2 * * 0"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  # Fails when the newest release of Kafka differs from the recordings. docs/releasing.md says how to adopt it.
+  newest-kafka:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: make golden KAFKA_VERSION=newest GOLDEN=--check
+
+  soak:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    container:
+      image: python:3.11-bookworm
+      options: --init --privileged # for loop devices, network namespaces and podman
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the upgrade tests run released commits
+          persist-credentials: false
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+          cache: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: git config --global --add safe.directory '*'
+      - run: .ci/run
+      - run: >-
+          apt-get install -y --no-install-recommends wine wine64 podman runc netavark aardvark-dns iptables debootstrap
+          iproute2 nftables vde-switch vde-wirefilter
+      - run: make soak
+      - if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: soak
+          path: .cache/soak
+          include-hidden-files: true
