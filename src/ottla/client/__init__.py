@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from ottla.client.consumer.failures import FailedRecord, Retry, Skip
     from ottla.client.consumer.fetcher import FetchSettings
     from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
+    from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
     from ottla.client.group.membership import GroupSettings, RebalanceListener
     from ottla.client.group.offsets import GroupMetadata, MemberIdentity, OffsetAndMetadata
     from ottla.client.list_offsets import OffsetAndTimestamp
@@ -41,7 +42,9 @@ __all__ = [
     "ConnectionSettings",
     "Consumer",
     "ConsumerBatch",
+    "ConsumerPartitionStatus",
     "ConsumerRecord",
+    "ConsumerStatus",
     "Delivery",
     "Deserializer",
     "FailedRecord",
@@ -76,7 +79,9 @@ _MODULES: Final = {
     "ConnectionSettings": "connection",
     "Consumer": "consumer.consumer",
     "ConsumerBatch": "consumer.records",
+    "ConsumerPartitionStatus": "consumer.status",
     "ConsumerRecord": "consumer.records",
+    "ConsumerStatus": "consumer.status",
     "Delivery": "producer.delivery",
     "Deserializer": "serializers",
     "FailedRecord": "consumer.failures",

@@ -92,6 +92,17 @@ def test_on_error_may_block_and_use_a_client(address, topic, consumer, committed
         assert [record.value for record in dead.records(until_end=True)] == [b"0", b"1000"]
 
 
+def test_a_context_variable_does_not_reach_the_next_record(consumer):
+    variable, seen = contextvars.ContextVar("variable", default=None), set()
+
+    def handler(record):
+        seen.add(variable.get())
+        variable.set(record.offset)
+
+    consumer.process(handler, until_end=True)
+    assert seen == {None}
+
+
 def test_an_async_handler_is_refused(consumer, committed):
     class Query:
         def __await__(self):
@@ -157,12 +168,22 @@ def test_a_key_waits_for_its_abandoned_handler_when_the_partition_returns(addres
                 with sync.Consumer(address, group=topic) as visitor:  # makes the group rebalance
                     visitor.subscribe(f"{topic}.other")
                     wait_until(lambda: "abandoned" in caplog.text)
-                wait_until(lambda: others.count(1) > 1)
+                wait_until(
+                    lambda: (
+                        assignments[1:] and any(one.pending_records for one in consumer.status().partitions.values())
+                    )
+                )
                 events.append("the first handler ends")
         else:
             others.append(record.offset)
 
-    others = []
+    class Listener(RebalanceListener):
+        def on_assigned(self, partitions):
+            assignments.append(partitions)
+
+    others, assignments = [], []
+    consumer.subscribe(topic, listener=Listener())
     consumer.process(handler, concurrency=2, until_end=True, drain_timeout_ms=0)
     assert events[:4] == [0, "the first handler ends", 0, KEYS]
+    assert others.count(1) == 1
     assert committed() == COUNT

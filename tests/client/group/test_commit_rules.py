@@ -329,7 +329,7 @@ def test_the_commit_before_a_rebalance_may_take_longer_than_that_of_a_close(clus
     assert scripted(cluster, work, auto_commit_interval_ms=600_000) == 3
 
 
-def test_processing_gives_up_its_last_commit_as_closing_does(cluster, caplog):
+def test_processing_gives_up_its_last_commit(cluster, caplog):
     async def handle(record):
         if record.offset == 1:
             raise ZeroDivisionError
@@ -341,7 +341,7 @@ def test_processing_gives_up_its_last_commit_as_closing_does(cluster, caplog):
             await consumer.process(handle)
 
     assert scripted(cluster, work, enable_auto_commit=False) is None
-    assert "not confirmed within 25 s" in caplog.text
+    assert "not confirmed within 15 s" in caplog.text
 
 
 def test_an_assigned_consumer_leaves_out_its_position_in_a_topic_that_was_created_again(cluster):

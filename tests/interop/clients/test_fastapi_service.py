@@ -6,6 +6,7 @@ import sys
 from contextlib import suppress
 
 import httpx
+from prometheus_client.parser import text_string_to_metric_families
 
 from ottla.client import TopicPartition
 from ottla.client.sync import Admin
@@ -21,9 +22,16 @@ def test_the_manuals_service_survives_outages_and_stops_cleanly(ottla_broker, tm
     (tmp_path / "service.py").write_text(block.text.replace(SHOWN_ADDRESS, ottla_broker.address))
     port, log = find_free_port(), tmp_path / "log"
 
-    def is_healthy():
+    def get(path):
+        return httpx.get(f"http://127.0.0.1:{port}/{path}", trust_env=False, timeout=60)
+
+    def is_ok(path):
         with suppress(httpx.TransportError):
-            return httpx.get(f"http://127.0.0.1:{port}/health", trust_env=False).status_code == httpx.codes.OK
+            return get(path).status_code == httpx.codes.OK
+
+    def metrics():
+        families = text_string_to_metric_families(get("metrics").text)
+        return {(one.name, *one.labels.values()): one.value for family in families for one in family.samples}
 
     def charge(offset):
         ottla_broker.produce("orders", "coffee")
@@ -34,13 +42,18 @@ def test_the_manuals_service_survives_outages_and_stops_cleanly(ottla_broker, tm
     command = [sys.executable, "-m", "uvicorn", "service:app", "--port", str(port), "--app-dir", tmp_path]
     with log.open("w") as output, subprocess.Popen(command, stdout=output, stderr=output) as service:
         try:
-            wait_until(is_healthy, "the service starts without a broker", seconds=60)
+            wait_until(lambda: is_ok("live"), "the service starts without a broker", seconds=60)
+            assert get("health").status_code == httpx.codes.SERVICE_UNAVAILABLE
+            assert metrics() == {("consumer_in_contact",): 0}
             ottla_broker.start()
             charge(0)
             ottla_broker.restart(crash=True)
             charge(1)
             ottla_broker.wait_for_zero_lag("billing", timeout=60)
-            assert is_healthy()
+            wait_until(lambda: is_ok("health"), "the service is in its group")
+            per_partition = ("consumer_lag", "consumer_pending_records", "consumer_oldest_pending_seconds")
+            idle = {("consumer_in_contact",): 1} | {(name, "0", "orders"): 0 for name in per_partition}
+            wait_until(lambda: metrics() == idle, "the metrics show an idle member")
             charge(2)
             service.send_signal(signal.SIGTERM)
             service.wait(60)

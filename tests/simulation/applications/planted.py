@@ -5,6 +5,7 @@ from tests.simulation.planted.catalog import Planted
 MEMBERSHIP, CLASSIC = "client/group/membership.py", "client/group/classic.py"
 GROUP, CONSUMER = "client/consumer/group_consumer.py", "client/consumer/consumer.py"
 PROCESSING, COMMITS = "client/consumer/processing.py", "client/consumer/commits.py"
+HANDOVER = "client/consumer/handover.py"
 PLANTED_IN_CLIENT = {
     # Membership
     "no_heartbeats_in_a_rebalance": Planted(
@@ -47,11 +48,12 @@ PLANTED_IN_CLIENT = {
     "commit_omits_unchanged_positions": Planted(COMMITS, "elif not only_changed:", "elif False:", 6),
     # `process`
     "process_commits_its_position": Planted(
-        PROCESSING, "if offset is None else min(offset, state.position)", "if True else offset", 3
+        PROCESSING, "position if unfinished is None else", "position if True else", 3
     ),
-    "process_keeps_its_read_ahead": Planted(
-        PROCESSING, "state.rewind(min(offset, state.position))", "state.rewind(state.position)", 3
-    ),
+    "process_keeps_its_read_ahead": Planted(PROCESSING, "state.rewind(offset)", "state.rewind(state.position)", 3),
+    "process_ignores_its_lease": Planted("client/group/lease.py", "not self.is_needed or", "True or", 1),
+    "process_hands_nothing_over": Planted(PROCESSING, "offset), runs)", "offset), [])", 1),
+    "process_skips_one_record_too_many": Planted(HANDOVER, "runs[0].end <= offset", "runs[0].end < offset", 1),
     "process_ignores_keys": Planted("client/consumer/schedule.py", "record.key if by_key else lane", "lane", 3),
     "revocation_waits_for_no_handler": Planted(
         GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 7

@@ -16,6 +16,7 @@ from tests.simulation.applications.stage import MAX_POLL_SECONDS, SESSION_SECOND
 from tests.simulation.model import require
 
 DIVERGENCE = "those that replace them are skipped"
+RESET = "so records may be skipped or repeated"
 
 
 class Workshop:
@@ -33,6 +34,10 @@ class Workshop:
         """The offsets whose handlers have returned on a member that owned the partition."""
         self.requested = defaultdict(int)
         """The highest offset that any member has tried to commit."""
+        self.workers = defaultdict(list)
+        """The tenures that have started records, in the order in which they began to."""
+        self.handed_over = {}
+        """For the log and offset of each record that was finished before a graceful handover, the time of that."""
 
 
 @dataclass(eq=False)
@@ -198,6 +203,8 @@ class Processor(Application, RebalanceListener):
             require(all(one[2] != place for one in self._handlers.values() if one[0] is tenure), "runs twice", self)
             tenure.last[lane] = record.offset
             self._check_other_owners(log)
+            self._check_takeover(tenure, log)
+            self._check_repeat(place)
         tenure.unfinished[lane] = place
         return tenure, lane, place
 
@@ -206,6 +213,18 @@ class Processor(Application, RebalanceListener):
             if other is not self and other.is_alive and other.cancellations < 2:
                 is_working = any(place[0] == log for _, _, place in other._handlers.values())
                 require(not is_working or self.stage.was_disturbed(other._started_at), "two owners", self, other, log)
+
+    def _check_takeover(self, tenure, log):
+        """No fault excuses a member that starts a record after the partition's next owner has started one."""
+        workers = self.group.workers[log]
+        if tenure not in workers:
+            workers.append(tenure)
+        require(tenure is workers[-1], "start after a takeover", self, log)
+
+    def _check_repeat(self, place):
+        if (since := self.group.handed_over.get(place)) is not None and not self.stage.was_disturbed(since):
+            is_reset = any(RESET in warning for one in self.group.members for warning in one.warnings)
+            require(is_reset, "repeat after a graceful handover", self, place)
 
     def _finish(self, handler):
         tenure, lane, (log, offset) = handler
@@ -233,6 +252,8 @@ class Processor(Application, RebalanceListener):
         for log, offset in tenure.sent.items() if is_silent and not self.cancellations else ():
             is_current = log in self.stage.logs(only_writable=True) and not self.stage.was_disturbed(self._started_at)
             require((log, offset) not in tenure.finished or not is_current, "uncommitted work", self, log, offset)
+            if is_current:
+                self.group.handed_over |= {place: self.loop.now for place in tenure.finished if place[0] == log}
 
     async def on_lost(self, partitions):
         self.trace("lost", *partitions)

@@ -7,13 +7,15 @@ before a revocation, and on close. Commits are sent one at a time, so that a ret
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+import math
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
+from ottla.client.consumer import handover
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.gate import PollGate
-from ottla.client.group.membership import Committed, GroupMembership, GroupSettings, Partitions
+from ottla.client.group.membership import REMOVALS, Committed, GroupMembership, GroupSettings, Partitions
 from ottla.client.group.offsets import (
     NON_MEMBER,
     GroupMetadata,
@@ -24,15 +26,20 @@ from ottla.client.group.offsets import (
     topic_id_of,
 )
 from ottla.client.logs import client_logger
+from ottla.config.offset_reset import OffsetReset
 from ottla.errors import (
     IllegalGeneration,
+    InvalidCommitOffsetSize,
     KafkaError,
+    OffsetMetadataTooLarge,
     RebalanceInProgress,
     RequestTimedOut,
     StaleMemberEpoch,
     UnknownMemberId,
+    UnknownTopicId,
+    UnknownTopicOrPartition,
 )
-from ottla.model import ZERO_TOPIC_ID, TopicPartition
+from ottla.model import EARLIEST_TIMESTAMP, ZERO_TOPIC_ID, TopicPartition
 
 _log = client_logger(__name__)
 
@@ -40,6 +47,10 @@ STALE_EPOCH_ATTEMPTS = 10
 """A commit is retried if the member's epoch or generation advances while it is in flight."""
 LAST_COMMIT_SECONDS = 25.0
 """With the time for leaving, closing gives up after 30 seconds, as in Kafka's consumer."""
+PROCESS_COMMIT_SECONDS = 15.0
+"""The wait for the commit at the end of `process`. The whole stop must fit in the 30 seconds that Kubernetes allows."""
+SECOND_TRY_SECONDS = 2.0
+"""If that commit has failed, closing waits only this long."""
 
 
 class Commit(NamedTuple):
@@ -56,14 +67,14 @@ class Commit(NamedTuple):
 class HandlerProgress(Protocol):
     """`Consumer.process` as the group sees it. Its positions run ahead of the finished records."""
 
-    def finished_offset(self, state: PartitionState) -> int:
-        """Return the offset to commit for a partition that has a position."""
+    def to_commit(self, state: PartitionState) -> tuple[int, str]:
+        """Return the offset and the metadata to commit for a partition that has a position."""
 
     async def drain(self, partitions: Sequence[TopicPartition], max_seconds: float) -> None:
         """End the work on partitions that are being revoked."""
 
 
-class Member(Protocol):
+class CommittingMember(Protocol):
     """The consumer's place in its group, which changes while commits are under way."""
 
     identity: MemberIdentity
@@ -75,7 +86,13 @@ class Commits:
     """The commits of one consumer."""
 
     def __init__(
-        self, link: CoordinatorLink, settings: GroupSettings, subscription: Subscription, gate: PollGate, member: Member
+        self,
+        link: CoordinatorLink,
+        settings: GroupSettings,
+        subscription: Subscription,
+        gate: PollGate,
+        member: CommittingMember,
+        reset: OffsetReset,
     ) -> None:
         self._link = link
         self._cluster = link.cluster
@@ -83,6 +100,8 @@ class Commits:
         self._subscription = subscription
         self._gate = gate
         self._member = member
+        self._has_moving_start = reset.timestamp_ms() not in (None, EARLIEST_TIMESTAMP)
+        """Whether a partition without a committed offset would start at a later record after a restart."""
         self._timer: asyncio.TimerHandle | None = None
         self._committing: asyncio.Task[None] | None = None
         self._stored: dict[TopicPartition, OffsetAndMetadata] = {}
@@ -92,6 +111,11 @@ class Commits:
         self._keeps_own_offsets = False
         """Whether the application manages the offsets of the partitions that it assigns itself."""
         self._polls_before_assign = 0
+        self._last_commit_seconds = LAST_COMMIT_SECONDS
+        self._refused_length = math.inf
+        """The length of the shortest list of finished records that the broker has refused."""
+        self.committed_at: float | None = None
+        """The loop time of the last commit that succeeded."""
         self.is_due = False
         """Whether the next poll must call `commit_in_background`."""
         self.progress: HandlerProgress | None = None
@@ -125,13 +149,21 @@ class Commits:
             self.set_timer()
 
     def finished_offset(self, state: PartitionState) -> int:
-        return state.position if self.progress is None else self.progress.finished_offset(state)
+        return self._to_commit(state)[0]
+
+    def _to_commit(self, state: PartitionState) -> tuple[int, str]:
+        if self.progress is None:
+            return state.position, state.handover_at(state.position)
+        return self.progress.to_commit(state)
 
     def note_stored(self, state: PartitionState, committed: OffsetAndMetadata | None) -> None:
-        """Note what the coordinator has stored for a partition."""
+        """Note what the coordinator has stored for a partition, whose position has just been set accordingly."""
         self._stored.pop(state.partition, None)
         if committed is not None:
             self._stored[state.partition] = committed
+            state.saved_seek_count = state.seek_count
+            if committed.metadata.startswith(handover.PREFIX):
+                state.handover = committed.offset, committed.metadata
 
     def note_assign(self, *, keeps_own_offsets: bool) -> None:
         """Note that the application has assigned itself partitions."""
@@ -187,19 +219,48 @@ class Commits:
         await self._commit(self._prepare(wanted))
 
     async def commit_finished(self) -> None:
-        """Auto-commit all partitions, in the time that closing would allow."""
-        await self.auto_commit(list(self._subscription.states), is_last=True)
+        """Auto-commit all partitions at the end of `process`."""
+        if not await self._auto_commit(list(self._subscription.states), PROCESS_COMMIT_SECONDS):
+            self._last_commit_seconds = SECOND_TRY_SECONDS
+
+    def unsaved_starts(self, states: Iterable[PartitionState]) -> list[PartitionState]:
+        """Return the partitions in which a restart would skip records, such as those that have started at "latest"."""
+        if not self._has_moving_start or not self.auto_commits:
+            return []
+        return [state for state in states if state.saved_seek_count != state.seek_count and state.has_position]
+
+    async def save_starts(self, states: Sequence[PartitionState]) -> None:
+        """Commit these partitions. Raises an error that may pass, and only logs one that will not."""
+        seek_counts = {state: state.seek_count for state in states}
+        try:
+            await self.commit(self._positions([state.partition for state in states]))
+        except KafkaError as error:
+            if error.retriable and not isinstance(error, UnknownTopicOrPartition | UnknownTopicId):
+                raise
+            if self._is_subscribed and isinstance(error, (*REMOVALS, RebalanceInProgress, StaleMemberEpoch)):
+                await asyncio.sleep(self._cluster.retry_delay_seconds(1))
+                return  # they stay unsaved until the rebalance has ended
+            self._warn_uncommitted(error)
+        for state, seek_count in seek_counts.items():
+            state.saved_seek_count = seek_count
 
     async def auto_commit(self, partitions: Sequence[TopicPartition], *, is_last: bool) -> None:
         """Commit the changed positions if auto-commit is on, and log a failure. `is_last` limits the wait."""
-        if self.auto_commits:
-            try:
-                async with asyncio.timeout(LAST_COMMIT_SECONDS if is_last else None):
+        await self._auto_commit(partitions, self._last_commit_seconds if is_last else None)
+
+    async def _auto_commit(self, partitions: Sequence[TopicPartition], seconds: float | None) -> bool:
+        """Return False after a failure."""
+        try:
+            if self.auto_commits:
+                async with asyncio.timeout(seconds):
                     await self.commit(self._positions(partitions))
-            except TimeoutError:
-                self._warn_uncommitted(RequestTimedOut(f"not confirmed within {LAST_COMMIT_SECONDS:.0f} s"))
-            except KafkaError as error:
-                self._warn_uncommitted(error)
+        except TimeoutError:
+            self._warn_uncommitted(RequestTimedOut(f"not confirmed within {seconds:.0f} s"))
+        except KafkaError as error:
+            self._warn_uncommitted(error)
+        else:
+            return True
+        return False
 
     @property
     def _committer(self) -> MemberIdentity:
@@ -216,6 +277,10 @@ class Commits:
         async with self._commit_lock:
             attempt = 0
             while errors := await self._commit_once(commit):
+                commit = commit._replace(offsets={key: one for key, one in commit.offsets.items() if key in errors})
+                if shorter := self._without_refused(commit.offsets, errors):
+                    commit = commit._replace(offsets={**commit.offsets, **shorter})
+                    continue
                 attempt += 1
                 error = next(iter(errors.values()))
                 is_overtaken = isinstance(error, StaleMemberEpoch) or (
@@ -223,8 +288,26 @@ class Commits:
                 )
                 if not is_overtaken or attempt == STALE_EPOCH_ATTEMPTS:
                     raise error
-                commit = commit._replace(offsets={key: one for key, one in commit.offsets.items() if key in errors})
                 await asyncio.sleep(self._cluster.retry_delay_seconds(attempt))
+
+    def _without_refused(self, offsets: Committed, errors: Mapping[TopicPartition, KafkaError]) -> Committed:
+        """Return the offsets whose lists of finished records were too long for the broker, without those lists."""
+        refused = {
+            partition: one
+            for partition, one in offsets.items()
+            if isinstance(errors[partition], OffsetMetadataTooLarge | InvalidCommitOffsetSize)
+            and one.metadata.startswith(handover.PREFIX)
+        }
+        if refused and self._refused_length == math.inf:
+            _log.warning(
+                "group %s cannot store which records are finished beyond its offsets, so the next owner repeats them; "
+                "raise the broker's offset.metadata.max.bytes to %d, or lower max_pending_records: %s",
+                self._settings.group_id,
+                handover.MAX_LENGTH,
+                errors[next(iter(refused))],
+            )
+        self._refused_length = min([self._refused_length, *(len(one.metadata) for one in refused.values())])
+        return {partition: one._replace(metadata="") for partition, one in refused.items()}
 
     async def _commit_once(self, commit: Commit) -> dict[TopicPartition, KafkaError]:
         """Commit under the member's current identity, and return the partitions' errors.
@@ -244,6 +327,7 @@ class Commits:
         for partition, error in results.items():
             if error is None and partition in offsets:
                 self._stored[partition] = offsets[partition]
+                self.committed_at, self._last_commit_seconds = asyncio.get_running_loop().time(), LAST_COMMIT_SECONDS
             is_still_owned = partition in states and states[partition] is self._subscription.states.get(partition)
             if isinstance(error, UnknownMemberId) and is_still_owned and membership is not None:
                 membership.reject(error)
@@ -260,22 +344,25 @@ class Commits:
             state = self._subscription.states[partition]
             if not state.has_position or self._is_replaced(state):
                 continue
-            offset = self.finished_offset(state)
-            position = OffsetAndMetadata(offset, state.epochs.before(offset) if offset != state.bare_offset else -1)
-            if not self._is_stored(state, offset):
+            offset, metadata = self._to_commit(state)
+            leader_epoch = state.epochs.before(offset) if offset != state.bare_offset else -1
+            position = OffsetAndMetadata(offset, leader_epoch, metadata if len(metadata) < self._refused_length else "")
+            if not self._is_stored(state, position):
                 positions[partition] = self._with_epoch(partition, position)
             elif not only_changed:
                 positions[partition] = self._stored[partition]  # keeps its metadata
         return positions
 
-    def _is_stored(self, state: PartitionState, offset: int) -> bool:
+    def _is_stored(self, state: PartitionState, position: OffsetAndMetadata) -> bool:
         """Return whether the group already has this position as its committed offset.
 
         The leader epoch must match too: after a truncation, the position can reach the same offset in other records.
         """
         known = self._stored.get(state.partition) if self._is_subscribed else None
-        epochs = (-1, state.epochs.before(offset))
-        return known is not None and known.offset == offset and known.leader_epoch in epochs
+        if known is None or known.offset != position.offset:
+            return False
+        finished = known.metadata if known.metadata.startswith(handover.PREFIX) else ""  # other text may stay
+        return known.leader_epoch in (-1, state.epochs.before(known.offset)) and finished == position.metadata
 
     def _with_epoch(self, partition: TopicPartition, offset: OffsetAndMetadata) -> OffsetAndMetadata:
         """Add the leader epoch to an offset that lacks it, so that the next owner notices a truncation.

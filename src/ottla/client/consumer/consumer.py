@@ -33,7 +33,8 @@ from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetcher import Fetcher, FetchSettings
 from ottla.client.consumer.poller import Poller, check_position
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
-from ottla.client.consumer.subscription import PartitionState, Subscription
+from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
+from ottla.client.consumer.subscription import NO_HANDOVER, PartitionState, Subscription
 from ottla.client.deserializing import Preparations, plain_deserializers
 from ottla.client.errors import ClientClosed
 from ottla.client.group.membership import GroupSettings, RebalanceListener
@@ -352,6 +353,7 @@ class Consumer:
         for partition, state in states.items():
             self._collector.forget(state)
             group.start_at(state, committed.get(partition))
+            state.handover = NO_HANDOVER
         self._fetcher.kick_soon()
 
     async def committed(self, *partitions: Partitions) -> Mapping[TopicPartition, OffsetAndMetadata]:
@@ -624,6 +626,9 @@ class Consumer:
     def lag(self, partition: TopicPartition) -> int | None:
         """Get the distance from the position to the high watermark, or under READ_COMMITTED the last stable offset.
 
+        During `process`, the records that it has read and not finished count too. The end is that of the last Fetch
+        response, so it stands still while the partition is not read.
+
         Args:
             partition: An assigned partition.
 
@@ -635,7 +640,29 @@ class Consumer:
         """
         self._collector.recall()
         state = self._subscription.state(partition)
-        return state.stable_lag if self._settings.isolation_level is IsolationLevel.READ_COMMITTED else state.lag
+        lag = state.stable_lag if self._settings.isolation_level is IsolationLevel.READ_COMMITTED else state.lag
+        return lag if lag is None or self._processing is None else lag + self._processing.pending(state)[0]
+
+    def status(self) -> ConsumerStatus:
+        """Describe the consumer for a health check or for metrics, without sending a request.
+
+        Returns:
+            Its membership, the times since its last contact and commit, and the progress in each partition.
+        """
+        self._cluster.check_loop()
+        group, now = self._group, asyncio.get_running_loop().time()
+
+        def since(time: float | None) -> float | None:
+            return None if time is None else now - time
+
+        partitions = {}
+        for partition, state in self._subscription.states.items():
+            pending = (0, 0.0) if self._processing is None else self._processing.pending(state)
+            partitions[partition] = ConsumerPartitionStatus(self.lag(partition), *pending)
+        committed = None if group is None else since(group.commits.committed_at)
+        if group is None or not group.is_subscribed:
+            return ConsumerStatus("none", since(self._fetcher.responded_at), committed, partitions)
+        return ConsumerStatus(group.standing, group.lease.seconds_since_renewal, committed, partitions)
 
     # ---- records
 
@@ -654,6 +681,9 @@ class Consumer:
 
         A record is finished when its handler returns, and only an unbroken run of finished records is committed. That
         happens every `auto_commit_interval_ms`, before a revocation and at the end, whatever `enable_auto_commit` says.
+        The commit's metadata lists the records that are finished beyond it, which the next `process` skips. No record
+        starts while the group has not confirmed the membership within the session timeout.
+
         Outages are logged and outlasted, except with `until_end`. Cancelling this call cancels the running handlers.
 
         Args:

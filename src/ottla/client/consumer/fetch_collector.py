@@ -227,10 +227,11 @@ class FetchCollector:
 
     # ---- loans
 
-    def widen(self, wanted: int = 0) -> None:
+    def widen(self, wanted: int = 0, max_bytes: int = 0) -> None:
         """Append the records of the following batches to the open batch, until it has `wanted`, or enough for a loan.
 
         A loan takes records only from the open batch, so tiny batches would cost one trip to the event loop each.
+        `max_bytes` ends this sooner, since compressed batches can decode to many times their size.
         """
         opened, fetched = self._open(), self._fetched
         if opened is None or fetched is None or fetched.state is not opened.state or fetched.is_outdated:
@@ -239,8 +240,10 @@ class FetchCollector:
         missing = (wanted or self._loan_records + 1) - (opened.last_index + 1 - opened.index)
         added: list[Record] = []
         next_offset = batch.next_offset
-        while len(added) < missing and (more := fetched.more_records(batch.leader_epoch)):
+        size = _size_of(opened.rows[opened.index :]) if max_bytes and missing > 0 else 0
+        while len(added) < missing and size <= max_bytes and (more := fetched.more_records(batch.leader_epoch)):
             added += more
+            size += _size_of(more) if max_bytes else 0
             next_offset = fetched.next_offset
         if added:
             joined = replace(batch, records=[*batch.records[opened.index :], *added], next_offset=next_offset)
@@ -305,6 +308,15 @@ class FetchCollector:
             if not opened.state.is_paused:
                 return self._parked.pop(index)
         return None
+
+
+def _size_of(rows: list[Record]) -> int:
+    size = 0
+    for row in rows:
+        size += len(row.key or b"") + len(row.value or b"")
+        for name, value in row.headers:
+            size += len(name) + len(value or b"")
+    return size
 
 
 def _offset_of(row: Record) -> int:

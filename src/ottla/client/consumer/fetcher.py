@@ -164,6 +164,8 @@ class Fetcher:
         self._turns = count(1)
         self._last_turn: dict[TopicPartition, int] = {}
         """Orders the partitions by when they last got records."""
+        self.responded_at: float | None = None
+        """The loop time of the last Fetch response."""
 
     async def close(self) -> None:
         """Stop fetching. Brokers evict the unused fetch sessions themselves."""
@@ -315,6 +317,7 @@ class Fetcher:
             if plan.session_epoch == FULL_EPOCH:
                 plan = plan._replace(positions=sorted(plan.positions, key=lambda row: self._last_turn.get(row[0], 0)))
             response = await self._send_fetch(connection, plan, session.topic_names)
+            self.responded_at = asyncio.get_running_loop().time()
             if not self._is_session_rejected(session, response):
                 self._handle_response(response, session, attempts)
         except KafkaError as error:

@@ -1,6 +1,6 @@
 """One call of `Consumer.process`: reads records for the workers, and tells the group how far they are finished.
 
-A partition's position runs ahead of the handlers. While this runs, every commit therefore takes `finished_offset`
+A partition's position runs ahead of the handlers. While this runs, every commit therefore takes `to_commit`
 instead. At the end the positions move back to those offsets, so later polls and commits need not know of it.
 
 A task polls all the time, and takes records only when workers could run out. So the member stays in its group and
@@ -15,14 +15,15 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
+from ottla.client.consumer import handover
 from ottla.client.consumer.backlog import Backlog, BacklogReader
 from ottla.client.consumer.failures import FailedRecord
 from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetcher import Fetcher
 from ottla.client.consumer.poller import Poller
 from ottla.client.consumer.records import ConsumerRecord, new_tuple
-from ottla.client.consumer.schedule import ORDERS, Job, JobWindow, Schedule
-from ottla.client.consumer.subscription import PartitionState, Subscription
+from ottla.client.consumer.schedule import ORDERS, Intake, Job, JobWindow, Schedule
+from ottla.client.consumer.subscription import NO_HANDOVER, PartitionState, Subscription
 from ottla.client.consumer.workers import TaskWorkers, ThreadWorkers, describe
 from ottla.client.deserializing import Deserializers
 from ottla.client.errors import ClientClosed
@@ -35,6 +36,8 @@ _log = client_logger(__name__)
 
 READ_RECORDS: Final = 500
 """The most records that are taken from the fetch buffer at once."""
+READ_BYTES: Final = 1 << 20
+"""No further batch is decoded for them beyond this size, or beyond a quarter of a partition's share of the memory."""
 CHECK_SECONDS: Final = 1.0
 FULL_SECONDS: Final = 3.0
 """A record is reported after it has kept its partition at the limit for this long, while workers are idle."""
@@ -84,8 +87,10 @@ class Processing:
         self._fetcher = fetcher
         self._deserializers = deserializers if any(deserializers or ()) else None
         self._loop = asyncio.get_running_loop()
+        self._max_bytes = max_bytes
+        is_owner = (lambda: True) if poller.group is None else poller.group.lease.is_valid
         self._schedule = Schedule(
-            options.order, options.concurrency, options.max_pending_records, max_bytes, self._notify
+            options.order, options.concurrency, options.max_pending_records, max_bytes, self._notify, is_owner
         )
         workers = ThreadWorkers if options.uses_threads else TaskWorkers
         self._workers = workers(self._schedule, options.handler, options.on_error, self._fail)
@@ -97,6 +102,9 @@ class Processing:
         self._backlog: Backlog | None = None
         self._errors: list[BaseException] = []
         self._outage_reported_at = -math.inf
+        self._is_unconfirmed = False
+        self._unsaved: list[PartitionState] = []
+        """The partitions whose starting positions must be committed before further records are read."""
         self._is_notified = False
         self._progress = asyncio.Event()
         self._stopping = asyncio.Event()
@@ -111,6 +119,7 @@ class Processing:
             self._backlog = poller.open_backlog(consumer, is_busy=self._is_busy)
         if group is not None:
             group.commits.follow(self)
+            group.lease.watch(self._workers.dispatch)
         reader = poller.sole_reader = self._loop.create_task(self._read())
         reader.add_done_callback(self._on_reader_done)
         self._watch()
@@ -130,6 +139,7 @@ class Processing:
             poller.sole_reader = None
             if group is not None:
                 group.commits.follow(None)
+                group.lease.watch(None)
             self._ended.set()
         self._report_errors(self._errors[1:])
         return self._errors[0] if self._errors else None
@@ -155,12 +165,14 @@ class Processing:
             self._backlog.close()
         self._release(list(self.held))
         for state, window in self._windows.items():
-            if (offset := self._schedule.first_unfinished(window)) is not None:
+            offset, metadata = self.to_commit(state)
+            if window.jobs:
                 self._collector.forget(state)
                 if state.has_position:
-                    state.rewind(min(offset, state.position))
+                    state.rewind(offset)
                 else:
                     state.seek(offset)
+            state.handover = offset, metadata
         self._windows.clear()
         self._fetcher.kick_soon()
 
@@ -197,6 +209,7 @@ class Processing:
             try:
                 if await self._poller.next(self._take, None, self._backlog) is None:
                     return
+                await self._save_starts()
             except (KafkaError, RegistryUnavailable) as error:
                 if self._backlog is not None or not _is_outage(error):
                     raise
@@ -204,6 +217,11 @@ class Processing:
                 if isinstance(error, RegistryUnavailable):
                     await asyncio.sleep(CHECK_SECONDS)
             await asyncio.sleep(0)  # workers start, and may make room
+
+    async def _save_starts(self) -> None:
+        unsaved, self._unsaved = self._unsaved, []
+        if unsaved and (group := self._poller.group) is not None:
+            await group.wait(group.commits.save_starts(unsaved))
 
     def _on_reader_done(self, reader: asyncio.Task[None]) -> None:
         if reader.cancelled():
@@ -216,18 +234,26 @@ class Processing:
     def _take(self, end: int) -> bool | None:
         """Move buffered records of one partition, below the offset `end`, to the schedule. None if there are none."""
         schedule, collector = self._schedule, self._collector
-        if not schedule.wants_records() or (state := collector.peek_partition()) is None:
+        if not schedule.wants_records():
+            return None
+        state = collector.peek_partition()
+        if self._find_unsaved(state):
+            return True
+        if state is None:
             return None
         window = self._window_of(state)
         schedule.partitions = len(self._subscription.states)
         if window.is_open and not window.is_full:
+            self._follow_position(state, window)
             if self._poller.preparations is None:
                 records = self._take_batch(end, min(READ_RECORDS, schedule.room(window)))
-                schedule.add(window, records, self._deserializers)
+                deserializers = self._deserializers
             elif (taken := self._poller.take_prepared(self._poller.preparations)) is not None:
-                schedule.add(window, [taken[0]], taken[1])
+                records, deserializers = [taken[0]], taken[1]
             else:
                 return None
+            leader_epoch = state.epochs.before(records[0].offset + 1)  # batches are joined only within an epoch
+            schedule.add(window, records, Intake(deserializers, leader_epoch, self._loop.time()))
             collector.acknowledge()  # the rule for a loop's last result does not apply
             self._workers.dispatch()
         if window.is_full or not window.is_open:
@@ -237,13 +263,33 @@ class Processing:
             self._fetcher.on_drained()
         return True
 
+    def _find_unsaved(self, upcoming: PartitionState | None) -> bool:
+        """Look for starting positions to commit, unless the partition with the next record has saved its own."""
+        group = self._poller.group
+        if group is not None and (upcoming is None or group.commits.unsaved_starts([upcoming])):
+            self._unsaved = group.commits.unsaved_starts(self._subscription.states.values())
+        return bool(self._unsaved)
+
+    def _follow_position(self, state: PartitionState, window: JobWindow) -> None:
+        """Before the first records from a new position, take over what is finished beyond it."""
+        if window.discard_count != state.discard_count:
+            window.discard_count = state.discard_count
+            self._schedule.note_jump(window)
+            runs = handover.decode(self._place(state, state.position), state.handover_at(state.position))
+            window.inheritance, state.handover = handover.Inheritance(runs), NO_HANDOVER
+
+    def _place(self, state: PartitionState, offset: int) -> handover.CommitPlace:
+        group_id = "" if self._poller.group is None else self._poller.group.group_id
+        return handover.CommitPlace(group_id, state.topic_id, state.partition.partition, offset)
+
     def _window_of(self, state: PartitionState) -> JobWindow:
         if state not in self._windows:
             self._windows[state] = self._schedule.open(state.partition)
         return self._windows[state]
 
     def _take_batch(self, end: int, limit: int) -> list[ConsumerRecord]:
-        batch = self._poller.take_batch(end, limit, join_batches=True)
+        self._collector.widen(limit, min(READ_BYTES, self._max_bytes // (4 * self._schedule.partitions) + 1))
+        batch = self._collector.take_batch(end, limit)
         assert batch is not None
         topic, number = batch.partition
         return [
@@ -281,11 +327,7 @@ class Processing:
         if self._stopping.is_set():
             return
         self._loop.call_later(CHECK_SECONDS, self._watch)
-        if self._poller.group is not None and self._backlog is None:  # a member without partitions fetches nothing
-            try:
-                self._poller.group.raise_outage()
-            except KafkaError as error:
-                self._report_outage(error)
+        self._watch_membership()
         now, earlier, self._oldest = self._loop.time(), self._oldest, {}
         for window in self._windows.values():
             if (job := self._schedule.oldest(window)) is not None and job.attempts and window.parked is None:
@@ -295,6 +337,27 @@ class Processing:
         for state in self.held:
             self._schedule.recheck(self._windows[state])
             self._notify()
+
+    def _watch_membership(self) -> None:
+        """Polls do not reveal an outage to a member that has no partitions, or that starts no records."""
+        if (group := self._poller.group) is None:
+            return
+        was_unconfirmed = self._is_unconfirmed
+        self._is_unconfirmed = bool(self._subscription.states) and not group.lease.is_valid()
+        if self._is_unconfirmed and not was_unconfirmed:
+            _log.warning(
+                "no record starts until group %s confirms that this member still owns its partitions; "
+                "it has confirmed no heartbeat within the session timeout or the rebalance timeout",
+                group.group_id,
+            )
+        try:
+            if self._backlog is None or self._is_unconfirmed:
+                group.raise_outage()
+        except KafkaError as error:
+            if self._backlog is None:
+                self._report_outage(error)
+            else:
+                self._fail(error)
 
     def _report_outage(self, error: Exception) -> None:
         if self._loop.time() - self._outage_reported_at >= STUCK_SECONDS:
@@ -318,11 +381,14 @@ class Processing:
 
     # ---- called by the group
 
-    def finished_offset(self, state: PartitionState) -> int:
-        """Return the offset below which all records are finished. The partition has a position."""
-        window = self._windows.get(state)
-        offset = None if window is None else self._schedule.first_unfinished(window)
-        return state.position if offset is None else min(offset, state.position)
+    def to_commit(self, state: PartitionState) -> tuple[int, str]:
+        """Return the offset below which all records are finished, and the text that lists those beyond it."""
+        window, position = self._windows.get(state), state.position
+        unfinished, runs = (None, []) if window is None else self._schedule.progress(window, position)
+        offset = position if unfinished is None else min(unfinished, position) if state.has_position else unfinished
+        if window is not None and window.discard_count == state.discard_count:
+            return offset, handover.encode(self._place(state, offset), runs)
+        return offset, state.handover_at(offset)  # nothing has been read from this position yet
 
     async def drain(self, partitions: Iterable[TopicPartition], max_seconds: float) -> None:
         """Start no further record of partitions that are being revoked, and wait for their running handlers."""
@@ -359,6 +425,13 @@ class Processing:
     @property
     def is_in_handler(self) -> bool:
         return self._workers.is_caller
+
+    def pending(self, state: PartitionState) -> tuple[int, float]:
+        """Return the number of a partition's unfinished records, and the seconds since the oldest was read."""
+        window = self._windows.get(state)
+        if window is None or (job := self._schedule.oldest(window)) is None:
+            return 0, 0.0
+        return window.unfinished, self._loop.time() - job.intake.read_at
 
     def drop(self, states: Iterable[PartitionState]) -> None:
         """Forget partitions that are no longer assigned."""

@@ -15,8 +15,11 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterable
 from heapq import heapify, heappop, heappush
-from typing import Final
+from itertools import groupby
+from operator import attrgetter
+from typing import Final, NamedTuple
 
+from ottla.client.consumer.handover import FinishedRun, Inheritance
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.deserializing import Deserializers
 from ottla.model import TopicPartition
@@ -24,25 +27,27 @@ from ottla.model import TopicPartition
 ORDERS: Final = ("key", "partition", "none")
 OVERHEAD_BYTES: Final = 400
 """The approximate size of a pending record's objects, and of each header's, without the data."""
+_RUN_KEY: Final = attrgetter("is_finished", "intake.leader_epoch")
+
+
+class Intake(NamedTuple):
+    """What the records that were read together have in common."""
+
+    deserializers: Deserializers | None
+    leader_epoch: int
+    read_at: float
 
 
 class Job:
     """One record, from being read until all before it are finished too."""
 
-    __slots__ = ("attempts", "deserializers", "is_finished", "lane", "next", "number", "record", "size", "window")
+    __slots__ = ("attempts", "intake", "is_finished", "lane", "next", "number", "record", "size", "window")
 
-    def __init__(
-        self,
-        window: JobWindow,
-        number: int,
-        record: ConsumerRecord,
-        lane: object,
-        deserializers: Deserializers | None,
-    ) -> None:
+    def __init__(self, window: JobWindow, number: int, record: ConsumerRecord, lane: object, intake: Intake) -> None:
         self.window = window
         self.number = number
         self.record = record
-        self.deserializers = deserializers
+        self.intake = intake
         self.lane = lane
         """None if the record need not wait for any other."""
         self.next: Job | None = None
@@ -60,7 +65,12 @@ class JobWindow:
     def __init__(self, partition: TopicPartition) -> None:
         self.partition = partition
         self.jobs: deque[Job] = deque()
-        self.size = 0
+        self.size = self.unfinished = 0
+        self.inheritance = Inheritance()
+        self.discard_count: int | None = None
+        """The partition's count when its last records were added. It changes if the position jumps."""
+        self.last_before_jump = 0
+        """The number of the last record that was read before such a jump."""
         self.lanes: dict[object, Job] = {}
         """The last record of each lane."""
         self.is_open = True
@@ -79,10 +89,17 @@ class Schedule:
     """The pending records of one call of `process`.
 
     `notify` is called, on any thread, when the reader has something to do: read on, or stop waiting for handlers.
+    No record starts while `is_owner` returns False.
     """
 
     def __init__(
-        self, order: str, concurrency: int, max_records: int, max_bytes: int, notify: Callable[[], object]
+        self,
+        order: str,
+        concurrency: int,
+        max_records: int,
+        max_bytes: int,
+        notify: Callable[[], object],
+        is_owner: Callable[[], bool],
     ) -> None:
         self.concurrency = concurrency
         self.running: set[Job] = set()
@@ -92,6 +109,7 @@ class Schedule:
         self._max_records = max_records
         self._max_bytes = max_bytes
         self._notify = notify
+        self._is_owner = is_owner
         self._lock = threading.Lock()
         self._ready: list[tuple[int, Job]] = []
         self._retries: deque[Job] = deque()
@@ -103,7 +121,9 @@ class Schedule:
     @property
     def active(self) -> int:
         """The number of records that are running or could start."""
-        return len(self.running) + (0 if self._is_halted else len(self._ready) + len(self._retries))
+        return len(self.running) + (
+            0 if self._is_halted or not self._is_owner() else len(self._ready) + len(self._retries)
+        )
 
     # ---- called on the event loop
 
@@ -131,17 +151,23 @@ class Schedule:
         """Return how many more records the window may take."""
         return self._max_records - len(window.jobs)
 
-    def add(self, window: JobWindow, records: Iterable[ConsumerRecord], deserializers: Deserializers | None) -> None:
-        """Append raw records to a window, and note if that fills it."""
+    def add(self, window: JobWindow, records: Iterable[ConsumerRecord], intake: Intake) -> None:
+        """Append raw records to a window, and note if that fills it. Those that it has inherited are finished."""
         lanes, by_key, lane = window.lanes, self._order == "key", True if self._order == "partition" else None
+        inheritance = window.inheritance
         with self._lock:
             for record in records:
                 self._count += 1
-                job = Job(window, self._count, record, record.key if by_key else lane, deserializers)
+                job = Job(window, self._count, record, record.key if by_key else lane, intake)
                 window.jobs.append(job)
                 window.size += job.size
                 self._size += job.size
+                if inheritance.runs and inheritance.claim(record.offset, intake.leader_epoch, record.timestamp_ms):
+                    job.is_finished = True
+                    self._trim(window)
+                    continue
                 self._unfinished += 1
+                window.unfinished += 1
                 if job.lane is None or (last := lanes.get(job.lane)) is None:
                     heappush(self._ready, (job.number, job))
                 else:
@@ -149,6 +175,17 @@ class Schedule:
                 if job.lane is not None:
                     lanes[job.lane] = job
             window.is_full = self._exceeds(window, 1)
+
+    def note_jump(self, window: JobWindow) -> None:
+        """Note that the next records do not follow the earlier ones, as after a truncation or an offset reset."""
+        window.last_before_jump = self._count
+
+    def _trim(self, window: JobWindow) -> None:
+        jobs = window.jobs
+        while jobs and jobs[0].is_finished:
+            size = jobs.popleft().size
+            window.size -= size
+            self._size -= size
 
     def _exceeds(self, window: JobWindow, fraction: float) -> bool:
         """A partition may use more than its share of the bytes while the others leave them unused."""
@@ -161,10 +198,25 @@ class Schedule:
         with self._lock:
             window.is_full = window.is_full and self._exceeds(window, 0.5)
 
-    def first_unfinished(self, window: JobWindow) -> int | None:
-        """Return the lowest unfinished offset. After a truncation, that need not be the oldest record's."""
+    def progress(self, window: JobWindow, position: int) -> tuple[int | None, list[FinishedRun]]:
+        """Return the lowest unfinished offset, and the finished records after it, both as of the same moment.
+
+        While the window spans a jump, that offset need not be the oldest record's, and no records are listed.
+        """
         with self._lock:
-            return min((job.record.offset for job in window.jobs if not job.is_finished), default=None)
+            jobs = window.jobs
+            offset = min((job.record.offset for job in jobs if not job.is_finished), default=None)
+            if jobs and jobs[0].number <= window.last_before_jump:
+                return offset, []
+            runs: list[FinishedRun] = []
+            for (is_finished, leader_epoch), group in groupby(jobs, _RUN_KEY):
+                if leader_epoch < 0:  # an old record format
+                    return offset, runs
+                if is_finished:
+                    records = [job.record for job in group]
+                    newest_ms = max(record.timestamp_ms for record in records)
+                    runs.append(FinishedRun(records[0].offset, records[-1].offset + 1, leader_epoch, newest_ms))
+            return offset, runs + window.inheritance.after(position)
 
     def oldest(self, window: JobWindow) -> Job | None:
         with self._lock:
@@ -218,7 +270,7 @@ class Schedule:
     def discard(self, window: JobWindow) -> None:
         """Release the memory of an abandoned window."""
         with self._lock:
-            self._unfinished -= sum(not job.is_finished for job in window.jobs)
+            self._unfinished -= window.unfinished
             self._size -= window.size
             window.jobs.clear()
 
@@ -231,7 +283,7 @@ class Schedule:
     def take(self) -> Job | None:
         """Return the next record to run, if any is ready."""
         with self._lock:
-            while (self._ready or self._retries) and not self._is_halted:
+            while (self._ready or self._retries) and not self._is_halted and self._is_owner():
                 self._was_retry = bool(self._retries) and not (self._was_retry and self._ready)
                 job = self._retries.popleft() if self._was_retry else heappop(self._ready)[1]
                 if job.window.parked is None:
@@ -256,11 +308,8 @@ class Schedule:
             if is_finished and not window.is_abandoned:
                 job.is_finished = True
                 self._unfinished -= 1
-                jobs = window.jobs
-                while jobs and jobs[0].is_finished:
-                    size = jobs.popleft().size
-                    window.size -= size
-                    self._size -= size
+                window.unfinished -= 1
+                self._trim(window)
             if not window.is_open:
                 self._notify()
             elif window.is_full and not self._exceeds(window, 0.5):

@@ -7,6 +7,7 @@ request from a broker, and runs ahead of the position by the records that are bu
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
 
 from ottla.client.arguments import Partitions, flatten_partitions
 from ottla.client.consumer.epochs import EpochHistory
@@ -16,6 +17,8 @@ from ottla.lag import partition_lag
 from ottla.model import NO_LEADER_EPOCH, NO_OFFSET, ZERO_TOPIC_ID, TopicId, TopicPartition
 
 _log = client_logger(__name__)
+
+NO_HANDOVER: Final = (NO_OFFSET, "")
 
 
 class PartitionState:
@@ -32,6 +35,7 @@ class PartitionState:
         "failing_since",
         "failures",
         "fetch_offset",
+        "handover",
         "high_watermark",
         "initial_offset",
         "is_paused",
@@ -46,6 +50,7 @@ class PartitionState:
         "preferred_until",
         "reset_timestamp_ms",
         "retry_at",
+        "saved_seek_count",
         "seek_count",
         "topic_id",
     )
@@ -68,6 +73,10 @@ class PartitionState:
         """The target of the last seek, if it came without a leader epoch."""
         self.seek_count = 0
         """Rises with each seek. A record that was returned before a seek no longer holds commits back."""
+        self.saved_seek_count = -1
+        """Equals `seek_count` while the position continues from an offset that the group has stored."""
+        self.handover = NO_HANDOVER
+        """An offset, and the text of `handover.py` that lists the finished records after it. A seek voids it."""
         self.discard_count = 0
         """Rises whenever fetched data becomes invalid. Buffered data and responses with a lower count are dropped."""
         self.is_paused = False
@@ -111,6 +120,7 @@ class PartitionState:
         """Discard fetched data and continue at `offset`. Unlike after a seek, a record in hand stays unfinished."""
         self.position = self.fetch_offset = self.drained_offset = offset
         self.epochs.cut(offset)
+        self.handover = NO_HANDOVER
         self.discard_count += 1
         self.buffered_bytes = 0
         self.failures = self.empty_fetches = 0
@@ -124,6 +134,10 @@ class PartitionState:
     @property
     def has_position(self) -> bool:
         return self.position != NO_OFFSET
+
+    def handover_at(self, offset: int) -> str:
+        """Return the metadata for a commit of this offset."""
+        return self.handover[1] if self.handover[0] == offset else ""
 
     @property
     def is_drained(self) -> bool:

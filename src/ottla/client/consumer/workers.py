@@ -11,7 +11,7 @@ import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from contextvars import ContextVar, copy_context
+from contextvars import Context, ContextVar, copy_context
 from queue import SimpleQueue
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, Final
@@ -88,7 +88,7 @@ class Workers(ABC):
         """Give cancelled handlers some time to clean up."""
 
     def _call(self, job: Job) -> object:
-        functions = job.deserializers
+        functions = job.intake.deserializers
         return self._handler(job.record if functions is None else deserialized(job.record, *functions, is_poll=False))
 
     def _consult(self, job: Job, error: BaseException) -> object:
@@ -137,24 +137,35 @@ class TaskWorkers(Workers):
         self._tasks: dict[asyncio.Task[Any], Job | None] = {}
         """Each worker and its latest record."""
         self._yield_at = 0.0
+        self._variables = list(self._context.items())
 
     def _wake_one(self) -> None:
-        task = self._loop.create_task(self._work(), context=self._context.copy())
+        context = self._context.copy()
+        task = self._loop.create_task(self._work(context), context=context)
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
         task.add_done_callback(self._rest)
 
-    async def _work(self) -> None:
+    async def _work(self, context: Context) -> None:
         task = asyncio.current_task()
         assert task is not None
+        if task not in self._tasks:  # an eager task must not run handlers in the middle of its creator's work
+            await asyncio.sleep(0)
         await self._pace()
         while (job := self._schedule.take()) is not None:
             self._tasks[task] = job
             await self._run(job, task)
-            if task.cancelling():
+            if task.cancelling() or self._is_changed(context):
                 return
             if real_monotonic() >= self._yield_at:  # also if no slice has begun
                 await self._pace()
+
+    def _is_changed(self, context: Context) -> bool:
+        """Return whether a handler has left a context variable set. The next record then gets a new task."""
+        for variable, value in self._variables:  # comparing the contexts would call the values' `__eq__`
+            if context.get(variable) is not value:
+                return True
+        return len(context) != len(self._variables)
 
     async def _pace(self) -> None:
         """Let heartbeats run, even if handlers never wait. All workers share one time slice per loop iteration."""
@@ -236,16 +247,15 @@ class ThreadWorkers(Workers):
         self._wakeups.put(True)
         if self._threads < self._awake:
             self._threads += 1
-            name, run = f"ottla-handler-{self._threads}", self._context.copy().run
             try:
-                threading.Thread(target=run, args=(self._work,), name=name, daemon=True).start()
+                threading.Thread(target=self._work, name=f"ottla-handler-{self._threads}", daemon=True).start()
             except RuntimeError as error:
                 self._fail(error)
 
     def _work(self) -> None:
         while self._wakeups.get():
             while (job := self._schedule.take()) is not None:
-                self._run(job)
+                self._context.copy().run(self._run, job)
             self.post(self._rest)
 
     def _run(self, job: Job) -> None:

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
 
+from ottla.client.connection import Connection
 from ottla.client.errors import raise_error
 from ottla.client.group.assignors import ASSIGNORS, SubscribedMember, is_cooperative
 from ottla.client.group.coordinator import GROUP_CHANNEL, CoordinatorLink
@@ -102,6 +103,7 @@ class ClassicMembership(GroupMembership):
         self._subscribed = self._topics
         """With the topics that matched the pattern at the last join."""
         self._is_first_join = True
+        self._lease.set_timeouts(settings.session_timeout_ms, self._rebalance_timeout_ms)
 
     @property
     def _identity(self) -> MemberIdentity:
@@ -157,15 +159,36 @@ class ClassicMembership(GroupMembership):
         self._watch_topics()
         connection = await self._link.connection(GROUP_CHANNEL)
         if self._synced is identity:  # behind a JoinGroup it would time out and close the connection
-            request = HeartbeatRequest(
-                group_id=self._link.key,
-                generation_id=identity.epoch,
-                member_id=identity.member_id,
-                group_instance_id=identity.instance_id,
-            )
-            # The successor of a frozen coordinator waits for the member for only one session.
-            timeout_ms = min(connection.request_timeout_ms, self._settings.session_timeout_ms)
-            raise_error((await connection.call(ApiKey.HEARTBEAT, request, HeartbeatResponse, timeout_ms)).error_code)
+            await self._renew_lease(connection, identity)
+
+    async def _renew_lease(self, connection: Connection, identity: MemberIdentity) -> None:
+        """Send one heartbeat, and raise its error."""
+        request = HeartbeatRequest(
+            group_id=self._link.key,
+            generation_id=identity.epoch,
+            member_id=identity.member_id,
+            group_instance_id=identity.instance_id,
+        )
+        # The successor of a frozen coordinator waits for the member for only one session.
+        timeout_ms = min(connection.request_timeout_ms, self._settings.session_timeout_ms)
+        sent_at = self._lease.now()
+        response = await connection.call(ApiKey.HEARTBEAT, request, HeartbeatResponse, timeout_ms)
+        error = error_for_code(response.error_code)
+        if error is None or isinstance(error, RebalanceInProgress):
+            self._lease.renew(sent_at, is_rebalancing=error is not None)
+        if error is not None:
+            raise error
+
+    async def _support_lease(self) -> None:
+        """Send heartbeats on another connection while joining, since a held JoinGroup looks the same as a lost one.
+
+        A cooperative member thus works on through a rebalance that lasts longer than its session.
+        """
+        while True:
+            await asyncio.sleep(max(1, self._settings.heartbeat_interval_ms) / 1000)
+            if self._synced is None and self._generation_id != NO_GENERATION and self._lease.is_watched.is_set():
+                with suppress(KafkaError):  # the JoinGroup gets the same error
+                    await self._renew_lease(await self._link.connection(), self._identity)
 
     def _watch_topics(self) -> None:
         """Rebalance when a topic changes. The leader looks for missing topics with every heartbeat."""
@@ -276,9 +299,11 @@ class ClassicMembership(GroupMembership):
             protocol_name=joined.protocol_name,
             assignments=assignments,
         )
+        sent_at = self._lease.now()
         with self._watching_brokers():
             response = await connection.call(ApiKey.SYNC_GROUP, request, SyncGroupResponse, self._join_timeout_ms)
         raise_error(response.error_code)
+        self._lease.renew(sent_at)
         return _decode_assignment(response.assignment)
 
     @property

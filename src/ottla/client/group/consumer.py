@@ -26,6 +26,11 @@ from ottla.protocol.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatResponse,
     TopicPartitions,
 )
+from ottla.protocol.messages.describe_configs import (
+    DescribeConfigsRequest,
+    DescribeConfigsResource,
+    DescribeConfigsResponse,
+)
 
 JOIN_EPOCH: Final = 0
 LEAVE_EPOCH: Final = -1
@@ -34,6 +39,10 @@ FIRST_INTERVAL_MS: Final = 1_000
 """The heartbeat interval until the coordinator sets one."""
 MAX_SESSION_SECONDS: Final = 60.0
 """The default of the broker's `group.consumer.max.session.timeout.ms`."""
+DEFAULT_SESSION_MS: Final = 45_000
+"""Assumed if the group's configuration cannot be read. By default, brokers allow no shorter session."""
+SESSION_SETTING: Final = "consumer.session.timeout.ms"
+GROUP_RESOURCE: Final = 32
 
 
 @contextmanager
@@ -68,6 +77,7 @@ class ConsumerMembership(GroupMembership):
         self._member_id = format_uuid(uuid4().bytes)
         self._epoch = JOIN_EPOCH
         self._interval_ms = FIRST_INTERVAL_MS
+        self._session_ms = DEFAULT_SESSION_MS
         self._may_be_member = False
         """Whether a heartbeat has been sent since the last leave, even if its response has not arrived."""
         self._needs_full_request = True
@@ -97,6 +107,30 @@ class ConsumerMembership(GroupMembership):
             self._may_be_member = False
 
     # ---- heartbeats
+
+    async def _support_lease(self) -> None:
+        """Read the session timeout from the group's configuration, because no heartbeat response has it."""
+        resource = DescribeConfigsResource(
+            resource_type=GROUP_RESOURCE, resource_name=self._link.key, configuration_keys=[SESSION_SETTING]
+        )
+        request = DescribeConfigsRequest(resources=[resource])
+        while True:
+            await self._lease.is_watched.wait()
+            pause_ms = max(self._link.cluster.settings.metadata_max_age_ms, DEFAULT_SESSION_MS)
+            try:
+                response = await self._link.call(ApiKey.DESCRIBE_CONFIGS, request, DescribeConfigsResponse, lambda _: 0)
+            except KafkaError:  # heartbeats report an outage
+                pause_ms = self._interval_ms
+            else:
+                for row in (row for result in response.results for row in result.configs):  # none without permission
+                    if row.name == SESSION_SETTING and row.value and row.value.isdecimal():
+                        self._session_ms = int(row.value)
+                        self._set_lease_timeouts()
+            await asyncio.sleep(pause_ms / 1000)
+
+    def _set_lease_timeouts(self) -> None:
+        """The time for a revocation counts from the heartbeat that announces it, one interval after the last."""
+        self._lease.set_timeouts(self._session_ms, self._interval_ms + self._settings.max_poll_interval_ms)
 
     async def _send_heartbeats(self) -> None:
         attempt = 0
@@ -138,6 +172,7 @@ class ConsumerMembership(GroupMembership):
         if self._needs_full_request or owned is not self._reported:
             request.topic_partitions = _by_topic_id(owned)
         self._may_be_member = True
+        sent_at = self._lease.now()
         response = await connection.call(ApiKey.CONSUMER_GROUP_HEARTBEAT, request, ConsumerGroupHeartbeatResponse)
         with ending_with_group(request.member_epoch, self._assigner.report):
             raise_error(response.error_code, response.error_message)
@@ -151,6 +186,10 @@ class ConsumerMembership(GroupMembership):
             self._target = response.assignment.topic_partitions
             self._has_new_target.set()
             self._reported = None  # the coordinator may be waiting for a partition that was never taken
+        target = {(row.topic_id, number) for row in self._target for number in row.partitions}
+        is_revoking = any((topic_id, one.partition) not in target for one, topic_id in owned.items())
+        self._set_lease_timeouts()
+        self._lease.renew(sent_at, is_rebalancing=is_revoking)
 
     # ---- reconciliation
 

@@ -18,6 +18,7 @@ from typing import Any, Final, Protocol, TypeVar
 from ottla.client.group.assignors import ASSIGNORS
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.gate import PollGate
+from ottla.client.group.lease import MemberLease
 from ottla.client.group.new_partitions import NewPartitions
 from ottla.client.group.offsets import MemberIdentity, OffsetAndMetadata, fetch_committed
 from ottla.client.logs import client_logger
@@ -133,6 +134,7 @@ class Assigner(Protocol):
 
     identity: MemberIdentity
     """The identity for commits. It outlasts the membership, so that the coordinator rejects late ones."""
+    lease: MemberLease
 
     @property
     def owned(self) -> Partitions:
@@ -175,6 +177,8 @@ class GroupMembership(ABC):
         self._pattern = pattern
         self._assigner = assigner
         self._gate = gate
+        self._lease = assigner.lease
+        self._lease.end()
         self._rejections: asyncio.Queue[KafkaError] = asyncio.Queue()
         self._failing_since = 0.0
         self._outage: KafkaError | None = None
@@ -186,6 +190,10 @@ class GroupMembership(ABC):
     @abstractmethod
     async def _send_heartbeats(self) -> None:
         """Keep the session alive. Raises one of `REMOVALS`."""
+
+    @abstractmethod
+    async def _support_lease(self) -> None:
+        """Send the requests that the lease needs besides the heartbeats, until cancelled."""
 
     @abstractmethod
     async def _follow_assignments(self) -> None:
@@ -207,6 +215,7 @@ class GroupMembership(ABC):
                 self._rejections = asyncio.Queue()
                 await race(
                     self._send_heartbeats(),
+                    self._support_lease(),
                     self._follow_assignments(),
                     self._gate.wait_overdue(),
                     self._raise_rejection(),
@@ -221,6 +230,7 @@ class GroupMembership(ABC):
                 removal = type(error)(f"the consumer was removed from group {self._link.key}: {error}")
             _log.warning("%s", removal)
             self.removal = removal
+            self._lease.end()
             lost = self._gate.submit(self._lose)
             if is_overdue:
                 await self.leave(is_closing=False)
@@ -234,6 +244,7 @@ class GroupMembership(ABC):
 
         The next heartbeat would say the same, but it may be stuck on a dead connection.
         """
+        self._lease.end()
         self._rejections.put_nowait(error)
 
     def raise_outage(self) -> None:

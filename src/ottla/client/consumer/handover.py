@@ -1,0 +1,113 @@
+"""The records that `process` has finished beyond the committed offset, as text for the commit's metadata. No I/O.
+
+One slow key holds a partition's commit back, and the next owner would repeat all that was finished after it. With this
+text it skips them. A skipped record is far worse than a repeated one, so the text is trusted only as far as it is
+proven:
+
+* Its checksum covers the group, the topic id, the partition and the committed offset. Text of another client, or text
+  that a tool has copied to another offset or log, is ignored.
+* It names each record by offset and leader epoch, which a record that replaces it after a truncation does not share.
+  A broker that loses the end of its log may keep its epoch, so no skipped record may be newer than the newest finished.
+
+Whatever is left out, for lack of room or of proof, is always the end. Repeating one record of a key and skipping a
+later one would leave the key at the older value.
+"""
+
+from __future__ import annotations
+
+import json
+import zlib
+from base64 import b64decode, b64encode
+from collections import deque
+from collections.abc import Iterable, Sequence
+from itertools import groupby
+from typing import Final, NamedTuple
+
+from ottla.model import ZERO_TOPIC_ID, TopicId
+
+PREFIX: Final = "ottla-finished-1:"
+MAX_LENGTH: Final = 4096
+"""The default of the broker's `offset.metadata.max.bytes`."""
+
+
+class FinishedRun(NamedTuple):
+    """Consecutive finished records of one leader epoch, from `start` to before `end`, with their latest timestamp."""
+
+    start: int
+    end: int
+    leader_epoch: int
+    newest_ms: int
+
+
+class CommitPlace(NamedTuple):
+    """The commit that a text belongs to."""
+
+    group_id: str
+    topic_id: TopicId
+    partition: int
+    offset: int
+
+    def checksum(self, payload: bytes) -> bytes:
+        place = f"{self.topic_id.hex()} {self.partition} {self.offset} {self.group_id}"
+        return zlib.crc32(payload, zlib.crc32(place.encode())).to_bytes(4)
+
+
+def encode(place: CommitPlace, runs: Sequence[FinishedRun]) -> str:
+    """Return the text for as many of the runs as fit. They are in order, and none starts before the offset."""
+    while runs and place.topic_id != ZERO_TOPIC_ID:
+        epochs, position = [], place.offset
+        for leader_epoch, group in groupby(runs, lambda run: run.leader_epoch):
+            lengths: list[int] = []  # of a gap, a run, a gap and so on
+            for run in group:
+                assert position <= run.start < run.end, (position, run)
+                lengths += run.start - position, run.end - run.start
+                position = run.end
+            epochs.append((leader_epoch, lengths))
+        newest_ms = max(run.newest_ms for run in runs)
+        payload = zlib.compress(json.dumps((newest_ms, epochs), separators=(",", ":")).encode())
+        text = PREFIX + b64encode(place.checksum(payload) + payload).decode()
+        if len(text) <= MAX_LENGTH:
+            return text
+        runs = runs[: len(runs) * 3 // 4]
+    return ""
+
+
+def decode(place: CommitPlace, text: str) -> list[FinishedRun]:
+    """Return the runs of a text that `encode` has written for this place, and none for any other text."""
+    if not text.startswith(PREFIX):
+        return []
+    runs, position = [], place.offset
+    try:
+        data = b64decode(text.removeprefix(PREFIX), validate=True)
+        if data[:4] != place.checksum(data[4:]):
+            return []
+        newest_ms, epochs = json.loads(zlib.decompress(data[4:]))
+        for leader_epoch, lengths in epochs:
+            for gap, length in zip(lengths[::2], lengths[1::2], strict=True):
+                runs.append(FinishedRun(position + gap, position + gap + length, leader_epoch, newest_ms))
+                position += gap + length
+    except (ValueError, TypeError, zlib.error):
+        return []
+    return runs
+
+
+class Inheritance:
+    """The runs that an earlier owner has finished, and that this one has not read past yet."""
+
+    def __init__(self, runs: Iterable[FinishedRun] = ()) -> None:
+        self.runs = deque(runs)
+
+    def claim(self, offset: int, leader_epoch: int, timestamp_ms: int) -> bool:
+        """Return whether the next record of the log is finished. A record that contradicts a run voids them all."""
+        runs = self.runs
+        while runs and runs[0].end <= offset:
+            runs.popleft()
+        if not runs or offset < runs[0].start:
+            return False
+        if leader_epoch != runs[0].leader_epoch or timestamp_ms > runs[0].newest_ms:
+            runs.clear()
+        return bool(runs)
+
+    def after(self, position: int) -> list[FinishedRun]:
+        """Return the runs from an offset on."""
+        return [run._replace(start=max(run.start, position)) for run in self.runs if run.end > position]

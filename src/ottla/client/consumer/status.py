@@ -1,0 +1,43 @@
+"""What `Consumer.status` returns."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from ottla.model import TopicPartition
+
+
+@dataclass(frozen=True, slots=True)
+class ConsumerPartitionStatus:
+    """The progress in one assigned partition.
+
+    Attributes:
+        lag: As `Consumer.lag` returns it.
+        pending_records: The records that `process` has read and not finished.
+        oldest_pending_seconds: The time since the oldest of them was read, or 0 if there is none.
+    """
+
+    lag: int | None
+    pending_records: int
+    oldest_pending_seconds: float
+
+
+@dataclass(frozen=True, slots=True)
+class ConsumerStatus:
+    """A consumer's state at one moment, for health checks and metrics.
+
+    Attributes:
+        membership: "member"; "joining" before it has joined or after a removal; "unconfirmed" if it has partitions that
+            the group may have taken away, so that `process` starts no record; or "none" without a subscription.
+        seconds_since_contact: The time since the coordinator last confirmed the membership, or without a subscription
+            since the last Fetch response. None before the first.
+        seconds_since_commit: The time since the last successful commit, or None before the first. A consumer that makes
+            no progress does not commit.
+        partitions: The assigned partitions.
+    """
+
+    membership: str
+    seconds_since_contact: float | None
+    seconds_since_commit: float | None
+    partitions: Mapping[TopicPartition, ConsumerPartitionStatus]

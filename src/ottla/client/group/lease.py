@@ -1,0 +1,71 @@
+"""How long a member can be sure that it still owns its partitions. No I/O.
+
+A member that is cut off or paused does not hear of its removal, while the group gives its partitions to another. So it
+counts for itself. The coordinator removes a member one session after its last heartbeat, or one rebalance timeout
+after a rebalance has begun. Both times count here from the sending of a request, so they end no later than the
+coordinator's.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+
+from ottla.clock import real_monotonic
+
+
+class MemberLease:
+    """One consumer's lease, across its subscriptions."""
+
+    def __init__(self) -> None:
+        self.is_needed = False
+        """Whether the consumer is subscribed. Partitions that it assigns itself cannot be taken away."""
+        self.is_watched = asyncio.Event()
+        """Set while work depends on the lease. Only then does the member send extra requests for it."""
+        self._on_renewal: Callable[[], object] | None = None
+        self._session_seconds = self._rebalance_seconds = 0.0
+        self._until = self._sent_at = self._settled_at = -math.inf
+        self._confirmed_at: float | None = None
+
+    @staticmethod
+    def now() -> float:
+        """Return the time for `renew`. The loop's clock will not do, since uvloop reads it once per iteration."""
+        return real_monotonic()
+
+    def is_valid(self) -> bool:
+        """Any thread may call this. It reads the clock, because no timer has run yet when a paused process resumes."""
+        return not self.is_needed or real_monotonic() < self._until
+
+    @property
+    def seconds_since_renewal(self) -> float | None:
+        return None if self._confirmed_at is None else real_monotonic() - self._confirmed_at
+
+    def watch(self, on_renewal: Callable[[], object] | None) -> None:
+        """Have a function called after each renewal, or end that with None."""
+        self._on_renewal = on_renewal
+        if on_renewal is None:
+            self.is_watched.clear()
+        else:
+            self.is_watched.set()
+
+    def set_timeouts(self, session_ms: int, rebalance_ms: int) -> None:
+        self._session_seconds, self._rebalance_seconds = session_ms / 1000, rebalance_ms / 1000
+        self._update()
+
+    def renew(self, sent_at: float, *, is_rebalancing: bool = False) -> None:
+        """Note that the coordinator has accepted a request. `is_rebalancing` means that it waits for this member."""
+        self._confirmed_at = real_monotonic()
+        self._sent_at = max(sent_at, self._sent_at)
+        if not is_rebalancing:
+            self._settled_at = self._sent_at
+        self._update()
+
+    def end(self) -> None:
+        """Note that the consumer is no member."""
+        self._until = self._sent_at = self._settled_at = -math.inf
+
+    def _update(self) -> None:
+        self._until = min(self._sent_at + self._session_seconds, self._settled_at + self._rebalance_seconds)
+        if self._on_renewal is not None:
+            self._on_renewal()
