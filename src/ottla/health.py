@@ -99,6 +99,9 @@ class ProblemKind(StrEnum):
     leave."""
     DESCRIPTORS = "descriptors"
     """Outage: the process is at its limit of open files, and accepts no connections."""
+    DIRECTORY = "directory"
+    """Outage: a log directory is [lost](../design/waits.md#lost-directories): it was removed, replaced or unmounted, or
+    its lock file was. The broker exits if that directory has the metadata log. Ends with a restart."""
     HANG = "hang"
     """Outage if clients wait for it, otherwise a warning: a disk, thread, child process or outside service has not
     responded [within its limit](../design/waits.md). Ends when it responds."""

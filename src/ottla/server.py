@@ -77,6 +77,9 @@ class Server:
         self.secure_listeners: SecureListeners | None = None
         self.control: ControlPlane | None = None
         """Set once a cluster broker has opened its engine."""
+        self.failure: asyncio.Future[str] | None = None
+        """Completes with the reason if the broker can never serve again and should be stopped, or if `stop` finds that
+        data was lost. Set by `start`."""
         self._peer_listener: ProtocolListener | None = None
         loop = asyncio.get_running_loop()
         self.timers = LoopTimers(loop, self.clock)
@@ -84,7 +87,7 @@ class Server:
         self._offload.stalls = self.timers.stalls
         self.request_memory: RequestMemory | None = None
         self._engine = self._create_engine(filesystem)
-        self._offload.waits = self._engine.health.waits
+        self.waits = self._offload.waits = self._engine.health.waits
         self._broker: Broker | None = None
         self._next_tick: asyncio.TimerHandle | None = None
 
@@ -109,11 +112,6 @@ class Server:
         """The bound `host:port` of the first listener."""
         listener = self.listeners[0]
         return f"[{listener.host}]:{listener.port}" if ":" in listener.host else f"{listener.host}:{listener.port}"
-
-    @property
-    def failure(self) -> asyncio.Future[str] | None:
-        """For a cluster broker, completes with the reason if it can never serve again and should be stopped."""
-        return None if self.control is None else self.control.failure
 
     def readiness_problems(self) -> list[str]:
         """Return why the started broker cannot serve its clients; an empty list if it can."""
@@ -168,7 +166,7 @@ class Server:
 
     async def _open(self) -> None:
         parts = await self._engine.open()
-        self.control = parts.control
+        self.control, self.failure = parts.control, parts.failure
         self._broker = self._new_broker(parts)
         await self._bind(self._broker)
         if self.control is not None:

@@ -27,7 +27,7 @@ class AwaitedWork:
 
     __slots__ = ("_work", "what")
 
-    def __init__(self, what: str, work: Callable[[], None]) -> None:
+    def __init__(self, what: str, work: Callable[[], object]) -> None:
         self.what = what
         self._work = work
 

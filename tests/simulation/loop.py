@@ -3,10 +3,11 @@
 import asyncio
 import heapq
 import itertools
-from collections import deque
+from collections import deque, namedtuple
 from contextvars import ContextVar
 
 from ottla.testing.faults.filesystem import PowerCut
+from ottla.waits import AwaitedWork
 from tests.simulation.model import Violation, require
 
 MINUTE, HOUR, DAY = 60, 3_600, 86_400
@@ -112,6 +113,9 @@ class SimulatedLoop(asyncio.BaseEventLoop):
                 yield handle
 
 
+HangingSync = namedtuple("HangingSync", "process done")
+
+
 class SimulatedThreads:
     """An `engine.Offload` whose jobs start and complete after random delays, and so in any order."""
 
@@ -120,15 +124,18 @@ class SimulatedThreads:
         self.busy_until = 0
         self._loop = loop
         self._random = random
-        self._slept = 0
+        self._slept = self._hangs_until = 0
+        self.hanging_syncs = []
 
-    def submit(self, work, done):
+    def submit(self, work, done, is_sync=False):
         """A job that starts at once covers nothing that is written while it runs."""
-        self._loop.call_later(self._delay() if self._random.random() < 0.6 else 0, self._run, work, done)
+        if isinstance(work, AwaitedWork) and work.what.startswith("a check of"):
+            return  # a directory in memory cannot be lost, and a check per second would dominate a run
+        self._loop.call_later(self._delay() if self._random.random() < 0.6 else 0, self._run, work, done, is_sync)
 
     def sync(self, syncs):
         for file, done in syncs:
-            self.submit(file.sync, done)
+            self.submit(file.sync, done, is_sync=True)
 
     def call_soon(self, callback):
         self._loop.call_soon(callback)
@@ -143,16 +150,24 @@ class SimulatedThreads:
         """Replaces `time.sleep`: the running job completes that much later."""
         self._slept += seconds
 
+    def hang_until(self, moment):
+        """The running job completes no sooner than this."""
+        self._hangs_until = moment
+
     def _delay(self):
         is_slow = self.slowest_seconds and self._random.random() < 0.3
         delay = self._random.random() * (self.slowest_seconds if is_slow else 0.002)
         self.busy_until = max(self.busy_until, self._loop.now + delay)
         return delay
 
-    def _run(self, work, done):
-        self._slept, failure = 0, None
+    def _run(self, work, done, is_sync):
+        self._slept, self._hangs_until, failure = 0, 0, None
         try:
             work()
         except Exception as error:
             failure = error
-        self._loop.call_later(self._slept + self._delay(), done, failure)
+        hanging_seconds = max(0, self._hangs_until - self._loop.now)
+        if hanging_seconds and is_sync:
+            self.hanging_syncs.append(sync := HangingSync(PROCESS.get(), done))
+            self._loop.call_later(hanging_seconds, self.hanging_syncs.remove, sync)
+        self._loop.call_later(hanging_seconds + self._slept + self._delay(), done, failure)

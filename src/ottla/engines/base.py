@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from asyncio import Future
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol
 
@@ -45,6 +46,8 @@ class EngineParts(NamedTuple):
     create_peers: Callable[[Broker], Peers] = _local_peers
     control: ControlPlane | None = None
     """Set for a cluster broker."""
+    failure: Future[str] | None = None
+    """See `Server.failure`."""
 
 
 class Engine(Protocol):

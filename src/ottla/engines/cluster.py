@@ -91,6 +91,7 @@ class ClusterEngine:
             leadership=self.control.leadership,
             create_peers=self.control.create_peers,
             control=self.control,
+            failure=self.control.failure,
         )
 
     def advertise(self, listener_name: str, host: str, port: int) -> None:

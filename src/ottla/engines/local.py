@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
@@ -34,11 +35,19 @@ from ottla.random_ids import random_uuid
 from ottla.records.compression import Codec
 from ottla.storage.backup.responder import BackupResponder, BackupStatus
 from ottla.storage.backup.state import check_retention, check_usable, forget_restore, read_retention, store_retention
+from ottla.storage.directory_watch import DirectoryWatch
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
 from ottla.storage.kraft.log import MetadataLog, find_metadata_directory, metadata_log_config
 from ottla.storage.kraft.snapshots import ControlBodies
 from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
-from ottla.storage.logdir.directory import META_PROPERTIES, DirectoryError, MetaProperties, check_known, check_none_lost
+from ottla.storage.logdir.directory import (
+    META_PROPERTIES,
+    DirectoryError,
+    LocalLogDirectory,
+    MetaProperties,
+    check_known,
+    check_none_lost,
+)
 from ottla.storage.logdir.metadata_progress import MetadataProgress, forget_progress, read_progress
 from ottla.storage.logdir.quorum_state import CorruptQuorumState
 from ottla.storage.logdir.reserve import release_reserve, renew_reserve
@@ -62,6 +71,7 @@ class LocalEngine:
     """The `Engine` of a single broker that stores Kafka's files in `log.dirs`."""
 
     # Set by `open`.
+    _failure: asyncio.Future[str]
     _meta: MetaProperties
     _metadata: LocalController
     _metadata_log: MetadataLog
@@ -87,6 +97,7 @@ class LocalEngine:
         syncs_metadata = not self._filesystem.is_temporary()
         self._log = LogManager(config, clock, offload, self._filesystem, syncs_metadata=syncs_metadata)
         self.health = self._log.health
+        self._watch = DirectoryWatch(self._log, offload, self._note_loss)
         self._membership = LocalMembership(config.node_id, config.rack)
         self._durable_progress: MetadataProgress | None = None
         self._backups: BackupResponder | None = None
@@ -95,6 +106,7 @@ class LocalEngine:
         """True once all logs are recovered. Before that, `close` must not record a clean shutdown."""
 
     async def open(self) -> EngineParts:
+        self._failure = asyncio.get_running_loop().create_future()
         with _as_start_error():
             if self._is_read_only:
                 self._check_directories_exist()
@@ -122,6 +134,7 @@ class LocalEngine:
             metadata=self._metadata,
             membership=self._membership,
             health=self._log.health,
+            failure=self._failure,
         )
 
     def advertise(self, listener_name: str, host: str, port: int) -> None:
@@ -134,6 +147,11 @@ class LocalEngine:
             paths = [directory.path for directory in self._log.all_directories]
             if not self._metadata_log.is_formatted:
                 self._format_metadata(self._metadata_log)
+                _log.info(
+                    "%s has no data, so the broker creates a new cluster",
+                    os.path.abspath(self._metadata_log.directory.path),
+                    extra={"cluster.id": self._meta.cluster_id},
+                )
                 forget_progress(self._filesystem, paths)
                 self._metadata.load()
             self._metadata_log.open(self._metadata_log_config())
@@ -164,6 +182,7 @@ class LocalEngine:
     def start_background_tasks(self) -> None:
         if not self._is_read_only:
             self._log.start_maintenance(self._timers, self._metadata.settings.values)
+            self._watch.start()
         if not self._filesystem.is_temporary():  # test brokers, whose clocks leap, and read-only ones
             self._backups = BackupResponder(
                 self._log,
@@ -178,6 +197,12 @@ class LocalEngine:
 
     def backup_status(self) -> BackupStatus | None:
         return None if self._backups is None else self._backups.status()
+
+    def _note_loss(self, directory: LocalLogDirectory, *, is_final: bool = False) -> None:
+        """As in Kafka, the other directories stay in service for as long as the metadata log does."""
+        is_fatal = directory is self._metadata_log.directory or all(one.loss for one in self._log.directories)
+        if directory.loss is not None and (is_fatal or is_final) and not self._failure.done():
+            self._failure.set_result(directory.loss)
 
     def observe_durations(self, observer_for: ObserverFactory) -> None:
         self._log.observe_flushes(observer_for("flush"))
@@ -219,7 +244,10 @@ class LocalEngine:
     async def close(self) -> None:
         if self._backups is not None:
             self._backups.stop()
+        self._watch.stop()
         if self._is_recovered:
+            for directory in self._log.all_directories:
+                self._note_loss(directory, is_final=True)
             self._log.prepare_close()
             await self.wait_until_idle()
             if not self._is_read_only:

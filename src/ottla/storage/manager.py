@@ -283,7 +283,8 @@ class LogManager:
             self.directories, self._registry.by_partition, self.loader.opened, self._moves.destination_of
         )
         progress = None if self.metadata_progress is None else self.metadata_progress()
-        return checkpoints if progress is None else [*checkpoints, *map(progress.checkpoint, self.all_directories)]
+        of_metadata = () if progress is None else map(progress.checkpoint, self.all_directories)
+        return [one for one in (*checkpoints, *of_metadata) if one.directory.loss is None]
 
     # ---- partitions
 

@@ -45,7 +45,7 @@ def shut_down(
             locations = registry.by_partition.values()
             unclean |= {one.directory for one in locations if not one.is_clean or not one.is_id_stored}
             for directory in registry.all_directories:
-                if directory not in unclean:
+                if directory not in unclean and directory.loss is None:
                     directory.write_clean_shutdown(broker_epoch)
     except OSError as error:  # for example a full disk; acknowledged data is not affected
         _log.error("cannot record a clean shutdown, so the next startup recovers the logs: %s", error)

@@ -199,6 +199,9 @@ class MemoryLock:
         self._held = held
         self._path = path
 
+    def find_loss(self, marker: str | None) -> str | None:
+        return None
+
     def release(self) -> None:
         self._held.discard(self._path)
 

@@ -86,6 +86,7 @@ MODULES: Final = (
     "ottla.storage.cleanup.cleaner",
     "ottla.storage.cleanup.retention",
     "ottla.storage.cleanup.size_cap",
+    "ottla.storage.directory_watch",
     "ottla.storage.flush.failure_marker",
     "ottla.storage.flush.flusher",
     "ottla.storage.fs.file_cache",

@@ -23,7 +23,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from ottla.engine import Offload, Sync
-from ottla.errors import KafkaError
+from ottla.errors import KafkaError, KafkaStorageError
 from ottla.health import Health, Problem, ProblemKind
 from ottla.model import METADATA_PARTITION, TopicPartition
 from ottla.storage.fs.file_cache import SegmentFile
@@ -190,6 +190,9 @@ class Flushable(Protocol):
 
     def fail_flush(self, error: BaseException) -> None:
         """Handle a flush that could not start."""
+
+    def fail(self, failure: KafkaStorageError) -> None:
+        """Reject further appends and fail the waiting ones."""
 
 
 def describe_sync(log_directory: str) -> str:

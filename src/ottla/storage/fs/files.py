@@ -18,6 +18,7 @@ from mypy_extensions import mypyc_attr
 
 from ottla.storage.fs.file_names import directory_mode
 from ottla.storage.fs.links import break_hard_link, is_file_at, remove_linked_directory, stat_target
+from ottla.storage.fs.locks import LocalLock, check_not_lost, hold_directory
 from ottla.system import (
     anonymous_file,
     boot_id,
@@ -95,6 +96,9 @@ class File(Protocol):
 
 class Lock(Protocol):
     """A file lock, held until `release` or process exit."""
+
+    def find_loss(self, marker: str | None) -> str | None:
+        """Return why a directory's lock no longer protects it, or why it has lost the file named `marker`."""
 
     def release(self) -> None: ...
 
@@ -292,18 +296,6 @@ class _HardLinkedFile(LocalFile):
             self._shared_path = None
 
 
-class LocalLock:
-    """A file lock, which the kernel releases when the process exits."""
-
-    __slots__ = ("_descriptor",)
-
-    def __init__(self, descriptor: int) -> None:
-        self._descriptor = descriptor
-
-    def release(self) -> None:
-        os.close(self._descriptor)
-
-
 @mypyc_attr(allow_interpreted_subclasses=True)
 class LocalFileSystem:
     """The local file system."""
@@ -311,6 +303,7 @@ class LocalFileSystem:
     __slots__ = ()
 
     def open(self, path: str, *, create: bool = False) -> LocalFile:
+        check_not_lost(path)
         flags = os.O_RDWR | os.O_APPEND | os.O_CLOEXEC | (os.O_CREAT if create else 0)
         descriptor = os.open(path, flags, _NEW_FILE_MODE)
         if os.fstat(descriptor).st_nlink > 1:
@@ -325,10 +318,12 @@ class LocalFileSystem:
         return LocalFile(anonymous_file())
 
     def read(self, path: str) -> bytes:
+        check_not_lost(path)
         with open(path, "rb") as file:
             return file.read()
 
     def write(self, path: str, data: bytes | bytearray | memoryview) -> None:
+        check_not_lost(path)
         found = stat_target(path)
         if found is not None and found.st_nlink > 1:  # do not overwrite a hard-linked backup
             self.replace(path, bytes(data))
@@ -337,6 +332,7 @@ class LocalFileSystem:
             file.write(data)
 
     def replace(self, path: str, data: bytes, *, durable: bool = True) -> None:
+        check_not_lost(path)
         temporary = path + ".tmp"
         with open(temporary, "wb") as file:
             file.write(data)
@@ -348,6 +344,7 @@ class LocalFileSystem:
             self.sync_directory(os.path.dirname(path))
 
     def list(self, path: str) -> list[str]:
+        check_not_lost(path)
         return os.listdir(path)
 
     def exists(self, path: str) -> bool:
@@ -364,18 +361,22 @@ class LocalFileSystem:
         return os.stat(path).st_mtime_ns // 1_000_000
 
     def make_directory(self, path: str) -> None:
+        check_not_lost(path)
         os.makedirs(path, directory_mode(path), exist_ok=True)
 
     def rename(self, source: str, target: str) -> None:
+        check_not_lost(source)
         os.rename(source, target)
 
     def remove(self, path: str) -> None:
+        check_not_lost(path)
         with contextlib.suppress(FileNotFoundError):
             os.unlink(path)
 
     def remove_tree(self, path: str) -> None:
         import shutil  # slow to import, and not needed at startup
 
+        check_not_lost(path)
         with contextlib.suppress(FileNotFoundError):
             if not os.path.islink(path):
                 shutil.rmtree(path)
@@ -407,26 +408,29 @@ class LocalFileSystem:
         os.chmod(path, _READ_ONLY_MODE)
 
     def lock(self, path: str) -> LocalLock | None:
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _NEW_FILE_MODE)
-        try:
+        directory = hold_directory(path)
+        if directory is None:
+            return None
+        with contextlib.ExitStack() as on_failure:
+            if directory >= 0:
+                on_failure.callback(os.close, directory)
+            descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _NEW_FILE_MODE)
+            on_failure.callback(os.close, descriptor)
             # If the file was replaced meanwhile, another process broke its hard link and holds the new one.
-            if try_lock(descriptor, is_shared=False) and is_file_at(descriptor, path):
-                if os.fstat(descriptor).st_nlink > 1:  # otherwise the backup would be locked too
-                    path = os.path.realpath(path)
-                    break_hard_link(descriptor, path, is_locked=True)
-                    _sync_directory(os.path.dirname(path))
-                return LocalLock(descriptor)
-        except OSError:
-            os.close(descriptor)
-            raise
-        os.close(descriptor)
-        return None
+            if not (try_lock(descriptor, is_shared=False) and is_file_at(descriptor, path)):
+                return None
+            if os.fstat(descriptor).st_nlink > 1:  # otherwise the backup would be locked too
+                real_path = os.path.realpath(path)
+                break_hard_link(descriptor, real_path, is_locked=True)
+                _sync_directory(os.path.dirname(real_path))
+            on_failure.pop_all()
+        return LocalLock(descriptor, path, directory)
 
     def lock_shared(self, path: str) -> LocalLock | None:
         """Like `lock`, for a reader. The file must exist."""
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         if try_lock(descriptor, is_shared=True):
-            return LocalLock(descriptor)
+            return LocalLock(descriptor, path)
         os.close(descriptor)
         return None
 

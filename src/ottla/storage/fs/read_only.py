@@ -51,6 +51,9 @@ class _NoLock:
 
     __slots__ = ()
 
+    def find_loss(self, marker: str | None) -> str | None:
+        return None
+
     def release(self) -> None:
         """Do nothing."""
 

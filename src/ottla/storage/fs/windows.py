@@ -157,8 +157,21 @@ class WindowsFile:
 class WindowsLock:
     """A file lock, which Windows releases when the process exits."""
 
-    def __init__(self, descriptor: int) -> None:
+    def __init__(self, descriptor: int, path: str) -> None:
         self._descriptor = descriptor
+        self._path = path
+
+    def find_loss(self, marker: str | None) -> str | None:
+        """Windows cannot rename or replace a directory that has open files, so only removals are looked for."""
+        directory, name = os.path.split(self._path)
+        for one in filter(None, (name, marker)):
+            try:
+                os.stat(os.path.join(directory, one))
+            except FileNotFoundError:
+                return f"its {one} was removed"
+            except OSError:
+                pass
+        return None
 
     def release(self) -> None:
         os.close(self._descriptor)
@@ -257,7 +270,7 @@ class WindowsFileSystem:
 
     def lock(self, path: str) -> WindowsLock | None:
         path = extended_path(path)
-        lock = _lock(win32.open_file(path, is_writable=True, create=True), is_shared=False)
+        lock = _lock(win32.open_file(path, is_writable=True, create=True), path, is_shared=False)
         if lock is None or os.stat(path).st_nlink <= 1:
             return lock
         lock.release()  # it would lock the backup too. If another process comes between, the replacement fails
@@ -265,7 +278,7 @@ class WindowsFileSystem:
         return self.lock(path)
 
     def lock_shared(self, path: str) -> WindowsLock | None:
-        return _lock(win32.open_file(extended_path(path), is_writable=False), is_shared=True)
+        return _lock(win32.open_file(extended_path(path), is_writable=False), path, is_shared=True)
 
     def boot_id(self) -> str:
         return boot_id()
@@ -341,13 +354,13 @@ def _sync_directory(path: str) -> None:
         os.close(descriptor)
 
 
-def _lock(descriptor: int, *, is_shared: bool) -> WindowsLock | None:
+def _lock(descriptor: int, path: str, *, is_shared: bool) -> WindowsLock | None:
     with ExitStack() as on_failure:
         on_failure.callback(os.close, descriptor)
         if not win32.try_lock(descriptor, is_shared=is_shared):
             return None
         on_failure.pop_all()
-    return WindowsLock(descriptor)
+    return WindowsLock(descriptor, path)
 
 
 @contextmanager

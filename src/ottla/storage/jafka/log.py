@@ -258,6 +258,9 @@ class JafkaLog(ABC):
     def fail_flush(self, error: BaseException) -> None:
         self._guard.fail_flush(error, self.directory, self._synced_end)
 
+    def fail(self, failure: KafkaStorageError) -> None:
+        self._guard.fail(failure)
+
     # -- reading --------------------------------------------------------------------------------------------------
 
     def read(self, position: int, max_bytes: int) -> bytes:

@@ -26,6 +26,7 @@ from typing import Final, NamedTuple
 
 from ottla.errors import InvalidTopicException
 from ottla.model import METADATA_TOPIC, TopicPartition, format_uuid, parse_uuid
+from ottla.storage.fs import locks
 from ottla.storage.fs.file_names import is_log_file
 from ottla.storage.fs.files import FileSystem, Lock
 from ottla.storage.logdir.checkpoint_files import (
@@ -38,7 +39,7 @@ from ottla.storage.logdir.checkpoint_files import (
 )
 
 META_PROPERTIES: Final = "meta.properties"
-LOCK_FILE: Final = ".lock"
+LOCK_FILE: Final = locks.LOCK_FILE
 CLEAN_SHUTDOWN: Final = ".kafka_cleanshutdown"
 BOOT_ID: Final = ".ottla-boot-id"
 EXPORT_MARKER: Final = ".ottla-incomplete-export"
@@ -92,6 +93,7 @@ class LocalLogDirectory:
         "broker_epoch",
         "is_cordoned",
         "is_from_ottla",
+        "loss",
         "may_have_holes",
         "meta",
         "partition_count",
@@ -121,6 +123,8 @@ class LocalLogDirectory:
         self.partition_count = 0
         self.is_cordoned = False
         """True if the directory accepts no new partitions (`cordoned.log.dirs`)."""
+        self.loss: str | None = None
+        """Why the broker no longer holds the directory, with the remedy."""
         self._filesystem = filesystem
         self._is_stored = True
         """False while `meta` is not written yet."""
@@ -190,6 +194,23 @@ class LocalLogDirectory:
         if self._lock is not None:
             lock, self._lock = self._lock, None
             lock.release()
+
+    def find_loss(self) -> str | None:
+        """Set and return `loss`, unless `path` still leads to the directory that was locked. Any thread may call it."""
+        lock = self._lock
+        if self.loss is None and lock is not None:
+            reason = lock.find_loss(META_PROPERTIES if self.meta is not None and self._is_stored else None)
+            if reason is not None:
+                self.loss = (
+                    f"the log directory {self.path} is lost: {reason}. It takes no more writes, and those of the last "
+                    "seconds may be missing from it. Restore or mount it, and restart the broker"
+                )
+        return self.loss
+
+    def check_held(self) -> None:
+        """Raise `OSError` if the directory is lost. Creating a log would otherwise create its path again."""
+        if self.find_loss() is not None:
+            raise OSError(errno.ESTALE, f"the log directory {self.path} is lost")
 
     def format(self, meta: MetaProperties) -> None:
         """Assign an identity and write `meta.properties`."""

@@ -200,6 +200,7 @@ class LogMoves:
         path = destination.future_path(partition, random_uuid())
         move = self._new_move(partition, destination)
         try:
+            destination.check_held()
             destination.drop_stale_offsets(partition, lambda other: other != partition)
             self._context.filesystem.make_directory(path)
             self._start(move, FutureLog(self._context.filesystem, path))

@@ -225,7 +225,7 @@ class PartitionRegistry:
 
     def add_new(self, partition: TopicPartition, topic_id: TopicId, config: LogConfig) -> None:
         """Assign a new partition to its requested or the least used directory, without creating files."""
-        candidates = [candidate for candidate in self.directories if not candidate.is_cordoned] or self.directories
+        candidates = [one for one in self.directories if not one.is_cordoned and one.loss is None] or self.directories
         fewest = min(candidates, key=lambda candidate: candidate.partition_count)
         location = PartitionLocation(self._preferred.pop(partition, fewest), topic_id, config)
         location.creation = Creation.QUEUED
@@ -238,6 +238,7 @@ class PartitionRegistry:
         """
         location = self.location(partition)
         if not location.is_created:
+            location.directory.check_held()
             path = location.directory.partition_path(partition)
             if self._filesystem.exists(path) and read_topic_id(self._filesystem, path) not in (
                 ZERO_TOPIC_ID,
