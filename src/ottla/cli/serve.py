@@ -12,6 +12,7 @@ import argparse
 import asyncio
 import gc
 import logging
+import os
 import sys
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
@@ -21,10 +22,11 @@ from typing import TYPE_CHECKING, Final, NoReturn
 from ottla._build import build_kind
 from ottla.cli.common.escaping import escape
 from ottla.cli.common.log_format import JsonLogLines, LogLines
-from ottla.cli.common.process import drop_output
+from ottla.cli.common.queued_output import QueuedOutput
 from ottla.cli.common.signals import StopSignals
 from ottla.cli.serve_config import read_config
 from ottla.cli.supervisor import notify_systemd, open_health_socket, status_line
+from ottla.cli.watchdog import LoopWatchdog, WatchedExecutor
 from ottla.config.broker_config import BrokerConfig, ConfigError
 from ottla.config.redaction import hide_private_keys
 from ottla.installation import Installation
@@ -75,10 +77,18 @@ def main(arguments: Sequence[str]) -> int:
         return _fail(f"cannot read {error.filename or options.properties}: {error.strerror}", EXIT_USAGE)
     except ConfigError as error:
         return _fail(str(error), EXIT_USAGE)
+    sys.stdout = QueuedOutput(sys.stdout, lambda _: "")
+    sys.stderr = errors = QueuedOutput(sys.stderr, partial(_describe_drop, handler))
+    handler.setStream(errors)
     for warning in config.warnings:
         _log.warning(warning)
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
-        return runner.run(_serve(config, options))
+        return runner.run(_serve(config, options, errors))
+
+
+def _describe_drop(handler: logging.Handler, count: int) -> str:
+    message = "%d lines of the log were dropped, because standard error did not take them"
+    return handler.format(_log.makeRecord(_log.name, logging.WARNING, "", 0, message, (count,), None)) + "\n"
 
 
 class _Parser(argparse.ArgumentParser):
@@ -145,28 +155,39 @@ def serve_parser() -> argparse.ArgumentParser:
     return parser
 
 
-async def _serve(config: BrokerConfig, options: argparse.Namespace) -> int:
+async def _serve(config: BrokerConfig, options: argparse.Namespace, errors: QueuedOutput) -> int:
     stopped = asyncio.Event()
     with StopSignals(partial(asyncio.get_running_loop().call_soon_threadsafe, stopped.set)):
-        return await _serve_until(stopped, config, options)
+        from ottla.server import Server
+
+        limit = raise_descriptor_limit()
+        if limit < LOW_DESCRIPTOR_LIMIT:
+            _log.warning("the open file limit is low; raise it (LimitNOFILE, ulimit -Hn)", extra={"limit": limit})
+        server = Server(
+            config,
+            is_read_only=options.read_only is not None,
+            with_metrics=options.http is not None,
+            loads_in_background=True,
+        )
+        errors.waits = server.waits
+        LoopWatchdog(server.waits, stopped.is_set, partial(_abandon, errors))
+        return await _serve_until(stopped, server, options)
 
 
-async def _serve_until(stopped: asyncio.Event, config: BrokerConfig, options: argparse.Namespace) -> int:
-    from ottla.server import Server, StartError
+def _abandon(errors: QueuedOutput, reason: str) -> None:
+    _fail(f"{reason}; the next startup recovers the logs", EXIT_FAILED)
+    errors.drain()
+    os._exit(EXIT_FAILED)
 
-    limit = raise_descriptor_limit()
-    if limit < LOW_DESCRIPTOR_LIMIT:
-        _log.warning("the open file limit is low; raise it (LimitNOFILE, ulimit -Hn)", extra={"limit": limit})
-    server = Server(
-        config,
-        is_read_only=options.read_only is not None,
-        with_metrics=options.http is not None,
-        loads_in_background=True,
-    )
+
+async def _serve_until(stopped: asyncio.Event, server: Server, options: argparse.Namespace) -> int:
+    from ottla.server import StartError
+
     try:
         async with AsyncExitStack() as stack:
             ports = await _open_ports(stack, server, options)
             await server.start()
+            asyncio.get_running_loop().set_default_executor(WatchedExecutor(server.waits))  # not for a long recovery
             Installation(server.broker.health)
             for port in ports:
                 server.broker.health.add_check(port.health.problems)
@@ -215,10 +236,7 @@ async def _report_ready_until(
     # READY=1 despite readiness problems: they need an operator, so `systemctl start` would wait forever.
     notify_systemd("READY=1", f"STATUS={status_line(server.readiness_problems())}")
     lines = [f"ottla ready on {server.address}", *(line for port in ports for line in port.announce())]
-    try:
-        print("\n".join(lines), flush=True)
-    except OSError:  # the broker does not depend on a reader of its output
-        drop_output(sys.stdout)
+    sys.stdout.write("\n".join([*lines, ""]))
     await stopped.wait()
     _log.info("stopping")
     notify_systemd("STOPPING=1")
@@ -227,5 +245,5 @@ async def _report_ready_until(
 
 
 def _fail(message: str, code: int) -> int:
-    print(f"ottla: {escape(hide_private_keys(message))}", file=sys.stderr)
+    sys.stderr.write(f"ottla: {escape(hide_private_keys(message))}\n")
     return code
