@@ -35,6 +35,8 @@ class Device:
         self.errors = 0
         self.on_journal_release = lambda: None
         self.on_operation = lambda operation, path: None
+        self.delay = lambda path: None
+        """Lets an operation hang; see `hangs.py`."""
         self.heal()
 
     def heal(self):
@@ -147,6 +149,7 @@ class Disk(MemoryFileSystem):
             device.operations += 1
             device.trace("file:", operation, path)
             device.on_operation(operation, path)
+            device.delay(path)
             if trigger := device.triggers.pop(device.operations, None) or device.triggers.pop(operation, None):
                 trigger()
         if self.is_detached:

@@ -28,6 +28,7 @@ from tests.simulation.drills import (
     share_contention,
 )
 from tests.simulation.faults import Faults
+from tests.simulation.hangs import hang_disk
 from tests.simulation.loop import DAY, HOUR, MINUTE
 from tests.simulation.mirror import mirror
 from tests.simulation.model import require
@@ -115,6 +116,7 @@ class Scenario:
             else:
                 client.start()
         await asyncio.sleep(self.random.choice((0, 10, 20)))
+        self._maybe_hang()
         await self.faults.inject(self.random.uniform(10, 50))
         await self._end_faults()
         for group in groups:
@@ -128,6 +130,15 @@ class Scenario:
         await auditor.check_offsets()
         await world.eventually(auditor.check_health)
         auditor.check_journals_applied()
+
+    def _maybe_hang(self):
+        """A hang begins among the other faults, and outlasts them."""
+        world, random = self.world, self.world.hang_random
+        if random.random() < 0.08 and "hung_disk" not in world.excluded:
+            directory = random.choice(world.settings["log.dirs"].split(","))
+            world.loop.call_later(
+                random.uniform(0, 9), hang_disk, world, directory, random.choice((MINUTE, 4 * MINUTE))
+            )
 
     async def _finish_group(self, group):
         async def check_liveness():

@@ -25,6 +25,8 @@ class World:
     def __init__(self, seed, *, settings=None, is_traced=False):
         """`settings` replaces the broker settings that the seed would choose, and keeps the real thresholds."""
         self.random = Random(seed)
+        self.hang_random = Random(f"hangs {seed}")
+        """Separate, so that a run without a hang does not depend on how hangs are chosen."""
         self.is_traced = is_traced
         self.digest = hashlib.sha256()
         """Of all responses, to show that a replay is exact."""
