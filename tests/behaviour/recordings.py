@@ -31,7 +31,7 @@ async def recorded_server(overrides):
         }
         loop = asyncio.get_running_loop()
         assert isinstance(loop, MovedTimeLoop)
-        with patch("ottla.broker.runtime.loop.ThreadPoolExecutor", Threads):
+        with patch("ottla.broker.runtime.threads.ThreadPoolExecutor", Threads):
             server = Server(BrokerConfig.from_properties(settings), clock=LoopClock(loop))
         server._offload._kernel._is_unavailable = True  # the loop would move the time past fsyncs that it cannot see
         await server.start()

@@ -141,7 +141,7 @@ class SimulatedBroker(Restartable):
 
     async def start(self):
         with (
-            patch("ottla.broker.runtime.loop.ThreadPoolExecutor", lambda *_, **__: SlowDisk(self.rng)),
+            patch("ottla.broker.runtime.threads.ThreadPoolExecutor", lambda *_, **__: SlowDisk(self.rng)),
             patch("ottla.engines.base.LocalPeers", functools.partial(ScriptedPeers, self)),
         ):
             self.server = Server(BrokerConfig.from_properties(self.settings), clock=self.clock, filesystem=self.files)
