@@ -12,8 +12,10 @@ from __future__ import annotations
 import argparse
 import multiprocessing
 import os
+import re
 import shutil
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
@@ -55,6 +57,9 @@ SETTINGS: Final = (
     "ottla.log.scrub.bytes.per.second=0",
 )
 
+BACKUP: Final = (sys.executable, "-m", "ottla", "backup")
+ONLY_ON_OTTLA: Final = ("scrubbing", "backup")
+
 Samples = list[tuple[float, float]]
 """When each response arrived, and how long it took."""
 
@@ -77,6 +82,19 @@ def _produce(pipe: Pipe) -> None:
             check_produced(frame.decode(response))
         pipe.recv()
         pipe.send(samples)
+
+
+def _timed(*command: object) -> tuple[float, float]:
+    """Run a command, and return its seconds and its peak memory in MB, as of its last poll."""
+    started_at, peak_kb = time.monotonic(), 0
+    with subprocess.Popen(list(map(str, command)), stdout=subprocess.DEVNULL) as process:
+        while process.poll() is None:  # `ru_maxrss` would count this process too, from before the exec
+            found = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{process.pid}/status").read_text())
+            peak_kb = int(found[1]) if found else peak_kb
+            time.sleep(POLL_SECONDS)
+    if process.returncode:
+        raise LoadFailed(f"{process.args!r} exited with {process.returncode}")
+    return time.monotonic() - started_at, peak_kb / 1000
 
 
 class Bystander(ExitStack):
@@ -220,6 +238,31 @@ class AgedBroker(ExitStack):
     def partitions(self) -> Iterator[float]:
         return self._compact("changelog", self._scale * history.CHANGELOG_PARTITIONS)
 
+    def backup(self) -> Iterator[float]:
+        yield time.monotonic()
+        _timed(*BACKUP, "create", self._folder / "backup", "--data", self._data)
+        yield time.monotonic()
+
+    def time_backups(self, column: str, sheet: Sheet) -> None:
+        """Compare the commands with a plain copy and its checksums, on the idle broker."""
+        backup, copy = self._folder / "backup", self._folder / "copy"
+        shutil.rmtree(backup)
+        plain = 'cp -a "$1" "$2" && find "$2" -type f -exec sha256sum {} +'
+        for label, command in {
+            "create": (*BACKUP, "create", backup, "--data", self._data),
+            "restore": (*BACKUP, "restore", backup, "--data", copy),
+            "cp -a, sha256sum": ("sh", "-c", plain, "sh", backup, copy),
+            "cp -a, sha256sum, sync": ("sh", "-c", f"{plain} && sync", "sh", backup, copy),
+        }.items():
+            os.sync()
+            seconds, peak_mb = _timed(*command)
+            sheet.put(column, f"{label}, s", seconds)
+            if label in ("create", "restore"):
+                sheet.put(column, f"{label}, peak MB", peak_mb)
+            shutil.rmtree(copy, ignore_errors=True)
+        sheet.put(column, "Size, MB", sum(path.stat().st_size for path in backup.rglob("*")) / 1e6)
+        shutil.rmtree(backup)
+
     def reader(self) -> Iterator[float]:
         for path in self._data.glob("archive-0/*"):
             with path.open("rb") as file:
@@ -275,6 +318,7 @@ class Job(NamedTuple):
 JOBS: Final = {
     "loading": Job("Loading the coordinators' shards"),
     "recovery": Job("Recovery after kill -9"),
+    "backup": Job("A backup on the same volume"),
     "compaction": Job("Compacting many keys"),
     "partitions": Job("Compacting many partitions"),
     "reader": Job(f"{READERS} readers of old segments"),
@@ -332,7 +376,7 @@ def measure_job(
 
 
 def measure(systems: Sequence[System], scales: Sequence[int], jobs: Sequence[str], kept: Path) -> list[Sheet]:
-    sheets = [restarts := Sheet("Restart with history")]
+    sheets = [restarts := Sheet("Restart with history"), backups := Sheet("Backup and restore")]
     with Bystander() as bystander:
         for scale in scales:
             if not (built := kept / f"scale-{scale}").exists():
@@ -347,9 +391,13 @@ def measure(systems: Sequence[System], scales: Sequence[int], jobs: Sequence[str
                     os.sync()  # what the copy left to write would be charged to the next writer
                     try:
                         measure_restart(broker, column, restarts)
-                        for name in (it for it in JOBS if it in jobs and (it, system.name) != ("scrubbing", KAFKA)):
+                        for name in (
+                            it for it in JOBS if it in jobs and not (system.name == KAFKA and it in ONLY_ON_OTTLA)
+                        ):
                             progress(f"{column}: {name}")
                             measure_job(broker, name, bystander, sheet, restarts, column)
+                            if name == "backup":
+                                broker.time_backups(column, backups)
                     except (LoadFailed, OSError) as error:
                         sheet.note(f"{column} failed: {error}")
                     broker.server.kill()

@@ -91,6 +91,16 @@ def test_the_page_runs_a_broker_that_keeps_its_volume(podman):
         stop(podman)
 
 
+def test_a_backup_is_taken_in_the_container_and_restored_into_a_new_volume(podman, tmp_path, request):
+    create, restore = left_to(ROOT / "docs/operations/backup.md", f"tests/install/test_image.py::{request.node.name}")
+    start(podman)
+    podman.shell("podman exec broker sh -c 'echo kept | ottla produce t'")
+    podman.shell(f"cd {tmp_path}\n{create.text}\n{restore.text}")
+    stop(podman)
+    start(podman, "-v restored:/var/lib/ottla")
+    assert podman.shell("podman exec broker ottla consume t --until end").split()[0] == "kept"
+
+
 def test_the_image_has_the_compiled_build_and_its_extras_but_no_leftovers(podman):
     assert "compiled build" in podman.shell("podman run ottla ottla --version")
     podman.shell("podman run ottla python -c 'import asyncpg, lz4, obstore, re2'")

@@ -5,6 +5,7 @@ from contextlib import suppress
 
 from ottla.errors import NetworkException
 from tests.simulation.audit import Auditor
+from tests.simulation.backups import backup
 from tests.simulation.clients.admin import TOPIC_NAMES, Admin
 from tests.simulation.clients.consumers import (
     ClassicMember,
@@ -49,6 +50,7 @@ DRILLS = {
     constant_cost: 0.03,
     mirror: 0.06,
     size_cap: 0.05,
+    backup: 0.04,
 }
 """The probability of each after an episode."""
 MEMBERS = {"classic": ClassicMember, "consumer": ConsumerMember, "mixed": any_member, "streams": StreamsMember}

@@ -66,8 +66,7 @@ class Recorder:
             boots = world.device.boots
             self._current = [self._add(f"a kill {moment}", disk.kill(), boots)]
             self._current += [self._add(f"a cut that {kind} {moment}", cuts[kind], boots + 1) for kind in cuts]
-        model = world.model
-        knowledge = _dump(world, (world.loop.now, next(model.serials), model.topics, model.committers))
+        knowledge = dump_knowledge(world)
         for crash in self._current:
             crash.knowledge = knowledge
 
@@ -75,8 +74,14 @@ class Recorder:
         key = disk.fingerprint(), boots
         if key not in self._crashes:
             world = self._world
-            self._crashes[key] = Crash(self._history + description, _dump(world, disk), boots, world.settings)
+            self._crashes[key] = Crash(self._history + description, dump(world, disk), boots, world.settings)
         return self._crashes[key]
+
+
+def dump_knowledge(world):
+    loop, model = world.loop, world.model
+    clocks = loop.now, loop._wall_offset_ms, loop.stepped_back_ms
+    return dump(world, (clocks, next(model.serials), model.topics, model.committers))
 
 
 def recover(crash, *, is_recorded=False):
@@ -95,8 +100,9 @@ def recover(crash, *, is_recorded=False):
 
 def _recover(crash, *, is_recorded, is_traced):
     world = scripted_world(crash.settings, is_traced=is_traced)
-    world.machine.disk, world.device.boots = _load(world, crash.disk), crash.boots
-    world.loop.now, serial, world.model.topics, world.model.committers = _load(world, crash.knowledge)
+    world.machine.disk, world.device.boots = load(world, crash.disk), crash.boots
+    clocks, serial, world.model.topics, world.model.committers = load(world, crash.knowledge)
+    world.loop.now, world.loop._wall_offset_ms, world.loop.stepped_back_ms = clocks
     world.model.serials = itertools.count(serial)
     recorder = Recorder(world, f"{crash.description}, then ")
 
@@ -127,7 +133,7 @@ def _shared_objects(world):
     return world.loop, world.device, world.model
 
 
-def _dump(world, value):
+def dump(world, value):
     positions = {id(one): position for position, one in enumerate(_shared_objects(world))}
 
     class Pickler(pickle.Pickler):
@@ -138,7 +144,7 @@ def _dump(world, value):
     return file.getvalue()
 
 
-def _load(world, data):
+def load(world, data):
     class Unpickler(pickle.Unpickler):
         def persistent_load(self, position):
             return _shared_objects(world)[position]

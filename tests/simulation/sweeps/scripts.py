@@ -123,10 +123,14 @@ SCRIPTS = {
 """Each with a file that it must touch, which shows that it still does its work."""
 
 
-def _first_crashes(name):
+def script_world(name):
+    return scripted_world(SETTINGS | SETTINGS_BY_SCRIPT.get(name, {}), is_traced=False)
+
+
+def first_crashes(name):
     """Run a script, and return its crashes."""
     script, file_name = SCRIPTS[name]
-    world = scripted_world(SETTINGS | SETTINGS_BY_SCRIPT.get(name, {}), is_traced=False)
+    world = script_world(name)
     recorder = Recorder(world)
 
     async def scenario(_):
@@ -144,7 +148,7 @@ def sweep(name, step, first_pattern=""):
 
     `first_pattern` selects first crashes by their description. Returns the numbers of first and second crashes.
     """
-    firsts, second_count = [one for one in _first_crashes(name) if re.search(first_pattern, one.description)], 0
+    firsts, second_count = [one for one in first_crashes(name) if re.search(first_pattern, one.description)], 0
     require(firsts, "outdated script", name, "has no crash that matches", first_pattern)
     for number, first in enumerate(firsts):
         turn, skipped = divmod(number, step)

@@ -144,7 +144,8 @@ def restore(
         settings = [line for one in paths for line in read_retention(files, one).splitlines()]
         if as_json:
             print_json({**_describe(directory, manifest), "data": paths, "settings": settings, "findings": []})
-        say(f"restored {directory if manifest is None else _summarize(directory, manifest)} as {','.join(paths)}")
+        place = "in place" if paths == [path] else f"as {','.join(paths)}"
+        say(f"restored {directory if manifest is None else _summarize(directory, manifest)} {place}")
         say("start the broker with its properties file" + (f", which had {', '.join(settings)}" if settings else ""))
         say("retention then deletes what has expired since; `ottla serve --read-only` keeps it")
         say("restart all clients, because later offsets and schema ids will be used again")
@@ -214,7 +215,7 @@ def _summarize(directory: str, manifest: Manifest) -> str:
     hours = max(0, time.time() - manifest.time_ms / 1000) // 3600
     age = count_text(int(hours // 24), "day") if hours >= _HOURS_IN_TWO_DAYS else count_text(int(hours), "hour")
     taken = f"{datetime.fromtimestamp(manifest.time_ms / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
-    details = f"{count_text(len(manifest.files), 'file')}, {_size(manifest.size_bytes)}, taken {taken}"
+    details = f"{_size(manifest.size_bytes)}, taken {taken}"
     return f"{directory} ({details}{f', {age} ago' if hours else ''})"
 
 

@@ -1,0 +1,45 @@
+"""The off-site recipe of the backup guide, with a real restic. The test stands in for systemd, under another root."""
+
+import os
+import re
+import shlex
+import subprocess
+
+from tests.interop.brokers import OTTLA
+from tests.released.snapshot import ottla
+from tests.support.pages import ROOT, left_to
+from tests.support.process import serving
+
+
+def test_the_nightly_job_and_the_drill_work(tmp_path, request):
+    page, name = ROOT / "docs/operations/backup.md", f"tests/interop/test_restic.py::{request.node.name}"
+
+    def moved(text):
+        text = text.replace("/opt/ottla/bin/ottla", str(OTTLA)).replace(":19092", ":0")
+        return re.sub(r"(?:(?<=[ =])|(?<=drill))/(?=etc/|var/)", f"{tmp_path}/", text)
+
+    service, timer, drill, serve = (moved(block.text) for block in left_to(page, name))
+    variables = {"RESTIC_REPOSITORY": f"{tmp_path}/far", "RESTIC_PASSWORD": "test", "RESTIC_CACHE_DIR": f"{tmp_path}/c"}
+    environment = os.environ | variables | {"PATH": f"{os.path.dirname(OTTLA)}:{os.environ['PATH']}"}
+
+    def run(*lines):
+        for line in lines:
+            subprocess.run(shlex.split(line), cwd=tmp_path, env=environment, check=True, timeout=120)
+
+    (tmp_path / "ottla-backup.service").write_text(service)
+    (tmp_path / "ottla-backup.timer").write_text(timer)
+    run("systemd-analyze verify ./ottla-backup.service ./ottla-backup.timer", "restic init")
+    (tmp_path / "etc/ottla").mkdir(parents=True)
+    (tmp_path / "etc/ottla/restic.env").touch()
+    (properties := tmp_path / "etc/ottla/server.properties").write_text("log.retention.ms=-1\n")
+    (tmp_path / "lines").write_text("one\ntwo\n")
+    data = tmp_path / "var/lib/ottla"
+    with serving([OTTLA, "serve", properties, "--data", data, "--listen", "127.0.0.1:0"]) as broker:
+        ottla("produce", "parcels", tmp_path / "lines", "-b", broker.address)
+        run(*re.findall(r"(?m)^Exec\w+=(.*)", service))
+    assert os.listdir(data.parent) == ["ottla"]
+
+    run(*drill.splitlines())
+    assert not list((tmp_path / "drill").rglob("restic.env"))
+    with serving(shlex.split(serve), cwd=tmp_path, env=environment) as broker:
+        assert ottla("consume", "parcels", "--until", "end", "-b", broker.address) == "one\ntwo\n"

@@ -1,0 +1,298 @@
+"""A backup of a running broker: what waits for it, what ends it, and what an interruption leaves."""
+
+import asyncio
+
+import pytest
+
+from ottla.storage.backup import files, responder
+from ottla.storage.backup.files import BackupError
+from ottla.storage.backup.manifest import read_manifest
+from ottla.storage.backup.restore import verify
+from ottla.storage.backup.state import check_usable
+from ottla.storage.logdir.directory import DirectoryError
+from tests.simulation.backups import BACKUP, Backup, CommandFiles, look_for_requests, new_disk, restore_to
+from tests.simulation.disk import REPORTED_FREE_BYTES
+from tests.simulation.scripted import simulated
+from tests.simulation.size_cap import expose_to_cap, set_cap, total_bytes
+
+BUSY = {
+    "log.retention.check.interval.ms": 1_000,
+    "log.cleaner.backoff.ms": 1_000,
+    "log.initial.task.delay.ms": 0,
+    "log.segment.delete.delay.ms": 0,
+    "log.roll.ms": 1,
+    "ottla.jafka.file.size": 40,
+}
+JAFKA = {"ottla.format": "jafka"}
+
+
+async def fill(client, name="t", settings=None, count=4):
+    (partition,) = (await client.must(client.create, name, 1, settings or {})).partitions
+    for _ in range(count):
+        await client.check_writes([partition])
+        await asyncio.sleep(0.01)
+    return partition
+
+
+async def paused(world, seconds=30):
+    """Start a backup that stands still for a while after its cut. Returns it and its task."""
+    backup = Backup(world, seconds)
+    task = asyncio.create_task(backup.run())
+    while not backup.has_cut:
+        await asyncio.sleep(0.01)
+    await asyncio.sleep(0.5)
+    backup.seconds_per_step = 0.001
+    return backup, task
+
+
+def segments(world, name="t-0"):
+    return {path for path in world.machine.disk.contents() if f"/{name}/" in path and path.endswith((".log", ".jafka"))}
+
+
+@pytest.mark.parametrize("settings", [{}, JAFKA], ids=["kafka", "jafka"])
+@simulated(BUSY)
+async def test_retention_waits_for_a_backup(world, client, settings):
+    await fill(client, settings={"retention.ms": 10_000, **settings})
+    before = segments(world)
+    backup, task = await paused(world)
+    await asyncio.sleep(25)
+    assert segments(world) == before
+    await task
+    await asyncio.sleep(0.5)
+    assert min(before) not in segments(world)
+    backup.audit()
+
+
+@simulated(BUSY)
+async def test_compaction_waits_for_a_backup(world, client):
+    partition = await fill(client, settings={"cleanup.policy": "compact"}, count=0)
+
+    async def overwrite():
+        for _ in range(4):
+            await client.must(client.produce, partition, [partition.new_write(world.loop.wall_ms(), b"key", None)])
+            await asyncio.sleep(0.01)
+
+    await overwrite()
+    backup, task = await paused(world)
+    before = segments(world)
+    await overwrite()
+    await asyncio.sleep(25)
+    assert before < segments(world)
+    await task
+    await asyncio.sleep(25)
+    assert len(await client.read_all(partition)) == 2
+    backup.audit()
+
+
+@simulated(
+    {
+        **BUSY,
+        "metadata.log.segment.ms": 1,
+        "metadata.max.retention.ms": 1,
+        "metadata.log.max.snapshot.interval.ms": 1_000,
+    }
+)
+async def test_old_metadata_stays_during_a_backup(world, client):
+    await fill(client)
+    backup, task = await paused(world)
+    before = segments(world, "__cluster_metadata-0")
+    for name in "abcd":
+        await fill(client, name, count=0)
+        await asyncio.sleep(2)
+    await task
+    await asyncio.sleep(1)
+    assert not before & segments(world, "__cluster_metadata-0")
+    backup.audit()
+
+
+@pytest.mark.parametrize("count", [0, 1, 8], ids=["deleted", "shorter", "longer"])
+@simulated(BUSY)
+async def test_a_topic_that_is_deleted_and_recreated_meanwhile_is_copied_as_it_was(world, client, count):
+    partition = await fill(client)
+    backup, task = await paused(world)
+    await client.must(client.delete, partition.topic)
+    if count:
+        await fill(client, count=count)
+    await task
+    backup.audit()
+    await asyncio.sleep(5)
+    assert not [path for path in world.machine.disk.contents() if "-delete/" in path]
+
+
+@simulated({**BUSY, "log.dirs": "/data,/more"})
+async def test_a_move_completes_after_the_backup(world, client):
+    partition = await fill(client)
+    backup, task = await paused(world)
+    await client.must(client.move, partition, "/more")
+    await asyncio.sleep(25)
+    assert all(path.startswith("/data/") for path in segments(world))
+    await task
+    await asyncio.sleep(5)
+    assert {path[:5] for path in segments(world)} == {"/more"}
+    backup.audit()
+
+
+@simulated(BUSY)
+async def test_a_log_that_is_first_opened_during_the_backup_ends_where_it_did_at_the_cut(world, client):
+    partition = await fill(client, settings={"segment.ms": 10**9, "retention.ms": -1})
+    await world.machine.stop()
+    await world.machine.start()
+    backup, task = await paused(world)
+    assert ("t", 0) not in world.machine.logs.loader.opened
+    await client.check_writes([partition])
+    await task
+    backup.audit()
+
+
+async def check_abandoned(world, task, reason):
+    look_for_requests(world.machine)
+    await asyncio.sleep(1)
+    assert not world.machine.logs.hold.is_active
+    with pytest.raises(BackupError, match=reason):
+        await task
+    await (again := Backup(world)).run()
+    again.audit()
+
+
+@simulated(BUSY)
+async def test_a_command_that_stands_still_loses_its_hold(world, client):
+    await fill(client, settings={"retention.ms": 10_000})
+    before = segments(world)
+    _, task = await paused(world, 600)
+    await asyncio.sleep(responder.STALL_SECONDS + 2)
+    assert not before & segments(world)
+    await check_abandoned(world, task, "made no progress for 60 s")
+
+
+@simulated(BUSY)
+async def test_a_slow_command_keeps_its_hold(world, client):
+    await fill(client)
+    began = world.loop.now
+    await (backup := Backup(world, 10)).run()
+    assert world.loop.now - began > 2 * responder.STALL_SECONDS
+    backup.audit()
+
+
+@simulated(BUSY)
+async def test_the_hold_ends_with_a_killed_command(world, client):
+    await fill(client)
+    backup, task = await paused(world)
+    backup.files.is_dead = True
+    task.cancel()
+    await asyncio.sleep(1)
+    assert not world.machine.logs.hold.is_active
+    assert not [path for path in world.machine.disk.contents() if path.endswith(("-request", "-answer"))]
+    with pytest.raises(BackupError, match="is an incomplete backup"):
+        read_manifest(backup.files.backup_disk, BACKUP)
+
+
+@simulated(BUSY)
+async def test_a_second_backup_is_refused_and_does_not_disturb_the_first(world, client):
+    await fill(client)
+    backup, task = await paused(world)
+    with pytest.raises(BackupError, match="another backup of /data is running"):
+        await Backup(world).run()
+    await task
+    backup.audit()
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@simulated(BUSY)
+async def test_a_backup_fails_if_the_broker_stops(world, client, restarts):
+    await fill(client)
+    _, task = await paused(world)
+    await world.machine.stop()
+    if restarts:
+        await world.machine.start()
+        world.machine.disk.lock(f"/data/{responder.LOCK_FILE}")  # the command's, which this disk forgot at the stop
+    with pytest.raises(BackupError, match="was restarted" if restarts else "stopped during the backup"):
+        await task
+
+
+@simulated(BUSY)
+async def test_the_size_cap_waits_for_a_backup_until_it_is_exceeded_by_a_tenth(world, client):
+    partition = await fill(client, count=30)
+    before = segments(world)
+    _, task = await paused(world)
+    expose_to_cap(world)
+    await client.must(set_cap, client, total_bytes(world) - 1)
+    await asyncio.sleep(5)
+    assert before <= segments(world)
+    await client.check_writes([partition] * 10)
+    await asyncio.sleep(5)
+    assert min(before) not in segments(world)
+    await check_abandoned(world, task, "ottla.log.max.total.bytes is")
+
+
+@simulated(BUSY)
+async def test_a_disk_that_fills_up_gets_its_expired_segments_back(world, client):
+    await fill(client, settings={"retention.ms": 10_000})
+    before = segments(world)
+    _, task = await paused(world)
+    world.device.capacity_bytes = world.machine.disk.used_bytes() + 800
+    await asyncio.sleep(15)
+    assert not before & segments(world)
+    world.device.heal()
+    await check_abandoned(world, task, "/data is nearly full")
+
+
+@simulated(BUSY)
+async def test_a_trim_in_jafkas_format_cannot_wait(world, client):
+    partition = await fill(client, settings=JAFKA)
+    _, task = await paused(world)
+    await client.must(client.trim, partition, partition.end_offset)
+    await check_abandoned(world, task, "records of t-0, which is in Jafka's format, were deleted")
+
+
+@simulated(BUSY)
+async def test_a_backup_does_not_fill_its_volume(world, client):
+    await fill(client)
+    backup = Backup(world)
+    with pytest.MonkeyPatch.context() as patch, pytest.raises(BackupError, match="would nearly fill it"):
+        patch.setattr(files, "CHUNK_BYTES", 16)
+        patch.setattr(responder, "MIN_FREE_BYTES", REPORTED_FREE_BYTES - 100)
+        await backup.run()
+    assert list(backup.files.backup_disk.contents()) == [f"{BACKUP}/ottla-backup-state"]
+
+
+def record_power_cuts(disk, rng):
+    """Return a list that receives what cuts before each operation would leave."""
+    disks = []
+    disk.device.on_operation = lambda *_: disks.extend(
+        [
+            disk.lose_unsynced(),
+            disk.lose_unsynced(slice(None)),
+            disk.lose_unsynced(slice(-1, None)),
+            disk.tear_unsynced(rng),
+        ]
+    )
+    return disks
+
+
+def is_refused(disk, paths):
+    try:
+        check_usable(disk, paths, is_read_only=True)
+    except DirectoryError:
+        return True
+    return not any(disk.exists(f"{path}/meta.properties") for path in paths)
+
+
+@pytest.mark.parametrize("paths", [["/data"], ["/data", "/more"]], ids=len)
+def test_a_power_cut_leaves_a_copy_that_is_refused_or_complete(paths):
+    @simulated({"log.dirs": ",".join(paths)})
+    async def run(world, client):
+        await fill(client, count=1)
+        backup, target = Backup(world), new_disk(world.loop)
+        backups, restores = (record_power_cuts(one, world.random) for one in (backup.files.backup_disk, target))
+        await backup.run()
+        backup.files.backup_disk.device.on_operation = lambda *_: None
+        restore_to(world, backup.files.backup_disk, target)
+        target.device.on_operation = lambda *_: None
+        for disk in backups:
+            if not is_refused(disk, [BACKUP]):
+                verify(CommandFiles(disk, None), BACKUP, read_manifest(disk, BACKUP), lambda _: None)
+        for disk in restores:
+            assert is_refused(disk, paths) or disk.contents() == target.contents()
+        assert min(len(backups), len(restores)) > 100
+
+    run()
