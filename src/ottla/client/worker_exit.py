@@ -1,4 +1,4 @@
-"""Exit handlers in the workers of `multiprocessing`, which skip those that `atexit` has registered before the fork."""
+"""Exit handlers in the workers of `multiprocessing` and Celery, which end without running those of `atexit`."""
 
 from __future__ import annotations
 
@@ -12,6 +12,14 @@ def at_worker_exit(handler: Callable[[], None]) -> None:
     """If this process is a worker, run `handler` once when it ends. As with `atexit`, later handlers run first."""
     if (process := sys.modules.get("multiprocessing.process")) is not None and process.parent_process() is not None:
         _register(handler, os.getpid())
+    if "celery.concurrency.prefork" in sys.modules:
+        _register_with_celery(handler)
+
+
+@cache
+def _register_with_celery(handler: Callable[[], None]) -> None:
+    """Celery sends this signal in each worker process of its default pool, also in one that it recycles."""
+    sys.modules["celery.signals"].worker_process_shutdown.connect(lambda **_: handler(), weak=False)
 
 
 @cache
