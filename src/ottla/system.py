@@ -14,7 +14,7 @@ import socket
 import struct
 import sys
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
@@ -40,6 +40,7 @@ _UNSUPPORTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS, 
 _NON_BLOCKING_STREAM: Final[int] = socket.SOCK_STREAM | getattr(socket, "SOCK_NONBLOCK", 0)
 _RWF_NOWAIT: Final[int] = getattr(os, "RWF_NOWAIT", 0)
 _PROBE: Final = [bytearray(1)]
+_MADV_WIPEONFORK: Final = 18
 
 _FLOCK: Final = struct.Struct("@hhqqi0q")
 """Linux's `struct flock`: type, whence, start, length (0: the whole file), process id."""
@@ -309,6 +310,37 @@ def raise_descriptor_limit() -> int:
             continue
         return wanted
     return soft
+
+
+class ProcessMarker(Protocol):
+    """`marker[0]` is true in the process that made the marker, and false in a child that was forked from it."""
+
+    def __getitem__(self, index: int, /) -> int: ...
+
+
+class _PidMarker:
+    def __init__(self) -> None:
+        self._getpid = os.getpid  # an application's tests may mock it later
+        self._pid = os.getpid()
+
+    def __getitem__(self, index: int, /) -> int:
+        return self._getpid() == self._pid
+
+
+def mark_process() -> ProcessMarker:
+    """Return a marker that also shows a fork in C, which skips Python's hooks, as uWSGI's does.
+
+    On Linux it is a page that the kernel clears in a child, so that reading it needs no system call.
+    """
+    if sys.platform == "linux":
+        import mmap
+
+        with suppress(OSError):  # before Linux 4.14, and in some sandboxes
+            page = mmap.mmap(-1, 1, flags=mmap.MAP_PRIVATE)
+            page.madvise(_MADV_WIPEONFORK)
+            page[0] = 1
+            return page
+    return _PidMarker()
 
 
 def cancel_io(descriptor: int) -> None:

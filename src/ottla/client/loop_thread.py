@@ -126,8 +126,6 @@ class LoopThread:
         self._loop = _Loop(cast("selectors.BaseSelector", _GreenSelector() if is_green else _ThreadSelector()))
         self._is_green = is_green
         self._pid = _getpid()
-        self.is_inherited = False
-        """True in a forked child. Cheaper than `is_alive`, for checks that run for every record."""
         self._tasks: set[asyncio.Task[Any]] = set()
         self._thread_id = _start_thread(self._serve)
 
@@ -345,15 +343,8 @@ _loops: list[LoopThread] = []
 """Inherited loops stay referenced: finalizing one would modify the epoll instance shared with the parent process."""
 _lock = threading.RLock()
 
-
-def _after_fork() -> None:
-    for loop in _loops:
-        loop.is_inherited = True
-    _lock.release()
-
-
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_after_fork)
+    os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_lock.release)
 
 
 def shared_loop() -> LoopThread:

@@ -11,6 +11,7 @@ import pytest
 
 from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
 from ottla.client.producer.batching import PartitionQueue, restamped
+from ottla.client.producer.delivery import Delivery
 from ottla.errors import InvalidProducerEpoch, MessageTooLarge, NotLeaderOrFollower
 from ottla.model import TopicPartition
 from ottla.records.batch import RecordBatch
@@ -124,8 +125,7 @@ def test_a_delivery_resolves_to_its_records_offset_and_timestamp() -> None:
     async def work() -> None:
         accumulator, queue = Accumulator(SETTINGS, lambda: None), a_queue()
         accumulator.append(queue, 5, None, b"x", ())
-        delivery = accumulator.append(queue, 6, None, b"y", ())
-        assert delivery is not None
+        delivery = Delivery(accumulator.append(queue, 6, None, b"y", ()), 1, 6)
         assert not delivery.is_done
         assert queue.open is not None
         accumulator.settle(queue.open, 100)
@@ -139,11 +139,10 @@ def test_a_delivery_resolves_to_its_records_offset_and_timestamp() -> None:
 def test_a_failed_batch_raises_for_each_of_its_records() -> None:
     async def work() -> None:
         accumulator, queue = Accumulator(SETTINGS, lambda: None), a_queue()
-        deliveries = [accumulator.append(queue, 5, None, b"x", ()) for _ in range(2)]
+        deliveries = [Delivery(accumulator.append(queue, 5, None, b"x", ()), index, 5) for index in range(2)]
         assert queue.open is not None
         accumulator.settle(queue.open, NotLeaderOrFollower("gone"))
         for delivery in deliveries:
-            assert delivery is not None
             with pytest.raises(NotLeaderOrFollower):
                 await delivery
         assert accumulator.failed_count == 2

@@ -263,6 +263,41 @@ def test_a_program_that_never_closes_its_producers_loses_nothing_in_silence(brok
     assert values(broker) == [b"flushed at exit"]
 
 
+FORKED_IN_C = """
+import ctypes, mmap, os, sys, threading, time
+from ottla.client import sync
+if sys.argv[2] == "pid":
+    def refuse(*_, **__):
+        raise OSError
+    mmap.mmap = refuse
+producer = sync.Producer(sys.argv[1])
+is_held, may_continue = threading.Event(), threading.Event()
+producer._loop._loop.call_soon_threadsafe(lambda: (is_held.set(), may_continue.wait()))
+is_held.wait()
+time.sleep(0.2)  # a thread that is waiting for the GIL during such a fork would block the child
+producer.enqueue("t", b"parent")  # so the child inherits an inbox that need not wake the loop
+if not ctypes.PyDLL(None).fork():
+    try:
+        producer.enqueue("t", b"child")
+    except RuntimeError as error:
+        print(error, flush=True)
+    sync.at_exit.exit_flush.flush_last()
+    os._exit(0)
+os.wait()
+may_continue.set()
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs fork, and tests a feature of Linux")
+@pytest.mark.parametrize("marker", ["page", "pid"])
+def test_a_child_that_was_forked_without_the_hooks_of_python_cannot_enqueue(broker, marker):
+    command = [sys.executable, "-c", FORKED_IN_C, broker.address, marker]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
+    assert "create a new client after a fork" in done.stdout
+    assert not done.stderr
+    assert values(broker) == [b"parent"]
+
+
 def test_a_delivery_is_not_done_if_the_loop_splits_its_batch_during_the_check():
     pending = SimpleNamespace(parts=(), count=1, done=SimpleNamespace(done=lambda: False))
 

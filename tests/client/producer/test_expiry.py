@@ -1,11 +1,14 @@
 """A batch that expires or fails does not disturb the later ones."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
 from ottla.client import Admin, Consumer, Producer, ProducerSettings
 from ottla.client.errors import DeliveryExpired
+from ottla.client.producer.queueing import QueueingProducer
+from ottla.errors import RequestTimedOut
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
 
@@ -28,6 +31,43 @@ async def test_a_written_batch_is_not_repeated_after_an_earlier_one_expires(scri
         assert (await later).offset == 2
     async with Consumer(PLAIN_ADDRESS) as consumer:
         assert list((await consumer.end_offsets(await consumer.partitions_of("t"))).values()) == [3]
+
+
+@pytest.mark.parametrize("way", ["send", "send with a timestamp", "send in a busy producer", "enqueue"])
+@pytest.mark.parametrize("frozen_seconds", [9.999, 60])
+@staged
+async def test_a_record_sent_after_a_freeze_has_its_own_delivery_timeout(script, way, frozen_seconds):
+    await script.fill("t", 0)
+    settings = ProducerSettings(linger_ms=1000, delivery_timeout_ms=10_000)
+    timestamp_ms = script.loop.wall_ms() if way == "send with a timestamp" else None
+    script.loop.call_soon_threadsafe = script.loop.call_soon
+    async with QueueingProducer(PLAIN_ADDRESS, settings=settings, clock=script.loop) as producer:
+        await producer.send_and_wait("t", b"first")
+        left_over = await producer.send("t", b"left over", timestamp_ms=timestamp_ms)
+        script.loop.now += frozen_seconds
+        if way == "enqueue":
+            delivery = await producer.delivery_of(producer.inbox.offer("t", b"new", None, None, (), None))
+        else:
+            producer._is_simple = way != "send in a busy producer"
+            delivery = await producer.send("t", b"new", timestamp_ms=timestamp_ms)
+        assert (await delivery).offset > 0
+        with suppress(DeliveryExpired):
+            await left_over
+
+
+@staged
+async def test_a_record_enqueued_after_a_freeze_does_not_fail_with_the_lookup_of_an_older_one(script):
+    await script.fill("t", 0)
+    script.loop.call_soon_threadsafe = script.loop.call_soon
+    async with QueueingProducer(PLAIN_ADDRESS, clock=script.loop) as producer:
+        left_over = producer.inbox.offer("t", b"left over", None, None, (), None)
+        for _ in range(2):
+            await asyncio.sleep(0)
+        script.loop.now += 100
+        new = producer.inbox.offer("t", b"new", None, None, (), None)
+        assert (await (await producer.delivery_of(new))).topic == "t"
+        with pytest.raises(RequestTimedOut):
+            await left_over.delivery
 
 
 @staged

@@ -9,10 +9,10 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch, max_record_bytes
-from ottla.client.producer.delivery import Delivery, Written
+from ottla.client.producer.delivery import Written
 from ottla.errors import KafkaError, MessageTooLarge
 from ottla.model import TopicPartition
 from ottla.records.batch import HEADER_BYTES
@@ -22,9 +22,8 @@ from ottla.records.record import Headers
 
 NOTHING_WRITTEN: Final = Written()
 FIRST_RESERVATION_BYTES: Final = 2048
-
-_new: Final[Any] = object.__new__
-_DELIVERY: Final[Any] = Delivery
+AGE_STEPS: Final = 20
+"""Open batches are checked this many times in a delivery timeout, so a record loses at most a tenth of its own."""
 
 
 class AccumulatorSettings(NamedTuple):
@@ -52,6 +51,8 @@ class Accumulator:
         self._memory_released = asyncio.Event()
         self._unsettled: dict[ProducerBatch, None] = {}
         self._refusal: KafkaError | None = None
+        self._loop_time: Callable[[], float] | None = None
+        self._check_age_at = 0.0
         self.delivered_count = 0
         self.failed_count = 0
         self.written: dict[TopicPartition, Written] = {}
@@ -93,8 +94,8 @@ class Accumulator:
 
     def append(
         self, queue: PartitionQueue, timestamp_ms: int, key: bytes | None, value: bytes | None, headers: Headers
-    ) -> Delivery | None:
-        """Append a record, or return None if the buffer is full. Raises `MessageTooLarge`."""
+    ) -> ProducerBatch | None:
+        """Append a record and return its batch, or None if the buffer is full. Raises `MessageTooLarge`."""
         self.check_accepting()
         size_bytes = max_record_bytes(key, value, headers)
         batch = queue.open
@@ -102,12 +103,9 @@ class Accumulator:
             batch = self._batch_with_space(queue, size_bytes)
             if batch is None:
                 return None
-        index = batch.builder.append(timestamp_ms, key, value, headers)
-        batch.count = index + 1
+        batch.count = batch.builder.append(timestamp_ms, key, value, headers) + 1
         batch.size_bytes += size_bytes
-        delivery: Delivery = _new(_DELIVERY)  # compiled code sets the slots faster than `__init__` does
-        delivery._batch, delivery._index, delivery._timestamp_ms = batch, index, timestamp_ms
-        return delivery
+        return batch
 
     def _batch_with_space(self, queue: PartitionQueue, record_bytes: int) -> ProducerBatch | None:
         batch = queue.open
@@ -141,13 +139,34 @@ class Accumulator:
         reserved_bytes = max(min(settings.batch_size, FIRST_RESERVATION_BYTES), HEADER_BYTES + record_bytes)
         if not self._reserve(reserved_bytes, 0):
             return None
-        now = asyncio.get_running_loop().time()
+        self._loop_time = loop_time = asyncio.get_running_loop().time
+        now = loop_time()
         builder = BatchBuilder(codec=settings.codec, level=settings.level)
         batch = ProducerBatch(queue, builder, reserved_bytes, self.deadline_for(now))
         queue.open = batch
         self._unsettled[batch] = None
         self._linger(now, batch)
         return batch
+
+    def close_old_batches(self) -> None:
+        """Close the batches that are still open long after their linger time. Call this before `append`.
+
+        Records expire with their batch. In an outage, or after the process was frozen, a new record would otherwise
+        join a batch whose time is nearly or wholly used up. A timer would not do, because that record could precede it.
+        """
+        if self._loop_time is None or (now := self._loop_time()) < self._check_age_at:
+            return
+        step = self._settings.delivery_timeout_ms / 1000 / AGE_STEPS
+        self._check_age_at = now + step
+        deadline = self.deadline_for(now - step - self._settings.linger_ms / 1000)
+        for batch in self._unsettled:
+            if batch.deadline > deadline:
+                break
+            if batch.queue.open is batch:
+                self._free_bytes += batch.reserved_bytes - batch.size_bytes
+                batch.reserved_bytes = batch.size_bytes
+                batch.queue.close_open()
+                self.mark_due(batch.queue)
 
     def wait_for_memory(self) -> Awaitable[object]:
         """Wait until a batch releases its memory.

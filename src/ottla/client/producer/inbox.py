@@ -1,13 +1,12 @@
 """Hands records from application threads to the event loop, without a thread switch for each.
 
-Threads append to a deque and add the record's size to a counter, without a lock. Two threads may overwrite each other's
+Threads append to a list and add the record's size to a counter, without a lock. Two threads may overwrite each other's
 addition, which makes the counter slightly too low. That error cannot accumulate, because the loop resets the counter
-whenever it empties the deque.
+whenever it empties the list.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -15,6 +14,7 @@ from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batching import max_record_bytes
 from ottla.client.producer.router import OutgoingRecord, RecordRouter
 from ottla.errors import KafkaError
+from ottla.system import mark_process
 
 MAX_INBOX_BYTES: Final = 1 << 20
 """How many bytes threads may enqueue before one of them has to wait for the loop to take the records."""
@@ -31,23 +31,36 @@ class Inbox:
     """The records that the loop has not seen yet. `schedule` makes the loop call `drain`, from any thread."""
 
     def __init__(self, router: RecordRouter, accumulator: Accumulator, schedule: Callable[[], object]) -> None:
-        self.records: deque[OutgoingRecord] = deque()
+        self.records: list[OutgoingRecord] = []
         self.backlog_bytes = 0
         """The size of the records that the loop has taken, but could not put into a batch yet."""
+        self.is_closed = False
+        self._process: Any = mark_process()
         self._router = router
         self._accumulator = accumulator
         self._schedule = schedule
         self._size_bytes = 0
         self._is_scheduled = False
 
-    def offer(self, record: OutgoingRecord) -> bool:
-        """Like `put`, but return False instead if the buffer may be full."""
+    def is_inherited(self) -> bool:
+        """Return whether this process is a forked child, in which no loop would take the records."""
+        return not self._process[0]
+
+    def has_space(self) -> bool:
+        """Return False if the buffer may be full. Raises the error of a producer that has failed."""
         self._accumulator.check_accepting()
         size_bytes = self._size_bytes
-        if size_bytes >= MAX_INBOX_BYTES or size_bytes + self.backlog_bytes >= self._accumulator.free_bytes:
-            return False
+        return size_bytes < MAX_INBOX_BYTES and size_bytes + self.backlog_bytes < self._accumulator.free_bytes
+
+    def offer(
+        self, topic: Any, value: Any, key: Any, partition: Any, headers: Any, timestamp_ms: Any
+    ) -> OutgoingRecord | None:
+        """The usual case of `enqueue`, in one call. Returns None if the record cannot be added at once."""
+        if self.is_closed or self.is_inherited() or not self.has_space():
+            return None
+        record = self._router.record(topic, value, key, partition, headers, timestamp_ms)
         self.put(record)
-        return True
+        return record
 
     def put(self, record: OutgoingRecord) -> None:
         """Add a record, on any thread."""
@@ -74,15 +87,16 @@ class Inbox:
         """
         self._is_scheduled = False
         self._size_bytes = 0
-        take = self.records.popleft
-        for _ in range(len(self.records)):
-            record = take()
+        taken = self.records.copy()
+        del self.records[: len(taken)]  # threads may have appended more
+        self._accumulator.close_old_batches()
+        for record in taken:
             if record.transaction == transaction and record.topic not in blocked:
                 try:
-                    record.delivery = self._router.place(record)
+                    batch = self._router.append(record)
                 except KafkaError:
-                    record.delivery = None  # `divert` meets the error again, and reports it
-            if record.delivery is None:
-                divert(record)
-            else:
-                record.key = record.value = None
+                    batch = None  # `divert` meets the error again, and reports it
+                if batch is not None:
+                    record.set_place(batch, batch.count - 1)
+                    continue
+            divert(record)

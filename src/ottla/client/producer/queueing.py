@@ -38,7 +38,6 @@ class QueueingProducer(Producer):
         self.inbox = Inbox(self._router, self._accumulator, schedule)
         self.router = self._router
         self.transactions = self._transactions
-        self.is_closing = False
         self._accepted_at_exit = 0
         self._backlogs: dict[str, Backlog] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -68,14 +67,14 @@ class QueueingProducer(Producer):
             error = self._buffer_full(record.topic)
             self._on_send_failure(record.transaction, error)
             raise error from None
-        if self.is_closing:
+        if self.inbox.is_closed:
             raise ClientClosed
 
     async def delivery_of(self, record: OutgoingRecord) -> Delivery:
         """Wait until an enqueued record is in a batch, or has failed."""
         self._drain()
-        if record.delivery is not None:
-            return record.delivery
+        if (delivery := record.delivery) is not None:
+            return delivery
         placed: asyncio.Future[Delivery] = asyncio.get_running_loop().create_future()
         self._watchers.setdefault(record, []).append(placed.set_result)
         return await asyncio.shield(placed)
@@ -92,7 +91,7 @@ class QueueingProducer(Producer):
 
         This does not count the pending records, because another thread could miss one that the loop is just moving.
         """
-        return self._transactions is None and not self._cluster.is_closed
+        return self._transactions is None and not self._cluster.is_closed and not self.inbox.is_inherited()
 
     async def flush_at_exit(self) -> None:
         """Deliver what an application has enqueued but not flushed. `report_unclosed_producers` logs what remains.
@@ -127,7 +126,7 @@ class QueueingProducer(Producer):
         await super().abort_transaction()
 
     async def close(self) -> None:
-        self.is_closing = True
+        self.inbox.is_closed = True
         try:
             self._drain()
             if self._transactions is None:
@@ -138,7 +137,7 @@ class QueueingProducer(Producer):
         await super().close()
 
     async def abandon(self) -> None:
-        self.is_closing = True
+        self.inbox.is_closed = True
         self._drain()
         self._fail_backlogs(DeliveryExpired("the producer was closed before delivery"))
         await super().abandon()
@@ -164,10 +163,10 @@ class QueueingProducer(Producer):
         requests = [self._requests.popleft() for _ in range(len(self._requests))]
         self.inbox.drain(number, self._backlogs, self._divert)
         for record, callback in requests:
-            if record.delivery is None:
+            if (delivery := record.delivery) is None:
                 self._watchers.setdefault(record, []).append(callback)
             else:
-                callback(record.delivery)
+                callback(delivery)
         if self._requests:
             self.inbox.wake()
 
@@ -192,8 +191,10 @@ class QueueingProducer(Producer):
         """Move a topic's waiting records into batches in order, waiting for metadata or memory as needed."""
         # One lookup serves all records that are waiting when it begins. Deadlines rise, so the last one marks them.
         looked_up = -math.inf
+        loop = asyncio.get_running_loop()
         while backlog:
             record, deadline = backlog[0]
+            began = loop.time()
             try:
                 if self._transactions is not None:
                     self._transactions.check_writable(record.transaction)
@@ -206,13 +207,17 @@ class QueueingProducer(Producer):
                         self._router.check_partition(record)
                     looked_up = backlog[-1][1]
                     await self._look_up(record)
-                elif asyncio.get_running_loop().time() < deadline:
+                elif began < deadline:
                     await self._accumulator.wait_for_memory()
                 else:
                     raise DeliveryExpired(f"{record.topic}: no buffer space within delivery.timeout.ms")
             except Exception as error:
-                is_topic_known = self._router.queues_of(record.topic) is not None  # if not, no record can be sent
-                self._fail(backlog, 1 if is_topic_known else len(backlog), _as_kafka_error(error))
+                count = 1
+                if self._router.queues_of(record.topic) is None:
+                    # The lookup has failed. Records that came late in it, as after a freeze, get one of their own.
+                    halfway = self._accumulator.deadline_for((began + loop.time()) / 2)
+                    count = max(1, sum(expiry <= halfway for _, expiry in backlog))
+                self._fail(backlog, count, _as_kafka_error(error))
 
     def _leave(self, backlog: Backlog) -> OutgoingRecord:
         record = backlog.popleft()[0]
@@ -240,8 +245,7 @@ class QueueingProducer(Producer):
         return batch
 
     def _announce(self, record: OutgoingRecord, delivery: Delivery) -> None:
-        record.delivery = delivery
-        record.key = record.value = None
+        record.set_place(delivery._batch, delivery._index)
         for callback in self._watchers.pop(record, ()):
             callback(delivery)
 

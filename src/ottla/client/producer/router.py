@@ -16,7 +16,7 @@ from ottla.client.loop_guard import LoopGuard
 from ottla.client.metadata import TopicInfo
 from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS, StickyChoice
 from ottla.client.producer.accumulator import Accumulator
-from ottla.client.producer.batching import PartitionQueue
+from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.delivery import Delivery
 from ottla.client.serializers import as_bytes
 from ottla.client.validation import conform
@@ -31,12 +31,14 @@ IDLE_SECONDS: Final = 300.0
 """How long an unused topic stays in metadata requests (Kafka's metadata.max.idle.ms)."""
 
 _log: Final = client_logger(__name__)
+_new: Final[Any] = object.__new__
+_DELIVERY: Final[Any] = Delivery
 
 
 class OutgoingRecord:
     """A checked and serialized record on its way to a batch."""
 
-    __slots__ = ("delivery", "headers", "key", "partition", "timestamp_ms", "topic", "transaction", "value")
+    __slots__ = ("_batch", "_index", "headers", "key", "partition", "timestamp_ms", "topic", "transaction", "value")
 
     def __init__(
         self,
@@ -55,8 +57,26 @@ class OutgoingRecord:
         self.timestamp_ms = timestamp_ms
         self.transaction = 0
         """The number of the transaction in which it was sent."""
-        self.delivery: Delivery | None = None
-        """For a record that came through the `Inbox`: its delivery, once the record is in a batch or has failed."""
+        self._batch: ProducerBatch | None = None
+        self._index = 0
+
+    def set_place(self, batch: ProducerBatch, index: int) -> None:
+        """Note where a record from the `Inbox` has gone, and free its content."""
+        self._index = index
+        self._batch = batch  # last, because other threads read both
+        self.key = self.value = None
+
+    @property
+    def delivery(self) -> Delivery | None:
+        """A `Delivery`, after `set_place`. It is made on demand, since most applications never ask for it."""
+        batch = self._batch
+        return None if batch is None else _delivery(batch, self._index, self.timestamp_ms)
+
+
+def _delivery(batch: ProducerBatch, index: int, timestamp_ms: int) -> Delivery:
+    delivery: Delivery = _new(_DELIVERY)  # compiled code sets the slots faster than `__init__` does
+    delivery._batch, delivery._index, delivery._timestamp_ms = batch, index, timestamp_ms
+    return delivery
 
 
 class TopicQueues:
@@ -121,6 +141,7 @@ class RecordRouter:
         """None for the default, which compiled code calls directly."""
         self._topics: dict[str, TopicQueues] = {}
         self._has_warned_of_time = False
+        self._sent_ms = -1
 
     def send(
         self, topic: Any, value: Any, key: Any, partition: Any, headers: Any, timestamp_ms: Any
@@ -128,8 +149,11 @@ class RecordRouter:
         """`record` and `place` in one call, which is cheaper. Returns the record if it has to wait."""
         self._loop_guard.check()
         record = self.record(topic, value, key, partition, headers, timestamp_ms)
-        delivery = self.place(record)
-        return record if delivery is None else delivery
+        if timestamp_ms is not None or record.timestamp_ms != self._sent_ms:  # otherwise no time has passed
+            self._sent_ms = record.timestamp_ms if timestamp_ms is None else -1
+            self._accumulator.close_old_batches()
+        batch = self.append(record)
+        return record if batch is None else _delivery(batch, batch.count - 1, record.timestamp_ms)
 
     def record(
         self, topic: Any, value: Any, key: Any, partition: Any, headers: Any, timestamp_ms: Any
@@ -201,6 +225,12 @@ class RecordRouter:
 
     def place(self, record: OutgoingRecord) -> Delivery | None:
         """Append a record to its batch. Returns None if it is not routable or the buffer is full."""
+        self._accumulator.close_old_batches()
+        batch = self.append(record)
+        return None if batch is None else _delivery(batch, batch.count - 1, record.timestamp_ms)
+
+    def append(self, record: OutgoingRecord) -> ProducerBatch | None:
+        """Like `place`, but return the batch that now ends with the record. The caller closes the old batches first."""
         queues = self.queues_of(record.topic)
         if queues is None:
             return None
@@ -220,14 +250,14 @@ class RecordRouter:
             return None
         return self._accumulator.append(queues.queues[partition], record.timestamp_ms, key, value, record.headers)
 
-    def _place_anywhere(self, queues: TopicQueues, record: OutgoingRecord) -> Delivery | None:
+    def _place_anywhere(self, queues: TopicQueues, record: OutgoingRecord) -> ProducerBatch | None:
         sticky, key, value = queues.sticky, record.key, record.value
         queue = queues.queues[sticky.partition if sticky.partition >= 0 else queues.draw()]
-        delivery = self._accumulator.append(queue, record.timestamp_ms, key, value, record.headers)
+        batch = self._accumulator.append(queue, record.timestamp_ms, key, value, record.headers)
         size_bytes = (0 if key is None else len(key)) + (0 if value is None else len(value))
-        if delivery is not None and sticky.count(size_bytes, batch_is_full=len(queue.waiting) > 0):
+        if batch is not None and sticky.count(size_bytes, batch_is_full=len(queue.waiting) > 0):
             queues.draw()
-        return delivery
+        return batch
 
     def idle_topics(self, now: float) -> list[str]:
         """Return the topics that have had no batch for `IDLE_SECONDS`.

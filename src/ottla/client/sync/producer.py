@@ -37,6 +37,8 @@ FEED_RECORD_BYTES: Final = 64
 
 T = TypeVar("T")
 
+_new: Final = object.__new__
+
 
 class BlockingDelivery:
     """The pending result of `Producer.enqueue`. Any thread may use it."""
@@ -198,6 +200,8 @@ class Producer(Client[QueueingProducer]):
             )
         )
         self._is_plain = key_serializer is None and value_serializer is None and partitioner is None
+        self._is_simple = self._is_plain and self._target.transactions is None
+        self._inbox = self._target.inbox
         self._on_loop(exit_flush.producers.add, self._target)
         at_worker_exit(exit_flush.flush_last)
 
@@ -277,8 +281,15 @@ class Producer(Client[QueueingProducer]):
             RuntimeError: The producer is transactional and no transaction is open.
             KafkaError: The producer is closed or has failed.
         """
-        target = self._target
-        if target.is_closing or self._loop.is_inherited:
+        if self._is_simple and not exit_flush.is_over:
+            record = self._inbox.offer(topic, value, key, partition, headers, timestamp_ms)
+            if record is not None:
+                delivery = _new(BlockingDelivery)  # `__init__` would cost a further call
+                delivery._producer = self
+                delivery._record = record
+                return delivery
+        target, inbox = self._target, self._inbox
+        if inbox.is_closed or inbox.is_inherited():
             self._loop.check_usable()
             raise ClientClosed
         if self._is_plain:
@@ -288,10 +299,9 @@ class Producer(Client[QueueingProducer]):
             record = target.router.serialized_record(topic, value, key, partition, headers, timestamp_ms)
         if target.transactions is not None:
             record.transaction = target.transactions.open_number()
-        if not target.inbox.offer(record):
-            if not self._loop.is_current:  # a callback cannot wait, so its record may exceed the limit
-                self._loop.run(target.wait_for_space(record))
-            target.inbox.put(record)
+        if not inbox.has_space() and not self._loop.is_current:  # a callback cannot wait, so it may exceed the limit
+            self._loop.run(target.wait_for_space(record))
+        inbox.put(record)
         delivery = BlockingDelivery(self, record)
         if exit_flush.is_over and target.transactions is None and not self._loop.is_current:
             self.send_buffered()
