@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import selectors
+import socket
 from collections.abc import Callable, Iterable
 from typing import Any, Protocol, cast
 
@@ -52,6 +53,8 @@ class ScriptedLoop(asyncio.SelectorEventLoop):
         selector.jump = self._jump
         self._now = 1000.0
         self._network = network
+        self.hosts: dict[str, list[str]] = {}
+        """The addresses of a name. Any other name is its own address."""
         super().__init__(selector)
 
     def time(self) -> float:
@@ -60,6 +63,13 @@ class ScriptedLoop(asyncio.SelectorEventLoop):
     def _jump(self, seconds: float | None) -> None:
         assert seconds is not None, "everything waits, and nothing will ever happen"
         self._now += seconds
+
+    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> Any:
+        if func is not socket.getaddrinfo:
+            return super().run_in_executor(executor, func, *args)
+        found = self.create_future()
+        found.set_result([(0, 0, 0, "", (address, args[1])) for address in self.hosts.get(args[0], args[:1])])
+        return found
 
     async def create_connection(self, protocol_factory: Any, host: Any = None, port: Any = None, **_: Any) -> Any:
         peer = self._network.at(f"{host}:{port}")

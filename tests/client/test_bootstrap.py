@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from ottla import client
+from ottla.client import sync
 from ottla.client.connection import format_address
 from ottla.client.metadata import parse_bootstrap
 
@@ -31,6 +33,19 @@ def test_a_list_of_addresses_will_do() -> None:
 def test_an_invalid_address_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"HOST:PORT"):
         parse_bootstrap(text)
+
+
+@pytest.mark.parametrize("key", ["bootstrap.servers", "bootstrap_servers", "metadata.broker.list", "group.id"])
+@pytest.mark.parametrize("module", [client, sync])
+@pytest.mark.parametrize("kind", ["Producer", "Consumer", "ShareConsumer", "Admin"])
+def test_a_dict_of_properties_is_not_a_list_of_hosts(kind, module, key) -> None:
+    options = {"group": "g"} if kind == "ShareConsumer" else {}
+    with pytest.raises(TypeError, match=r"a dict of properties.*ClientProperties"):
+        getattr(module, kind)({key: "127.0.0.1:1"}, **options)
+
+
+def test_a_dict_whose_keys_are_addresses_is_still_a_list_of_them() -> None:
+    assert client.Admin(dict.fromkeys(["a", "b:1"])).cluster._bootstrap == [("a", 9092), ("b", 1)]
 
 
 def test_addresses_are_written_as_they_are_read() -> None:

@@ -141,13 +141,10 @@ def test_a_silent_ip_address_does_not_hide_the_others_of_its_host(simultaneous):
         connect = loop.create_connection
 
         async def create_connection(factory, host, port, **options):
-            await asyncio.sleep(3600 if host in ("node-1", "a") else 0)
+            await asyncio.sleep(3600 if host == "a" else 0)
             return await connect(factory, host, port)
 
-        async def getaddrinfo(host, port, **options):
-            return [(0, 0, 0, "", (address, port)) for address in "ab"]
-
-        loop.create_connection, loop.getaddrinfo = create_connection, getaddrinfo
+        loop.create_connection, loop.hosts["node-1"] = create_connection, ["a", "b"]
         dialer = Dialer(ConnectionSettings(), Backoff(1, 1))
         attempts = [dialer.connect("node-1", 9092) for _ in range(simultaneous)]
         assert {type(end) for end in await asyncio.gather(*attempts, return_exceptions=True)} == {ConnectionLost}

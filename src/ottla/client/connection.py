@@ -12,9 +12,9 @@ import asyncio
 import math
 import random
 import socket
-from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from collections import defaultdict, deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from ssl import SSLContext, SSLError, create_default_context
@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple, TypeVar, cast
 from ottla._version import __version__
 from ottla.client.errors import ConnectionLost, raise_error
 from ottla.client.retry import Backoff
+from ottla.client.threads import ip_addresses_of
 from ottla.client.trace import trace_request
 from ottla.client.validation import NON_NEGATIVE, POSITIVE, POSITIVE_INT32, check_settings
 from ottla.errors import KafkaError, RebootstrapRequired, UnsupportedVersion
@@ -49,7 +50,6 @@ _REAUTHENTICATE_AT: Final = 0.85
 _SASL_APIS: Final = (ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE)
 _CLOSE_TIMEOUT_SECONDS: Final = 1.0
 _DRAIN_POLL_SECONDS: Final = 0.002
-_TIMED_OUT: Final = "no connection within"
 _MIN_IDLE_MS: Final = 1_000
 """With a lower limit, a new connection could count as idle before its first use."""
 _KEEPALIVE_SECONDS: Final = 60
@@ -65,7 +65,8 @@ class ConnectionSettings:
     Attributes:
         client_id: The name that brokers use in logs and quotas.
         request_timeout_ms: How long to wait for a response before closing the connection.
-        connect_timeout_ms: How long to wait for a connection to open.
+        connect_timeout_ms: How long to wait for each IP address to accept a connection, and then for its first
+            response.
         ssl: The TLS context, or None for plaintext.
         authenticate: Awaited on each new connection, after version negotiation and before any other request, and
             again before a SASL session expires. See `ottla.client.security`.
@@ -111,6 +112,7 @@ class Connection(asyncio.BufferedProtocol):
         self.versions: dict[int, tuple[int, int]] = {}
         self.api_versions = ApiVersionsResponse()
         self.on_lost: Callable[[Connection], None] | None = None
+        self.on_timeout: Callable[[], None] = lambda: None
         self.session_lifetime_ms = 0
         self.responded_at = 0.0
         """The loop time of the last response."""
@@ -123,6 +125,8 @@ class Connection(asyncio.BufferedProtocol):
         self._waiting: deque[tuple[asyncio.Future[Message], asyncio.TimerHandle]] = deque()
         self._lost: asyncio.Future[None] = self._loop.create_future()
         self._reason: str | None = None
+        self._silent_seconds = 0.0
+        self._heard_at = 0.0
         self._muted_until = 0.0
         self._held: list[Sequence[bytes | memoryview]] | None = None
         """Requests delayed by throttling; None when the connection is not throttled."""
@@ -152,6 +156,10 @@ class Connection(asyncio.BufferedProtocol):
             if idle_ms >= max(limit_ms, _MIN_IDLE_MS):
                 self._abort("the connection was idle for longer than connections.max.idle.ms")
         return self.is_open
+
+    def has_been_silent(self, since: float) -> bool:
+        """Return whether no byte has arrived since a loop time, and throttling does not explain that."""
+        return max(self._heard_at, self._muted_until) <= since
 
     @property
     def in_flight(self) -> int:
@@ -244,6 +252,7 @@ class Connection(asyncio.BufferedProtocol):
             self._draining.popleft()[0].set_result(None)
             self._used_at = self._loop.time()
         if self._draining and self._draining[0][2] <= self._loop.time():
+            self.on_timeout()
             self._abort(f"the broker did not read a request within {self._settings.request_timeout_ms / 1000:g} s")
         elif self._draining:
             self._loop.call_later(_DRAIN_POLL_SECONDS, self._poll_drain)
@@ -283,6 +292,7 @@ class Connection(asyncio.BufferedProtocol):
         return self._machine.get_buffer()
 
     def buffer_updated(self, nbytes: int) -> None:
+        self._heard_at = self._loop.time()
         try:
             self._machine.buffer_updated(nbytes)
             while (response := self._machine.next_response()) is not None:
@@ -313,7 +323,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def _settle(self, response: ReceivedResponse) -> None:
         self._last_response_key = response.api_key
-        self.responded_at = self._used_at = self._loop.time()
+        self.responded_at = self._used_at = self._heard_at
         future, timer = self._waiting.popleft()
         timer.cancel()
         if not future.done():  # a caller may have stopped waiting
@@ -412,6 +422,8 @@ class Connection(asyncio.BufferedProtocol):
     def _timed_out(self, request_name: str, seconds: float) -> None:
         """Close after a timeout: responses arrive in order, so all later ones are blocked too."""
         self.silent_since = max(self.responded_at, self._loop.time() - seconds)
+        self._silent_seconds = self._loop.time() - self.silent_since
+        self.on_timeout()
         self._abort(f"no response to {request_name} within {seconds:g} s")
 
     def _abort(self, reason: str) -> None:
@@ -421,7 +433,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def _lost_because(self) -> ConnectionLost:
         """Return a new exception for each waiter, because raising a shared one would keep extending its traceback."""
-        return ConnectionLost(self.address, self._reason or "the connection was closed")
+        return ConnectionLost(self.address, self._reason or "the connection was closed", self._silent_seconds)
 
     # ---- opening
 
@@ -459,18 +471,72 @@ class Connection(asyncio.BufferedProtocol):
 
 
 async def open_connection(
-    host: str, port: int, settings: ConnectionSettings, identity: ExpectedBroker | None = None, *, skipped: int = 0
+    host: str,
+    port: int,
+    settings: ConnectionSettings,
+    identity: ExpectedBroker | None = None,
+    *,
+    failed_at: dict[str, float] | None = None,
+    tries_all: bool = False,
 ) -> Connection:
-    """Connect, learn the broker's versions and authenticate. The host's first `skipped` IP addresses are tried last.
+    """Connect, learn the broker's versions and authenticate.
+
+    A host may have several IP addresses, as a load balancer has one in each zone. If one cannot be reached, the next is
+    tried. Any other failure may have used up the time limit, so it ends the call, unless `tries_all` is set.
+
+    `failed_at` has the loop time at which each IP address last failed. Those are tried last. New failures are added,
+    including a request that times out later.
 
     Raises `ConnectionLost`, also if the broker does not have this `identity`, and what `authenticate` raises.
     """
-    address = format_address(host, port)
+    address, loop = format_address(host, port), asyncio.get_running_loop()
+    failures = {} if failed_at is None else failed_at
+    async with _connecting(address, settings):
+        target_host, target_port = (host, port) if settings.resolve is None else await settings.resolve(host, port)
+        found = [ip for name in hosts_to_try(target_host) for ip in await ip_addresses_of(name, target_port)]
+
+    def note_failure(ip: str) -> None:
+        failures[ip] = loop.time()
+
+    errors: list[ConnectionLost] = []
+    for ip in sorted(found, key=lambda ip: failures.get(ip, -math.inf)):
+        try:
+            async with _connecting(address, settings):
+                _, connection = await loop.create_connection(
+                    lambda: Connection(address, settings),
+                    ip,
+                    target_port,
+                    ssl=settings.ssl,
+                    server_hostname=host if settings.ssl is not None else None,
+                )
+            await _greet(connection, settings, identity)
+        except ConnectionLost as error:
+            is_unreachable = _is_unreachable(error.__cause__)
+            errors.insert(len(errors) if is_unreachable else 0, error)  # a broker that was reached tells more
+            if not is_unreachable:
+                note_failure(ip)
+                if not tries_all:
+                    break
+        else:
+            connection.on_timeout = partial(note_failure, ip)
+            return connection
+    raise errors[0]
+
+
+def _is_unreachable(cause: BaseException | None) -> bool:
+    """Return whether an IP address has refused the connection, or there is no route to it."""
+    return isinstance(cause, OSError) and not isinstance(cause, SSLError | ConnectionResetError)
+
+
+@asynccontextmanager
+async def _connecting(address: str, settings: ConnectionSettings) -> AsyncIterator[None]:
+    """Limit a lookup or the opening of a socket to `connect_timeout_ms`, and raise its errors as `ConnectionLost`."""
+    seconds = settings.connect_timeout_ms / 1000
     try:
-        async with asyncio.timeout(settings.connect_timeout_ms / 1000):
-            connection = await _connect(host, port, settings, skipped)
+        async with asyncio.timeout(seconds):
+            yield
     except TimeoutError:
-        raise ConnectionLost(address, f"{_TIMED_OUT} {settings.connect_timeout_ms / 1000:g} s") from None
+        raise ConnectionLost(address, f"no connection within {seconds:g} s", seconds) from None
     except OSError as error:
         if settings.ssl is not None and isinstance(error, ConnectionResetError):
             raise ConnectionLost(address, "closed during the TLS handshake (does the listener use TLS?)") from error
@@ -479,6 +545,10 @@ async def open_connection(
         raise ConnectionLost(address, "invalid host name") from error
     except (ValueError, OverflowError) as error:
         raise ConnectionLost(address, f"invalid address ({error})") from error
+
+
+async def _greet(connection: Connection, settings: ConnectionSettings, identity: ExpectedBroker | None) -> None:
+    """Make a new connection ready for requests, or close it."""
     try:
         await connection.learn_versions(identity if identity and identity.is_checked_by_broker else None)
         if settings.authenticate is not None:
@@ -488,34 +558,6 @@ async def open_connection(
     except BaseException:
         await connection.close()
         raise
-    return connection
-
-
-async def _connect(host: str, port: int, settings: ConnectionSettings, skipped: int) -> Connection:
-    """Open the socket and complete the TLS handshake. Raises the error of the first address if none can be reached."""
-    target_host, target_port = (host, port) if settings.resolve is None else await settings.resolve(host, port)
-    errors: list[OSError] = []
-    candidates = deque(hosts_to_try(target_host))
-    if skipped:
-        found = await asyncio.get_running_loop().getaddrinfo(target_host, target_port, type=socket.SOCK_STREAM)
-        candidates = deque(sorted({str(row[4][0]) for row in found}))  # DNS servers vary the order
-        candidates.rotate(-skipped)
-    for candidate in candidates:
-        try:
-            _, connection = await asyncio.get_running_loop().create_connection(
-                lambda: Connection(format_address(host, port), settings),
-                candidate,
-                target_port,
-                ssl=settings.ssl,
-                server_hostname=host if settings.ssl is not None else None,
-            )
-        except (SSLError, ConnectionResetError):  # the broker was reached
-            raise
-        except OSError as error:
-            errors.append(error)
-        else:
-            return connection
-    raise errors[0]
 
 
 def _enable_keepalive(endpoint: socket.socket) -> None:
@@ -551,15 +593,14 @@ def _reason(error: Exception) -> str:
 class Dialer:
     """Opens connections, with exponential backoff per address."""
 
-    __slots__ = ("_backoff", "_failures", "_retry_at", "_settings", "_timeouts")
+    __slots__ = ("_backoff", "_failed_ips", "_failures", "_retry_at", "_settings")
 
     def __init__(self, settings: ConnectionSettings, backoff: Backoff) -> None:
         self._settings = settings
         self._backoff = backoff
         self._failures: dict[str, int] = {}
         self._retry_at: dict[str, float] = {}
-        self._timeouts: Counter[str] = Counter()
-        """After each, the host's next IP address is tried first, since a silent one uses up the whole time limit."""
+        self._failed_ips: defaultdict[str, dict[str, float]] = defaultdict(dict)
 
     def note_failure(self, address: str) -> None:
         """Delay the next connection to an address, and rank it behind the others until it succeeds."""
@@ -571,19 +612,20 @@ class Dialer:
         """Return a sort key that puts an address last if it has failed most recently."""
         return self._retry_at.get(address, -math.inf)
 
-    async def connect(self, host: str, port: int, identity: ExpectedBroker | None = None) -> Connection:
-        """Connect after any pending backoff. Raises `ConnectionLost` or an authentication error."""
+    async def connect(
+        self, host: str, port: int, identity: ExpectedBroker | None = None, *, tries_all: bool = False
+    ) -> Connection:
+        """Call `open_connection` after any pending backoff."""
         address = format_address(host, port)
         loop = asyncio.get_running_loop()
         wait = self._retry_at.get(address, 0.0) - loop.time()
         if wait > 0:
             await asyncio.sleep(wait)
-        skipped = self._timeouts[address]
         try:
-            connection = await open_connection(host, port, self._settings, identity, skipped=skipped)
-        except KafkaError as error:
-            if isinstance(error, ConnectionLost) and error.reason.startswith(_TIMED_OUT):
-                self._timeouts[address] = skipped + 1  # simultaneous attempts at one IP address count once
+            connection = await open_connection(
+                host, port, self._settings, identity, failed_at=self._failed_ips[address], tries_all=tries_all
+            )
+        except KafkaError:
             self.note_failure(address)
             raise
         self._failures.pop(address, None)

@@ -28,12 +28,14 @@ class ConnectionLost(NetworkException):
     Attributes:
         address: The broker's HOST:PORT.
         reason: A short description.
+        silent_seconds: After a timeout, how long the client had waited; otherwise 0.
     """
 
-    def __init__(self, address: str, reason: str) -> None:
+    def __init__(self, address: str, reason: str, silent_seconds: float = 0.0) -> None:
         super().__init__(f"{address}: {reason}")
         self.address = address
         self.reason = reason
+        self.silent_seconds = silent_seconds
 
     def __reduce__(self) -> tuple[object, ...]:
         return type(self), (self.address, self.reason), self.__dict__
@@ -114,10 +116,20 @@ def about_partition(partition: TopicPartition, error: KafkaError) -> KafkaError:
     """Return an error of the same kind whose message names the partition."""
     if error.message is not None and str(partition) in error.message:
         return error
-    named = KafkaError.__new__(type(error))
-    named.__dict__.update(error.__dict__)
-    KafkaError.__init__(named, f"{partition}: {error}")
-    return named
+    return reworded(error, f"{partition}: {error}")
+
+
+def reworded(error: KafkaError, message: str) -> KafkaError:
+    """Return an error of the same kind with another message. The client's own errors have other constructors."""
+    copy = KafkaError.__new__(type(error))
+    copy.__dict__.update(error.__dict__)
+    KafkaError.__init__(copy, message)
+    return copy
+
+
+def silent_seconds_before(error: KafkaError) -> float:
+    """Return how long an outage had lasted when it caused this error. That time counts towards `api_timeout_ms`."""
+    return error.silent_seconds if isinstance(error, ConnectionLost) else 0.0
 
 
 def raise_error(code: int, message: str | None = None) -> None:

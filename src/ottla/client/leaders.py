@@ -9,6 +9,7 @@ from typing import Final, TypeVar
 
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
+from ottla.client.pool import GRACE_SECONDS
 from ottla.errors import KafkaError, LeaderNotAvailable, UnknownServerError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 
@@ -37,6 +38,8 @@ async def call_leaders(
     results: dict[TopicPartition, R | KafkaError] = {}
     pending = list(partitions)
     generation = cluster.generation
+    loop = asyncio.get_running_loop()
+    seconds, began = cluster.call_seconds, loop.time()
     deadline = cluster.deadline() if deadline is None else deadline
     await cluster.load_topics(partition.topic for partition in pending)
 
@@ -45,11 +48,15 @@ async def call_leaders(
             results.update((partition, no_leader_error(cluster, partition)) for partition in group)
             return
         try:
-            found = await request(await cluster.connection_to(node_id), group)
+            async with cluster.time_limit(seconds):  # for each leader, so that the others' results are kept
+                found = await request(await cluster.connection_to(node_id), group)
         except KafkaError as error:
             found = dict.fromkeys(group, error)
         omitted = UnknownServerError(f"the response of broker {node_id} omits the partition")
         results.update((partition, found.get(partition, omitted)) for partition in group)
+
+    def seconds_left() -> float:
+        return max(began + cluster.call_seconds, deadline + GRACE_SECONDS, loop.time() + GRACE_SECONDS) - loop.time()
 
     attempt = 0
     while True:
@@ -62,11 +69,13 @@ async def call_leaders(
         if not waits_for_leaders:
             pending = [partition for partition in pending if cluster.leader_of(partition) is not None]
         delay = cluster.retry_delay_seconds(attempt)
-        if not pending or asyncio.get_running_loop().time() + delay > deadline:
+        if not pending or loop.time() + delay > deadline:
             return results
         await asyncio.sleep(delay)
         cluster.check_generation(generation)
-        await cluster.refresh()
+        async with cluster.time_limit(seconds_left()):
+            await cluster.refresh()
+        seconds = seconds_left()
 
 
 def _can_retry(cluster: Cluster, partition: TopicPartition, result: object, attempt: int) -> bool:

@@ -21,6 +21,7 @@ from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar, cast
 
 from ottla.client.logs import client_logger, relay_logs
+from ottla.client.threads import THREAD_PER_CALL, start_thread
 from ottla.clock import real_monotonic
 from ottla.system import new_selector
 
@@ -33,17 +34,6 @@ _getpid: Final = os.getpid
 """Bound early: a test that mocks it would look like a fork, in which closing a client does nothing."""
 
 _log = client_logger(__name__)
-
-
-def _start_thread(function: Callable[[], object]) -> int:
-    """Start a daemon thread and return its id. `threading.Thread` is bypassed, because applications' tests mock it."""
-
-    def run() -> None:
-        sys.settrace(threading.gettrace())  # for debuggers and coverage
-        sys.setprofile(threading.getprofile())
-        function()
-
-    return _thread.start_new_thread(run, ())
 
 
 class _ThreadSelector:
@@ -99,23 +89,7 @@ class _Loop(asyncio.SelectorEventLoop):
         return real_monotonic()
 
     def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
-        """Use a thread per call, since only name lookups and logins need one."""
-        if executor is not None:
-            return super().run_in_executor(executor, func, *args)
-        future: Future[T] = Future()
-        future.set_running_or_notify_cancel()
-
-        def work() -> None:
-            try:
-                future.set_result(func(*args))
-            except BaseException as error:
-                future.set_exception(error)
-
-        try:
-            _start_thread(work)
-        except RuntimeError:  # no thread starts once the interpreter runs its exit handlers
-            work()
-        return asyncio.wrap_future(future, loop=self)
+        return super().run_in_executor(executor or THREAD_PER_CALL, func, *args)
 
 
 class LoopThread:
@@ -127,13 +101,13 @@ class LoopThread:
         self._is_green = is_green
         self._pid = _getpid()
         self._tasks: set[asyncio.Task[Any]] = set()
-        self._thread_id = _start_thread(self._serve)
+        self._thread_id = start_thread(self._serve)
 
     def _serve(self) -> None:
         threading.current_thread().name = "ottla-client"
         asyncio._set_running_loop(None)  # a new greenlet inherits the running loop of its creator
         if not self._is_green:  # other greenlets would see this loop while it waits for a handler
-            relay_logs(_start_thread)
+            relay_logs(start_thread)
         while True:
             with suppress(SystemExit, KeyboardInterrupt):  # raised by user code; its task passes it to the caller
                 self._loop.run_forever()

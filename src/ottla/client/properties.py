@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
 
-from ottla.client.cluster import ClusterSettings
+from ottla.client.cluster_settings import MIN_CALL_TIMEOUT_MS, ClusterSettings
 from ottla.client.metadata import parse_bootstrap
 from ottla.client.partitioner import KEY_PLACEMENTS
 from ottla.client.profiles import read_profile
@@ -389,7 +389,10 @@ class ClientProperties:
 
             security = {name: text for name, text in self._values.items() if PROPERTIES[name].section == "security"}
             connection = apply_security(connection, security)
-        return replace(defaults, connection=connection, **self._fields("cluster"))
+        given = self._fields("cluster")
+        if "api_timeout_ms" in given:  # the user's limit also replaces a tool's patience
+            defaults = replace(defaults, min_call_timeout_ms=min(defaults.min_call_timeout_ms, MIN_CALL_TIMEOUT_MS))
+        return replace(defaults, connection=connection, **given)
 
     def producer_settings(self, defaults: ProducerSettings | None = None) -> ProducerSettings:
         """Return a producer's `settings`. Raises `ConfigError` if they contradict `enable.idempotence=true`."""

@@ -293,9 +293,23 @@ def _instance(cls: type, interface: Collection[str], name: str, value: object) -
 def _items(convert: Converter, name: str, value: object) -> Collection[object]:
     if isinstance(value, str | bytes | bytearray) or not isinstance(value, Iterable):
         raise wrong_type(name, value, f"a list of {name.rpartition(' ')[2].replace('_', ' ')}")
+    if name == "bootstrap" and isinstance(value, Mapping):
+        _refuse_properties(value)
     item_name = f"an item of {name}"
     items = [convert(item_name, item) for item in value]
     return tuple(items) if isinstance(value, tuple) else items
+
+
+def _refuse_properties(bootstrap: Mapping[object, object]) -> None:
+    """Refuse the dict that confluent-kafka's clients take. As a list, its keys would be looked up as host names."""
+    from ottla.client.properties import PROPERTIES
+
+    known = {name for key, row in PROPERTIES.items() for name in (key, *row.aliases)}
+    if any(str(key).lower().replace("_", ".") in known for key in bootstrap):
+        raise TypeError(
+            'bootstrap is a dict of properties; expected addresses, such as "localhost:9092". '
+            "ottla.client.ClientProperties(properties) converts such a dict into `bootstrap` and the other arguments"
+        )
 
 
 def _mapping(convert_key: Converter, convert_value: Converter, name: str, value: Any) -> dict[object, object]:

@@ -13,13 +13,20 @@ def at_worker_exit(handler: Callable[[], None]) -> None:
     if (process := sys.modules.get("multiprocessing.process")) is not None and process.parent_process() is not None:
         _register(handler, os.getpid())
     if "celery.concurrency.prefork" in sys.modules:
-        _register_with_celery(handler)
+        _celery_handlers().setdefault(handler)
 
 
 @cache
-def _register_with_celery(handler: Callable[[], None]) -> None:
-    """Celery sends this signal in each worker process of its default pool, also in one that it recycles."""
-    sys.modules["celery.signals"].worker_process_shutdown.connect(lambda **_: handler(), weak=False)
+def _celery_handlers() -> dict[Callable[[], None], None]:
+    """Return the handlers to run when a worker of Celery's default pool stops or is recycled."""
+    handlers: dict[Callable[[], None], None] = {}
+
+    def run(**_: object) -> None:
+        for handler in reversed(handlers):
+            handler()
+
+    sys.modules["celery.signals"].worker_process_shutdown.connect(run, weak=False)
+    return handlers
 
 
 @cache

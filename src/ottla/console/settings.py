@@ -8,6 +8,7 @@ from ssl import SSLContext
 from typing import Any, Final
 
 from ottla.client.cluster import ClusterSettings
+from ottla.client.cluster_settings import TOOL_CALL_TIMEOUT_MS
 from ottla.client.connection import ConnectionSettings
 from ottla.client.registry.settings import RegistrySettings
 from ottla.web.logins import LoginListener
@@ -15,6 +16,7 @@ from ottla.web.logins import LoginListener
 CLIENT_DEFAULTS: Final = ClusterSettings(
     connection=ConnectionSettings(client_id="ottla-console", connect_timeout_ms=5_000, request_timeout_ms=15_000),
     api_timeout_ms=5_000,
+    min_call_timeout_ms=TOOL_CALL_TIMEOUT_MS,
     allow_auto_create_topics=False,
 )
 REGISTRY_DEFAULTS: Final = RegistrySettings(request_timeout_ms=5_000, max_retries=0)

@@ -17,6 +17,7 @@ from starlette.routing import Route, Router
 from starlette.types import Receive, Scope, Send
 
 from ottla.client.cluster import ClusterSettings
+from ottla.client.cluster_settings import TOOL_CALL_TIMEOUT_MS
 from ottla.client.connection import ConnectionSettings
 from ottla.clock import Clock, SystemClock
 from ottla.errors import KafkaError
@@ -38,6 +39,7 @@ Handler = Callable[[Call], Awaitable[object]]
 CLIENT_DEFAULTS: Final = ClusterSettings(
     connection=ConnectionSettings(client_id="ottla-registry", connect_timeout_ms=5_000, request_timeout_ms=20_000),
     api_timeout_ms=3_000,
+    min_call_timeout_ms=TOOL_CALL_TIMEOUT_MS,
     failover_timeout_ms=15_000,
     reconnect_backoff_max_ms=250,
     allow_auto_create_topics=False,

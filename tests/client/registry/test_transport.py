@@ -2,10 +2,13 @@
 
 import asyncio
 import logging
+import socket
+import sys
 from base64 import b64encode
 
 import pytest
 
+from ottla.client import sync
 from ottla.client.registry import (
     InvalidSchema,
     Reference,
@@ -71,6 +74,30 @@ def test_a_request_fails_over_and_stays_with_the_url_that_works():
         registry = client(f"{broken.url}, {working.url}/")
         assert [asyncio.run(registry.subjects()) for _ in range(2)] == [["a", "b"]] * 2
         assert (len(broken.paths), len(working.paths)) == (1, 2)
+
+
+@pytest.mark.parametrize("blocking", [False, True])
+def test_a_silent_registry_costs_one_request_timeout_for_each_attempt(blocking):
+    settings = RegistrySettings(request_timeout_ms=50, max_retries=1, retry_backoff_ms=0)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        url = f"http://127.0.0.1:{silent.getsockname()[1]}"
+        with pytest.raises(RegistryUnavailable, match="no response within 50 ms"):
+            if blocking:
+                with sync.RegistryClient(url, settings=settings) as registry:
+                    registry.subjects()
+            else:
+                asyncio.run(RegistryClient(url, settings=settings).subjects())
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs a second loopback address")
+def test_a_silent_address_does_not_hide_the_others_of_its_host(monkeypatch):
+    async def ip_addresses_of(host, port):
+        return ["127.0.0.2", "127.0.0.1"]
+
+    monkeypatch.setattr("ottla.client.registry.transport.ip_addresses_of", ip_addresses_of)
+    with scripted_registry(SUBJECTS) as server, socket.create_server(("127.0.0.2", server.server_port)):
+        registry = client(f"http://localhost:{server.server_port}", request_timeout_ms=1000, max_retries=9)
+        assert asyncio.run(registry.subjects()) == ["a", "b"]
 
 
 def test_an_outage_names_each_url_and_its_cause():

@@ -13,7 +13,7 @@ from tests.simulation.loop import PROCESS
 from tests.simulation.network import Transport
 from tests.support.wire import read_response
 
-KINDS = ("outage", "slow_network", "refused_logins", "forgotten_connections")
+KINDS = ("outage", "slow_network", "refused_logins", "forgotten_connections", "silence")
 PLAIN_PORT, SASL_PORT = 9092, 9093
 PLAIN_ADDRESS, SASL_ADDRESS = f"127.0.0.1:{PLAIN_PORT}", f"127.0.0.1:{SASL_PORT}"
 LISTENERS = {
@@ -32,6 +32,7 @@ WATCHED = {
     ApiKey.SHARE_ACKNOWLEDGE,
 }
 """The requests that applications check. Others are decoded only for a trace."""
+GREETING = (ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE, ApiKey.METADATA)
 OLD_VERSIONS = {ApiKey.METADATA: 8, ApiKey.FETCH: 11, ApiKey.LIST_OFFSETS: 5, ApiKey.OFFSET_FOR_LEADER_EPOCH: 3}
 """Those of Kafka 2.3, which has neither topic ids nor reliable leader epochs."""
 FORGET_SECONDS = 240
@@ -51,8 +52,12 @@ class Network:
         """The applications whose packets are held back."""
         self.held = []
         self.forgotten = []
+        self.is_silent = lambda socket, api_key: False
+        """Whether a broker takes no notice of a request, nor of any later one on its connection."""
         self.versions = {}
         """The highest version that the servers offer, for each API in which they are older than the real broker."""
+        self.hosts = {}
+        """The IP addresses of a name. Any other name is its own address."""
 
     async def create_connection(self, protocol_factory, host, port, **_):
         application = PROCESS.get()
@@ -63,12 +68,12 @@ class Network:
         if not self.world.machine.is_accepting or (self.cluster and not (node and node.is_up)):
             raise ConnectionRefusedError
         protocol = protocol_factory()
-        socket = Socket(self, application, protocol, node, port)
+        socket = Socket(self, application, protocol, node, host, port)
         protocol.connection_made(socket)
         return socket, protocol
 
-    async def getaddrinfo(self, host, port, **_):
-        return [(0, 0, 0, "", (host, port))]
+    async def ip_addresses_of(self, host, port):
+        return self.hosts.get(host, [host])
 
     def bootstrap(self, port):
         return self.cluster.bootstrap(port) if self.cluster else f"127.0.0.1:{port}"
@@ -96,7 +101,13 @@ class Network:
             socket.is_forgotten = True
             self.forgotten.append(socket)
 
+    def silence(self, _):
+        """The brokers accept connections and then respond to nothing, or only until a client asks for real work."""
+        served = self.world.random.choice(((), GREETING, (*GREETING, ApiKey.FIND_COORDINATOR)))
+        self.is_silent = lambda socket, api_key: api_key not in served
+
     def heal(self):
+        self.is_silent = lambda socket, api_key: False
         while self.forgotten:
             self.forgotten.pop().broker_end.abort()
         self.max_delay_seconds, self.refuses_logins, self.unreachable = 0.002, False, []
@@ -159,12 +170,13 @@ class BrokerEnd(Transport):
 class Socket(asyncio.Transport):
     """The client's end of a connection."""
 
-    def __init__(self, network, application, protocol, node, port):
+    def __init__(self, network, application, protocol, node, host, port):
         super().__init__()
         self._world = network.world
         self._network = network
         self._application = application
         self._protocol = protocol
+        self.host = host
         self._is_closed = False
         self._requests = deque()
         self._active_at = self._world.loop.now
@@ -184,6 +196,10 @@ class Socket(asyncio.Transport):
             return
         frame = b"".join(buffers)
         header, position = decode_request_header(memoryview(frame)[4:])
+        if self._network.is_silent(self, header.api_key):
+            self.is_forgotten = True
+            self._network.forgotten.append(self)
+            return
         request = verdict = None
         if header.api_key in WATCHED or self._world.is_traced:
             request = decode(API[header.api_key].request, header.api_version, frame, 4 + position)

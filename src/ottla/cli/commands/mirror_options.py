@@ -12,6 +12,7 @@ from ottla.cli.common.client_config import warn_ignored
 from ottla.cli.common.options import F, parse_settings, with_options
 from ottla.cli.common.output import describe_os_error, warn
 from ottla.client.cluster import ClusterSettings
+from ottla.client.cluster_settings import TOOL_CALL_TIMEOUT_MS
 from ottla.client.connection import ConnectionSettings
 from ottla.client.profiles import read_profile
 from ottla.client.properties import ClientProperties
@@ -23,6 +24,7 @@ from ottla.mirror.side import Side
 _DEFAULTS = ClusterSettings(
     connection=ConnectionSettings(client_id="ottla-mirror", connect_timeout_ms=5_000),
     api_timeout_ms=5_000,
+    min_call_timeout_ms=TOOL_CALL_TIMEOUT_MS,
     failover_timeout_ms=30_000,
 )
 

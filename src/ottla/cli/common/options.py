@@ -381,7 +381,7 @@ def _check_bootstrap(ctx: click.Context, parameter: click.Parameter, value: str)
 def cluster_settings(*, allow_auto_create_topics: bool = False, patience_ms: int | None = None) -> ClusterSettings:
     """Return the running command's cluster settings. The default timeout is short because a user is waiting."""
     from ottla.cli.common.client_config import client_properties
-    from ottla.client.cluster import ClusterSettings
+    from ottla.client.cluster_settings import TOOL_CALL_TIMEOUT_MS, ClusterSettings
     from ottla.client.connection import ConnectionSettings
 
     properties = client_properties()
@@ -390,6 +390,7 @@ def cluster_settings(*, allow_auto_create_topics: bool = False, patience_ms: int
     defaults = ClusterSettings(
         connection=ConnectionSettings(client_id=CLIENT_ID, connect_timeout_ms=max(1, patience_ms)),
         api_timeout_ms=patience_ms,
+        min_call_timeout_ms=TOOL_CALL_TIMEOUT_MS,
         failover_timeout_ms=0 if has_timeout else 30_000,  # Kafka needs 9 s to notice a dead broker
         allow_auto_create_topics=allow_auto_create_topics,
     )

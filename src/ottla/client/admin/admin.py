@@ -531,17 +531,17 @@ class Admin:
             The new id.
         """
         request = InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=2**31 - 1)
-        deadline = self._cluster.deadline()
         attempt = 0
-        while True:
-            response = await self._cluster.call(ApiKey.INIT_PRODUCER_ID, request, InitProducerIdResponse)
-            error = error_for_code(response.error_code)
-            if error is None:
-                return response.producer_id
-            if not error.retriable:
-                raise error
-            attempt += 1
-            await self._cluster.pause(attempt, deadline, error)
+        async with self._cluster.time_limit() as deadline:
+            while True:
+                response = await self._cluster.call(ApiKey.INIT_PRODUCER_ID, request, InitProducerIdResponse)
+                error = error_for_code(response.error_code)
+                if error is None:
+                    return response.producer_id
+                if not error.retriable:
+                    raise error
+                attempt += 1
+                await self._cluster.pause(attempt, deadline, error)
 
     async def api_versions(self, node_id: int | None = None) -> ApiVersionsResponse:
         """Get a broker's API version ranges and features.

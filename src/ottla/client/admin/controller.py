@@ -20,22 +20,22 @@ R = TypeVar("R")
 
 async def ask_controller(cluster: Cluster, api_key: ApiKey, request: Message, response_type: type[M]) -> M:
     """Send a request to the controller named in the metadata. With KRaft, that is a broker that forwards it."""
-    deadline = cluster.deadline()
     attempt = 0
-    while True:
-        controller = cluster.controller_id
-        node_id = controller if controller in cluster.brokers else None
-        error: KafkaError = NotController()
-        try:
-            connection = await (cluster.any_connection() if node_id is None else cluster.connection_to(node_id))
-            response = await connection.call(api_key, request, response_type)
-            if not _is_from_wrong_controller(response):
-                return response
-        except (ConnectionLost, LeaderNotAvailable) as lost:
-            error = lost
-        attempt += 1
-        await cluster.pause(attempt, deadline, error)
-        await cluster.refresh()
+    async with cluster.time_limit() as deadline:
+        while True:
+            controller = cluster.controller_id
+            node_id = controller if controller in cluster.brokers else None
+            error: KafkaError = NotController()
+            try:
+                connection = await (cluster.any_connection() if node_id is None else cluster.connection_to(node_id))
+                response = await connection.call(api_key, request, response_type)
+                if not _is_from_wrong_controller(response):
+                    return response
+            except (ConnectionLost, LeaderNotAvailable) as lost:
+                error = lost
+            attempt += 1
+            await cluster.pause(attempt, deadline, error)
+            await cluster.refresh()
 
 
 async def call_all_brokers(cluster: Cluster, api_key: ApiKey, request: Message, response_type: type[M]) -> dict[int, M]:
@@ -50,17 +50,17 @@ async def call_all_brokers(cluster: Cluster, api_key: ApiKey, request: Message, 
         raise_error(getattr(response, "error_code", 0))
         return node_id, response
 
-    deadline = cluster.deadline()
     attempt = 0
-    while True:
-        await cluster.refresh()
-        try:
-            return dict(await asyncio.gather(*map(call, cluster.brokers)))
-        except KafkaError as error:
-            if not error.retriable:
-                raise
-            attempt += 1
-            await cluster.pause(attempt, deadline, error)
+    async with cluster.time_limit() as deadline:
+        while True:
+            await cluster.refresh()
+            try:
+                return dict(await asyncio.gather(*map(call, cluster.brokers)))
+            except KafkaError as error:
+                if not error.retriable:
+                    raise
+                attempt += 1
+                await cluster.pause(attempt, deadline, error)
 
 
 def _is_from_wrong_controller(response: Message) -> bool:

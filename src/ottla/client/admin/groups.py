@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from ottla.client.admin.controller import call_all_brokers
 from ottla.client.admin.lag import GroupLag, PartitionLag, measure_group, measure_groups
 from ottla.client.admin.streams_tasks import TaskInputs, task_ids
+from ottla.client.chunks import chunks
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
@@ -18,6 +20,7 @@ from ottla.client.validation import checked_arguments
 from ottla.errors import (
     GroupIdNotFound,
     KafkaError,
+    NetworkException,
     UnsupportedVersion,
     error_for_code,
 )
@@ -68,6 +71,9 @@ STATES: Final = (
     "Dead",
 )
 TYPES: Final = ("classic", "consumer", "share", "streams")
+GROUPS_AT_ONCE: Final = 32
+
+R = TypeVar("R")
 
 
 class GroupListing(NamedTuple):
@@ -153,7 +159,7 @@ class Groups:
         Returns:
             Each group's description or error, such as `GroupIdNotFound`.
         """
-        return {group_id: await self._describe(group_id) for group_id in dict.fromkeys(group_ids)}
+        return await _for_each(group_ids, self._describe)
 
     async def _describe(self, group_id: str) -> GroupDescription | KafkaError:
         link = CoordinatorLink(self._cluster, group_id)
@@ -216,7 +222,7 @@ class Groups:
         Returns:
             Each group's error, or None.
         """
-        return {group_id: await self._delete(group_id) for group_id in dict.fromkeys(group_ids)}
+        return await _for_each(group_ids, self._delete)
 
     async def _delete(self, group_id: str) -> KafkaError | None:
         try:
@@ -412,6 +418,21 @@ def _described_streams(group: streams_group_describe.DescribedGroup, inputs: Tas
             for member in group.members
         ],
     )
+
+
+async def _for_each(group_ids: Iterable[str], call: Callable[[str], Awaitable[R]]) -> dict[str, R | KafkaError]:
+    """Run a call for many groups, several at once, so that an outage costs one time limit and not one per group.
+
+    If no coordinator of a whole chunk can be reached, the remaining groups get the same error without an attempt.
+    """
+    results: dict[str, R | KafkaError] = {}
+    names = list(dict.fromkeys(group_ids))
+    for chunk in chunks(names, GROUPS_AT_ONCE):
+        found = await asyncio.gather(*map(call, chunk))
+        results.update(zip(chunk, found, strict=True))
+        if all(isinstance(one, NetworkException) for one in found):
+            return {name: results.get(name, found[0]) for name in names}
+    return results
 
 
 def _described_consumer(group: DescribedConsumerGroup) -> GroupDescription:

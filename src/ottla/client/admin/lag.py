@@ -12,6 +12,7 @@ from ottla.client.admin.controller import call_all_brokers
 from ottla.client.admin.share_groups import ShareGroups
 from ottla.client.chunks import chunks
 from ottla.client.cluster import Cluster
+from ottla.client.errors import ConnectionLost
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import BATCHED_GROUPS_FROM, TOPIC_IDS_FROM, fetch_committed
 from ottla.client.list_offsets import available_offsets
@@ -159,9 +160,13 @@ async def _positions_of(
         except KafkaError as error:
             results[name] = error
 
-    with suppress(KafkaError):
-        results |= await _batched_positions(cluster, node_id, [name for name in is_share if not is_share[name]])
-    await asyncio.gather(*map(fetch, is_share.keys() - results.keys()))
+    try:
+        async with cluster.time_limit():
+            with suppress(KafkaError):
+                results |= await _batched_positions(cluster, node_id, [name for name in is_share if not is_share[name]])
+            await asyncio.gather(*map(fetch, is_share.keys() - results.keys()))
+    except ConnectionLost as overdue:
+        return {name: results.get(name, overdue) for name in is_share}
     return results
 
 

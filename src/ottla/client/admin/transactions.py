@@ -11,7 +11,7 @@ from ottla.client.admin.controller import call_all_brokers, named_error, only
 from ottla.client.admin.replicas import Replicas
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
-from ottla.client.errors import raise_error
+from ottla.client.errors import raise_error, reworded
 from ottla.client.group.coordinator import TRANSACTION, CoordinatorLink
 from ottla.client.leaders import call_leaders
 from ottla.client.validation import checked_arguments
@@ -189,7 +189,7 @@ class Transactions:
             if isinstance(producers, UnknownTopicOrPartition):
                 continue
             if isinstance(producers, KafkaError):
-                raise type(producers)(f"{partition} cannot be examined: {producers}")
+                raise reworded(producers, f"{partition} cannot be examined: {producers}")
             found.update(
                 HangingTransaction(*partition, one.txn_start_offset, one.producer_id, one.producer_epoch)
                 for one in producers

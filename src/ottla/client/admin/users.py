@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from ottla.client.admin.controller import ask_controller, named_error, only
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
+from ottla.client.threads import in_thread
 from ottla.client.validation import checked_arguments
 from ottla.errors import KafkaError, error_for_code
 from ottla.protocol.apis import ApiKey
@@ -222,7 +223,7 @@ class Users:
             mechanism=mechanism,
             iterations=iterations,
             salt=salt,
-            salted_password=salted(password, salt, mechanism, iterations),
+            salted_password=await in_thread(salted, password, salt, mechanism, iterations),
         )
         await self._alter_scram(AlterUserScramCredentialsRequest(deletions=[], upsertions=[upsertion]))
 

@@ -9,6 +9,7 @@ from typing import Final
 from ottla.client.cluster import Cluster
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.subscription import PartitionState
+from ottla.client.errors import silent_seconds_before
 from ottla.client.logs import client_logger
 from ottla.client.retry import Reaction, reaction_to
 from ottla.config.offset_reset import OffsetReset
@@ -67,7 +68,7 @@ class FetchErrors:
         """Schedule a retry. Report the error if it is permanent or has lasted for `api_timeout_ms`."""
         now = asyncio.get_running_loop().time()
         if state.failures == 0:
-            state.failing_since = now
+            state.failing_since = now - silent_seconds_before(error)
         state.failures += 1
         state.retry_at = self._retry_at(state.failures)
         if now - state.failing_since >= self._retry_seconds(state, error):

@@ -310,13 +310,20 @@ class Fetcher:
 
     async def _fetch(self, node_id: int, attempts: Mapping[TopicPartition, PartitionFetch]) -> None:
         """Send one Fetch and apply its response to the partitions that have not moved on since."""
+
+        def report(error: KafkaError) -> None:
+            for attempt in attempts.values():
+                if attempt.is_current:
+                    self._errors.fail(attempt.state, error)
+
         try:
             connection = await self._cluster.connection_to(node_id, FETCH_CHANNEL)
             session = self._session(node_id, connection)
             plan = session.plan({partition: attempt.position for partition, attempt in attempts.items()})
             if plan.session_epoch == FULL_EPOCH:
                 plan = plan._replace(positions=sorted(plan.positions, key=lambda row: self._last_turn.get(row[0], 0)))
-            response = await self._send_fetch(connection, plan, session.topic_names)
+            with self._cluster.watch(connection, self._settings.fetch_max_wait_ms / 1000, report):
+                response = await self._send_fetch(connection, plan, session.topic_names)
             self.responded_at = asyncio.get_running_loop().time()
             if not self._is_session_rejected(session, response):
                 self._handle_response(response, session, attempts)
@@ -325,8 +332,7 @@ class Fetcher:
             for attempt in attempts.values():
                 if attempt.is_at_follower:
                     self._leave_follower(attempt.state)
-                if attempt.is_current:
-                    self._errors.fail(attempt.state, error)
+            report(error)
         finally:
             del self._fetching[node_id]
             self.kick()

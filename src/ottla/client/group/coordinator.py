@@ -61,7 +61,8 @@ class CoordinatorLink:
     async def connection(self, channel: str = "", deadline: float | None = None) -> Connection:
         """Return a connection to the coordinator, retrying until the loop time `deadline` or the API timeout."""
         if deadline is None:
-            deadline = self.cluster.deadline()
+            async with self.cluster.time_limit() as own_deadline:
+                return await self.connection(channel, own_deadline)
         attempt = 0
         while True:
             try:
@@ -90,21 +91,21 @@ class CoordinatorLink:
 
         Raises the last retriable error after the API timeout.
         """
-        deadline = self.cluster.deadline()
         attempt = 0
-        while True:
-            connection = await self.connection(deadline=deadline)
-            self._before_send()
-            try:
-                response = await connection.send(api_key, request, connection.version_for(api_key, at_most))
-                assert isinstance(response, response_type)
-                error = error_for_code(error_code(response))
-                if error is None or not error.retriable:
-                    return response
-            except NetworkException as lost:
-                error = lost
-            attempt += 1
-            await self.pause_after(error, attempt, deadline)
+        async with self.cluster.time_limit() as deadline:
+            while True:
+                connection = await self.connection(deadline=deadline)
+                self._before_send()
+                try:
+                    response = await connection.send(api_key, request, connection.version_for(api_key, at_most))
+                    assert isinstance(response, response_type)
+                    error = error_for_code(error_code(response))
+                    if error is None or not error.retriable:
+                        return response
+                except NetworkException as lost:
+                    error = lost
+                attempt += 1
+                await self.pause_after(error, attempt, deadline)
 
     async def _find(self) -> int:
         connection = await self.cluster.any_connection()

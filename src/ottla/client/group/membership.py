@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
+from ottla.client.errors import silent_seconds_before
 from ottla.client.group.assignors import ASSIGNORS
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.gate import PollGate
@@ -292,9 +293,10 @@ class GroupMembership(ABC):
         """Wait before a retry, or raise a removal. Errors that need attention go to the next poll."""
         if isinstance(error, REMOVALS):
             raise error
-        if attempt == 1 or isinstance(error, UnstableOffsetCommit):  # an open transaction ends or times out
-            self._failing_since = asyncio.get_running_loop().time()
-        elif error.retriable:
+        is_unstable = isinstance(error, UnstableOffsetCommit)  # an open transaction ends or times out
+        if attempt == 1 or is_unstable:
+            self._failing_since = asyncio.get_running_loop().time() - silent_seconds_before(error)
+        if error.retriable and (attempt > 1 or silent_seconds_before(error)) and not is_unstable:
             self._note_failure(error, self._failing_since)
         await self._link.pause_or_report(error, attempt, self._assigner.report)
 

@@ -107,14 +107,14 @@ async def commit_offsets(
     """
     if not offsets:
         return {}
-    deadline = link.cluster.deadline()
     attempt = 0
-    while True:
-        try:
-            return await _commit_once(link, offsets, identity, topic_ids, deadline)
-        except KafkaError as error:
-            attempt += 1
-            await link.pause_after(error, attempt, deadline)
+    async with link.cluster.time_limit() as deadline:
+        while True:
+            try:
+                return await _commit_once(link, offsets, identity, topic_ids, deadline)
+            except KafkaError as error:
+                attempt += 1
+                await link.pause_after(error, attempt, deadline)
 
 
 async def _commit_once(
@@ -184,16 +184,18 @@ async def fetch_committed(
     `require_stable` waits for pending transactional commits (KIP-447). Raises group and partition errors.
     """
     wanted = None if partitions is None else list(partitions)
-    deadline = link.cluster.deadline()
     attempt = 0
-    while True:
-        try:
-            return await _fetch_once(link, wanted, deadline, require_stable=require_stable)
-        except KafkaError as error:
-            if isinstance(error, UnknownTopicId):  # a topic that the refresh does not find is then requested by name
-                link.cluster.refresh_soon()
-            attempt += 1
-            await link.pause_after(error, attempt, deadline)
+    async with link.cluster.time_limit() as deadline:
+        while True:
+            try:
+                return await _fetch_once(link, wanted, deadline, require_stable=require_stable)
+            except KafkaError as error:
+                if isinstance(
+                    error, UnknownTopicId
+                ):  # a topic that the refresh does not find is then requested by name
+                    link.cluster.refresh_soon()
+                attempt += 1
+                await link.pause_after(error, attempt, deadline)
 
 
 async def _fetch_once(

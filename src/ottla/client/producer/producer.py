@@ -218,7 +218,8 @@ class Producer:
         """
         await self._cluster.start()
         if self._transactions is not None:
-            await self._transactions.initialize()
+            async with self._cluster.time_limit():
+                await self._transactions.initialize()
 
     async def close(self) -> None:
         """Stop accepting records, flush and disconnect. An open transaction is aborted with a warning.
@@ -515,6 +516,7 @@ class Producer:
             RuntimeError: No transaction is open.
             CommitOutcomeUnknown: The coordinator did not confirm the commit in time. Call this again, or close.
             ProducerFenced: A newer producer has this id or, before Kafka 4.0, the transaction timed out. Close it.
+            ConnectionLost: The records were not acknowledged within `api_timeout_ms`. Call this again, or abort.
             KafkaError: A record or offset failed, or the transaction timed out. The transaction must be aborted.
         """
         await self._require_transactions().commit(self.flush)

@@ -15,7 +15,7 @@ from typing import Final
 
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
-from ottla.client.errors import ClientClosed, CommitOutcomeUnknown, TransactionAborted, raise_error
+from ottla.client.errors import ClientClosed, CommitOutcomeUnknown, ConnectionLost, TransactionAborted, raise_error
 from ottla.client.group.coordinator import TRANSACTION, CoordinatorLink
 from ottla.client.group.offsets import (
     NON_MEMBER,
@@ -214,6 +214,19 @@ class TransactionManager:
         """Return the highest request version of the protocol generation in use, or None if any will do."""
         return (KIP_890_VERSIONS if self._uses_kip_890 else KIP_98_VERSIONS).get(api_key)
 
+    @asynccontextmanager
+    async def _turn(self) -> AsyncIterator[None]:
+        """Run one of the application's calls after the earlier ones. Its time limit includes that wait, and a flush."""
+        try:
+            async with self._link.cluster.time_limit(), self._lock:
+                yield
+        except ConnectionLost as error:
+            if self.state is not TransactionPhase.COMMITTING:
+                raise
+            if self._committing is not None and not self._lock.locked() and self._committing.cancel():
+                self._committing = None  # its time is up too, and a repeated commit needs a full limit
+            raise _outcome_unknown(error) from error
+
     # ---- beginning
 
     async def initialize(self) -> None:
@@ -241,7 +254,7 @@ class TransactionManager:
 
     async def begin(self, discard: Discard) -> None:
         """Open a transaction, after ending an interrupted one. The coordinator learns of it on the first write."""
-        async with self._lock:
+        async with self._turn():
             if self._is_abandoned and self.state is TransactionPhase.COMMITTING:
                 await self._commit()
             if self.state is TransactionPhase.ABORTING or (self._is_abandoned and self.state in _WRITABLE):
@@ -293,7 +306,7 @@ class TransactionManager:
         """Add a group's offsets to the transaction. Any failure, even cancellation, prevents its commit."""
         number = self.number
         try:
-            async with self._lock:
+            async with self._turn():
                 self.check_writable(number)
                 if offsets:
                     await self._send_offsets(
@@ -365,7 +378,7 @@ class TransactionManager:
         try:
             if repeated is TransactionPhase.COMMITTING:
                 await asyncio.sleep(0)  # records and offsets that are scheduled as tasks belong to this transaction
-            async with self._lock:
+            async with self._turn():
                 self._require(action, *_WRITABLE, repeated)
                 if number != self.number:
                     raise RuntimeError(f"cannot {action}: the transaction ended while this call was waiting")
@@ -397,7 +410,7 @@ class TransactionManager:
         if isinstance(error, KafkaError):
             # A login may be refused on a reconnect, after the coordinator has received an earlier attempt.
             if error.retriable or isinstance(error, (ClientClosed, *REFUSED_LOGIN)):
-                raise CommitOutcomeUnknown(f"the transaction may or may not be committed: {error}") from error
+                raise _outcome_unknown(error) from error
             self.state = TransactionPhase.FLUSHING
             self.fail(error, is_fatal=isinstance(error, InvalidProducerEpoch))
         if error is not None:
@@ -448,6 +461,10 @@ class TransactionManager:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def _outcome_unknown(cause: KafkaError) -> CommitOutcomeUnknown:
+    return CommitOutcomeUnknown(f"the transaction may or may not be committed: {cause}")
 
 
 def _supports_kip_890(connection: Connection) -> bool:

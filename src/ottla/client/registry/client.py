@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -14,6 +13,7 @@ from ottla.client.registry.cache import Cache
 from ottla.client.registry.errors import RegistryError
 from ottla.client.registry.model import RegisteredSchema, Schema, SubjectVersion, Verdict
 from ottla.client.registry.settings import RegistrySettings, parse_urls
+from ottla.client.threads import in_thread
 from ottla.client.validation import checked_arguments, conform
 from ottla.schemas.extra import require_extra
 from ottla.schemas.limits import MAX_REFERENCE_DEPTH, MAX_REFERENCES
@@ -211,7 +211,7 @@ class RegistryClient:
     async def _load(self, schema: Schema, context: str, registered: bool) -> tuple[Source, ParsedSchema]:
         async def load() -> tuple[Source, ParsedSchema]:
             source = await self._resolve(schema, context, {}, ())
-            return source, await asyncio.to_thread(_parse, source, registered)
+            return source, await in_thread(_parse, source, registered)
 
         return await self._parsed.load((schema, context, registered), load)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
@@ -15,6 +14,7 @@ from ottla.client.registry.decoder import NO_SCHEMA_ID, named_schema
 from ottla.client.registry.errors import RegistryError
 from ottla.client.registry.model import Schema
 from ottla.client.serializers import Deserializer, PreparedDeserializer, PreparedSerializer
+from ottla.client.threads import in_thread
 from ottla.client.validation import checked_arguments, hot_path, wrong_type
 from ottla.clock import Clock, SystemClock
 from ottla.records.record import Headers
@@ -134,7 +134,7 @@ class RegistrySerializer(PreparedSerializer):
             schema, schema_id = found.schema, found.id
         else:
             if isinstance(schema, type):
-                schema = await self._with_imports(await asyncio.to_thread(_source_of, schema), context_of(subject), {})
+                schema = await self._with_imports(await in_thread(_source_of, schema), context_of(subject), {})
             schema_id = await self._id_of(subject, schema)
             if self._normalize:  # the stored form may order Protobuf's messages differently
                 schema = await registry.schema(schema_id, subject=subject)

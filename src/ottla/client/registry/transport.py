@@ -10,24 +10,51 @@ import re
 import ssl
 from base64 import b64encode
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import cached_property
 from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+import httpcore
 import httpx
 
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.registry.settings import RegistryEndpoint, RegistrySettings, is_header_text
 from ottla.client.retry import Backoff
+from ottla.client.threads import in_thread, ip_addresses_of
+from ottla.clock import real_monotonic
 
 MEDIA_TYPE: Final = "application/vnd.schemaregistry.v1+json"
 MAX_RESPONSE_BYTES: Final = 64 << 20
 MAX_MESSAGE_CHARACTERS: Final = 8_000
 
+_NEXT_ADDRESS_SECONDS: Final = 2.0
+"""How long connecting may take while the host has another address, as when a firewall drops IPv6."""
 _UNREACHABLE: Final = "cannot reach the schema registry"
 _TEMPORARY: Final = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS, *range(500, 600))
+
+
+class _Network(httpcore.AnyIOBackend):
+    """Opens httpx's sockets. It looks names up without the loop's default executor, and can leave a silent address."""
+
+    def __init__(self) -> None:
+        self._last_used = ""
+        self._silent_at: dict[str, float] = {}
+
+    def note_timeout(self) -> None:
+        """From now on, try the IP address of the latest connection last."""
+        self._silent_at[self._last_used] = real_monotonic()
+
+    async def connect_tcp(self, host: str, port: int, *_: Any, **options: Any) -> httpcore.AsyncNetworkStream:
+        addresses = await ip_addresses_of(host, port)
+        *others, last = sorted(addresses, key=lambda address: self._silent_at.get(address, 0.0))
+        for address in others:
+            self._last_used = address
+            with suppress(httpcore.ConnectError, httpcore.ConnectTimeout):
+                return await super().connect_tcp(address, port, **options | {"timeout": _NEXT_ADDRESS_SECONDS})
+        self._last_used = last
+        return await super().connect_tcp(last, port, **options)
 
 
 class Transport:
@@ -37,6 +64,7 @@ class Transport:
         self._endpoints = list(endpoints)
         self._settings = settings
         self._url_login = next((endpoint.login for endpoint in endpoints if endpoint.login), None)
+        self._network = _Network()
         self._pool: tuple[asyncio.AbstractEventLoop, httpx.AsyncClient] | None = None
 
     async def open(self) -> None:
@@ -87,6 +115,7 @@ class Transport:
                         if len(received) > MAX_RESPONSE_BYTES:
                             raise RegistryError(f"{endpoint.url} sent more than {MAX_RESPONSE_BYTES} bytes")
         except TimeoutError:
+            self._network.note_timeout()
             raise RegistryUnavailable(f"no response within {self._settings.request_timeout_ms} ms") from None
         except (httpx.HTTPError, OSError) as error:
             raise RegistryUnavailable(_describe_failure(error)) from None
@@ -99,7 +128,7 @@ class Transport:
         settings = self._settings
         if settings.token is not None:
             try:
-                given = settings.token if isinstance(settings.token, str) else await asyncio.to_thread(settings.token)
+                given = settings.token if isinstance(settings.token, str) else await in_thread(settings.token)
                 token = (given if isinstance(given, str) else await given).strip()
             except Exception as error:
                 kind = RegistryUnavailable if isinstance(error, OSError) else RegistryError
@@ -124,11 +153,13 @@ class Transport:
         """Uses a thread, because httpx imports modules and TLS reads the system's CAs."""
         is_local = all(_is_loopback(endpoint.url) for endpoint in self._endpoints)  # a proxy cannot reach those
         try:
-            return await asyncio.to_thread(
-                lambda: httpx.AsyncClient(verify=self._tls, timeout=None, trust_env=not is_local)
-            )
+            client = await in_thread(lambda: httpx.AsyncClient(verify=self._tls, timeout=None, trust_env=not is_local))
         except (ValueError, ImportError, httpx.InvalidURL):  # their messages may quote the proxy's password
             raise RegistryError("the proxy in HTTP_PROXY, HTTPS_PROXY or ALL_PROXY is not supported") from None
+        for transport in (client._transport, *client._mounts.values()):  # httpx has no option for this
+            if (pool := getattr(transport, "_pool", None)) is not None:
+                pool._network_backend = self._network
+        return client
 
     @cached_property
     def _tls(self) -> ssl.SSLContext:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from ottla.client.connection import Connection
 from ottla.client.errors import ConnectionLost, raise_error
 from ottla.client.security.tokens import HeldToken, expiry_of
+from ottla.client.threads import in_thread
 from ottla.client.validation import check_fields
 from ottla.errors import IllegalSaslState, KafkaError, SaslAuthenticationFailed, UnsupportedSaslMechanism
 from ottla.protocol.apis import ApiKey
@@ -60,7 +61,7 @@ class SaslScram:
         scram = ScramClient(self.mechanism, self.username, self.password, is_delegation_token=self.is_delegation_token)
         await _handshake(connection, self.mechanism)
         challenge = await _exchange(connection, scram.first_message())
-        scram.verify(await _exchange(connection, await asyncio.to_thread(scram.final_message, challenge)))
+        scram.verify(await _exchange(connection, await in_thread(scram.final_message, challenge)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +104,7 @@ class SaslOAuthBearer:
     async def _current_token(self, connection: Connection) -> str:
         try:
             async with asyncio.timeout(connection.request_timeout_ms / 1000):
-                token = await asyncio.to_thread(self.token)
+                token = await in_thread(self.token)
                 return token if isinstance(token, str) else await token
         except Exception as error:
             if (held := self._accepted.despite(error)) is not None:

@@ -250,7 +250,8 @@ class ShareConsumer:
             *records: Records that this consumer holds.
 
         Raises:
-            LockLost: Some records were not confirmed and may be delivered again. The others were.
+            LockLost: Some records were not confirmed within `api_timeout_ms`, and may be delivered again. The others
+                were.
         """
         await self._acknowledge(AcknowledgeType.ACCEPT, records)
 

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from ottla.client.cluster import Cluster
+from ottla.client.errors import ConnectionLost
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.share.locks import Locks, RecordLock
 from ottla.client.share.membership import PartitionId, ShareMembership
@@ -54,7 +55,7 @@ class ShareGroupMember:
             session.changed.set()
 
     async def acknowledge(self, kind: AcknowledgeType, locks: Iterable[RecordLock]) -> dict[RecordLock, KafkaError]:
-        """Send acknowledgements, even if cancelled, and return those that the broker did not confirm."""
+        """Send acknowledgements, even if cancelled, and return those that the broker did not confirm in time."""
         sent_at = real_monotonic()
         grouped: defaultdict[tuple[int, PartitionId], list[RecordLock]] = defaultdict(list)
         for lock in dict.fromkeys(locks):
@@ -68,8 +69,15 @@ class ShareGroupMember:
             )
             self._sessions[node_id].acknowledge(sent[-1])
         failed: dict[RecordLock, KafkaError] = {}
+        overdue: KafkaError | None = None
+        try:
+            async with self._cluster.time_limit():
+                for acknowledgement in sent:
+                    await asyncio.shield(acknowledgement.done)
+        except ConnectionLost as timeout:
+            overdue = timeout
         for acknowledgement, group in zip(sent, grouped.values(), strict=True):
-            if error := await asyncio.shield(acknowledgement.done):
+            if error := acknowledgement.done.result() if acknowledgement.done.done() else overdue:
                 failed |= dict.fromkeys(group, error)
             elif kind is AcknowledgeType.RENEW:
                 for lock in group:
