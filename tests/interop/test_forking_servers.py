@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
@@ -62,8 +63,8 @@ def stop(server):
 
 
 GUNICORN = [sys.executable, "-m", "gunicorn", "--preload", "--workers=2", "--max-requests=7", "shop", "--bind"]
-UWSGI = [INSTALLED / "bin/uwsgi", "--master", "--enable-threads", "--die-on-term", "--processes=2", "--module=shop"]
-UWSGI += ["--max-requests=7", "--min-worker-lifetime=0"]
+UWSGI = [INSTALLED / "bin/uwsgi", "--master", "--enable-threads", "--processes=2", "--module=shop"]
+UWSGI += ["--max-requests=7", "--min-worker-lifetime=0", "--hook-master-start=unix_signal:15 gracefully_kill_them_all"]
 AT_IMPORT = ["env", "PUBLISH_AT_IMPORT=1"]
 """Unless the workers import the application themselves, each then inherits a producer."""
 
@@ -77,8 +78,13 @@ def test_a_web_server_delivers_every_record(site, command):
     (address, options), port = site, find_free_port()
     with launched([*command, f"127.0.0.1:{port}"], **options) as server:
         server.wait_until(lambda: is_open("127.0.0.1", port))
+        served = Counter()
         for order in ORDERS:
-            build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}/?{order}", timeout=60).close()
+            with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}/?{order}", timeout=60) as response:
+                served[response.headers["Worker"]] += 1
+        recycled = [Path("/proc", pid) for pid, count in served.items() if count >= 7]
+        assert recycled
+        server.wait_until(lambda: not any(map(Path.exists, recycled)), "the end of the recycled workers")
         stop(server)
         assert sorted(committed_values(address, "orders"), key=int) == ORDERS
 

@@ -14,7 +14,7 @@ celery = Celery(broker="filesystem://", broker_transport_options=queue)
 
 def application(environment, start_response):
     events.publish("orders", environment["QUERY_STRING"])
-    start_response("200 OK", [("Content-Length", "0")])
+    start_response("200 OK", [("Content-Length", "0"), ("Worker", str(os.getpid()))])
     return []
 
 
