@@ -14,6 +14,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot serve clients; /readyz has the cause."
+      - alert: OttlaFlapping
+        expr: changes(ottla_ready[15m]) + changes(up{job="ottla"}[15m]) > 6
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} keeps failing and recovering; see its log."
       - alert: OttlaPartitionsOffline
         expr: ottla_offline_partitions > 0
         for: 1m

@@ -120,6 +120,8 @@ class ProblemKind(StrEnum):
     """Warning in a cluster: the broker's authorization settings differ from another broker's. Ends when they agree."""
     CACHE = "cache"
     """Outage in a cluster: the cache disk keeps failing."""
+    CLOCK = "clock"
+    """Warning in a cluster: the broker's clock differs from the database's by more than 5 s."""
     DATABASE = "database"
     """Outage in a cluster: the database keeps failing, or is too full for a write that clients wait for."""
     PEER = "peer"

@@ -221,6 +221,7 @@ class Server:
         from ottla.dialects.peer_listener import create_peer_listener, peer_hosts
 
         self.admission.attach_last(ClusterGate(self.broker, control.leadership))
+        control.on_lapse = self._disconnect_clients
         bound, advertised = peer_hosts(self.config, self.listeners)
         port = self.config.integer("ottla.cluster.peer.port")
         listener = create_peer_listener(
@@ -233,6 +234,10 @@ class Server:
         except OSError as error:
             raise StartError(f"cannot listen at {bound}:{port} (ottla.cluster.peer.port): {error.strerror}") from error
         control.advertise_peer(advertised or local_host_name(), listener.port)
+
+    def _disconnect_clients(self) -> None:
+        for listener in self.listeners:
+            listener.disconnect_all()
 
     async def _bind(self, broker: Broker) -> None:
         idle = IdleConnections(self.timers, self.clock, self.config.connections_max_idle_ms / 1000)

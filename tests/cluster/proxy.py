@@ -48,8 +48,12 @@ class Proxy:
         """Discard the bytes of all current connections from now on, as a firewall does that has forgotten them."""
         self._silent = set(self._sockets)
 
+    def lose_large_packets(self, direction):
+        """Until `restore`, a connection goes silent once it has much to send in `requests` or `responses`."""
+        self._narrow = direction
+
     def restore(self):
-        self.is_down = False
+        self.is_down, self._narrow = False, None
         self.requests.set()
         self.responses.set()
 
@@ -78,6 +82,8 @@ class Proxy:
             target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := source.recv(1 << 18):
                 is_open.wait()
+                if is_open is self._narrow and len(data) > 8000:
+                    self._silent.add(source)
                 if source not in self._silent:
                     target.sendall(data)
         _shut_down(target)

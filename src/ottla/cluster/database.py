@@ -15,12 +15,15 @@ from ottla.cluster.connector import DRIVER_ERRORS, LIMIT_MARK, TIMEOUT_SECONDS, 
 from ottla.cluster.database_url import parse_database_url
 from ottla.cluster.errors import ClusterError, DatabaseError, DatabaseFull, ServiceError
 from ottla.cluster.schema import FORMAT_VERSION
+from ottla.waits import Waits
 
 __all__ = ["Connection", "Database", "DatabaseSession"]
 
 IDLE_SECONDS: Final = 1.0
 """A connection that was unused for this long is tested first, because a firewall may have dropped it silently."""
 PING_SECONDS: Final = 2.0
+AWAITED_SECONDS: Final = 10
+"""A broker is not ready while clients have waited this long for the database or the store, including retries."""
 _RETRIED_WITHIN_SECONDS: Final = 5.0
 
 
@@ -40,6 +43,8 @@ class Database:
         self.url = parsed = parse_database_url(url)
         self.on_commit: Callable[[float], None] = lambda seconds: None
         """Receives the duration of each fenced commit."""
+        self.waits = Waits()
+        """A broker replaces this with its own."""
         self.name = parsed.name
         """The URL without credentials and parameters."""
         self.sessions: set[DatabaseSession] = set()
@@ -67,14 +72,16 @@ class Database:
         self._host = self.connector.current_host
 
     @contextmanager
-    def retrying(self) -> Iterator[Callable[[ServiceError], None]]:
+    def retrying(self, what: str) -> Iterator[Callable[[ServiceError], None]]:
         """Surround the attempts of a write that clients wait for. Yields a function that takes each attempt's error.
 
         The error counts as lasting until the block ends, even if other statements succeed between the attempts.
+        `what` names the write for `Waits`.
         """
         write = object()
         try:
-            yield lambda error: self._retried.update({write: error})
+            with self.waits.begin(what, True, AWAITED_SECONDS):
+                yield lambda error: self._retried.update({write: error})
         finally:
             self._retried.pop(write, None)
 
@@ -142,6 +149,11 @@ class DatabaseSession:
             await connection.execute("begin isolation level repeatable read" if is_snapshot else "begin")
             yield connection
             await connection.execute("commit")
+
+    async def probe(self, size_bytes: int, timeout: float = TIMEOUT_SECONDS) -> None:
+        """Send this much and receive it back. A link may pass small packets and lose large ones. Raises as `use`."""
+        async with self.use(timeout) as connection:
+            await connection.fetchval("select $1::bytea", bytes(size_bytes))
 
     def interrupt(self, reason: str) -> None:
         """Close the connection, and fail the block that is using it."""

@@ -70,6 +70,9 @@ class DatabaseStore(Store):
         """Sessions with the keys of their locks. The last is used first, so that an idle broker opens only one."""
         self._turns = asyncio.Semaphore(CONNECTIONS)
 
+    async def probe(self, key: str, size_bytes: int) -> None:
+        await self._run("transfer", "select $1::bytea", bytes(size_bytes))
+
     async def put(self, key: str, data: bytes | AsyncIterator[bytes]) -> None:
         started_at = perf_counter()
         await self._write(key, data)

@@ -21,6 +21,7 @@ from obstore.store import LocalStore, S3Store
 
 from ottla.cluster.errors import ClusterError, CorruptData, MissingObject, StoreError
 from ottla.storage.fs.files import LocalFileSystem
+from ottla.waits import OutsideWait, Waits
 
 PART_BYTES: Final = 8 << 20
 """The part size of multipart uploads."""
@@ -68,6 +69,12 @@ class Store(ABC):
         self.requests: Counter[str] = Counter()
         """The number of operations so far: `put`, `get`, `list` and `delete`."""
         self.failure_count = 0
+        self.waits = Waits()
+        """A broker replaces this with its own."""
+
+    @abstractmethod
+    async def probe(self, key: str, size_bytes: int) -> None:
+        """Send this much to the store and receive it back. No other process may use the key."""
 
     @abstractmethod
     async def put(self, key: str, data: bytes | AsyncIterator[bytes]) -> None:
@@ -129,6 +136,13 @@ class ObjectStore(Store):
         if self._folder is not None:
             self._marker = self._folder / key, content
 
+    async def probe(self, key: str, size_bytes: int) -> None:
+        await self.replace(key, bytes(size_bytes))
+        with suppress(MissingObject):
+            await self.get(key)
+        with suppress(StoreError):  # no client waits for deletions
+            await self.delete([key])
+
     async def put(self, key: str, data: bytes | AsyncIterator[bytes]) -> None:
         started_at = perf_counter()
         async with self._request("put", key):
@@ -162,8 +176,9 @@ class ObjectStore(Store):
         return data
 
     async def list(self, prefix: str) -> AsyncIterator[Sequence[StoredObject]]:
-        async with self._request("list", prefix):
+        async with self._request("list", prefix) as wait:
             async for page in self._store.list(prefix, chunk_size=1000):
+                wait.note_progress()
                 yield [StoredObject(found["path"], found["size"]) for found in page]
 
     async def delete(self, keys: Sequence[str]) -> None:
@@ -182,13 +197,14 @@ class ObjectStore(Store):
             await asyncio.to_thread(_check_marker, *self._marker)
 
     @asynccontextmanager
-    async def _request(self, operation: str, key: str) -> AsyncIterator[None]:
+    async def _request(self, operation: str, key: str) -> AsyncIterator[OutsideWait]:
         self.requests[operation] += 1
+        wait = self.waits.begin(f"a request to {self.name}")  # a shared folder has no timeout
         try:
             if operation != "get":
                 await self._check_mounted()
             try:
-                yield
+                yield wait
             except FileNotFoundError:
                 await self._check_mounted()
                 raise
@@ -201,6 +217,8 @@ class ObjectStore(Store):
             self.failure_count += 1
             reason = _describe(text) if self._folder is None else text.partition("\n")[0]
             raise StoreError(f"cannot {operation} objects in {self.name}: {reason}") from None
+        finally:
+            wait.end()
 
 
 def _open_bucket(bucket: str, prefix: str, options: dict[str, Any]) -> S3Store:

@@ -64,7 +64,7 @@ class Claimant:
                 *(claim.writer, claim.number),
             )
         data = json.dumps({"version": CLAIM_VERSION, **claim._asdict()}).encode()
-        await _within(self._store.replace(CLAIM_KEY, data), self._store.name, store_seconds)
+        await within(self._store.replace(CLAIM_KEY, data), self._store.name, store_seconds)
         return claim
 
 
@@ -74,7 +74,7 @@ async def verify_owner(
     """Return the store's claim, if it has one. Raises `NotOwner` if the database lacks it, or `ServiceError`."""
     claim = await read_claim(services, store_seconds)
     if claim is None:  # a bucket that was emptied or replaced must not be claimed as if it were new
-        await _within(check_marker(services), services.store.name, store_seconds)
+        await within(check_marker(services), services.store.name, store_seconds)
         return None
     async with session.use(QUERY_SECONDS) as connection:
         if await _knows(connection, claim):
@@ -128,7 +128,7 @@ def not_owner(services: Services) -> NotOwner:
 async def read_claim(services: Services, store_seconds: float | None = None) -> StoreClaim | None:
     """Raises `StoreError`. A claim that a power cut left incomplete counts as missing."""
     try:
-        fields = json.loads(await _within(services.store.get(CLAIM_KEY), services.store.name, store_seconds))
+        fields = json.loads(await within(services.store.get(CLAIM_KEY), services.store.name, store_seconds))
         return StoreClaim(
             str(fields["writer"]), int(fields["number"]), int(fields["valid_ms"]), Origin(*fields["origin"])
         )
@@ -158,7 +158,7 @@ async def read_origin(session: DatabaseSession) -> Origin:
     return Origin(tables, server)
 
 
-async def _within(request: Awaitable[T], store_name: str, seconds: float | None) -> T:
+async def within(request: Awaitable[T], store_name: str, seconds: float | None) -> T:
     try:
         async with asyncio.timeout(seconds):
             return await request

@@ -247,9 +247,13 @@ class ProtocolListener:
     async def abort(self) -> None:
         """Close all connections without sending their pending responses."""
         await _let_connections_register()
+        self.disconnect_all()
+        await self._all_closed.wait()
+
+    def disconnect_all(self) -> None:
+        """Like `abort`, for a listener that goes on accepting connections."""
         for stream in list(self._connections):
             stream.abort()
-        await self._all_closed.wait()
 
     def begin(self, stream: Stream, peer: Peer) -> None:
         """Start serving an admitted connection."""

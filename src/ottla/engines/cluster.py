@@ -65,6 +65,7 @@ class ClusterEngine:
                 cluster_id=config.text("ottla.cluster.id"),
             )
             self._cleanup.callback(services.database.close)
+            services.database.waits = services.store.waits = self.health.waits
             if services.state == IMPORTING:
                 raise StartError(f"the import into {services.database.name} is incomplete; run it again to finish it")
             cache.open()

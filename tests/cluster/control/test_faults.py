@@ -74,8 +74,9 @@ async def test_a_replaced_coordinator_does_not_return_old_offsets(nodes):
     await retrying(producer.end, True)
 
     assert await retrying(producer.stable_offset) == 2
+    await until(lambda: old.control.leadership.has_lapsed)  # which closes the existing connections
     with pytest.raises(NotCoordinator):
-        await WireProducer(old.wire, KIP_98).stable_offset()
+        await WireProducer(await old.wire.connect(), KIP_98).stable_offset()
 
 
 def refuse_immediately(patch):

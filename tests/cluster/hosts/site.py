@@ -1,5 +1,10 @@
-"""Brokers, PostgreSQL and the store, each on a host of its own."""
+"""Brokers, PostgreSQL and the store, each on a host of its own.
 
+A thread stays in the namespace in which it started. So do not use Ottla's blocking clients in this process: they share
+one thread, which would send from an earlier test's host or from the machine itself.
+"""
+
+import asyncio
 import json
 import os
 import shutil
@@ -9,6 +14,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
+from ottla.client import Admin
 from tests.cluster.hosts.network import BROKERS, DATABASES, Network, address
 from tests.cluster.services import BUCKET, PgBouncer, Postgres, SeaweedFS
 from tests.support.process import OTTLA, ServerProcess, command
@@ -61,6 +67,7 @@ class Site:
 
     def __init__(self, cleanup, folder, *, store="database", has_standby=False, has_pooler=False):
         self.network, self.folder, self.brokers = Network(cleanup), folder, {}
+        self.crashed, self._is_promoted = set(), False
         self._enter = cleanup.enter_context
         self._enter(self.network.on("operator"))
         # Neither a proxy nor real credentials may reach the test hosts.
@@ -140,6 +147,15 @@ class Site:
             return http.getresponse().status == 200
         return False
 
+    def administer(self, work):
+        """Return the result of `await work(admin)`."""
+
+        async def run():
+            async with Admin(bootstrap(self.brokers)) as admin:
+                return await work(admin)
+
+        return asyncio.run(run())
+
     def tool(self, *words):
         """Run a command of `ottla cluster`."""
         settings = [word for setting in self.settings.items() for word in ("-o", "=".join(setting))]
@@ -169,7 +185,14 @@ class Site:
         self.standby.sql("alter system reset synchronous_standby_names")
         self.standby.sql("select pg_reload_conf()")
         self.standby.promote()
-        self.primary, self.standby = self.standby, self.primary
+        self.primary, self.standby, self._is_promoted = self.standby, self.primary, True
+
+    def repair(self):
+        """Do what a supervisor and a database operator would: start the `crashed` brokers and rebuild the standby."""
+        if self._is_promoted:
+            self.add_standby()
+        self.start(*self.crashed)
+        self.crashed, self._is_promoted = set(), False
 
 
 @contextmanager

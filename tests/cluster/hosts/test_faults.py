@@ -7,7 +7,6 @@ from contextlib import ExitStack, closing
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from ottla.client import sync
 from tests.cluster.hosts.network import LARGE
 from tests.cluster.hosts.site import bootstrap, running_site
 from tests.support.polling import wait_until
@@ -36,8 +35,7 @@ def write(brokers, count, seconds):
 def fill_and_restart(site, **settings):
     """Leave b1 running with an empty cache, and with sealed segments that exceed a socket's buffer."""
     site.start("b1")
-    with sync.Admin(bootstrap(["b1"])) as admin:
-        admin.create_topic("t", partitions=1, configs={"segment.bytes": "4000000"})
+    site.administer(lambda admin: admin.create_topic("t", partitions=1, configs={"segment.bytes": "4000000"}))
     assert write(["b1"], 80, 60) == 80
     wait_until(lambda: site.sql("select count(*) from ottla.segment") != "0")
     site.brokers["b1"].stop()

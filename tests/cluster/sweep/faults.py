@@ -87,6 +87,7 @@ BACKGROUND = (
     "update lease set beat = beat +",
     "select set_config('client_min_messages'",
     "insert into report",
+    "select $1::bytea",
     "select node_id, content from report",
 )
 REPEATED = ("set search_path", "select where", "SELECT", "WITH RECURSIVE")

@@ -26,7 +26,7 @@ from ottla.cluster.control.announcements import Announcements
 from ottla.cluster.control.halt import check_active
 from ottla.cluster.control.leases import QUERY_SECONDS
 from ottla.cluster.control.metadata_log import Batch, Proposal, read_batches, read_log, write_snapshot
-from ottla.cluster.database import Connection, DatabaseSession
+from ottla.cluster.database import AWAITED_SECONDS, Connection, DatabaseSession
 from ottla.cluster.errors import CommitsLost, DatabaseError, LeaseLost
 from ottla.config.broker_config import BrokerConfig
 from ottla.errors import InvalidConfig, RequestTimedOut
@@ -188,7 +188,7 @@ class SharedController(MetadataController):
                 await self._snapshot()
 
     async def _append(self, proposal: Proposal, lease_id: UUID) -> bool:
-        with self._session.database.retrying() as note_failure:
+        with self._session.database.retrying("a change of the metadata") as note_failure:
             while self.end_offset == proposal.batch.base_offset:
                 try:
                     async with self._session.transaction() as connection:
@@ -212,19 +212,20 @@ class SharedController(MetadataController):
     async def _catch_up(self) -> Sequence[Batch]:
         """Replay and return the new batches, retrying while the database is unavailable."""
         call_soon = asyncio.get_running_loop().call_soon
-        while True:
-            waiters, self._refreshes = self._refreshes, []
-            is_current = False
-            try:
-                with suppress(DatabaseError):  # the lease keeper logs outages
-                    batches = await self._read()
-                    self._replay(batches)
-                    is_current = True
-                    return batches
-            finally:
-                for done in waiters:
-                    call_soon(partial(done, is_current))
-            await asyncio.sleep(POLL_SECONDS)
+        with self._session.database.waits.begin("reading the metadata", True, AWAITED_SECONDS):
+            while True:
+                waiters, self._refreshes = self._refreshes, []
+                is_current = False
+                try:
+                    with suppress(DatabaseError):  # the lease keeper logs outages
+                        batches = await self._read()
+                        self._replay(batches)
+                        is_current = True
+                        return batches
+                finally:
+                    for done in waiters:
+                        call_soon(partial(done, is_current))
+                await asyncio.sleep(POLL_SECONDS)
 
     async def _read(self) -> Sequence[Batch]:
         async with self._session.use(QUERY_SECONDS) as connection:  # a silent connection keeps old ACLs in force

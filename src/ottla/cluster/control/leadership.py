@@ -71,6 +71,8 @@ class ClusterLeadership:
         """`refresh` replays all committed metadata and reports to its callback whether that succeeded."""
         self.log = log
         self.lease = lease
+        self.has_lapsed = False
+        """Whether the lease has expired and is not about to be renewed. Requests then do not wait for it."""
         self._offload = offload
         self._refresh = refresh
         self._on_failure = on_failure

@@ -1,6 +1,9 @@
 """Tests what a broker depends on, tells the cluster, and decides when another broker should lead in its place.
 
 A fault that all brokers share is only reported: giving up partitions would stop the requests that still work.
+
+Probes are larger than a packet, because a link with the wrong MTU passes lease renewals and loses records. Those of the
+store are small while all is well, since its requests cost money.
 """
 
 from __future__ import annotations
@@ -17,15 +20,19 @@ from ottla.cluster.control.access_settings import access_settings, disagreements
 from ottla.cluster.control.leases import QUERY_SECONDS
 from ottla.cluster.control.reports import Report, publish_report, read_reports, withdraw_report
 from ottla.cluster.database import DatabaseSession
-from ottla.cluster.errors import ClusterError, DatabaseError, DatabaseFull, StoreError, StoreFull
+from ottla.cluster.errors import ClusterError, DatabaseError, DatabaseFull, ServiceError, StoreError, StoreFull
 from ottla.cluster.services import Services
-from ottla.cluster.store_owner import Claimant, StoreClaim, verify_owner
+from ottla.cluster.store_owner import Claimant, StoreClaim, verify_owner, within
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.replication import REPLICATION_FACTORS
 from ottla.health import MAX_LISTED, Health, Problem, ProblemKind
 
 MAX_INTERVAL_SECONDS: Final = 2.5
 PROBE_SECONDS: Final = 8.0
+PACKETS_PROBE_BYTES: Final = 16 << 10
+FULL_PROBE_BYTES: Final = 1 << 20
+"""The size of real work, which must pass before a fault counts as ended."""
+MAX_CLOCK_SKEW_SECONDS: Final = 5.0
 ROUNDS: Final = 4
 """The intervals per lease timeout, for which a claim is valid, and for which a fault is tolerated."""
 REPORT_ROUNDS: Final = 4
@@ -34,6 +41,7 @@ DATA_CONNECTIONS: Final = 3
 """For commits, loads and maintenance."""
 ABSENCE_FACTOR: Final = 4
 MAX_ABSENCE_ROUNDS: Final = 120
+_OVERDUE: Final = (ProblemKind.HANG, ProblemKind.LOAD)
 
 _log = logging.getLogger(__name__)
 
@@ -54,6 +62,7 @@ class Monitor:
     """Keep `run_probes`, `run_peer_probes` and `run_reports` running.
 
     `session` is the one that renews the lease, so that a broker can report whenever it can hold partitions.
+    `other_session` takes the probes of the database, which must not delay a renewal.
     `probe_cache` runs on a thread and raises `OSError`.
     """
 
@@ -62,6 +71,7 @@ class Monitor:
         config: BrokerConfig,
         services: Services,
         session: DatabaseSession,
+        other_session: DatabaseSession,
         *,
         health: Health,
         member: MonitoredBroker,
@@ -72,6 +82,7 @@ class Monitor:
         self._factors = {name: config.integer(name) for name in REPLICATION_FACTORS}
         self._services = services
         self._session = session
+        self._other_session = other_session
         self._health = health
         self._member = member
         self._probe_cache = probe_cache
@@ -79,10 +90,11 @@ class Monitor:
         self._claimant = Claimant(services, session, round(self._interval * ROUNDS * 1000))
         self._claim: StoreClaim | None = None
         self._store_failures = 0
-        self._faults: dict[ProblemKind, str] = {}
+        self._faults: dict[tuple[ProblemKind, str], str] = {}
         self._has_successor = False
         self._is_database_full = False
         self._has_reported = False
+        self._clock_warning: str | None = None
         self._absence_rounds = 0
         self._returned_at = -math.inf
 
@@ -111,6 +123,7 @@ class Monitor:
         """Raises `NotOwner`."""
         while True:
             await asyncio.sleep(self._interval)
+            self._note(ProblemKind.DATABASE, await self._database_fault(), "probe")
             with suppress(DatabaseError):  # the lease keeper logs outages
                 self._note(ProblemKind.STORE, await self._store_fault())
             self._note(ProblemKind.CACHE, await self._cache_fault())
@@ -130,18 +143,31 @@ class Monitor:
             else:
                 self._health.resolve(ProblemKind.PEER, "broker")
 
+    async def _database_fault(self) -> str | None:
+        try:
+            await self._other_session.probe(PACKETS_PROBE_BYTES, QUERY_SECONDS)
+        except DatabaseError as error:
+            return f"cannot exchange {PACKETS_PROBE_BYTES >> 10} KiB with the database: {error}"
+        return None
+
     async def _store_fault(self) -> str | None:
-        """Read the claim. Also write one if no other broker has, or if a request has failed since the last probe."""
+        """Read the claim, and write one if no other broker has. Test more if real work has failed or is overdue."""
         failures = self._services.store.failure_count
         try:
             previous, self._claim = self._claim, await verify_owner(self._services, self._session, PROBE_SECONDS)
-            is_suspect = failures != self._store_failures or ProblemKind.STORE in self._faults
+            is_suspect = failures != self._store_failures or (ProblemKind.STORE, "broker") in self._faults
             if self._claim in (None, previous) or is_suspect:
                 self._claim = await self._claimant.claim(PROBE_SECONDS)
+            if is_suspect or any(problem.kind in _OVERDUE for problem in self._health.problems()):
+                await self._probe_store()
         except StoreError as error:
             return str(error)
         self._store_failures = failures
         return None
+
+    async def _probe_store(self) -> None:
+        store = self._services.store
+        await within(store.probe(f"probe-{self._node_id}", FULL_PROBE_BYTES), store.name, PROBE_SECONDS)
 
     async def _cache_fault(self) -> str | None:
         try:
@@ -151,15 +177,15 @@ class Monitor:
             return f"cannot write to the cache: {str(error) or 'timed out'}"
         return None
 
-    def _note(self, kind: ProblemKind, fault: str | None) -> None:
+    def _note(self, kind: ProblemKind, fault: str | None, subject: str = "broker") -> None:
         """Record a probe's result. The second failure in a row is an outage."""
         if fault is None:
-            self._faults.pop(kind, None)
-            self._health.resolve(kind, "broker")
+            self._faults.pop((kind, subject), None)
+            self._health.resolve(kind, subject)
             return
-        if kind in self._faults:
-            self._health.report(Problem(kind, "broker", fault, is_outage=True), _log)
-        self._faults[kind] = fault
+        if (kind, subject) in self._faults:
+            self._health.report(Problem(kind, subject, fault, is_outage=True), _log)
+        self._faults[kind, subject] = fault
 
     # -- reports --
 
@@ -178,15 +204,27 @@ class Monitor:
         failure = self._services.database.lasting_failure()
         self._is_database_full = isinstance(failure, DatabaseFull | StoreFull)  # peers notice only when they write
         self._note(ProblemKind.DATABASE, None if failure is None else str(failure))
-        warnings = [problem.message for problem in self._health.problems() if not problem.is_outage]
+        warnings = [
+            one.message for one in self._health.problems() if not one.is_outage and one.kind != ProblemKind.CLOCK
+        ]
         can_lead = self._member.is_member and not self._faults
         problems = self._health.outages() + warnings[:MAX_LISTED]
         address = self._services.store.address
-        report = Report(can_lead, problems, self._access_settings, self._factors, address, self._member.cap_bytes)
+        report = Report(
+            can_lead,
+            problems,
+            self._access_settings,
+            self._factors,
+            address,
+            self._member.cap_bytes,
+            self._clock_warning,
+        )
         self._has_reported = True
         try:
             async with self._session.use(QUERY_SECONDS) as connection:
-                await publish_report(connection, self._node_id, report, self._interval * REPORT_ROUNDS)
+                sent_at = time.time()
+                published_at = await publish_report(connection, self._node_id, report, self._interval * REPORT_ROUNDS)
+            self._check_clock(sent_at - published_at, time.time() - published_at)
             peers = await self.read_peers()
         except DatabaseError:
             self._has_successor = False
@@ -196,6 +234,19 @@ class Monitor:
             self._health.report(Problem(ProblemKind.ACCESS, "broker", differences), _log)
         else:
             self._health.resolve(ProblemKind.ACCESS, "broker")
+
+    def _check_clock(self, at_least: float, at_most: float) -> None:
+        """Take the bounds of how many seconds this broker's clock is ahead of the database's."""
+        seconds = max(at_least, -at_most)
+        if seconds <= MAX_CLOCK_SKEW_SECONDS:
+            self._clock_warning = None
+            self._health.resolve(ProblemKind.CLOCK, "broker")
+            return
+        self._clock_warning = (
+            f"the clock is {seconds:.0f} s {'ahead of' if at_least > 0 else 'behind'} the database's, so transactions "
+            "and records can expire early when partitions move; synchronise the clocks of all hosts"
+        )
+        self._health.report(Problem(ProblemKind.CLOCK, "broker", self._clock_warning), _log)
 
     # -- returning after a fault --
 
@@ -215,16 +266,18 @@ class Monitor:
             if self._faults or not self._has_successor:
                 break
             await asyncio.sleep(self._interval)
-        while self._faults or not await self._can_connect():
+        while self._faults or not await self._can_work():
             await asyncio.sleep(self._interval)
         self._returned_at = time.monotonic()
 
-    async def _can_connect(self) -> bool:
+    async def _can_work(self) -> bool:
         try:
+            await self._other_session.probe(FULL_PROBE_BYTES)
+            await self._probe_store()
             async with AsyncExitStack() as stack:
                 for _ in range(DATA_CONNECTIONS):
                     session = stack.enter_context(closing(self._services.database.session()))
                     await stack.enter_async_context(session.use())
-        except DatabaseError:
+        except ServiceError:
             return False
         return True

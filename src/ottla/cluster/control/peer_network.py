@@ -21,12 +21,14 @@ from ottla.cluster.control.peer_identity import MECHANISM, PeerIdentity, PeerSec
 from ottla.errors import KafkaError
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
-from ottla.protocol.messages.list_offsets import ListOffsetsRequest
+from ottla.protocol.messages.list_offsets import ListOffsetsRequest, ListOffsetsTopic
 from ottla.security.sasl.scram import ScramVerifier
 
 CONNECT_TIMEOUT_MS: Final = 3_000
 RECONNECT_SECONDS: Final = 0.1
 PROBE_SECONDS: Final = 4.0
+_PADDING: Final = "-" * 10_000
+"""A topic name that makes a probe larger than any packet, because a link may lose only large ones."""
 
 _log = logging.getLogger(__name__)
 
@@ -74,7 +76,7 @@ class PeerNetwork:
             self._disconnect(key)
 
     async def probe(self) -> list[str]:
-        """Send an empty request to each live peer, and describe those that do not respond."""
+        """Send a request without partitions to each live peer, and describe those that do not respond."""
         others = [one for one in self._view.brokers() if not one.is_fenced and one.node_id != self._view.node_id]
         return [peer for peer in await asyncio.gather(*map(self._probe, others)) if peer is not None]
 
@@ -82,7 +84,8 @@ class PeerNetwork:
         key, response = (broker.incarnation_id, ApiKey.LIST_OFFSETS), asyncio.get_running_loop().create_future()
         if broker.incarnation_id in self._unreachable:  # a firewall may block only new connections
             self._disconnect(key)
-        self.send(broker.node_id, ListOffsetsRequest(replica_id=-1, topics=[]), response.set_result)
+        request = ListOffsetsRequest(replica_id=-1, topics=[ListOffsetsTopic(name=_PADDING, partitions=[])])
+        self.send(broker.node_id, request, response.set_result)
         with suppress(TimeoutError):
             async with asyncio.timeout(PROBE_SECONDS):
                 if await asyncio.shield(response) is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from ottla.broker.broker import Broker
 from ottla.broker.local_peers import LocalPeers
@@ -20,9 +20,11 @@ from ottla.broker.runtime.peers import (
 )
 from ottla.broker.runtime.share_state import ShareState, StateCall
 from ottla.cluster.control.peer_network import PeerNetwork
+from ottla.cluster.repeated_wait import RepeatedWait
 from ottla.errors import KafkaError, NetworkException, OperationNotAttempted, UnknownTopicOrPartition, error_for_code
 from ottla.model import LATEST_TIMESTAMP, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC, TopicPartition, TxnMarker
 from ottla.protocol.apis import API, ApiKey
+from ottla.protocol.codec import Message
 from ottla.protocol.messages import list_offsets, produce
 from ottla.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
@@ -38,6 +40,9 @@ from ottla.protocol.messages.write_txn_markers import (
 )
 from ottla.protocol.share_state import add_entry, read_entry
 
+OVERDUE_SECONDS: Final = 30
+"""Longer than a failover. It is no outage: where only ready brokers can be reached, two would keep each other out."""
+
 
 class ClusterPeers(LocalPeers):
     """The `Peers` of a cluster broker. A call whose target has no other leader is delivered locally."""
@@ -45,6 +50,7 @@ class ClusterPeers(LocalPeers):
     def __init__(self, broker: Broker, call_soon: Callable[[Callable[[], None]], None], network: PeerNetwork) -> None:
         super().__init__(broker, call_soon)
         self._network = network
+        self._waits: dict[str, RepeatedWait] = {}
 
     def add_partitions_to_txn(self, request: AddPartitions, reply: PartitionsReply) -> None:
         node_id = self._remote_coordinator(TRANSACTION_TOPIC, request.transactional_id)
@@ -70,7 +76,7 @@ class ClusterPeers(LocalPeers):
             }
             reply(_errors(request.partitions, codes))
 
-        self._network.send(node_id, AddPartitionsToTxnRequest(transactions=[transaction]), done)
+        self._send(node_id, AddPartitionsToTxnRequest(transactions=[transaction]), done)
 
     def write_txn_markers(
         self, marker: TxnMarker, partitions: Collection[TopicPartition], reply: PartitionsReply
@@ -114,7 +120,7 @@ class ClusterPeers(LocalPeers):
             }
             reply(_errors(partitions, codes))
 
-        self._network.send(node_id, WriteTxnMarkersRequest(markers=[requested]), done)
+        self._send(node_id, WriteTxnMarkersRequest(markers=[requested]), done)
 
     def share_state(self, call: StateCall, reply: StateReply) -> None:
         node_id = self._remote_coordinator(SHARE_GROUP_STATE_TOPIC, call.key.coordinator_key)
@@ -130,7 +136,7 @@ class ClusterPeers(LocalPeers):
             entry = response.results[0].partitions[0]
             return error_for_code(entry.error_code, entry.error_message) or ShareState.of(*read_entry(entry))
 
-        self._network.send(node_id, request, lambda it: reply(NetworkException() if it is None else result(it)))
+        self._send(node_id, request, lambda it: reply(NetworkException() if it is None else result(it)))
 
     def end_offset(self, partition: TopicPartition, reply: OffsetReply) -> None:
         node_id = self._remote_leader(partition)
@@ -145,7 +151,7 @@ class ClusterPeers(LocalPeers):
             return error_for_code(entry.error_code) or entry.offset
 
         request = list_offsets.ListOffsetsRequest(replica_id=-1, topics=[topic])
-        self._network.send(node_id, request, lambda it: reply(NetworkException() if it is None else result(it)))
+        self._send(node_id, request, lambda it: reply(NetworkException() if it is None else result(it)))
 
     def produce(self, partition: TopicPartition, batch: bytes, reply: OffsetReply) -> None:
         node_id, topic = self._remote_leader(partition), self._broker.find_topic(partition.topic)
@@ -160,7 +166,19 @@ class ClusterPeers(LocalPeers):
             return _error(entry.error_code) or entry.base_offset
 
         request = produce.ProduceRequest(acks=-1, timeout_ms=PEER_TIMEOUT_MS, topic_data=[data])
-        self._network.send(node_id, request, lambda it: reply(NetworkException() if it is None else result(it)))
+        self._send(node_id, request, lambda it: reply(NetworkException() if it is None else result(it)))
+
+    def _send(self, node_id: int, request: Message, done: Callable[[Any], None]) -> None:
+        what = f"a request to broker {node_id} ({type(request).__name__})"
+        if what not in self._waits:
+            self._waits[what] = RepeatedWait(partial(self._broker.health.waits.begin, what, False, OVERDUE_SECONDS))
+
+        def end(response: Message | None) -> None:
+            self._waits[what].end_request(has_response=response is not None)
+            done(response)
+
+        self._waits[what].begin_request()
+        self._network.send(node_id, request, end)
 
     def _remote_leader(self, partition: TopicPartition) -> int | None:
         leader = self._broker.membership.leader_for(partition)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
@@ -53,6 +54,8 @@ HANDOVER_SECONDS: Final = 10.0
 LEAVE_SECONDS: Final = 2.0
 HALT_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 1.0
+GRACE_SECONDS: Final = 1.0
+"""How long requests still wait after the broker has noticed that its lease expired, as it does after a short pause."""
 _DRAIN_POLL_SECONDS: Final = 0.01
 
 _log = logging.getLogger(__name__)
@@ -86,13 +89,16 @@ class ControlPlane:
     ) -> None:
         self.failure: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         """Completes with the reason if this broker can never serve again. Its process should then exit."""
+        self.on_lapse: Callable[[], None] = lambda: None
+        """Disconnects all clients, whose pending requests would otherwise keep them from finding the next leader."""
         self._config = config
         self._offload = offload
         self._services = services
         self._log = log
         self._identity = BrokerIdentity(services.cluster_id, config.node_id, NO_DIRECTORY, b"", (), config.rack)
         self._lease = Lease()
-        self.metadata = SharedController(services.database.session(), self._identity, config, self._on_replayed)
+        polling = services.database.session()
+        self.metadata = SharedController(polling, self._identity, config, self._on_replayed)
         self._view = self.metadata.view
         self.membership = ClusterMembership(self._view)
         self.leadership = ClusterLeadership(log, self._lease, offload, self.metadata.refresh, self._fail)
@@ -101,7 +107,9 @@ class ControlPlane:
         self._session = services.database.session()
         self._keeper = LeaseKeeper(self._session, self._view, self, timeout_ms)
         self.network = PeerNetwork(self._view, self._lease, self._keeper)
-        self._monitor = Monitor(config, services, self._session, health=health, member=self, probe_cache=probe_cache)
+        self._monitor = Monitor(
+            config, services, self._session, polling, health=health, member=self, probe_cache=probe_cache
+        )
         self._final_seq = 0
         """`confirmed_seq` of the lease that has ended, until the next one is acquired."""
         self._eligible: frozenset[int] = frozenset()
@@ -109,6 +117,7 @@ class ControlPlane:
         self._joining: asyncio.Task[None] | None = None
         self._failover: asyncio.Task[None] | None = None
         self._leaving: asyncio.Task[None] | None = None
+        self._expiry: asyncio.TimerHandle | None = None
         self._is_stopping = False
         self._absence = "it is starting"
 
@@ -200,6 +209,8 @@ class ControlPlane:
             await asyncio.wait([self._leaving], timeout=LEAVE_SECONDS)
         self._tasks.cancel_running()
         await self._tasks.wait()
+        if self._expiry is not None:
+            self._expiry.cancel()
         with suppress(TimeoutError):
             async with asyncio.timeout(LEAVE_SECONDS):
                 await self._monitor.sign_off(trusts_database=not self.failure.done())
@@ -299,7 +310,21 @@ class ControlPlane:
         return self._final_seq if self._lease.incarnation_id is None else self._log.confirmed_seq
 
     def on_renewed(self, expires_at: float) -> None:
-        self._lease.expires_at = expires_at
+        self._lease.expires_at, self.leadership.has_lapsed = expires_at, False
+        self._set_expiry(expires_at - time.monotonic(), partial(self._set_expiry, GRACE_SECONDS, self._lapse))
+        self.leadership.notify()
+
+    def _set_expiry(self, seconds: float, then: Callable[[], None]) -> None:
+        if self._expiry is not None:
+            self._expiry.cancel()
+        self._expiry = asyncio.get_running_loop().call_later(seconds, then)
+
+    def _lapse(self) -> None:
+        """Keep the partitions and their pending commits: if the database is down for all brokers, none is fenced."""
+        if self.is_member:
+            _log.warning("the lease has expired; disconnecting all clients, so that they look for another leader")
+            self.on_lapse()
+        self.leadership.has_lapsed = True
         self.leadership.notify()
 
     def on_fenced(self) -> None:

@@ -21,14 +21,19 @@ class Report(NamedTuple):
     replication_factors: dict[str, int]
     store_address: str
     cap_bytes: int | None
+    clock_warning: str | None = None
+    """Separate from `problems`, which make `ottla cluster health` fail."""
 
 
-async def publish_report(connection: Connection, node_id: int, report: Report, valid_seconds: float) -> None:
-    await connection.execute(
+async def publish_report(connection: Connection, node_id: int, report: Report, valid_seconds: float) -> float:
+    """Return the database's time, in seconds since 1970."""
+    now: float = await connection.fetchval(
         """insert into report values ($1, $2, now() + $3::interval)
-           on conflict (node_id) do update set content = excluded.content, expires_at = excluded.expires_at""",
+           on conflict (node_id) do update set content = excluded.content, expires_at = excluded.expires_at
+           returning extract(epoch from now())::float""",
         *(node_id, json.dumps(report._asdict()), timedelta(seconds=valid_seconds)),
     )
+    return now
 
 
 async def withdraw_report(connection: Connection, node_id: int) -> None:

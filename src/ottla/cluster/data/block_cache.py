@@ -16,7 +16,9 @@ from ottla.clock import Clock
 from ottla.cluster.data.cache_directory import CacheDirectory
 from ottla.cluster.data.segments import BLOCK_BYTES, download_block, read_exactly
 from ottla.cluster.data.tasks import Tasks, new_ticket
-from ottla.cluster.errors import ClusterError, CorruptData
+from ottla.cluster.database import AWAITED_SECONDS
+from ottla.cluster.errors import ClusterError, CorruptData, StoreError
+from ottla.cluster.repeated_wait import RepeatedWait
 from ottla.cluster.store import Store
 from ottla.engine import Offload, Pending, Ticket
 from ottla.errors import KafkaStorageError
@@ -61,6 +63,7 @@ class BlockCache:
         self._unread_bytes = 0
         self._corrupt: OrderedDict[_BlockKey, tuple[float, str]] = OrderedDict()
         self._last_failure = ""
+        self._wait = RepeatedWait(lambda: store.waits.begin("a download of old records", True, AWAITED_SECONDS))
 
     def read(self, sealed: SealedSegment, position: int, size_bytes: int) -> bytes:
         """Return part of a segment's object. Raises `Pending` after starting the downloads, or `OSError`."""
@@ -130,6 +133,7 @@ class BlockCache:
     async def _download(self, sealed: SealedSegment, number: int) -> None:
         key, path = (sealed.object_key, number), self._directory.new_path("block")
         failure = None
+        self._wait.begin_request()
         try:
             block = await download_block(self._store, sealed, number)
             await asyncio.to_thread(Path(path).write_bytes, block)
@@ -137,6 +141,7 @@ class BlockCache:
             with suppress(OSError):
                 os.remove(path)
             failure = KafkaStorageError(str(error))
+            self._wait.end_request(has_response=not isinstance(error, StoreError))
             if isinstance(error, CorruptData):
                 self._corrupt[key] = self._clock.monotonic(), str(error)
                 if len(self._corrupt) > MAX_CORRUPT_BLOCKS:
@@ -145,6 +150,7 @@ class BlockCache:
                 self._last_failure = str(error)
                 _log.error("cannot read old records: %s", error)
         else:
+            self._wait.end_request(has_response=True)
             self._corrupt.pop(key, None)
             self._blocks[key] = path, len(block)
             self.size_bytes += len(block)

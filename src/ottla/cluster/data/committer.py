@@ -20,9 +20,10 @@ from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.resources import Resources
 from ottla.cluster.data.sealer import Sealer
 from ottla.cluster.data.tasks import Tasks, new_ticket
-from ottla.cluster.data.uploader import Uploader
+from ottla.cluster.data.uploader import UPLOAD, Uploader
 from ottla.cluster.data.wal import Run, encode_directory
 from ottla.cluster.data.writer import LeaseWriter
+from ottla.cluster.database import AWAITED_SECONDS
 from ottla.cluster.errors import StoreError
 from ottla.cluster.store import StoredObject
 from ottla.engine import Ticket
@@ -90,6 +91,7 @@ class Committer:
         self.sealer = sealer
         self._writer = writer
         self._uploader = Uploader(resources.services)
+        self._store = resources.services.store
         self._tasks = tasks
         self._offload = resources.context.offload
         # A partition is in at most one of these queues.
@@ -265,7 +267,7 @@ class Committer:
 
     async def _flush_segment(self, flush: _Flush, committed: asyncio.Event) -> None:
         ((partition, end_offset),) = flush.ends.items()
-        with suppress(StoreError):
+        with suppress(StoreError), self._store.waits.begin(UPLOAD, True, AWAITED_SECONDS):
             await self.sealer.seal_up_to(partition, end_offset)
         if partition.sealed_end < end_offset:  # the ordinary path retries, and continues during a handover
             await self._flush_object(flush, (), committed)

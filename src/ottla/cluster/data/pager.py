@@ -86,10 +86,11 @@ class Pager:
         async def load() -> None:
             failure = None
             try:
-                async with partition.history.lock:
-                    pages = await self.load_pages(partition)
-                    if page is not None and page in pages:
-                        await self.load_rows(partition, page)
+                with self._session.database.waits.begin("reading a list of old segments", True):
+                    async with partition.history.lock:
+                        pages = await self.load_pages(partition)
+                        if page is not None and page in pages:
+                            await self.load_rows(partition, page)
             except DatabaseError as error:
                 failure = KafkaStorageError(str(error))
             self._loads.pop((partition, page)).settle(failure)

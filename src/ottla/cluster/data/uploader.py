@@ -10,6 +10,7 @@ from ottla.cluster.data.tasks import LoggedBackoff
 from ottla.cluster.errors import StoreError, StoreFull
 from ottla.cluster.services import Services
 
+UPLOAD: Final = "an upload to the store"
 TIMEOUT_SECONDS: Final = 30.0
 """After this long the broker surrenders its lease, because another may be able to reach the store."""
 MIN_HEDGE_SECONDS: Final = 0.25
@@ -49,7 +50,7 @@ class Uploader:
 
     async def _put(self, key: str, payload: bytes, deadline: float) -> str:
         backoff = LoggedBackoff("an upload")
-        with self._database.retrying() as note_failure:
+        with self._database.retrying(UPLOAD) as note_failure:
             while True:
                 started_at = self._loop.time()
                 try:
@@ -57,7 +58,7 @@ class Uploader:
                 except StoreError as error:
                     if self._loop.time() >= deadline and not isinstance(error, StoreFull):
                         raise
-                    if self._store.is_in_database:  # the probe of the store is too small to notice
+                    if self._store.is_in_database:  # probes of that store write too little to find it full
                         note_failure(error)
                     await backoff.wait(error)
                 else:

@@ -141,7 +141,7 @@ class LeaseWriter:
     async def _commit_in_turn(self, attempt: Callable[[int], Awaitable[bool]], is_valid: Callable[[], bool]) -> bool:
         """While the database is full, let other commits pass, such as those of retention, which may still fit."""
         backoff = LoggedBackoff("a commit")
-        with self._services.database.retrying() as note_failure:
+        with self._services.database.retrying("a commit to the database") as note_failure:
             while True:
                 try:
                     async with self._lock:
@@ -159,7 +159,7 @@ class LeaseWriter:
         seq = self.confirmed_seq + 1
         backoff = LoggedBackoff("a commit")
         is_unknown = False
-        with self._services.database.retrying() as note_failure:
+        with self._services.database.retrying("a commit to the database") as note_failure:
             while True:
                 try:
                     if (is_unknown and await self._resolve()) or await attempt(seq):

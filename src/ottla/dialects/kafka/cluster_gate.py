@@ -5,7 +5,7 @@ the frequent ones only if they name a partition that is not served here.
 
 Produce also waits for loads, handovers, the lease and backpressure. A log accepts any sequence from a producer that it
 does not know, so rejecting one batch and accepting the next would lose the first. For the same reason, a wait that
-expires closes the connection.
+expires closes the connection. Nothing waits for a lease that has lapsed, because another broker may be leading by then.
 """
 
 from __future__ import annotations
@@ -74,7 +74,9 @@ class ClusterGate(Interceptor):
         return (yield from run_handler(exchange))
 
     def _handle_when_renewed(self, exchange: Exchange) -> Steps[Settled]:
-        if not (yield from self._leadership.wait_until(self._lease.is_valid, self._leadership.deadline())):
+        leadership = self._leadership
+        yield from leadership.wait_until(lambda: self._lease.is_valid() or leadership.has_lapsed, leadership.deadline())
+        if not self._lease.is_valid():
             raise CloseConnection
         return (yield from run_handler(exchange))
 
@@ -89,9 +91,13 @@ class ClusterGate(Interceptor):
         )
 
         def was_fenced() -> bool:  # which failed the connection's earlier batches
-            return incarnation_id is None or self._lease.incarnation_id != incarnation_id
+            return incarnation_id is None or self._lease.incarnation_id != incarnation_id or leadership.has_lapsed
 
-        while (yield from self._wait_for_partitions(exchange, deadline)) and not was_fenced():
+        while (
+            not leadership.has_lapsed
+            and (yield from self._wait_for_partitions(exchange, deadline))
+            and not was_fenced()
+        ):
             if self._accepts_records():
                 return (yield from run_handler(exchange))
             if not (yield from leadership.wait_until(lambda: was_fenced() or self._accepts_records(), deadline)):

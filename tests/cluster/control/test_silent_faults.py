@@ -1,0 +1,187 @@
+"""Faults that raise no error: links that lose all packets or the large ones, services that hang, and wrong clocks."""
+
+import asyncio
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from ottla.cluster.control.peers import OVERDUE_SECONDS
+from ottla.cluster.database import AWAITED_SECONDS
+from ottla.cluster.database_store import DatabaseStore
+from ottla.cluster.errors import StoreError
+from ottla.cluster.tools.health import read_health
+from ottla.errors import NotLeaderOrFollower
+from ottla.health import ProblemKind
+from ottla.model import TopicPartition
+from tests.cluster.control.harness import LARGE, clustered, until_reported
+from tests.cluster.proxy import Proxy
+from tests.support.batches import batch
+from tests.support.polling import until
+from tests.support.wire import produce_request
+
+STORE = "ottla.cluster.store"
+
+
+def hangs(node, seconds=AWAITED_SECONDS):
+    """Let the limit pass for all that the broker waits for, and return the resulting problems."""
+    for _ in range(seconds + 1):
+        node.broker.health.waits.tick()
+    return "; ".join(one.message for one in node.broker.health.problems() if one.kind == ProblemKind.HANG)
+
+
+@clustered
+async def test_clients_are_sent_away_when_the_lease_lapses(nodes, database_store, monkeypatch):
+    monkeypatch.setattr("ottla.cluster.control.plane.GRACE_SECONDS", 0)
+    node = await nodes.start(1)
+    await node.wire.create("t")
+    await node.wire.append("t", b"first")
+    request, pending, lease_id = produce_request({"t": {0: batch(b"v")}}), node.wire.peer, node.lease.incarnation_id
+    request.timeout_ms = 600_000
+    node.proxy.requests.clear()
+    pending.send(request, 12)
+    await until(lambda: node.broker.partition("t", 0).offsets().log_end_offset == 2)
+
+    node.control.on_renewed(0)
+    assert await pending.is_ended()
+    monkeypatch.setattr("ottla.dialects.kafka.cluster_gate.MAX_PRODUCE_WAIT_SECONDS", 600)
+    response = await (await node.wire.connect()).request(request, 12)
+    assert response.responses[0].partition_responses[0].error_code == NotLeaderOrFollower.code
+
+    node.proxy.restore()
+    node.control.on_renewed(time.monotonic() + 60)
+    response = await (await node.wire.connect()).request(request, 12)
+    assert response.responses[0].partition_responses[0].base_offset == 2
+    assert node.lease.incarnation_id == lease_id, "an outage of the database moved the partitions"
+
+
+@clustered
+async def test_a_write_that_hangs_is_an_outage_although_the_probes_pass(nodes, database_store, monkeypatch):
+    node, released, put = await nodes.start(1), asyncio.Event(), DatabaseStore.put
+    await node.wire.create("t")
+
+    async def hang(*arguments):
+        await released.wait()
+        await put(*arguments)
+
+    monkeypatch.setattr(DatabaseStore, "put", hang)
+    writing = asyncio.create_task(node.wire.append("t", LARGE))
+    await until(lambda: "an upload to the store has not finished" in hangs(node))
+    assert node.server.readiness_problems()
+    async with node.control.leadership.log.leadership.writer._session.use():
+        released.set()
+        await until(lambda: "a commit to the database has not finished" in hangs(node))
+    await writing
+    await until(lambda: not node.server.readiness_problems())
+
+
+@clustered
+async def test_downloads_that_keep_failing_are_an_outage_until_nobody_retries(nodes, database_store, monkeypatch):
+    async def refuse(*_):
+        raise StoreError("refused")
+
+    node = await nodes.start(1)
+    await node.wire.create("t")
+    await node.wire.append("t", b"old")
+    led = node.control.leadership.log.led(TopicPartition("t", 0))
+    led.log.roll()
+    await until(lambda: led.sealed_end == 1)
+    led.evict(1)
+    monkeypatch.setattr(DatabaseStore, "get_range", refuse)
+    assert (await node.wire.fetch("t", 0, max_wait_ms=60_000)).error_code
+    assert "a download of old records has not finished" in hangs(node)
+
+    monkeypatch.setattr("ottla.cluster.repeated_wait.RETRY_SECONDS", 0)
+    await node.wire.fetch("t", 0, max_wait_ms=60_000)
+    await until(lambda: not node.server.readiness_problems())
+
+
+async def stays_out_until_repaired(nodes, faulty, healthy, proxy, reason):
+    await until(lambda: len(healthy.led("t")) == 2)
+    await until_reported(nodes, reason)
+    assert not await faulty.control._monitor._can_work()
+    assert faulty.server.readiness_problems() and not faulty.control.is_member
+    proxy.restore()
+    await until(lambda: faulty.led("t") and not faulty.server.readiness_problems())
+
+
+@pytest.mark.parametrize("direction", ["requests", "responses"])
+@clustered
+async def test_a_broker_that_loses_large_packets_of_the_database_yields(
+    nodes, database_store, frequent_checks, monkeypatch, direction
+):
+    faulty, healthy = await nodes.start_all(2)
+    await healthy.wire.create("t", partitions=2)
+    probe = faulty.control._monitor._other_session.probe
+    monkeypatch.setattr(faulty.control._monitor._other_session, "probe", lambda size, *_: probe(size, 0.2))
+    faulty.proxy.lose_large_packets(getattr(faulty.proxy, direction))
+    await stays_out_until_repaired(nodes, faulty, healthy, faulty.proxy, "cannot exchange 16 KiB with the database")
+
+
+@clustered
+async def test_a_broker_that_loses_large_packets_of_the_store_yields(nodes, seaweedfs, frequent_checks, monkeypatch):
+    proxy = nodes.cleanup.enter_context(Proxy(seaweedfs.port))
+    faulty, healthy = await asyncio.gather(nodes.start(1, {STORE: proxy.route(nodes.services[STORE])}), nodes.start(2))
+    await healthy.wire.create("t", partitions=2)
+    (partition,) = await until(lambda: faulty.led("t"))
+    proxy.lose_large_packets(proxy.requests)
+    monkeypatch.setattr("ottla.cluster.control.monitor.PROBE_SECONDS", 0.5)
+    writing = asyncio.create_task(faulty.wire.append("t", LARGE, partition=partition))
+    await until(lambda: "an upload to the store" in hangs(faulty))
+    await stays_out_until_repaired(nodes, faulty, healthy, proxy, "did not respond")
+    await asyncio.gather(writing, return_exceptions=True)
+
+
+@clustered
+async def test_a_link_that_loses_large_packets_makes_a_peer_unreachable(nodes, database_store, monkeypatch):
+    sender, receiver = await nodes.start_all(2)
+    watched = await until(lambda: sender.control._keeper.watched.get(receiver.control.metadata.lease_id))
+    proxy = nodes.cleanup.enter_context(Proxy(watched.peer.port))
+    watched.peer = watched.peer._replace(port=proxy.port)
+    await until(lambda: sender.broker.image.broker(2))
+    assert await sender.control.find_unreachable_peers() == []
+    proxy.lose_large_packets(proxy.requests)
+    monkeypatch.setattr("ottla.cluster.control.peer_network.PROBE_SECONDS", 0.2)
+    assert await sender.control.find_unreachable_peers() == [f"broker 2 at 127.0.0.1:{proxy.port}"]
+
+
+@clustered
+async def test_requests_that_a_peer_keeps_losing_are_a_problem_although_its_probe_passes(
+    nodes, database_store, monkeypatch
+):
+    sender, receiver = await nodes.start_all(2)
+    await sender.wire.create("t", partitions=2)
+    (number,) = await until(lambda: receiver.led("t"))
+
+    async def ask():
+        reply = asyncio.Future()
+        sender.broker.peers.end_offset(TopicPartition("t", number), reply.set_result)
+        return await reply == 0
+
+    with monkeypatch.context() as patch:
+        patch.setattr(sender.control.network, "send", lambda _node, _request, done: done(None))
+        assert not await ask()
+        assert "a request to broker 2 (ListOffsetsRequest) has not finished" in hangs(sender, OVERDUE_SECONDS)
+    await until(ask)
+    assert "a request to broker 2" not in hangs(sender, OVERDUE_SECONDS)
+
+
+@pytest.mark.parametrize(("seconds", "words"), [(600, "ahead of"), (-600, "behind")])
+@clustered
+async def test_health_warns_of_a_wrong_clock(nodes, database_store, frequent_checks, monkeypatch, seconds, words):
+    await nodes.start(1)
+
+    async def warnings():
+        health = await nodes.tool(read_health)
+        assert health.problems == []
+        return health.warnings
+
+    async def is_corrected():
+        return not await warnings()
+
+    with monkeypatch.context() as patch:
+        wrong = SimpleNamespace(time=lambda: time.time() + seconds, monotonic=time.monotonic)
+        patch.setattr("ottla.cluster.control.monitor.time", wrong)
+        (warning,) = await until(warnings)
+    assert warning.startswith("broker 1: the clock is ") and f"s {words} the database's" in warning
+    await until(is_corrected)
