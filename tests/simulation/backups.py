@@ -13,7 +13,7 @@ from random import Random
 from unittest.mock import patch
 
 from ottla.storage.backup import responder
-from ottla.storage.backup.create import Creation
+from ottla.storage.backup.create import BackupWriter
 from ottla.storage.backup.files import BackupError
 from ottla.storage.backup.manifest import read_manifest
 from ottla.storage.backup.restore import restore
@@ -90,9 +90,9 @@ def log_dirs(world):
 
 
 def creating(world, files):
-    """Return the `Creation` and its steps."""
-    creation = Creation(files, world.loop, BACKUP, lambda _: lambda _: None)
-    return creation, creation.run(log_dirs(world), lambda _: ())
+    """Return the `BackupWriter` and its steps."""
+    writer = BackupWriter(files, world.loop, BACKUP, lambda _: lambda _: None)
+    return writer, writer.run(log_dirs(world), lambda _: ())
 
 
 def restore_to(world, backup_disk, disk):
@@ -113,7 +113,7 @@ class Backup:
 
     def __init__(self, world, seconds_per_step=0.001):
         self.files = CommandFiles(new_disk(world.loop), lambda: world.machine.disk)
-        self.creation, self._steps = creating(world, self.files)
+        self.writer, self._steps = creating(world, self.files)
         self.seconds_per_step = seconds_per_step
         self._world = world
         self._knowledge = None
@@ -173,7 +173,7 @@ async def backup(world, auditor):
 
     async def attempt(one):
         await one.run()
-        if not one.creation.offline:
+        if not one.writer.offline:
             one.audit()
 
     first, faults = Backup(world, random.choice((0.001, 0.3))), Faults(world, (*world.excluded, "client_death"))

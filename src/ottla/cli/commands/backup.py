@@ -20,9 +20,9 @@ from ottla.cli.serve import serve_parser
 from ottla.cli.serve_config import read_config
 from ottla.clock import SystemClock
 from ottla.config.broker_config import BrokerConfig
-from ottla.storage.backup.create import IN_CLUSTER, Creation, StartProgress
+from ottla.storage.backup.create import IN_CLUSTER, BackupWriter, StartProgress
 from ottla.storage.backup.files import BackupError, LocalBackupFiles
-from ottla.storage.backup.manifest import Manifest, read_manifest
+from ottla.storage.backup.manifest import BackupManifest, read_manifest
 from ottla.storage.backup.restore import Damaged, adopt_snapshot, restore_in_place
 from ottla.storage.backup.restore import restore as restore_backup
 from ottla.storage.backup.restore import verify as verify_backup
@@ -65,22 +65,22 @@ def create(directory: str, properties: str | None, data: str | None, as_json: bo
     def work() -> int:
         config = _read_config(properties, data)
         with _reporting(as_json), transfer_progress() as start_progress:
-            creation = Creation(
+            writer = BackupWriter(
                 LocalBackupFiles(), SystemClock(), _normalize(directory), partial(_start_politely, start_progress)
             )
-            with closing(creation.run(directory_paths(config), _registered_ids, format_retention(config))) as steps:
+            with closing(writer.run(directory_paths(config), _registered_ids, format_retention(config))) as steps:
                 for seconds in steps:
                     if seconds:
                         time.sleep(seconds)
-        summary = {**_describe(directory, creation.manifest), "shared_bytes": creation.shared_bytes}
+        summary = {**_describe(directory, writer.manifest), "shared_bytes": writer.shared_bytes}
         if as_json:
-            print_json({**summary, "offline_partitions": creation.offline})
-        say(f"created {_summarize(directory, creation.manifest)}")
-        if creation.shared_bytes:
-            say(f"{_size(creation.shared_bytes)} are hard links to the broker's files: copy the backup to another disk")
-        for partition in creation.offline:
+            print_json({**summary, "offline_partitions": writer.offline})
+        say(f"created {_summarize(directory, writer.manifest)}")
+        if writer.shared_bytes:
+            say(f"{_size(writer.shared_bytes)} are hard links to the broker's files: copy the backup to another disk")
+        for partition in writer.offline:
             say_error(f"{partition} is offline and was copied as it is; see the broker's log, and keep earlier backups")
-        return 1 if creation.offline else 0
+        return 1 if writer.offline else 0
 
     run_blocking(work)
 
@@ -200,7 +200,7 @@ def _normalize(path: str) -> str:
     return os.path.normpath(path).replace(os.sep, "/")
 
 
-def _describe(directory: str, manifest: Manifest | None) -> dict[str, object]:
+def _describe(directory: str, manifest: BackupManifest | None) -> dict[str, object]:
     """A snapshot has no manifest."""
     return {
         "backup": directory,
@@ -211,7 +211,7 @@ def _describe(directory: str, manifest: Manifest | None) -> dict[str, object]:
     }
 
 
-def _summarize(directory: str, manifest: Manifest) -> str:
+def _summarize(directory: str, manifest: BackupManifest) -> str:
     hours = max(0, time.time() - manifest.time_ms / 1000) // 3600
     age = count_text(int(hours // 24), "day") if hours >= _HOURS_IN_TWO_DAYS else count_text(int(hours), "hour")
     taken = f"{datetime.fromtimestamp(manifest.time_ms / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"

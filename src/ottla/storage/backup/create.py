@@ -23,10 +23,10 @@ from ottla.storage.backup.files import (
     sync_all,
     write_chunks,
 )
-from ottla.storage.backup.manifest import Entry, Manifest, prefixes, write_manifest
+from ottla.storage.backup.manifest import BackupManifest, StoredFile, prefixes, write_manifest
+from ottla.storage.backup.request import HoldRequest, Pausing, post
 from ottla.storage.backup.responder import LAST_BACKUP_FILE
-from ottla.storage.backup.session import Pausing, Session, post
-from ottla.storage.backup.state import RETENTION_FILE, STATE_FILE, State, check_usable, write_state
+from ottla.storage.backup.state import RETENTION_FILE, STATE_FILE, CopyState, check_usable, write_state
 from ottla.storage.fs.file_names import is_log_file
 from ottla.storage.journal.file import unapplied_names
 from ottla.storage.journal.layout import FILE_NAME as JOURNAL
@@ -57,10 +57,10 @@ StartProgress = Callable[[int], Callable[[int], None]]
 """Takes a total in bytes, and returns the function that advances towards it."""
 
 
-class Creation:
+class BackupWriter:
     """One backup. After `run`, the attributes tell more about it."""
 
-    manifest: Manifest
+    manifest: BackupManifest
 
     def __init__(self, files: BackupFiles, clock: Clock, backup: str, start_progress: StartProgress) -> None:
         self.was_running = False
@@ -72,8 +72,8 @@ class Creation:
         self._backup = backup
         self._start_progress = start_progress
         self._advance: Callable[[int], None] = lambda _: None
-        self._session: Session | None = None
-        self._entries: dict[str, Entry] = {}
+        self._request: HoldRequest | None = None
+        self._entries: dict[str, StoredFile] = {}
         """A linked file has no hash until the hold has ended."""
 
     def run(
@@ -87,12 +87,12 @@ class Creation:
         files = self._files
         directories, home = self._find_directories(paths)
         sources = dict(zip(prefixes(len(paths)), directories, strict=True))
-        with filling(files, [self._backup], State.INCOMPLETE_BACKUP):
+        with filling(files, [self._backup], CopyState.INCOMPLETE_BACKUP):
             with suppress(PermissionError):  # a mounted volume; the metadata's directory is private anyway
                 files.make_private(self._backup)
             for prefix in filter(None, sources):
                 files.make_directory(self._path(prefix))
-                write_state(files, self._path(prefix), State.INCOMPLETE_BACKUP)
+                write_state(files, self._path(prefix), CopyState.INCOMPLETE_BACKUP)
             with ExitStack() as locks:
                 self.was_running = not all(self._keep_brokers_out(path, locks) for path in paths)
                 if self.was_running:
@@ -102,7 +102,7 @@ class Creation:
                     _check_complete(directories, set(map(format_uuid, find_registered(home.path))), is_exact=False)
                     time_ms = yield from self._copy_stopped(sources, home, retention)
             assert home.meta is not None
-            self.manifest = Manifest(__version__, time_ms, home.meta.cluster_id, len(paths), self._entries)
+            self.manifest = BackupManifest(__version__, time_ms, home.meta.cluster_id, len(paths), self._entries)
             yield from self._seal(self.manifest)
         if self.was_running and not self.offline:
             with suppress(OSError):  # the backup is complete, and the metric errs on the safe side
@@ -159,21 +159,21 @@ class Creation:
         return self._clock.wall_ms()
 
     def _copy_running(self, sources: dict[str, LocalLogDirectory], home: LocalLogDirectory) -> Pausing[int]:
-        with closing(Session(self._files, self._clock, home.path)) as session:
-            cuts, time_ms = yield from session.begin()
+        with closing(HoldRequest(self._files, self._clock, home.path)) as request:
+            cuts, time_ms = yield from request.begin()
             _check_complete(sources.values(), set(cuts), is_exact=True)
             logs = [log for cut in cuts.values() for log in cut.logs]
             self.offline = [f"{log.topic}-{log.partition}" for log in logs if log.is_offline]
             self._advance = self._start_progress(sum(size for log in logs for _, size, _ in growing_files(log)))
-            self._session = session
+            self._request = request
             try:
                 for prefix, directory in sources.items():
                     yield from self._copy_directory(directory, cuts[directory_key(directory)], prefix)
             except FileNotFoundError as error:
-                yield from session.end()  # raises if the hold has ended, which says more
+                yield from request.end()  # raises if the hold has ended, which says more
                 raise BackupError(f"{error.filename} has vanished during the backup; try again") from error
-            self._session = None
-            yield from session.end()
+            self._request = None
+            yield from request.end()
         return time_ms
 
     def _copy_directory(self, directory: LocalLogDirectory, cut: DirectoryCut, prefix: str) -> Pausing[None]:
@@ -226,14 +226,14 @@ class Creation:
             self._files.link(source, self._path(name))
         except OSError:
             return False
-        self._entries[name] = Entry(size_bytes, self._files.modified_ms(self._path(name)), "")
+        self._entries[name] = StoredFile(size_bytes, self._files.modified_ms(self._path(name)), "")
         return True
 
     def _copy(self, source: str, name: str, size_bytes: int) -> Pausing[None]:
         check_space(self._files, self._backup, size_bytes)
         modified_ms = self._files.modified_ms(source)
         chunks = write_chunks(self._files, self._path(name), read_chunks(self._files, source, size_bytes))
-        self._entries[name] = Entry(size_bytes, modified_ms, (yield from self._hash(chunks)))
+        self._entries[name] = StoredFile(size_bytes, modified_ms, (yield from self._hash(chunks)))
         self._files.set_modified_ms(self._path(name), modified_ms)
 
     def _copy_whole(self, source: str, name: str) -> Pausing[None]:
@@ -248,7 +248,7 @@ class Creation:
         self._files.make_directory(os.path.dirname(path))
         self._files.write(path, data)
         self._files.set_modified_ms(path, modified_ms)
-        self._entries[name] = Entry(len(data), modified_ms, hashlib.sha256(data).hexdigest())
+        self._entries[name] = StoredFile(len(data), modified_ms, hashlib.sha256(data).hexdigest())
 
     def _hash(self, chunks: Iterator[bytes]) -> Pausing[str]:
         digest = hashlib.sha256()
@@ -260,10 +260,10 @@ class Creation:
         return digest.hexdigest()
 
     def _keep_hold(self) -> None:
-        if self._session is not None:
-            self._session.note_progress()
+        if self._request is not None:
+            self._request.note_progress()
 
-    def _seal(self, manifest: Manifest) -> Pausing[None]:
+    def _seal(self, manifest: BackupManifest) -> Pausing[None]:
         """The state of the top directory changes last, and makes this a backup."""
         for name, entry in self._entries.items():
             if not entry.sha256:
@@ -271,12 +271,14 @@ class Creation:
                 self._entries[name] = entry._replace(sha256=sha256)
                 self.shared_bytes += entry.size_bytes
         sync_all(self._files, [self._path(name) for name in self._entries])
-        marked, state = list(dict.fromkeys([*prefixes(manifest.directories), ""])), f"{State.BACKUP}\n".encode()
+        marked, state = list(dict.fromkeys([*prefixes(manifest.directories), ""])), f"{CopyState.BACKUP}\n".encode()
         for prefix in marked:
-            self._entries[prefix + STATE_FILE] = Entry(len(state), manifest.time_ms, hashlib.sha256(state).hexdigest())
+            self._entries[prefix + STATE_FILE] = StoredFile(
+                len(state), manifest.time_ms, hashlib.sha256(state).hexdigest()
+            )
         write_manifest(self._files, self._backup, manifest)
         for prefix in marked:
-            write_state(self._files, self._path(prefix), State.BACKUP)
+            write_state(self._files, self._path(prefix), CopyState.BACKUP)
 
     def _path(self, name: str) -> str:
         return f"{self._backup}/{name}".removesuffix("/")

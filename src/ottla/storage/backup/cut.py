@@ -6,7 +6,7 @@ are described from memory. The others cannot change until they are opened, so a 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -65,8 +65,8 @@ def directory_key(directory: LocalLogDirectory) -> str:
 def find_unsettled(manager: LogManager) -> str | None:
     """Say what must finish before the cut, because it changes files although they are held."""
     for partition, log in manager.loader.opened.items():
-        if log.is_deleting or log.is_swapping or log.directory.endswith(FUTURE_SUFFIX):
-            return f"retention, compaction or a move is still renaming the files of {partition}"
+        if log.is_swapping or log.directory.endswith(FUTURE_SUFFIX):
+            return f"compaction or a move is still renaming the files of {partition}"
     offline = manager.health.offline_partitions()
     for partition, location in manager.loader.registry.by_partition.items():
         if not location.is_clean and location.removal is None and partition not in offline:
@@ -74,21 +74,32 @@ def find_unsettled(manager: LogManager) -> str | None:
     return None
 
 
-def scan_logs(filesystem: FileSystem, paths: Iterable[tuple[PartitionLocation, str]], scans: Scans) -> None:
-    """Runs on a thread. Raises `OSError`."""
-    for location, path in paths:
-        with suppress(FileNotFoundError):  # not created yet, or deleted meanwhile
-            scans[location] = _scan(filesystem, path)
+def plan_scan(manager: LogManager, filesystem: FileSystem, scans: Scans) -> Callable[[], None]:
+    """Return the work for a thread, which fills `scans` and raises `OSError`."""
+    loader = manager.loader
+    logs = [
+        (partition, location, partition in loader.opened)
+        for partition, location in loader.registry.by_partition.items()
+    ]
+
+    def scan_all() -> None:
+        for partition, location, is_open in logs:
+            with suppress(FileNotFoundError):  # not created yet, or deleted meanwhile
+                scans[location] = _scan(filesystem, location.directory.partition_path(partition), is_open)
+
+    return scan_all
 
 
-def _scan(filesystem: FileSystem, path: str) -> LogFiles:
+def _scan(filesystem: FileSystem, path: str, is_open: bool) -> LogFiles:
+    """The segments of an open log are left out, because retention may still be renaming some."""
+
     def sizes(suffix: str) -> list[tuple[int, int]]:
         return [(one, filesystem.size(f"{path}/{format_offset(one)}{suffix}")) for one in file_offsets(names, suffix)]
 
     names = filesystem.list(path)
     # The index first: it must not reach beyond the segments.
     positions_bytes = filesystem.size(f"{path}/{POSITIONS_NAME}") if POSITIONS_NAME in names else None
-    return LogFiles(sizes(LOG_SUFFIX), sizes(JAFKA_SUFFIX), positions_bytes)
+    return LogFiles([] if is_open else sizes(LOG_SUFFIX), sizes(JAFKA_SUFFIX), positions_bytes)
 
 
 def take_cut(
@@ -113,7 +124,7 @@ def take_cut(
         if location.removal is None:
             files = scans.get(location, _NO_FILES)
             if partition in in_jafka:
-                files = _scan(filesystem, location.directory.partition_path(partition))
+                files = _scan(filesystem, location.directory.partition_path(partition), partition in opened)
             topic_id = location.topic_id if location.is_id_stored else ZERO_TOPIC_ID
             cuts[location.directory].logs.append(describe(partition, topic_id, files, location.is_created))
     served = {partition: location for partition, location in locations.items() if location.removal is None}
@@ -139,7 +150,7 @@ def is_copied_whole(log: LogCut, name: str) -> bool:
         return False
     if not name[0].isdigit() or (log.is_offline and log.end_offset < 0):
         return True
-    offset, active_offset = int(name[:OFFSET_DIGITS]), log.files.segments[-1][0] if log.files.segments else -1
+    offset, segments = int(name[:OFFSET_DIGITS]), log.files.segments
     if name.endswith(".checkpoint"):  # a snapshot of the metadata
         return offset <= log.end_offset
-    return offset <= active_offset if name.endswith(SNAPSHOT_SUFFIX) else offset < active_offset
+    return bool(segments) and segments[0][0] <= offset < segments[-1][0] + name.endswith(SNAPSHOT_SUFFIX)

@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import Final, Protocol
 
 from ottla.storage.backup.responder import spare_bytes
-from ottla.storage.backup.state import STATE_FILE, State, read_state, write_state
+from ottla.storage.backup.state import STATE_FILE, CopyState, read_state, write_state
 from ottla.storage.fs.files import File, FileSystem, LocalFileSystem, Lock
 from ottla.storage.fs.volumes import sync_crowded_volumes
 from ottla.storage.logdir.directory import LOCK_FILE, is_system_name
@@ -127,7 +127,7 @@ def lock_directory(files: BackupFiles, directory: str) -> Lock:
 
 
 @contextmanager
-def filling(files: BackupFiles, directories: Sequence[str], state: State) -> Iterator[None]:
+def filling(files: BackupFiles, directories: Sequence[str], state: CopyState) -> Iterator[None]:
     """Lock empty directories and mark them as incomplete. What an earlier attempt, or this one, leaves is removed."""
     for path in directories:
         names = own_names(files, path) if files.exists(path) else []

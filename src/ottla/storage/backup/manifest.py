@@ -13,27 +13,27 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from ottla.storage.backup.files import BackupError
-from ottla.storage.backup.state import State, read_state
+from ottla.storage.backup.state import CopyState, read_state
 from ottla.storage.fs.files import FileSystem
 
 MANIFEST_FILE: Final = "ottla-backup.json"
 VERSION: Final = 1
 
 
-class Entry(NamedTuple):
+class StoredFile(NamedTuple):
     size_bytes: int
     modified_ms: int
     """Retention may depend on it, and some ways of sending files lose it."""
     sha256: str
 
 
-class Manifest(NamedTuple):
+class BackupManifest(NamedTuple):
     release: str
     time_ms: int
     cluster_id: str
     directories: int
     """How many log directories it has. Several are in the subdirectories `0`, `1` and so on."""
-    files: dict[str, Entry]
+    files: dict[str, StoredFile]
     """By relative path."""
 
     @property
@@ -46,17 +46,17 @@ def prefixes(directories: int) -> list[str]:
     return [""] if directories == 1 else [f"{number}/" for number in range(directories)]
 
 
-def write_manifest(filesystem: FileSystem, backup: str, manifest: Manifest) -> None:
+def write_manifest(filesystem: FileSystem, backup: str, manifest: BackupManifest) -> None:
     entries = {name: entry._asdict() for name, entry in sorted(manifest.files.items())}
     fields = {"version": VERSION, **manifest._asdict(), "files": entries}
     text = json.dumps({**fields, "checksum": _checksum(fields)}, indent=1)
     filesystem.replace(f"{backup}/{MANIFEST_FILE}", f"{text}\n".encode())
 
 
-def read_manifest(filesystem: FileSystem, backup: str) -> Manifest:
+def read_manifest(filesystem: FileSystem, backup: str) -> BackupManifest:
     """Raises `BackupError` unless this is a complete backup with an intact manifest, or `OSError`."""
     path = f"{backup}/{MANIFEST_FILE}"
-    if read_state(filesystem, backup) == State.INCOMPLETE_BACKUP:
+    if read_state(filesystem, backup) == CopyState.INCOMPLETE_BACKUP:
         raise BackupError(f"{backup} is an incomplete backup; run `ottla backup create` again")
     if not filesystem.exists(path):
         raise BackupError(f"{path} is missing; specify a directory that `ottla backup create` has written")
@@ -66,8 +66,8 @@ def read_manifest(filesystem: FileSystem, backup: str) -> Manifest:
             raise ValueError("its checksum does not match")
         if fields["version"] != VERSION:
             raise BackupError(f"{path} has version {fields['version']} (expected {VERSION}); upgrade Ottla to read it")
-        entries = {name: Entry(*(one[key] for key in Entry._fields)) for name, one in fields["files"].items()}
-        manifest = Manifest(*(fields[key] for key in Manifest._fields))._replace(files=entries)
+        entries = {name: StoredFile(*(one[key] for key in StoredFile._fields)) for name, one in fields["files"].items()}
+        manifest = BackupManifest(*(fields[key] for key in BackupManifest._fields))._replace(files=entries)
         for name, entry in entries.items():
             if re.search(r"(?:^|/)\.{0,2}(?:/|$)|[\\:\0]", name) or list(map(type, entry)) != [int, int, str]:
                 raise ValueError(f"its entry {name!r} is invalid")

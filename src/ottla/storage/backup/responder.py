@@ -26,7 +26,7 @@ from ottla.clock import Clock, Timer, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Offload
 from ottla.random_ids import random_uuid
-from ottla.storage.backup.cut import Scans, directory_key, find_unsettled, scan_logs, take_cut
+from ottla.storage.backup.cut import Scans, directory_key, find_unsettled, plan_scan, take_cut
 from ottla.storage.backup.state import RETENTION_FILE, format_retention
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.logdir.directory import LocalLogDirectory
@@ -202,10 +202,8 @@ class BackupResponder:
     def _prepare_cut(self, session: _Session) -> None:
         unsettled = find_unsettled(self._manager)
         if unsettled is None:
-            locations = self._manager.loader.registry.by_partition.items()
-            paths = [(location, location.directory.partition_path(partition)) for partition, location in locations]
             scans: Scans = {}
-            self._submit(partial(scan_logs, self._filesystem, paths, scans), partial(self._cut, session, scans))
+            self._submit(plan_scan(self._manager, self._filesystem, scans), partial(self._cut, session, scans))
         elif self._clock.monotonic() - session.began > SETTLE_SECONDS:
             self._hold.end(f"after {SETTLE_SECONDS} s, {unsettled}")
 

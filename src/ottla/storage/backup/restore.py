@@ -18,8 +18,8 @@ from ottla.storage.backup.files import (
     sync_all,
     write_chunks,
 )
-from ottla.storage.backup.manifest import MANIFEST_FILE, Entry, Manifest, prefixes
-from ottla.storage.backup.state import STATE_FILE, State, check_usable, write_state
+from ottla.storage.backup.manifest import MANIFEST_FILE, BackupManifest, StoredFile, prefixes
+from ottla.storage.backup.state import STATE_FILE, CopyState, check_usable, write_state
 from ottla.storage.logdir.directory import BOOT_ID, CLUSTER_CACHE_MARKER, META_PROPERTIES
 from ottla.storage.tools.finding import Finding
 
@@ -29,13 +29,17 @@ Advance = Callable[[int], None]
 class Damaged(BackupError):
     """The files of a backup differ from its manifest."""
 
-    def __init__(self, backup: str, manifest: Manifest, findings: list[Finding]) -> None:
+    def __init__(self, backup: str, manifest: BackupManifest, findings: list[Finding]) -> None:
         super().__init__(f"{backup} differs from its manifest; fetch it again, or use another backup")
         self.backup, self.manifest, self.findings = backup, manifest, findings
 
 
 def verify(
-    files: BackupFiles, backup: str, manifest: Manifest, advance: Advance, targets: Mapping[str, str] | None = None
+    files: BackupFiles,
+    backup: str,
+    manifest: BackupManifest,
+    advance: Advance,
+    targets: Mapping[str, str] | None = None,
 ) -> None:
     """Raise `Damaged` with every changed, missing and extra file. Until the first, those in `targets` are copied."""
     directories = {name[:at] for name in manifest.files for at, letter in enumerate(name) if letter == "/"}
@@ -58,7 +62,7 @@ def _walk(files: BackupFiles, backup: str, prefix: str, directories: set[str]) -
             yield prefix + name
 
 
-def _check_file(files: BackupFiles, path: str, entry: Entry, target: str | None, advance: Advance) -> str | None:
+def _check_file(files: BackupFiles, path: str, entry: StoredFile, target: str | None, advance: Advance) -> str | None:
     if not files.exists(path) or files.is_directory(path):
         return "is missing"
     if (size_bytes := files.size(path)) != entry.size_bytes:
@@ -75,7 +79,9 @@ def _check_file(files: BackupFiles, path: str, entry: Entry, target: str | None,
     return None if digest.hexdigest() == entry.sha256 else "has changed: its SHA-256 differs"
 
 
-def restore(files: BackupFiles, backup: str, manifest: Manifest, directories: Sequence[str], advance: Advance) -> None:
+def restore(
+    files: BackupFiles, backup: str, manifest: BackupManifest, directories: Sequence[str], advance: Advance
+) -> None:
     """Copy a backup into empty log directories, which a broker refuses until they are complete."""
     if len(directories) != manifest.directories:
         raise BackupError(
@@ -86,12 +92,12 @@ def restore(files: BackupFiles, backup: str, manifest: Manifest, directories: Se
         if any(is_inside(path, other) for other in (backup, *directories[:number], *directories[number + 1 :])):
             raise BackupError(f"{path} is inside the backup or another log directory; choose another place")
     targets = _targets(manifest, directories)
-    with filling(files, directories, State.INCOMPLETE_RESTORE):
+    with filling(files, directories, CopyState.INCOMPLETE_RESTORE):
         verify(files, backup, manifest, advance, targets)
         _finish(files, manifest, targets, directories)
 
 
-def restore_in_place(files: BackupFiles, backup: str, manifest: Manifest, advance: Advance) -> list[str]:
+def restore_in_place(files: BackupFiles, backup: str, manifest: BackupManifest, advance: Advance) -> list[str]:
     """Turn a backup itself into log directories, and return their paths."""
     directories = [f"{backup}/{prefix}".removesuffix("/") for prefix in prefixes(manifest.directories)]
     with ExitStack() as locks:
@@ -114,12 +120,12 @@ def adopt_snapshot(files: BackupFiles, directory: str) -> None:
     lock = lock_directory(files, directory)
     try:
         files.remove(f"{directory}/{BOOT_ID}")
-        write_state(files, directory, State.RESTORED)
+        write_state(files, directory, CopyState.RESTORED)
     finally:
         lock.release()
 
 
-def _targets(manifest: Manifest, directories: Sequence[str]) -> dict[str, str]:
+def _targets(manifest: BackupManifest, directories: Sequence[str]) -> dict[str, str]:
     """Return the place of each file in the log directories."""
     return {
         name: f"{directory}/{name.removeprefix(prefix)}"
@@ -129,10 +135,12 @@ def _targets(manifest: Manifest, directories: Sequence[str]) -> dict[str, str]:
     }
 
 
-def _finish(files: BackupFiles, manifest: Manifest, targets: Mapping[str, str], directories: Sequence[str]) -> None:
+def _finish(
+    files: BackupFiles, manifest: BackupManifest, targets: Mapping[str, str], directories: Sequence[str]
+) -> None:
     for name, path in targets.items():
         if files.modified_ms(path) != manifest.files[name].modified_ms:
             files.set_modified_ms(path, manifest.files[name].modified_ms)
     sync_all(files, list(targets.values()))
     for path in directories:
-        write_state(files, path, State.RESTORED)
+        write_state(files, path, CopyState.RESTORED)

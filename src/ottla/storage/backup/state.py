@@ -33,7 +33,7 @@ _RETENTION_SETTINGS: Final = (
 _log = logging.getLogger(__name__)
 
 
-class State(StrEnum):
+class CopyState(StrEnum):
     INCOMPLETE_BACKUP = "incomplete backup"
     BACKUP = "backup"
     INCOMPLETE_RESTORE = "incomplete restore"
@@ -42,12 +42,12 @@ class State(StrEnum):
 
 
 def read_state(filesystem: FileSystem, directory: str) -> str | None:
-    """Return a `State`, other text if the file is damaged, or None for an ordinary directory. Raises `OSError`."""
+    """Return a `CopyState`, other text if the file is damaged, or None for an ordinary directory. Raises `OSError`."""
     path = f"{directory}/{STATE_FILE}"
     return filesystem.read(path).decode("ascii", "replace").strip() if filesystem.exists(path) else None
 
 
-def write_state(filesystem: FileSystem, directory: str, state: State) -> None:
+def write_state(filesystem: FileSystem, directory: str, state: CopyState) -> None:
     filesystem.replace(f"{directory}/{STATE_FILE}", f"{state}\n".encode())
 
 
@@ -58,10 +58,10 @@ def check_usable(filesystem: FileSystem, directories: Iterable[str], *, is_read_
         state = None
         with suppress(PermissionError):  # opening the directory reports it, with the remedy
             state = read_state(filesystem, path)
-        if state == State.RESTORED:
+        if state == CopyState.RESTORED:
             is_restored = True
-        elif state in (State.INCOMPLETE_BACKUP, State.INCOMPLETE_RESTORE):
-            command = "create" if state == State.INCOMPLETE_BACKUP else "restore"
+        elif state in (CopyState.INCOMPLETE_BACKUP, CopyState.INCOMPLETE_RESTORE):
+            command = "create" if state == CopyState.INCOMPLETE_BACKUP else "restore"
             raise DirectoryError(f"{path} is an {state}; run `ottla backup {command}` again, or remove it")
         elif state is not None and not is_read_only:
             raise DirectoryError(

@@ -34,7 +34,7 @@ def post(files: BackupFiles, path: str, text: str) -> None:
     files.rename(f"{path}.tmp", path)
 
 
-class Session:
+class HoldRequest:
     """Call `begin`, then `note_progress` while copying, then `end`, and always `close`. Raises `BackupError`."""
 
     def __init__(self, files: BackupFiles, clock: Clock, home: str) -> None:
