@@ -49,11 +49,13 @@ def record_behaviour(home: Path, folder: Folder) -> Iterator[str]:
                 for line in differences(f"step {number} {old.get('api')} v{old.get('version')} ", old, new)
             ]
             if len(after) < len(before):
-                changes.append(f"the steps from {len(after)} on lack a value from an earlier response, and are dropped")
+                changes.insert(
+                    0, f"step {len(after)} cannot be sent or decoded, so it and the later ones are unchanged"
+                )
             if changes:
                 more = f" (and {len(changes) - 1} more)" if changes[1:] else ""
                 yield f"{area}/{recording['name']}: {changes[0]}{more}"
-            recording["steps"] = after
+            recording["steps"] = after + before[len(after) :]
         folder.write(f"{area}.jsonl.gz", recordings)
 
 
@@ -92,7 +94,7 @@ class Recording(Run):
             for step in scenario.steps:
                 try:
                     response = await self.own_response_to(step)
-                except (ValueError, KeyError):  # an earlier response lacked a value that this step needs
+                except (ValueError, KeyError):  # a value was not captured, or our codec lacks the message version
                     break
                 noted = dict(step)
                 if "response" in step:

@@ -36,7 +36,7 @@ class Folder:
 
 
 def differences(path: str, old: Json, new: Json) -> Iterator[str]:
-    """Yield a line for each value that was added, removed or changed. Rows with a `name` are matched by it."""
+    """Yield a line for each value that was added, removed or changed. Rows are matched by their name or API key."""
     if old == new:
         return
     old, new = _by_name(old), _by_name(new)
@@ -55,9 +55,10 @@ def differences(path: str, old: Json, new: Json) -> Iterator[str]:
 def _by_name(value: Json) -> Json:
     if isinstance(value, list) and value and all(isinstance(row, str) for row in value) and value == sorted(set(value)):
         return dict.fromkeys(value)
-    if isinstance(value, list) and value and all(isinstance(row, dict) and "name" in row for row in value):
-        named = {row["name"]: row for row in value}
-        return named if len(named) == len(value) else value
+    for key in ("name", "apiKey"):
+        if isinstance(value, list) and value and all(isinstance(row, dict) and key in row for row in value):
+            named = {row[key]: row for row in value}
+            return named if len(named) == len(value) else value
     return value
 
 
