@@ -35,6 +35,13 @@ STALL_LOGGER = logging.getLogger("ottla.broker.runtime.stalls")
 STALL_LOGGER.disabled = True
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config):
+    """Fail a test that hangs. In pyproject.toml, the limit would stop a user's test here that lacks pytest-timeout."""
+    if getattr(config.option, "timeout", 0) is None:
+        config.option.timeout = 120
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection():
     """Exclude the collected tests from garbage collection, where they cost half a second in each full pass."""
