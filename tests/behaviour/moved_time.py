@@ -12,10 +12,15 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack
 from typing import Any, Final
+from unittest.mock import patch
 
 GRACE_SECONDS: Final = 0.002
 """How long a byte may be on its way from one socket of the process to another."""
+
+EVERY_SECOND: Final = ("ottla.server.TICK_SECONDS", "ottla.storage.directory_watch.CHECK_SECONDS")
+"""The broker's checks for hangs and lost directories. They would cost `GRACE_SECONDS` per skipped second."""
 
 Selected = list[tuple[selectors.SelectorKey, int]]
 
@@ -85,6 +90,13 @@ class MovedTimeLoop(asyncio.SelectorEventLoop):
     def __init__(self) -> None:
         self._moving = MovingSelector()
         super().__init__(self._moving)
+        self._patches = ExitStack()
+        for interval in EVERY_SECOND:
+            self._patches.enter_context(patch(interval, 3600))
+
+    def close(self) -> None:
+        self._patches.close()
+        super().close()
 
     def time(self) -> float:
         return self._moving.now
