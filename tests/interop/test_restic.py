@@ -18,7 +18,9 @@ def test_the_nightly_job_and_the_drill_work(tmp_path, request):
         text = text.replace("/opt/ottla/bin/ottla", str(OTTLA)).replace(":19092", ":0")
         return re.sub(r"(?:(?<=[ =])|(?<=drill))/(?=etc/|var/)", f"{tmp_path}/", text)
 
-    service, timer, drill, serve = (moved(block.text) for block in left_to(page, name))
+    install, drill, serve = (moved(block.text) for block in left_to(page, name))
+    units = [ROOT / word for word in install.split() if word.startswith("contrib/")]
+    service, timer = (moved(unit.read_text()) for unit in units)
     variables = {"RESTIC_REPOSITORY": f"{tmp_path}/far", "RESTIC_PASSWORD": "test", "RESTIC_CACHE_DIR": f"{tmp_path}/c"}
     environment = os.environ | variables | {"PATH": f"{os.path.dirname(OTTLA)}:{os.environ['PATH']}"}
 

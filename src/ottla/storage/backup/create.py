@@ -130,7 +130,7 @@ class BackupWriter:
 
     def _keep_brokers_out(self, path: str, locks: ExitStack) -> bool:
         """Lock a directory as a reader. Returns False if a broker uses it."""
-        with suppress(FileNotFoundError):  # a directory in use always has the file
+        with suppress(FileNotFoundError):  # a copy may lack the file
             lock = self._files.lock_shared(f"{path}/{LOCK_FILE}")
             if lock is None:
                 return False
@@ -140,23 +140,30 @@ class BackupWriter:
     def _copy_stopped(
         self, sources: dict[str, LocalLogDirectory], home: LocalLogDirectory, retention: str
     ) -> Pausing[int]:
-        """Copy all that a broker would read, including what it needs to recover from a crash."""
-        planned: dict[str, str] = {}
+        planned = self._list_stopped(sources)
+        total_bytes = sum(size_bytes for _, size_bytes in planned.values())
+        check_space(self._files, self._backup, total_bytes)
+        self._advance = self._start_progress(total_bytes)
+        for name, (path, size_bytes) in planned.items():
+            yield from self._copy(path, name, size_bytes)
+        if self._list_stopped(sources) != planned:
+            raise BackupError(f"{home.path} changed during the backup, but no broker holds its {LOCK_FILE}; stop it")
+        for name in [prefix + RETENTION_FILE for prefix, directory in sources.items() if directory is home]:
+            if retention and name not in planned:
+                self._write(name, retention.encode())
+        return self._clock.wall_ms()
+
+    def _list_stopped(self, sources: dict[str, LocalLogDirectory]) -> dict[str, tuple[str, int]]:
+        """Return the path and size of all that a broker would read, including what it needs after a crash."""
+        paths: dict[str, str] = {}
         for prefix, directory in sources.items():
             names = [*_STOPPED_FILES, *unapplied_names(self._files, directory.path)]
             logs = [directory.partition_path(one) for one in (METADATA_PARTITION, *directory.partitions())]
             logs += [path for one in (DELETE_SUFFIX, FUTURE_SUFFIX, STRAY_SUFFIX) for path in directory.discarded(one)]
             for path in filter(self._files.is_directory, logs):
                 names += [f"{os.path.basename(path)}/{name}" for name in self._files.list(path) if _is_ours(name)]
-            planned |= {prefix + name: f"{directory.path}/{name}" for name in names}
-            if directory is home and retention and not self._files.exists(planned[prefix + RETENTION_FILE]):
-                self._write(prefix + RETENTION_FILE, retention.encode())
-        sizes = {name: self._files.size(path) for name, path in planned.items() if self._files.exists(path)}
-        check_space(self._files, self._backup, sum(sizes.values()))
-        self._advance = self._start_progress(sum(sizes.values()))
-        for name, size_bytes in sizes.items():
-            yield from self._copy(planned[name], name, size_bytes)
-        return self._clock.wall_ms()
+            paths |= {prefix + name: f"{directory.path}/{name}" for name in names}
+        return {name: (path, self._files.size(path)) for name, path in paths.items() if self._files.exists(path)}
 
     def _copy_running(self, sources: dict[str, LocalLogDirectory], home: LocalLogDirectory) -> Pausing[int]:
         with closing(HoldRequest(self._files, self._clock, home.path)) as request:

@@ -99,7 +99,7 @@ class HoldRequest:
                 raise BackupError("the broker stopped during the backup; try again")
         raise BackupError(
             f"the process that uses {self._home} has not answered for {ANSWER_SECONDS} s; if it is a broker that is "
-            "starting, try again later, and if it is Kafka or an earlier release of Ottla, stop it for the backup"
+            "starting, try again later, and if it is Kafka, a test broker or an earlier release, stop it first"
         )
 
     def _take_answer(self) -> dict[str, Any] | None:
