@@ -325,6 +325,7 @@ class ScriptedBroker:
         for topic in request.topics if is_coordinator else ():
             for row in topic.partitions:
                 self.cluster.committed[row.partition_index] = (row.committed_offset, row.committed_leader_epoch)
+                self.cluster.committed_metadata[row.partition_index] = row.committed_metadata
         return OffsetCommitResponse(
             topics=[
                 OffsetCommitResponseTopic(
@@ -367,6 +368,7 @@ class ScriptedCluster:
         self.first_producer_epoch = 0
         self.coordinator = 1
         self.committed: dict[int, tuple[int, int]] = {}
+        self.committed_metadata: dict[int, str | None] = {}
         self.followed_by: defaultdict[int, set[int]] = defaultdict(set)
 
     # ---- what a test says

@@ -161,7 +161,7 @@ class GroupBroker(ScriptedBroker):
             partition_index=number,
             committed_offset=offset,
             committed_leader_epoch=leader_epoch,
-            metadata="",
+            metadata=self.cluster.committed_metadata.get(number, ""),
             error_code=0,
         )
 

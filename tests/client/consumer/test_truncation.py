@@ -44,6 +44,34 @@ async def read_to_end(consumer):
         return b"".join([record.value async for record in consumer.records(until_end=True)])
 
 
+@pytest.mark.parametrize("is_working", [False, True])
+def test_process_skips_no_record_that_has_replaced_a_finished_one(cluster, is_working):
+    """The election comes after the first owner has stopped, or while it still works on the first record."""
+    handled = []
+
+    async def stick_at_the_first(record):
+        await asyncio.sleep(1000 if record.offset == 0 else 0)
+
+    async def work():
+        async with group_consumer() as first:
+            await first.assign([T0])
+            task = asyncio.create_task(first.process(stick_at_the_first, concurrency=4, drain_timeout_ms=0))
+            await asyncio.sleep(10)
+            assert (await first.committed(T0))[T0].metadata
+            if is_working:
+                elect_unclean(cluster, b"ab", b"CDE")
+                await asyncio.sleep(10)
+        await task
+        if not is_working:
+            elect_unclean(cluster, b"ab", b"CDE")
+        async with group_consumer() as second:
+            await second.assign([T0])
+            await second.process(lambda record: handled.append(record.value), until_end=True)
+
+    cluster.run(work)
+    assert b"".join(handled) == (b"abCDE" if is_working else b"aCDE")
+
+
 def test_a_truncation_is_noticed_while_the_prefetched_records_are_unread(cluster, caplog):
     async def work():
         async with a_consumer() as consumer:

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from ottla.client import GroupSettings, sync
-from ottla.client.admin.configs import ConfigResource
 from tests.interop.brokers import KafkaBroker
 from tests.released.history import extract
 from tests.support.polling import wait_until
@@ -21,7 +20,7 @@ pytestmark = pytest.mark.soak
 
 PARTITIONS = 6
 WORKER = Path(__file__).with_name("deployed_worker.py")
-SESSION_MS = 6000
+SESSION_MS = 50_000
 
 
 @pytest.fixture(scope="module")
@@ -30,7 +29,7 @@ def kafka(tmp_path_factory):
         tmp_path_factory.mktemp("kafka"),
         "group.consumer.min.heartbeat.interval.ms=500",
         "group.consumer.heartbeat.interval.ms=500",
-        f"group.consumer.min.session.timeout.ms={SESSION_MS}",
+        f"group.consumer.session.timeout.ms={SESSION_MS}",
         "offsets.topic.num.partitions=1",
     )
     broker.start()
@@ -122,9 +121,6 @@ def test_an_earlier_release_and_another_client_share_the_group(kafka, topic, pro
 def test_a_member_of_the_consumer_protocol_learns_its_session_timeout(kafka, topic):
     with sync.Admin(kafka.address) as admin:
         admin.create_topic(topic)
-        admin.alter_configs({ConfigResource.group(topic): {"consumer.session.timeout.ms": str(SESSION_MS)}})
-        setting = ConfigResource.group(topic), "consumer.session.timeout.ms"
-        wait_until(lambda: admin.describe_configs([setting[0]])[setting[0]][setting[1]].value == str(SESSION_MS))
     with sync.Consumer(kafka.address, group=GroupSettings(group_id=topic, group_protocol="consumer")) as consumer:
         consumer.subscribe(topic)
         consumer.process(print, until_end=True)
