@@ -374,3 +374,11 @@ def test_a_very_large_frame_is_copied_only_while_it_is_small() -> None:
         owned.append(own_bytes(reader))
     assert max(size for size in owned if size < len(data)) <= 4 * AHEAD_BYTES
     assert feed(reader, data[len(owned) * SCRATCH_BYTES :]) == [body(3 * RESTING_BYTES)]
+
+
+@pytest.mark.parametrize(
+    ("start", "name"), [(b"\x16\x03\x01\x02", "TLS"), (b"GET ", "HTTP"), (b"POST", "HTTP"), (b"\r\n\r\n", "PROXY")]
+)
+def test_another_protocol_is_named(start: bytes, name: str) -> None:
+    with pytest.raises(InvalidFrame, match=name):
+        feed(FrameReader(ReceiveBuffers()), start)

@@ -7,7 +7,7 @@ and only large logs delay startup. A small log is recovered on first use, or els
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -31,7 +31,7 @@ from ottla.storage.log.corruption import CorruptLog
 from ottla.storage.log.crash import LastRun, last_shutdown
 from ottla.storage.log.loading import LoadPoint
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.recovery import bytes_to_validate, load_log
+from ottla.storage.log.recovery import bytes_to_validate, load_in_steps, load_log
 from ottla.storage.logdir.checkpoint_files import (
     PARTITION_METADATA,
 )
@@ -59,6 +59,7 @@ class LogLoader:
         "_deferred",
         "_expiration_ms",
         "_flusher",
+        "_opening",
         "_recovery_threads",
         "_synced",
         "journals",
@@ -84,6 +85,7 @@ class LogLoader:
         self._synced: set[str] = set()
         """The directories of the logs whose volume was synced after the crash."""
         self._deferred: list[TopicPartition] = []
+        self._opening: dict[TopicPartition, tuple[object, Iterator[PartitionLog | None]]] = {}
 
     def recover(self) -> None:
         """Recover or defer the logs that were not closed cleanly. Failures are logged, and raised on use."""
@@ -149,6 +151,7 @@ class LogLoader:
     def cancel_deferred(self) -> None:
         """Leave the remaining logs to the next startup. Their directories get no clean-shutdown file."""
         self._deferred.clear()
+        self._opening.clear()
 
     def _recover_directory(self, directory: LocalLogDirectory, unclean: list[TopicPartition]) -> None:
         started = self._context.clock.monotonic()
@@ -172,26 +175,49 @@ class LogLoader:
     def _recover_log(self, partition: TopicPartition) -> PartitionLog | None:
         """Recover one log on a pool thread. It gets its own descriptor cache, so no lock is needed."""
         location = self.registry.location(partition)
+        directory, point = self._load_point(partition, location)
+        files = OpenFiles(self._context.filesystem, RECOVERY_OPEN_FILES)
         try:
             with self._context.health.waits.begin_on_thread(f"the recovery of {partition}"):
-                return self._load(partition, location, OpenFiles(self._context.filesystem, RECOVERY_OPEN_FILES))
+                log = load_log(self._context, partition, directory, location.config, point, self._expiration_ms, files)
         except KafkaStorageError as error:
             self.report_failed_open(partition, error, self.log)
             return None
+        self.journals.attach(log)
+        return log
 
     def log(self, partition: TopicPartition) -> PartitionLog:
         """Return a log, opening it if necessary. Raises `UnknownTopicOrPartition`, `KafkaStorageError`."""
         log = self.opened.get(partition)
-        return self._open_log(partition, self.registry.location(partition)) if log is None else log
+        while log is None:
+            log = self.open_step(partition)
+        return log
 
-    def _open_log(self, partition: TopicPartition, location: PartitionLocation) -> PartitionLog:
+    def open_step(self, partition: TopicPartition) -> PartitionLog | None:
+        """Do one step of opening a log that is not open, and return it after the last. Raises as `log`.
+
+        A background job pauses between steps, because a log can have thousands of segments. The steps start over if
+        the partition has changed meanwhile.
+        """
+        begun = self._opening.pop(partition, None)
+        location = self.registry.location(partition)
         location.check_usable(partition)
+        directory, point = self._load_point(partition, location)
+        facts = (location, directory, location.config, point, self._expiration_ms)
         try:
-            self.prepare_open(partition)
-            log = self._load(partition, location, self._context.open_files)
+            if begun is not None and begun[0] == facts:
+                steps = begun[1]
+            else:
+                self.prepare_open(partition)
+                steps = load_in_steps(self._context, partition, directory, location.config, point, self._expiration_ms)
+            log = next(steps)
         except KafkaStorageError as error:
             self.report_failed_open(partition, error, self.log)
             raise
+        if log is None:
+            self._opening[partition] = (facts, steps)
+            return None
+        self.journals.attach(log)
         self._context.health.resolve(ProblemKind.OPEN, partition)
         location.is_clean = True
         names = self.take_new_paths(log)
@@ -213,13 +239,11 @@ class LogLoader:
             problem = Problem(ProblemKind.OPEN, partition, str(error), is_outage=True)
             self._context.retries.report(problem, _log, partial(open_log, partition))
 
-    def _load(self, partition: TopicPartition, location: PartitionLocation, open_files: OpenFiles) -> PartitionLog:
+    def _load_point(self, partition: TopicPartition, location: PartitionLocation) -> tuple[str, LoadPoint]:
         directory = location.directory.partition_path(partition)
         last_run = LastRun(location.shutdown, is_volume_synced=directory in self._synced)
         point = LoadPoint(last_run, location.recovery_point, location.log_start_offset, location.acknowledged_offset)
-        log = load_log(self._context, partition, directory, location.config, point, self._expiration_ms, open_files)
-        self.journals.attach(log)
-        return log
+        return directory, point
 
     def open_metadata_log(self, directory: LocalLogDirectory, config: LogConfig, log_start_offset: int) -> PartitionLog:
         """Open or create `__cluster_metadata-0`, which `MetadataLog.check` has passed. Raises `KafkaStorageError`.

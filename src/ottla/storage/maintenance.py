@@ -313,6 +313,9 @@ class LogMaintenance:
         """Return the log, opening it if necessary. Raises `KafkaError`."""
         return self._logs.log(partition)
 
+    def open_step(self, partition: TopicPartition) -> PartitionLog | None:
+        return self._logs.open_step(partition)
+
     def directory_of(self, partition: TopicPartition) -> LocalLogDirectory:
         """Return a partition's log directory. Raises `KafkaError`."""
         return self._registry.location(partition).directory

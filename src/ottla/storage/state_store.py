@@ -74,6 +74,8 @@ class LocalStateStore:
             ranges = [(segment, 0, segment.size_bytes) for segment in log.segments]
             if log.config.is_compacted and sum(end for _, _, end in ranges) > LOAD_BYTES:
                 ranges = yield from reader.find_live(log, ranges)
+            else:  # deleted records, such as pruned share state, stay in their segment until all of it is obsolete
+                ranges = [(segment, segment.position_from(log.log_start_offset), end) for segment, _, end in ranges]
             for segment, start, end in ranges:
                 for batch in reader.batches(log, segment, start, end):
                     loaded = _state_batch(batch, log.log_start_offset)

@@ -192,3 +192,17 @@ def test_a_group_shard_drops_offsets_of_topics_deleted_while_it_was_unloaded():
     harness.delete_topic("t")
     harness.coordinator.shards.load(partition, 6)
     assert harness.committed() == {}
+
+
+def test_a_long_load_is_counted_and_logged(caplog):
+    caplog.set_level("INFO")
+    Runtime()
+    assert not caplog.messages
+    runtime = Runtime(batches=20 * RECORDS_PER_STEP)
+    assert runtime.shards.loading_count == 1
+    runtime.idle()
+    assert runtime.shards.loading_count == 0
+    assert [message.split(" in ")[0].split(";")[0] for message in caplog.messages] == [
+        "loading state",
+        "loaded 1 partitions of state",
+    ]

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import pytest
+
 from ottla.cli.commands.ready import why_not_ready
+from ottla.cli.common.output import code_of
 from ottla.errors import CoordinatorLoadInProgress, KafkaError, UnsupportedVersion
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
 from ottla.protocol.messages.api_versions import ApiVersionsResponse
 from ottla.protocol.messages.create_topics import CreateTopicsResponse
 from ottla.protocol.messages.list_groups import ListGroupsRequest, ListGroupsResponse
-from tests.client.scripted import BOOTSTRAP, SERVED, ScriptedBroker, ScriptedCluster
+from tests.client.scripted import BOOTSTRAP, SERVED, ScriptedBroker, ScriptedCluster, hang_up, silence
 
 
 class Starting(ScriptedBroker):
@@ -59,3 +62,19 @@ def test_an_old_broker_is_not_asked_about_groups() -> None:
     cluster.reply(ApiKey.API_VERSIONS, old, old)
     assert not isinstance(exchange(cluster), UnsupportedVersion)
     assert cluster.sent(ListGroupsRequest) == []
+
+
+@pytest.mark.parametrize("respond", [silence, hang_up])
+@pytest.mark.parametrize("key", [ApiKey.CREATE_TOPICS, ApiKey.INIT_PRODUCER_ID, ApiKey.LIST_GROUPS])
+def test_a_broker_that_has_responded_is_not_unreachable(key, respond) -> None:
+    cluster = Cluster()
+    cluster.reply(key, respond)
+    error = exchange(cluster)
+    assert code_of(error) == 1
+    assert "the cluster responds" in str(error)
+
+
+def test_a_broker_that_never_responds_is_unreachable() -> None:
+    cluster = Cluster()
+    cluster.reply(ApiKey.API_VERSIONS, silence)
+    assert code_of(exchange(cluster)) == 3

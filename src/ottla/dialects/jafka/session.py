@@ -10,6 +10,7 @@ from ottla.dialects.jafka.codec import Create, Delete, Malformed, decode_request
 from ottla.dialects.jafka.conversation import RECEIVE_BYTES, Conversation
 from ottla.dialects.jafka.handlers import JafkaHandlers
 from ottla.dialects.session import Channel, Peer
+from ottla.protocol.connection import describe_other_protocol
 
 SIZE_BYTES: Final = 4
 COPIED_BYTES: Final = 64 * 1024
@@ -44,7 +45,8 @@ class JafkaSession(Conversation):
             return None
         size = int.from_bytes(self.pending[:SIZE_BYTES], "big", signed=True)
         if not 0 < size <= self._dialect.max_request_bytes:
-            raise Malformed(f"invalid request size {size} (expected 1 to {self._dialect.max_request_bytes})")
+            invalid = f"invalid request size {size} (expected 1 to {self._dialect.max_request_bytes})"
+            raise Malformed(describe_other_protocol(size) or invalid)
         end = SIZE_BYTES + size
         if len(self.pending) < end:
             return None

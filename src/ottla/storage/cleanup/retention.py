@@ -50,6 +50,10 @@ from ottla.storage.logdir.directory import FUTURE_SUFFIX
 _log = logging.getLogger(__name__)
 
 _LOGS_PER_STEP: Final = 50
+_SEGMENTS_PER_STEP = 64  # not `Final`: the simulation lowers it
+_PAUSE_FACTOR: Final = 2
+"""Each rename syncs the directory, which delays the appends' fsyncs. So a pause this much longer follows each step."""
+_MAX_PAUSE_SECONDS: Final = 1.0
 _RETRY_SECONDS: Final = 10.0
 _TIME_ENTRY: Final = struct.Struct(">qi")
 
@@ -145,6 +149,9 @@ class RetentionTargets(Protocol):
     def log(self, partition: TopicPartition) -> PartitionLog:
         """Return the log, opening it if necessary. Raises `KafkaError`."""
 
+    def open_step(self, partition: TopicPartition) -> PartitionLog | None:
+        """Do one step of opening a log, and return it after the last. Raises `KafkaError`."""
+
 
 class Scan(NamedTuple):
     """The segments found on disk, oldest first, with their base offsets."""
@@ -226,24 +233,38 @@ class RetentionManager:
         )
 
     def _apply_all(self, scans: Sequence[Scan], error: BaseException | None) -> None:
-        try:
-            for scan in scans:
-                self._try_apply(scan)
-            if error is not None:
-                self._note_failure(f"retention pass failed: {error}")
-        finally:
-            self._next()
+        if error is not None:
+            self._note_failure(f"retention pass failed: {error}")
+        self._background.begin()
+        self._apply_next(deque(scans))
 
-    def _try_apply(self, scan: Scan) -> None:
+    def _apply_next(self, scans: deque[Scan]) -> None:
+        """Apply the scans, with pauses while their logs are being opened."""
+        started_at, is_opening = self._context.clock.monotonic(), False
+        try:
+            while scans and not self._background.is_stopping:
+                if is_opening := not self._try_apply(scans[0]):
+                    break
+                scans.popleft()
+        finally:
+            if is_opening:
+                self._context.continue_paced("retention", partial(self._apply_next, scans), started_at)
+            else:
+                self._next()
+                self._background.end()
+
+    def _try_apply(self, scan: Scan) -> bool:
+        """Return False if this call was a step of opening the log, so that another must follow."""
         if scan.error is not None:
             self._note_failure(f"retention cannot scan {scan.target.directory}: {scan.error}")
-            return
+            return True
         try:
-            self._apply(scan)
+            return self._apply(scan)
         except UnknownTopicOrPartition:  # deleted since the scan
             pass
         except (KafkaError, OSError) as error:
             self._note_failure(f"retention cannot be applied to {scan.target.partition}: {error}")
+        return True
 
     def _note_failure(self, message: str) -> None:
         self._has_failed = True
@@ -251,17 +272,18 @@ class RetentionManager:
             Problem(ProblemKind.RETENTION, "pass", message), _log, self.apply_retention, _RETRY_SECONDS
         )
 
-    def _apply(self, scan: Scan) -> None:
+    def _apply(self, scan: Scan) -> bool:
         partition = scan.target.partition
         log = self._logs.find_opened(partition)
         if log is None:
             is_deleted = scan.target.log is not None
             if is_deleted or not self._decide(scan.target, scan.infos, scan.infos[-1].end_offset).segments:
-                return
-            log = self._logs.log(partition)
+                return True
+            self._logs.open_step(partition)
+            return False
         is_recreated = scan.target.log not in (None, log)
         if is_recreated or not can_remove_from(log):
-            return
+            return True
         now_ms = self._context.clock.wall_ms()
         infos = describe_segments(log, scan, now_ms)
         self._warn_of_future(log, infos)
@@ -276,6 +298,7 @@ class RetentionManager:
             self._skipped.add(log)
         elif expired.segments and not self._context.hold.defers(self.apply_retention):
             self._remove(log, expired)
+        return True
 
     def _decide(self, target: RetentionTarget, infos: Sequence[SegmentInfo], end: int) -> Expired:
         now_ms = self._context.clock.wall_ms()
@@ -312,15 +335,27 @@ class RetentionManager:
         self._delete_files(log, taken, log.config.file_delete_delay_ms)
 
     def _delete_files(self, log: PartitionLog, segments: Sequence[Segment], delay_ms: int) -> None:
-        """Rename the files of removed segments and schedule their deletion."""
-        self._warned.difference_update(segment.path for segment in segments)
+        """Rename the files of removed segments, a few at a time, and schedule their deletion."""
+        step, rest = segments[:_SEGMENTS_PER_STEP], segments[_SEGMENTS_PER_STEP:]
+        self._warned.difference_update(segment.path for segment in step)
         renamed: list[str] = []
+        started_at = self._context.clock.monotonic()
+
+        def resume() -> None:
+            try:
+                self._delete_files(log, rest, delay_ms)
+            finally:
+                self._background.end()
 
         def done(error: BaseException | None) -> None:
             self._deletions.add(renamed, delay_ms)
             if self._logs.find_opened(log.partition) is not log:
                 return
-            if error is None:
+            if error is None and rest:
+                seconds = min(_PAUSE_FACTOR * (self._context.clock.monotonic() - started_at), _MAX_PAUSE_SECONDS)
+                self._background.begin()
+                self._context.offload.call_later(0 if self._background.is_stopping else seconds, resume)
+            elif error is None:
                 log.is_deleting = False
                 self._context.health.resolve(ProblemKind.RETENTION, log.partition)
             else:
@@ -328,10 +363,10 @@ class RetentionManager:
                 self._context.retries.report(problem, _log, partial(self._delete_files, log, segments, delay_ms))
 
         log.is_deleting = True
-        for segment in segments:
+        for segment in step:
             segment.set_directory(log.directory)  # the log may have moved since the last attempt
         kept_offset = log.segments[0].base_offset
-        work = partial(mark_deleted, self._context.filesystem, log.directory, segments, kept_offset, renamed)
+        work = partial(mark_deleted, self._context.filesystem, log.directory, step, kept_offset, renamed)
         self._background.submit(partial(log.rename_lock.run, work), done)
 
 
@@ -433,6 +468,8 @@ def _newest_timestamp(filesystem: FileSystem, path: str) -> int:
 
 def _may_expire(target: RetentionTarget) -> bool:
     log, config = target.log, target.config
+    if log is not None and log.is_deleting:  # a scan would visit all of the segments that are being renamed
+        return False
     if log is not None and log.log_start_offset > log.segments[0].base_offset:
         return True
     if log is None and target.log_start_offset:

@@ -13,7 +13,7 @@ OFFSET_DIGITS: Final = 20
 """Digits of an offset in a file name."""
 POSITIONS_NAME: Final = "jafka.positions"
 
-_MAX_OFFSET: Final = 2**63 - 1
+_MAX_STEM: Final = f"{2**63 - 1:020d}"
 _LOG_FILE: Final = (
     r"(?:[0-9]{20}(?:\.(?:log|index|timeindex|txnindex|snapshot|jafka)|-[0-9]{10}\.checkpoint)"
     r"|partition\.metadata|leader-epoch-checkpoint|quorum-state|recovery-point|flush-failed|corrupt"
@@ -24,9 +24,9 @@ _LOG_FILE: Final = (
 
 def file_offsets(names: Iterable[str], suffix: str) -> list[int]:
     """Return the sorted offsets of the files named `<20 digits><suffix>`."""
-    stems = (name.removesuffix(suffix) for name in names if name.endswith(suffix))
-    offsets = (int(stem) for stem in stems if len(stem) == OFFSET_DIGITS and stem.isascii() and stem.isdecimal())
-    return sorted(offset for offset in offsets if offset <= _MAX_OFFSET)
+    length = OFFSET_DIGITS + len(suffix)
+    stems = [name[:OFFSET_DIGITS] for name in names if len(name) == length and name.endswith(suffix)]
+    return sorted([int(stem) for stem in stems if stem.isascii() and stem.isdecimal() and stem <= _MAX_STEM])
 
 
 def is_log_file(name: str) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import pairwise
 from typing import Final, NamedTuple
 
@@ -31,6 +31,7 @@ from ottla.storage.log.segment import (
 from ottla.storage.log.swap import finish_swaps
 
 LEADER_EPOCHS: Final = "leader-epoch-checkpoint"
+_SEGMENTS_PER_STEP: Final = 1000
 
 _log = logging.getLogger(__name__)
 
@@ -132,15 +133,16 @@ def write_if_space(write: Callable[[], None]) -> bool:
     return True
 
 
-def find_files(log: LoadingLog) -> None:
+def find_files(log: LoadingLog) -> Iterator[None]:
     """Finish interrupted swaps, obey the flag files, and attach the segments with their transaction indexes."""
     log.names = finish_swaps(log.filesystem, log.directory)
     log.last_run = log.last_run.with_flag_files(log.names.__contains__)
+    yield
     bases = file_offsets(log.names, LOG_SUFFIX)
     _remove_orphaned_indexes(log, bases)
     if log.last_run.had_failed_fsync:
         rewrite_unflushed(log.filesystem, log.directory, [(base, log.path(base, LOG_SUFFIX)) for base in bases])
-    _attach_segments(log, bases)
+    yield from _attach_segments(log, bases)
     if log.last_run.was_corrupt:
         log.durable_offset = max(log.durable_offset, read_marked_offset(log.filesystem, log.directory))
         log.recovery_point = 0
@@ -169,8 +171,10 @@ def _has_index_entries(log: LoadingLog, base_offset: int) -> bool:
     return any(log.filesystem.size(log.path(base_offset, suffix)) for suffix in suffixes)
 
 
-def _attach_segments(log: LoadingLog, bases: list[int]) -> None:
+def _attach_segments(log: LoadingLog, bases: list[int]) -> Iterator[None]:
     for base_offset in bases:
+        if len(log.segments) % _SEGMENTS_PER_STEP == 0:
+            yield
         segment = log.new_segment(base_offset)
         segment.attach(log.filesystem.size(segment.file.path))
         if log.has_file(base_offset, TXN_INDEX_SUFFIX):

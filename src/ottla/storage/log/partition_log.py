@@ -24,6 +24,9 @@ from ottla.engine import (
 from ottla.errors import KafkaError, KafkaStorageError, OffsetOutOfRange, RecordListTooLarge
 from ottla.model import (
     NO_TIMESTAMP_MS,
+    OFFSETS_TOPIC,
+    SHARE_GROUP_STATE_TOPIC,
+    TRANSACTION_TOPIC,
     AppendOrigin,
     TopicPartition,
 )
@@ -59,6 +62,8 @@ _MAX_UNBOXED: Final = 2**61
 """Compiled code compares larger numbers as objects."""
 _MAX_UNFLUSHED_SEGMENTS = 8  # not `Final`: the simulation lowers it
 """A flush holds a descriptor for each rolled segment."""
+_MAX_UNFLUSHED_BATCHES = 10_000  # not `Final`: the simulation lowers it
+"""Recovery after a kill reads each batch since the last flush, so under `os` this many cause one in the background."""
 _LENGTH_END: Final = 12
 """The position from which a batch's length is counted."""
 
@@ -71,10 +76,12 @@ class PartitionLog:
         "_flush_messages",
         "_flushing",
         "_guard",
+        "_is_internal",
         "_recovered_offset",
         "_roll_limits",
         "_segments",
         "_syncs_appends",
+        "_unflushed_batches",
         "active",
         "config",
         "directory",
@@ -151,7 +158,9 @@ class PartitionLog:
         self._segments = SegmentList(segments, context.index_cache)
         self._guard = WriteGuard(context, partition, str(partition), _log)
         self._flushing: FlushWork | None = None
+        self._is_internal = partition.topic in (OFFSETS_TOPIC, TRANSACTION_TOPIC, SHARE_GROUP_STATE_TOPIC)
         self._recovered_offset = 0
+        self._unflushed_batches = 0
         self.active = segments[-1]
         self._flush_messages: int = min(config.flush_messages, _MAX_UNBOXED)
         self._roll_limits = RollLimits(self.active, self.config)
@@ -335,6 +344,12 @@ class PartitionLog:
             self.journal.commit(batches)
         elif self._syncs_appends or self._flush_messages <= self.log_end_offset - self.flushed_offset:
             context.schedule_flush(self)
+        else:
+            self._unflushed_batches += len(batches)
+            is_urgent = self._is_internal or self.producers.has_transactions  # other logs wait for `flush_rolled`
+            if is_urgent and self._unflushed_batches >= _MAX_UNFLUSHED_BATCHES:
+                self._unflushed_batches = 0
+                context.defer_flush(self)
         if not self._syncs_appends:
             self._advance_high_watermark(self.log_end_offset)
 
@@ -534,12 +549,12 @@ class PartitionLog:
         return None if self.journal is None else self.journal.first_live_offset()
 
     def flush_rolled(self) -> None:
-        """Schedule a flush if segments were rolled since the last one.
+        """Schedule a flush if segments were rolled, or many batches appended, since the last one.
 
         The `os` policy does not flush on a roll. By now the kernel has written most of the data, so the flush competes
         less with appends.
         """
-        if self.pending_flush.rolled and self.failure is None:
+        if (self.pending_flush.rolled or self._unflushed_batches >= _MAX_UNFLUSHED_BATCHES) and self.failure is None:
             self._context.defer_flush(self)
 
     def flush_when_due(self) -> None:
@@ -577,6 +592,7 @@ class PartitionLog:
             work.release()
             raise
         self._flushing = work
+        self._unflushed_batches = 0
         self.pending_flush.drain_into(work, self.directory, self.rename_lock, self.epochs)
         if self.on_synced is not None:
             work.add_last(partial(self.on_synced, self.log_end_offset))

@@ -20,6 +20,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Generator, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -68,15 +69,33 @@ def load_log(
 
     A recovery thread must pass its own `open_files`; call `PartitionLog.share_files` afterwards.
     """
+    return next(
+        filter(None, load_in_steps(context, partition, directory, config, point, producer_expiration_ms, open_files))
+    )
+
+
+def load_in_steps(
+    context: LogContext,
+    partition: TopicPartition,
+    directory: str,
+    config: LogConfig,
+    point: LoadPoint,
+    producer_expiration_ms: int,
+    open_files: OpenFiles | None = None,
+) -> Iterator[PartitionLog | None]:
+    """Like `load_log`, but yield None between steps, and last the log. Dropping it earlier is as safe as a kill."""
     producers = ProducerStates(producer_expiration_ms)
     log = LoadingLog(context, open_files or context.open_files, partition, directory, config, point, producers)
     try:
-        return _run_passes(log)
-    except (OSError, KafkaError) as error:
+        opened = yield from _run_passes(log)
+    except (OSError, KafkaError, GeneratorExit) as error:
         for segment in log.segments:
             segment.retire()
+        if isinstance(error, GeneratorExit):
+            raise
         error_type = KafkaStorageError if isinstance(error, OSError) else CorruptLog
         raise error_type(f"{partition} in {directory} cannot be opened: {error}") from error
+    yield opened
 
 
 def bytes_to_validate(filesystem: FileSystem, directory: str, recovery_point: int) -> int:
@@ -90,10 +109,12 @@ def bytes_to_validate(filesystem: FileSystem, directory: str, recovery_point: in
     return size_bytes
 
 
-def _run_passes(log: LoadingLog) -> PartitionLog:
-    find_files(log)
+def _run_passes(log: LoadingLog) -> Generator[None, None, PartitionLog]:
+    yield from find_files(log)
+    yield
     scope = _choose_scope(log)
     _load_trusted(log, scope)
+    yield
     stored_epochs = log.epochs.entries
     _validate(log, scope)
     unsynced_offset = _sync_validated(log, scope, stored_epochs)

@@ -21,7 +21,6 @@ from ottla.records.crc32c import crc32c
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.producer_state import ProducerStates, decode_retained, encode_retained, encode_snapshot
 from ottla.storage.log.segment import Segment, SegmentPrefix
-from ottla.storage.log.txn_index import decode_aborted
 
 FILE_NAME: Final = "resume-points"
 INTERVAL_BYTES = 1024 * 1024  # not `Final`: the simulation lowers it
@@ -66,8 +65,7 @@ class ResumePoint:
         """Bring a segment that was just reset, and the producers, to this point."""
         segment.offset_index.restore(b"".join([part.offset_index for part in self._parts]))
         segment.time_index.restore(b"".join([part.time_index for part in self._parts]))
-        for aborted in decode_aborted(b"".join([part.aborted for part in self._parts])):
-            segment.txn_index.append(aborted)
+        segment.txn_index.restore(b"".join([part.aborted for part in self._parts]))
         segment.restore(self.prefix)
         producers.load(decode_retained(self._parts[-1].snapshot, self._parts[-1].retained), now_ms=0)
 

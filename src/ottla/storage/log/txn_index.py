@@ -97,6 +97,10 @@ class TransactionIndex:
             raise ValueError(f"{self.path}: last offset {aborted.last_offset} is not above the previous one")
         self._entries.extend(_ENTRY.pack(_VERSION, *aborted))
 
+    def restore(self, entries: bytes) -> None:
+        """Add the result of `encode_from` to an index that was just cleared."""
+        self._entries.extend(entries)
+
     def collect(self, fetch_offset: int, upper_bound_offset: int) -> CollectedTxns:
         """Return the aborted transactions that overlap [fetch_offset, upper_bound_offset)."""
         slots = range(len(self))

@@ -1,0 +1,65 @@
+"""Child processes that hang, and the HTTP process's replacement. tests/storage/test_worker.py has more."""
+
+import asyncio
+import logging
+import socket
+from contextlib import suppress
+
+import pytest
+
+from ottla import launcher
+from ottla.health import Health
+from ottla.web import supervisor
+from tests.support.polling import until
+
+
+def test_only_a_silent_child_is_killed():
+    kills = []
+    watchdog = launcher.Watchdog(lambda: kills.append(True))
+    for _ in range(3):
+        watchdog.reset()
+        for _ in range(launcher.SILENT_CHECKS):
+            watchdog.check()
+    assert not kills
+    watchdog.check()
+    assert kills
+
+
+def test_a_frozen_application_is_not_started_as_an_interpreter(monkeypatch):
+    monkeypatch.setattr(launcher, "HAS_INTERPRETER", False)
+    with pytest.raises(OSError, match="frozen"):
+        launcher.start(launcher.program("ottla.storage.worker"))
+
+
+def test_an_http_process_that_hangs_is_reported_and_replaced(monkeypatch):
+    async def run(listener, client):
+        def is_dropped():
+            with suppress(BlockingIOError):
+                return client.recv(1) == b""
+
+        health, calls = Health(), {"target": lambda: asyncio.sleep(0, "no console")}
+        task = asyncio.create_task(
+            supervisor.supervise("ottla.console.embedded.worker", listener, calls, logging.getLogger(), health)
+        )
+        try:
+            (problem,) = await until(health.problems)
+            assert "did not respond" in problem.message
+            await until(is_dropped, "the end of a connection that nothing serves")
+            await until(lambda: not health.problems())
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
+
+    def program(module):
+        if hanging:
+            return hanging.pop()
+        monkeypatch.undo()
+        return launcher.program(module)
+
+    hanging = [["-c", "import time; time.sleep(600)"]] * 2
+    monkeypatch.setattr(launcher, "CHECK_SECONDS", 0.001)
+    monkeypatch.setattr(launcher, "program", program)
+    monkeypatch.setattr(supervisor, "RESTART_SECONDS", 0.01)
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as client:
+        client.setblocking(False)
+        asyncio.run(run(listener, client))
