@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from threading import Event
 
 import pytest
 
@@ -139,3 +141,20 @@ def test_an_unknown_subdirectory_fails_startup(tmp_path: Path) -> None:
     (tmp_path / "photos").mkdir()
     with pytest.raises(DirectoryError, match=r"photos is not named like a partition .* move it out of"):
         open_directory(tmp_path).partitions()
+
+
+def test_a_new_partition_does_not_wait_for_a_checkpoint_that_hangs(tmp_path: Path) -> None:
+    is_writing, may_finish = Event(), Event()
+
+    class HungDisk(LocalFileSystem):
+        def replace(self, path, data, *, durable=True):
+            is_writing.set()
+            assert may_finish.wait(20)
+
+    directory = LocalLogDirectory(HungDisk(), str(tmp_path))
+    with ThreadPoolExecutor(1) as thread:
+        written = thread.submit(directory.write_checkpoint, "checkpoint", {TopicPartition("old", 0): 5})
+        assert is_writing.wait(20)
+        directory.drop_stale_offsets(TopicPartition("new", 0), lambda _: True)
+        may_finish.set()
+        written.result()

@@ -90,6 +90,7 @@ class LocalLogDirectory:
         "_filesystem",
         "_is_stored",
         "_lock",
+        "_writing",
         "broker_epoch",
         "is_cordoned",
         "is_from_ottla",
@@ -118,6 +119,7 @@ class LocalLogDirectory:
         self._checkpointed: dict[str, Mapping[TopicPartition, int]] = {}
         """What each checkpoint file may contain."""
         self._checkpoint_lock = ThreadLock()
+        self._writing: Mapping[TopicPartition, int] = {}
         self.broker_epoch = NO_BROKER_EPOCH
         """The epoch that the last broker wrote into its clean-shutdown file, -1 when unknown."""
         self.partition_count = 0
@@ -398,8 +400,12 @@ class LocalLogDirectory:
     def write_checkpoint(self, name: str, offsets: Mapping[TopicPartition, int], removals: int | None = None) -> None:
         """Replace a checkpoint, unless `removals` has changed since the offsets were collected. Raises `OSError`."""
         with self._checkpoint_lock:
-            if removals in (None, self.removals):
-                self._write_checkpoint(name, offsets)
+            self._writing = offsets  # before the comparison, for `drop_stale_offsets`
+            try:
+                if removals in (None, self.removals):
+                    self._write_checkpoint(name, offsets)
+            finally:
+                self._writing = {}
 
     def _write_checkpoint(self, name: str, offsets: Mapping[TopicPartition, int]) -> None:
         old = {one: offset for one, offset in self._checkpointed.get(name, {}).items() if offset}
@@ -416,6 +422,8 @@ class LocalLogDirectory:
 
         Checkpoints have no topic ids, so recovery would apply the old offsets to the new log.
         """
+        if not self._writing.get(partition) and not any(one.get(partition) for one in [*self._checkpointed.values()]):
+            return  # without the lock, which a thread keeps for as long as this disk hangs
         with self._checkpoint_lock:
             for name, offsets in list(self._checkpointed.items()):
                 if offsets.get(partition):
