@@ -5,7 +5,7 @@ import time
 from contextlib import ExitStack, closing
 
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 from tests.cluster.hosts.network import LARGE
 from tests.cluster.hosts.site import bootstrap, running_site
@@ -45,7 +45,7 @@ def fill_and_restart(site, **settings):
 
 def reader_of(*brokers):
     reader = Consumer(client(*brokers, group_id="g", enable_auto_commit=False))
-    reader.get_watermark_offsets(TopicPartition("t", 0), 60)
+    wait_until(lambda: reader.get_watermark_offsets(TopicPartition("t", 0), 60), ignoring=KafkaException)
     return closing(reader)
 
 
