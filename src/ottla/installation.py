@@ -23,13 +23,15 @@ _ROOT: Final = __file__[: -len("/installation.py")]
 class Installation:
     """The files that this process was started from."""
 
-    def __init__(self, health: Health) -> None:
-        """Check all further imports of this process, and report to `health`."""
-        self._health = health
+    def __init__(self) -> None:
         self._version = self._read_version()
         self._attempted: set[str] = set()
         """Ottla's modules whose import has begun since the last check."""
         self._has_refused = False
+
+    def watch(self, health: Health) -> None:
+        """Check all further imports of this process, and report to `health`."""
+        self._health = health
         sys.meta_path.insert(0, self)
         health.add_check(self._check)
 

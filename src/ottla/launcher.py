@@ -44,8 +44,8 @@ def interpreter(environment: Mapping[str, str]) -> tuple[str, dict[str, str]]:
 def program(module: str) -> list[str]:
     """Return the interpreter's arguments that call `module.main` with those that follow."""
     path = [*map(str, sys.path), _IMPORT_ROOT]
-    call = f"from {__name__} import run; run({module!a}, {__version__!a})"
-    return ["-P", "-c", f"import sys; sys.path[:] = {path!a}; {call}"]
+    take_path = f"sys.path[:] = [sys.argv.pop(1) for _ in range({len(path)})]"  # one argument could get too long
+    return ["-P", "-c", f"import sys; {take_path}; from {__name__} import run; run({module!a}, {__version__!a})", *path]
 
 
 def run(module: str, version: str) -> None:

@@ -26,7 +26,7 @@ def health(tmp_path, monkeypatch):
     monkeypatch.setattr(_version, "__file__", str(tmp_path / "_version.py"))
     monkeypatch.setattr(ottla, "__path__", [*ottla.__path__, str(tmp_path)])
     monkeypatch.setattr(sys, "meta_path", list(sys.meta_path))
-    Installation(health := Health())
+    Installation().watch(health := Health())
     yield health
     sys.modules.pop("ottla.late", None)
     vars(ottla).pop("late", None)

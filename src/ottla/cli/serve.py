@@ -183,12 +183,13 @@ def _abandon(errors: QueuedOutput, reason: str) -> None:
 async def _serve_until(stopped: asyncio.Event, server: Server, options: argparse.Namespace) -> int:
     from ottla.server import StartError
 
+    installation = Installation()  # before a recovery, which can take minutes
     try:
         async with AsyncExitStack() as stack:
             ports = await _open_ports(stack, server, options)
             await server.start()
             asyncio.get_running_loop().set_default_executor(WatchedExecutor(server.waits))  # not for a long recovery
-            Installation(server.broker.health)
+            installation.watch(server.broker.health)
             for port in ports:
                 server.broker.health.add_check(port.health.problems)
             if server.failure is not None:

@@ -35,14 +35,17 @@ async def supervise(
     async def write_log(level: int, text: str) -> None:
         log.log(level, "%s", text)
 
+    message = ""
     while True:
         try:
             reason = await run_child(module, [listener], {**calls, "log": write_log}, on_heartbeat=resolve)
         except OSError as error:
             reason = f"cannot be started: {error}"
+        previous, message = message, f"the HTTP process {reason}; restarting it for port {port}"
         if health.is_reported(ProblemKind.CHILD, module):  # it did not even start, so clients would wait in vain
             _drop_connections(listener)
-        message = f"the HTTP process {reason}; restarting it for port {port}"
+            if message != previous:  # a problem is logged only when it begins
+                log.warning("%s", message)
         health.report(Problem(ProblemKind.CHILD, module, message), log)
         await asyncio.sleep(RESTART_SECONDS)
 

@@ -225,7 +225,7 @@ class ClusterLeadership:
     def _stop_serving(self, partition: Partition) -> None:
         partition.is_led = False
         partition.load_error = None
-        if (shards := self._shards_of(partition)) is not None:
+        if (shards := self._broker.coordinators.started().get(partition.topic_partition.topic)) is not None:
             shards.unload(partition.topic_partition.partition)
         self._broker.on_leadership_lost(partition)
 
