@@ -80,3 +80,9 @@ def test_a_profile_keeps_any_value():
     properties = {"a=b": " back\\slash\nü#\\", "empty": ""}
     write_profile("values", properties)
     assert read_profile("values") == properties
+
+
+def test_a_given_api_timeout_replaces_the_patience_of_a_tool():
+    patient = ClusterSettings(api_timeout_ms=5000, min_call_timeout_ms=120_000)
+    assert ClientProperties({}).cluster_settings(patient) == patient
+    assert ClientProperties({"default.api.timeout.ms": 7000}).cluster_settings(patient).min_call_timeout_ms == 5000

@@ -2,7 +2,11 @@
 
 import asyncio
 import inspect
-from contextlib import AsyncExitStack
+import os
+import signal
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, ExitStack
 from functools import partial
 from types import SimpleNamespace
 
@@ -17,6 +21,7 @@ from ottla.client import (
     ProducerSettings,
     ShareConsumer,
     TopicPartition,
+    sync,
 )
 from ottla.client.admin import ConfigResource, MemberDescription, NewTopic, QuotaEntity, ResourceType, ScramMechanism
 from ottla.client.errors import (
@@ -32,6 +37,7 @@ from ottla.errors import KafkaError, RequestTimedOut
 from ottla.protocol.apis import ApiKey
 from tests.simulation.applications.network import GREETING, PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
+from tests.support.process import started
 
 SECONDS = 7
 """Each limit under test. Requests time out after 30 s, so a call that waits for one is noticed."""
@@ -275,6 +281,28 @@ async def test_every_call_keeps_its_time_limit(script, silence):
                 wrong[name] = round(script.loop.now - began, 1), error
             network.heal()
     assert not wrong, "\n".join(map(str, wrong.items()))
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs SIGSTOP")
+def test_the_blocking_clients_have_the_same_limits(tmp_path):
+    cluster = ClusterSettings(min_call_timeout_ms=0)
+    with started(tmp_path, "transaction.state.log.num.partitions=1") as broker, ExitStack() as stack:
+        writer = sync.Producer(broker.address, settings=ProducerSettings(transactional_id="x"), cluster=cluster)
+        stack.callback(writer.abandon)
+        writer.begin_transaction()
+        writer.send("t", b"x")
+        reader = stack.enter_context(sync.Consumer(broker.address, group="g", cluster=cluster))
+        operator = stack.enter_context(sync.Admin(broker.address, cluster=cluster))
+        for client in (writer, reader, operator):
+            client._target._cluster.api_timeout_ms = 100  # not earlier, since a busy machine may delay the start
+        broker.process.send_signal(signal.SIGSTOP)
+        stack.callback(broker.process.send_signal, signal.SIGCONT)
+        os.waitpid(broker.process.pid, os.WUNTRACED)
+        with ThreadPoolExecutor(3) as threads:
+            calls = [writer.commit_transaction, partial(reader.commit, {T0: 0}), operator.list_topics]
+            errors = [call.exception() for call in list(map(threads.submit, calls))]
+    assert [type(error) for error in errors] == [CommitOutcomeUnknown, ConnectionLost, ConnectionLost]
+    assert all("no response within 1.1 s" in str(error) for error in errors)
 
 
 def test_the_table_has_every_call_of_the_admin_client():

@@ -63,7 +63,7 @@ def stop(server):
 
 
 GUNICORN = [sys.executable, "-m", "gunicorn", "--preload", "--workers=2", "--max-requests=7", "shop", "--bind"]
-UWSGI = [INSTALLED / "bin/uwsgi", "--master", "--enable-threads", "--processes=2", "--module=shop"]
+UWSGI = [INSTALLED / "bin/uwsgi", "--master", "--enable-threads", "--module=shop"]
 UWSGI += ["--max-requests=7", "--min-worker-lifetime=0", "--hook-master-start=unix_signal:15 gracefully_kill_them_all"]
 AT_IMPORT = ["env", "PUBLISH_AT_IMPORT=1"]
 """Unless the workers import the application themselves, each then inherits a producer."""
@@ -71,7 +71,11 @@ AT_IMPORT = ["env", "PUBLISH_AT_IMPORT=1"]
 
 @pytest.mark.parametrize(
     "command",
-    [[*AT_IMPORT, *GUNICORN], [*UWSGI, "--http-socket"], [*AT_IMPORT, *UWSGI, "--lazy-apps", "--http-socket"]],
+    [
+        [*AT_IMPORT, *GUNICORN],
+        [*UWSGI, "--processes=2", "--http-socket"],
+        [*AT_IMPORT, *UWSGI, "--lazy-apps", "--http-socket"],
+    ],
     ids=["gunicorn", "uWSGI", "uWSGI with lazy apps"],
 )
 def test_a_web_server_delivers_every_record(site, command):
