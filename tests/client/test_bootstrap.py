@@ -35,7 +35,7 @@ def test_an_invalid_address_is_refused(text: str) -> None:
         parse_bootstrap(text)
 
 
-@pytest.mark.parametrize("key", ["bootstrap.servers", "bootstrap_servers", "metadata.broker.list", "group.id"])
+@pytest.mark.parametrize("key", ["bootstrap.servers", "bootstrap_servers", "metadata.broker.list"])
 @pytest.mark.parametrize("module", [client, sync])
 @pytest.mark.parametrize("kind", ["Producer", "Consumer", "ShareConsumer", "Admin"])
 def test_a_dict_of_properties_is_not_a_list_of_hosts(kind, module, key) -> None:

@@ -269,8 +269,10 @@ class ConnectionPool:
         failures: dict[str, str] = {}
         shuffled = random.sample(sorted(self.brokers.values()), len(self.brokers))
         for node_id, *_ in sorted(shuffled, key=lambda broker: self._dialer.rank(str(broker))):
+            if (opened := self.open_connection_to(node_id)) is not None:
+                return opened
             try:
-                return self.open_connection_to(node_id) or await self._join(self._open_soon((node_id, "")))
+                return await self._join(self._open_soon((node_id, "")))
             except ConnectionLost as error:
                 failures[error.address] = error.reason
             except KafkaError as error:

@@ -302,10 +302,7 @@ def _items(convert: Converter, name: str, value: object) -> Collection[object]:
 
 def _refuse_properties(bootstrap: Mapping[object, object]) -> None:
     """Refuse the dict that confluent-kafka's clients take. As a list, its keys would be looked up as host names."""
-    from ottla.client.properties import PROPERTIES
-
-    known = {name for key, row in PROPERTIES.items() for name in (key, *row.aliases)}
-    if any(str(key).lower().replace("_", ".") in known for key in bootstrap):
+    if any(_letters(str(key)) in ("bootstrapservers", "metadatabrokerlist") for key in bootstrap):
         raise TypeError(
             'bootstrap is a dict of properties; expected addresses, such as "localhost:9092". '
             "ottla.client.ClientProperties(properties) converts such a dict into `bootstrap` and the other arguments"
