@@ -42,6 +42,7 @@ def test_a_page_shows_a_doubtful_position_without_naming_options(broker):
                 ("/groups/reset?id=g&to=time&at=2", "first days of 1970"),
                 ("/topics/t?from=time&at=2162-05-04", "is in the future"),
                 ("/topics/t?from=time&at=0226-05-04", "in the year 226"),
+                ("/topics/t?from=offset&at=9", "t-0 has offsets 0 to 3, so reading begins at 3"),
                 ("/groups/reset?id=g&to=offset&at=2&partition=0", None),
                 ("/topics/t?from=time&at=-1h", None),
             ):

@@ -121,13 +121,16 @@ def test_pages_recover_when_the_broker_returns(page, start_broker):
     expect(page.get_by_role("alert")).to_contain_text("Cannot reach the console")
 
 
-def test_a_refresh_keeps_the_scroll_position(page, tmp_path):
+def test_a_refresh_keeps_the_scroll_position_and_the_focus(page, tmp_path):
     with serve_with_http(tmp_path) as server:
         with Admin(server.address) as admin:
             admin.create_topic("orders")
         page.set_viewport_size({"width": 420, "height": 800})
         page.goto(f"{server.url}/topics/orders/partitions")
         table = page.locator("#live table")
+        region = page.get_by_role("region", name="Table of partitions")
+        region.focus()
         table.evaluate("it => { it.parentElement.scrollLeft = 100; it.id = 'replaced'; }")
         expect(page.locator("#replaced")).to_have_count(0, timeout=30_000)
         assert table.evaluate("it => it.parentElement.scrollLeft") == 100
+        expect(region).to_be_focused()

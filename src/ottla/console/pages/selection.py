@@ -8,13 +8,14 @@ from functools import partial
 from typing import Final
 
 from ottla.client.metadata import TopicInfo
-from ottla.client.positions import READ_FROM, START, Kind, Position, parse_position, resolve
+from ottla.client.positions import READ_FROM, START, Kind, Position, missed_starts, parse_position, resolve
 from ottla.client.registry.client import RegistryClient
 from ottla.console.problems import Rejected
 from ottla.console.queries.browsing import Search
 from ottla.console.queries.partitions import Offsets, partitions_of
 from ottla.console.tables import PAGE_ROWS
 from ottla.console.visit import INT64_MAX, Visit, parse_integer
+from ottla.doubts import doubt, only_warning
 from ottla.errors import OffsetOutOfRange
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.schemas.extra import MissingExtra
@@ -89,6 +90,9 @@ async def selected_ranges(visit: Visit, partitions: Iterable[TopicPartition], is
     else:
         start = parse_position(f"@{at}", READ_FROM, visit.now_ms) if visit.text("from") == "time" else START
     found = await resolve(start, logs, partial(visit.admin.list_offsets, isolation_level=isolation))
+    with only_warning():  # as in `ottla consume`, since reading harms nothing
+        for problem in missed_starts(start, logs, found)[:1]:
+            doubt(problem)
     return {key: range(one.offset, logs[key].stop) for key, one in found.items()}
 
 

@@ -34,9 +34,10 @@ async function refresh() {
   const sameLinks = (parent) => [...parent.querySelectorAll("a")].filter((link) => link.href === href);
   const focused = sameLinks(shown).indexOf(document.activeElement);
   const positions = scrollable(shown).map((box) => [box.scrollLeft, box.scrollTop]);
+  const focusedBox = scrollable(shown).indexOf(document.activeElement);
   shown.replaceWith(fresh);
   scrollable(fresh).forEach((box, index) => box.scrollTo(...(positions[index] ?? [0, 0])));
-  sameLinks(fresh)[focused]?.focus({ preventScroll: true });
+  (sameLinks(fresh)[focused] ?? scrollable(fresh)[focusedBox])?.focus({ preventScroll: true });
 }
 
 function startTail(tail) {
