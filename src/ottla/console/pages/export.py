@@ -6,7 +6,6 @@ import csv
 import io
 import json
 import logging
-import re
 import time
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing, suppress
@@ -31,6 +30,7 @@ from ottla.search.errors import Unexaminable
 from ottla.search.fetching import Ranges
 from ottla.search.fields import Fields, spelled
 from ottla.search.parts import as_text
+from ottla.search.spreadsheets import without_formulas
 from ottla.search.unexamined import Unexamined
 from ottla.times import format_time
 
@@ -40,9 +40,6 @@ CHUNK_CHARACTERS: Final = 64 * 1024
 SILENCE_SECONDS: Final = 30.0
 """After this long without a match, an empty line is sent. nginx gives up after 60 seconds of silence."""
 _INCOMPLETE: Final = "The export is incomplete: {}"
-_NUMBER: Final = re.compile(r"-[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?")
-# Depending on its locale, a spreadsheet also starts a cell at a semicolon or tab, and then ignores our quotes.
-_FORMULA: Final = re.compile(r'((?:\A|[;\t\r\n])[ "]*+)(?=[^\S\t\r\n]*+[-+=@\uff0b\uff0d\uff1d\uff20])')
 
 
 class _JsonLines:
@@ -94,7 +91,7 @@ class _Csv:
 def csv_line(cells: Iterable[str]) -> str:
     """Return a row in which an apostrophe precedes whatever a spreadsheet could take for a formula."""
     line = io.StringIO()
-    csv.writer(line).writerow([cell if _NUMBER.fullmatch(cell) else _FORMULA.sub(r"\1'", cell) for cell in cells])
+    csv.writer(line).writerow(map(without_formulas, cells))
     return line.getvalue()
 
 
