@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from ottla.records.record import Record
 from ottla.tables import RecordMismatch, TableError, json_values
-from ottla.tables.columns import JSON
+from ottla.tables.columns import JSON, NO_FIELDS, Target, leaves_of, replaced
 from ottla.tables.decoding import PartDecoder
 from ottla.tables.printing import json_texts
 
@@ -24,8 +24,8 @@ def decode(texts, kind=None):
     decoder = PartDecoder("t", "value", "json", None)
     decoder.learn(records)
     decoder.settle()
-    decoder.type = decoder.type if kind is None else kind
-    return decoder.decode(records, stops_early=False)
+    kind = replaced(decoder.type, {pa.null(): JSON, NO_FIELDS: JSON}) if kind is None else kind
+    return decoder.decode(records, Target(kind), stops_early=False)
 
 
 @pytest.mark.parametrize(
@@ -34,6 +34,8 @@ def decode(texts, kind=None):
         (["1", "null", str(2**63 - 1)], pa.int64(), [1, None, 2**63 - 1]),
         (["1", str(2**64)], pa.decimal128(38), [1, 2**64]),
         (["1", "0.1", "0.30000000000000004", "0.10000000000000001"], pa.float64(), [1, 0.1, 0.1 + 0.2, 0.1]),
+        (["0.0012521743774414063", "0.0012521743774414062"], pa.float64(), [5252 / 2**22] * 2),
+        (["1", '"-Infinity"'], pa.float64(), [1, float("-inf")]),
         (["0.5", str(2**53 + 1)], pa.decimal128(38, 1), [Decimal("0.5"), 2**53 + 1]),
         (["99999999999999.99"], pa.decimal128(38, 2), [Decimal("99999999999999.99")]),
         (["1" * 39, "1e-999"], JSON, ["1" * 39, "1e-999"]),
@@ -57,10 +59,35 @@ def test_an_object_with_very_many_names_or_levels_is_json_text():
     assert json.loads(json_texts(array)[0]) == {"wide": json.loads(wide), "deep": json.loads(deep)}
 
 
+@pytest.mark.parametrize("name", ["unit\u00a0price", "姓\u3000名", "a\u200cb", "two\nlines"])
+def test_a_name_may_have_any_space(name):
+    assert decode([json.dumps({"id": 1, name: 2})])[0].type.names == ["id", name]
+
+
+def test_many_sparse_objects_become_a_map_or_json_text():
+    def values(member):
+        return [json.dumps({"id": 1, "by": {f"d{number}": member(number)}}) for number in range(400)]
+
+    array, problems = decode(values(lambda number: dict.fromkeys("abc", number)))
+    assert (array[7].as_py(), problems) == ({"id": 1, "by": [("d7", dict.fromkeys("abc", 7))]}, {})
+    array, problems = decode(texts := values(lambda number: {f"{name}{number}": 1 for name in "abc"}))
+    assert (len(list(leaves_of(array.type))) <= 1000, array.field("id").type, problems) == (True, pa.int64(), {})
+    assert list(map(comparable, json_texts(array))) == list(map(comparable, texts))
+
+
+def test_a_blank_line_has_null_fields(fill, column):
+    fill('{"n": 1}', "", " \r")
+    assert (column("n"), column("_tombstone")) == ([1, None, None], [False] * 3)
+
+
+def test_a_value_that_is_out_of_range_is_reported_with_its_field():
+    kind = pa.struct({"net": pa.decimal128(9, 2), "fees": pa.list_(pa.struct({"rate": pa.decimal128(9, 2)}))})
+    assert decode(['{"net": 1.25, "fees": [{"rate": 1.125}]}'], kind)[1][0].startswith("fees.rate: ")
+
+
 @pytest.mark.parametrize(
     ("bad", "problem"),
     [
-        ("", "invalid JSON"),
         ('{"n": 1}{"n": 2}', "invalid JSON"),
         ('{"n": 1}}\n{"v": {"n": 2}', "invalid JSON"),
         ('{"n": 1}, "w": 2', "invalid JSON"),
@@ -178,6 +205,17 @@ def test_a_schema_replaces_the_inferred_columns(fill, column):
     assert column("price", schema=pa.schema({"price": pa.decimal128(9, 2)})) == [Decimal("19.90")]
 
 
+def test_single_columns_can_be_set_and_chosen(fill, read):
+    usual = ("7", '{"a": {"price": "19.90", "n": 1}, "id": 1, "tags": ["1"], "other": 1}')
+    fill(*[usual] * 10, ("8", '{"id": "a7", "other": "x", "late": 1}'), *[usual] * 10)
+    types = {"a.price": "decimal(9,2)", "id": pa.string(), "tags": "bigint", "_key": "bigint"}
+    rows = read(sample=1, types=types, columns=["_key", "id", "a", "tags"]).to_arrow().to_pylist()
+    assert rows[0] == {"_key": 7, "id": "1", "a": {"price": Decimal("19.90"), "n": 1}, "tags": [1]}
+    assert rows[10] == {"_key": 8, "id": "a7", "a": None, "tags": None}
+    rows = read(sample=1, types={"absent": "date"}, columns=["late", "absent"]).to_arrow().to_pylist()
+    assert rows[10] == {"late": 1, "absent": None}
+
+
 def test_a_field_with_the_name_of_a_record_column_keeps_the_value_in_one_column(fill, read):
     fill(("ann", '{"_key": 1}'))
     assert read().to_arrow().select(["value", "_key"]).to_pylist() == [{"value": {"_key": 1}, "_key": "ann"}]
@@ -192,7 +230,7 @@ def test_debeziums_records_get_the_types_of_their_schemas(fill, read):
         "id": 2**53 + 1,
         "name": "Zoë",
         "balance": Decimal("123456789012345678.90"),
-        "rate": "0.000000000000000000012345",
+        "rate": Decimal("0.000000000000000000012345"),
         "born": date(1969, 12, 31),
         "seen": datetime(2026, 5, 4, 12, 0, 0, 123456),
         "paid": "2026-05-04T10:00:00.000000Z",

@@ -20,7 +20,7 @@ from pyarrow import parquet
 from ottla.client import ClusterSettings, TopicPartition, sync
 from ottla.errors import OffsetOutOfRange, RequestTimedOut, UnknownTopicOrPartition
 from ottla.search import fetching
-from ottla.tables import RecordMismatch, ranges, read_topic
+from ottla.tables import RecordMismatch, TableError, ranges, read_topic
 from tests.support.empty_fetches import withhold_records
 
 RECORD_COLUMNS = ["_partition", "_offset", "_timestamp", "_key", "_headers", "_tombstone"]
@@ -86,6 +86,15 @@ def test_pandas_gets_exact_integers_beside_a_tombstone(fill, read):
     assert read().to_pandas()["id"].tolist() == [2**53 + 1, pandas.NA]
 
 
+def test_a_frame_without_the_headers_can_be_deduplicated_and_saved(fill, read, tmp_path):
+    fill(*numbered(2), '{"n": 0, "never": null}')
+    table, file = read(), tmp_path / "frame.parquet"
+    read(columns=["n", "never", "_key"]).to_pandas().drop_duplicates().to_parquet(file)
+    assert pandas.read_parquet(file)["n"].tolist() == [0, 1]
+    table.to_parquet(file)
+    assert pandas.read_parquet(file)["n"].tolist() == [0, 1, 0]
+
+
 def test_it_works_inside_a_running_event_loop(fill, column):
     async def cell():
         return column("n")
@@ -132,6 +141,10 @@ def test_bounds_are_offsets_counts_or_times(ottla_broker, column, bounds, expect
         ({"format": "avro"}, ValueError, "expected one of auto, json, connect, registry"),
         ({"on_error": "skip"}, ValueError, "raise, column"),
         ({"sample": 0}, ValueError, "at least 1"),
+        ({"columns": "n"}, ValueError, "a list of one or more names"),
+        ({"columns": ["n"]}, TableError, "no field 'n'; it has value, _partition"),
+        ({"types": {"value": int}}, TypeError, "a type's name"),
+        ({"types": {"value": "decimal(39,0)"}}, ValueError, "up to 38 digits"),
         ({"schema": {"n": int}}, TypeError, "pyarrow.Schema"),
     ],
 )
@@ -196,6 +209,18 @@ def test_a_topic_that_was_created_again_raises(ottla_broker, fill, read):
         table.to_arrow()
 
 
+def test_a_topic_that_is_created_again_during_the_read_raises(ottla_broker, read, small_steps):
+    small_steps()
+    batches = read().batches()
+    for _ in range(5):
+        next(batches)
+    with sync.Admin(ottla_broker.address) as admin:
+        admin.delete_topic("t")
+        admin.create_topic("t", partitions=2)
+    with pytest.raises(UnknownTopicOrPartition, match="created again"):
+        list(batches)
+
+
 def test_an_empty_response_below_the_end_is_retried(fill, read, monkeypatch):
     fill(*numbered(3))
     table = read()
@@ -252,12 +277,12 @@ def test_other_keys_and_values_are_text_or_bytes(fill, read, values, kind):
 
 
 def test_a_key_that_does_not_fit_is_kept_with_its_value(fill, read):
-    fill(("a", "1"), (b"\xff", "2"))
+    fill(("a", "x"), (b"\xff", "y"))
     with pytest.raises(RecordMismatch, match="t-0 at offset 1: the key does not fit: it is not UTF-8") as raised:
         read(key_format="text").to_arrow()
     assert pickle.loads(pickle.dumps(raised.value)).offset == 1
     row = read(key_format="text", on_error="column").to_arrow().to_pylist()[1]
-    assert (row["_key"], row["_raw_key"], row["value"], row["_raw"]) == (None, b"\xff", "2", b"2")
+    assert (row["_key"], row["_raw_key"], row["value"], row["_raw"]) == (None, b"\xff", "y", b"y")
 
 
 def test_progress_is_shown_on_a_terminal_and_removed(read, small_steps, monkeypatch):

@@ -173,6 +173,39 @@ def test_a_decimal_with_more_digits_than_its_type_is_reported(register, fill, co
     assert "out of its column's range" in column("_error", on_error="column")[0]
 
 
+@pytest.mark.parametrize("index", [b"\1", b"\3"])
+@pytest.mark.parametrize("kind", [{"type": "enum", "name": "E", "symbols": ["A", "B"]}, ["null", "int"]])
+def test_a_negative_index_is_corrupt(register, fill, column, kind, index):
+    is_union = isinstance(kind, list)
+    prefix = register(avro(x=kind))({"x": None if is_union else "A"})[:5]
+    fill(prefix + index + b"\x0e" * (is_union and index == b"\1"))
+    assert "there is no" in column("_error", on_error="column")[0]
+
+
+def test_debeziums_avro_has_dates_and_decimals(register, fill, read):
+    def named(kind, name):
+        return {"type": kind, "connect.name": f"io.debezium.time.{name}"}
+
+    variable = record("io.debezium.data.VariableScaleDecimal", scale="int", value="bytes")
+    tiny = logical("bytes", "decimal", precision=50, scale=40)
+    encode = register(
+        avro(day=named("int", "Date"), at=named("long", "MicroTimestamp"), n=["null", variable], tiny=tiny)
+    )
+    usual = {"day": 1, "at": 1, "n": {"scale": 1, "value": b"\x5e"}, "tiny": Decimal("1e-40")}
+    fill(*[encode(usual)] * 10, encode(usual | {"n": {"scale": 3, "value": b"\xff"}}), *[encode(usual)] * 10)
+    rows = fields_of(read(sample=1, types={"tiny": "double"}))
+    at = datetime(1970, 1, 1, 0, 0, 0, 1)
+    assert rows[0] == {"day": date(1970, 1, 2), "at": at, "n": Decimal("9.4"), "tiny": 1e-40}
+    assert rows[10]["n"] == Decimal("-0.001")
+
+
+def test_a_message_with_an_extension_range_has_columns(register, fill, read):
+    text = """syntax = "proto2"; message Stop { optional int32 delay = 1; extensions 1000 to 1999; }
+    extend Stop { optional string track = 1001; }"""
+    fill(*map(register(Schema(text, "PROTOBUF")), values := [{"delay": 5}, {"delay": 6, "[track]": "A"}]))
+    assert fields_of(read()) == [{"[track]": None} | value for value in values]
+
+
 def test_keys_and_values_need_not_be_records(register, fill, read):
     fill((register(Schema('"long"'), "t-key")(7), register(Schema('"bytes"'))(b"\2a")))
     assert read().to_arrow().select(["_key", "value"]).to_pylist() == [{"_key": 7, "value": b"\2a"}]

@@ -133,17 +133,17 @@ def _union(kinds: Iterable[Kind]) -> Kind:
 
 
 def _json_shape(root: Any, title: str | None) -> Shape:
-    found = list(_json_parts(root))
+    found = list(json_parts(root))
     required = {name for part in found for name in part.get("required", ())}
     fields: dict[str, Shape] = {}
     for part in found:
         for name, node in part.get("properties", {}).items():
             earlier = fields[name].kinds if name in fields else Kind(0)
-            fields[name] = Shape(earlier | _json_kinds(node), name not in required)
-    return Shape(_json_kinds(root), name=title, fields=fields, is_open=True)
+            fields[name] = Shape(earlier | json_kinds(node), name not in required)
+    return Shape(json_kinds(root), name=title, fields=fields, is_open=True)
 
 
-def _json_parts(node: Any) -> Iterator[dict[str, Any]]:
+def json_parts(node: Any) -> Iterator[dict[str, Any]]:
     """Yield a node of the linker's graph and those that it combines, which include the target of a `$ref`."""
     pending, seen = [node], set()
     while pending:
@@ -155,8 +155,9 @@ def _json_parts(node: Any) -> Iterator[dict[str, Any]]:
                 pending += node.get(keyword, ())
 
 
-def _json_kinds(node: Any) -> Kind:
-    return _union(_JSON_KINDS[name] for part in _json_parts(node) for name in _json_types(part))
+def json_kinds(node: Any) -> Kind:
+    """Return what a node of a JSON schema allows."""
+    return _union(_JSON_KINDS[name] for part in json_parts(node) for name in _json_types(part))
 
 
 def _json_types(node: dict[str, Any]) -> Iterator[str]:

@@ -7,6 +7,7 @@ latest version, and each branch of a mixed union becomes a record of one field, 
 from __future__ import annotations
 
 import os
+from decimal import Decimal
 from io import BytesIO
 from typing import Any, Final
 
@@ -20,9 +21,11 @@ from ottla.schemas.avro.schema import AvroSchema
 from ottla.schemas.avro.unions import RECORDS
 from ottla.schemas.json_text import compact
 from ottla.schemas.model import InvalidSchema, InvalidValue
-from ottla.tables.columns import DECIMAL_DIGITS, JSON, array_of
+from ottla.search.connect_types import MAX_DIGITS
+from ottla.tables.avro_types import decimal_scale, is_variable_decimal, time_type
+from ottla.tables.columns import DECIMAL_DIGITS, JSON, NUMERAL, array_of
 from ottla.tables.errors import Path, Unfit
-from ottla.tables.json_values import MAX_DEPTH
+from ottla.tables.json_types import MAX_DEPTH
 from ottla.tables.readers import MAX_SCHEMA_FIELDS, TypedReader
 
 _TYPES: Final = {
@@ -34,17 +37,48 @@ _TYPES: Final = {
     "bytes": pa.binary(),
     "string": pa.string(),
 }
-_UNITS: Final = {"millis": "ms", "micros": "us", "nanos": "ns"}
-_TIMES: Final = {
-    ("int", "date"): pa.date32(),
-    ("int", "time-millis"): pa.time32("ms"),
-    ("long", "time-micros"): pa.time64("us"),
-    **{("long", f"timestamp-{name}"): pa.timestamp(unit, "UTC") for name, unit in _UNITS.items()},
-    **{("long", f"local-timestamp-{name}"): pa.timestamp(unit) for name, unit in _UNITS.items()},
-}
 _MARK_FIELD: Final = "(mark)"
 _MARK: Final = os.urandom(8)
 """Follows each payload. It shows a value that is too short or too long, which would shift the next ones."""
+
+
+class _Choices(list[Any]):
+    """The branches of a union or the symbols of an enum. In a plain list, fastavro takes a corrupt -1 for the last."""
+
+    def __getitem__(self, index: Any) -> Any:
+        if index < 0:
+            raise IndexError(index)
+        return list.__getitem__(self, index)
+
+    def __len__(self) -> int:
+        return 0  # the compiled reader adds this to a negative index first
+
+
+def _guard_indexes(schema: Any) -> Any:
+    """Put `_Choices` into a parsed schema."""
+    if isinstance(schema, list):
+        return _Choices(map(_guard_indexes, schema))
+    if isinstance(schema, dict):
+        for key in schema.keys() & {"type", "items", "values", "symbols"}:
+            schema[key] = _guard_indexes(schema[key])
+        for field in schema.get("fields", ()):
+            _guard_indexes(field)
+    return schema
+
+
+def _numeral(digits: bytes, scale: int) -> str:
+    if max(len(digits), abs(scale)) > MAX_DIGITS:
+        raise Unfit(f"it has a decimal of more than {MAX_DIGITS:,} digits")
+    return f"{Decimal(f'{int.from_bytes(digits, signed=True)}e{-scale}'):f}"
+
+
+def _scaled_numeral(digits: bytes, schema: Any, _: Any) -> str:
+    return _numeral(digits, schema["scale"])
+
+
+fastavro.read.LOGICAL_READERS["record-ottla-numeral"] = lambda parts, *_: _numeral(parts["value"], parts["scale"])
+for _stored in ("bytes", "fixed"):
+    fastavro.read.LOGICAL_READERS[f"{_stored}-ottla-numeral"] = _scaled_numeral
 
 
 class AvroReader(TypedReader):
@@ -70,10 +104,11 @@ class AvroReader(TypedReader):
         if self._lacks_type:
             self.type = JSON
         # The mark is a further field, which Arrow ignores. A record that may contain itself needs another around it.
-        self._is_wrapped = schema.root.type not in RECORDS or self.type == JSON or bool(self._as_json)
+        self._is_wrapped = schema.root.type not in RECORDS or self.type in (JSON, NUMERAL) or bool(self._as_json)
         entry = self._record({"value": rewritten}) if self._is_wrapped else rewritten
         entry["fields"].append({"name": _MARK_FIELD, "type": {"type": "fixed", "name": "Mark", "size": len(_MARK)}})
-        self._block = fastavro.parse_schema({"type": "array", "items": entry})
+        block = self._record({"entries": {"type": "array", "items": entry}})  # fastavro parses only a record just once
+        self._block = _guard_indexes(fastavro.parse_schema(block))
         if self._latest is not None:
             self.defaults = {path: found for path in self._latest._fields if (found := self._default_of(path))}
 
@@ -84,8 +119,11 @@ class AvroReader(TypedReader):
             return array_of(list(map(_text, documents)), JSON)
         try:
             block = BytesIO(long_bytes(len(payloads)) + _MARK.join(payloads) + _MARK + b"\0")
-            entries: Any = fastavro.schemaless_reader(block, self._block, None)
+            read: Any = fastavro.schemaless_reader(block, self._block, None)
+            entries = read["entries"]
             values = [one["value"] if self._is_wrapped else one for one in entries if one[_MARK_FIELD] == _MARK]
+        except Unfit:
+            raise
         except Exception:  # fastavro raises many types
             values = []
         if len(values) != len(payloads):
@@ -116,6 +154,8 @@ class AvroReader(TypedReader):
     def _rewrite(self, node: Any, path: Path, depth: int) -> tuple[Any, pa.DataType]:
         """Return a type's rewritten schema and its Arrow type. If it has none, set `_lacks_type`."""
         self._lacks_type |= depth > MAX_DEPTH
+        if is_variable_decimal(node):
+            return self._record({"scale": "int", "value": "bytes"}) | {"logicalType": "ottla-numeral"}, NUMERAL
         if node.type in RECORDS:
             return self._rewrite_record(node, path, depth)
         if node.type == "union":
@@ -132,13 +172,14 @@ class AvroReader(TypedReader):
         if node.type == "fixed":
             rewritten |= {"name": self._new_name(), "size": node.size}
         self._lacks_type |= node.type == "null" or rewritten.get("size") == 0
-        if logical_type(node) == "decimal":
-            precision, scale = node.props["precision"], node.props.get("scale", 0)
-            self._lacks_type |= scale > DECIMAL_DIGITS
+        if (scale := decimal_scale(node)) is not None:
+            if not 0 <= scale <= DECIMAL_DIGITS:
+                return rewritten | {"logicalType": "ottla-numeral", "scale": scale}, NUMERAL
+            precision = node.props["precision"] if logical_type(node) else MAX_DIGITS
             rewritten |= {"logicalType": "decimal", "precision": precision, "scale": scale}
             return rewritten, pa.decimal128(min(precision, DECIMAL_DIGITS), scale)
         plain = rewritten if node.type == "fixed" else node.type  # fastavro reads a bare name faster
-        return plain, _TIMES.get((node.type, str(node.props.get("logicalType"))), kind)
+        return plain, time_type(node) or kind
 
     def _rewrite_record(self, node: Any, path: Path, depth: int) -> tuple[Any, pa.DataType]:
         self._lacks_type |= node.fullname in self._open_records or not node.fields

@@ -1,9 +1,13 @@
-"""Combine Arrow types, and convert arrays between them only where no value changes."""
+"""Combine Arrow types, and convert arrays between them only where no value changes.
+
+A type that is learnt from records may have *open* leaves, which further records can change: null, a struct without
+fields, and a 256-bit decimal, which has just the digits that were seen.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -21,7 +25,31 @@ DECIMAL_DIGITS: Final = 38
 MAX_FIELDS: Final = 500
 """A JSON object with more names is probably a map from ids, and is kept as JSON text."""
 
+NUMERAL: Final = pa.large_string()
+"""The text of a decimal whose schema fixes no scale that a column can have. Its values decide the column's type."""
+
+_FLOATS_AND_TEXTS: Final = (pa.float32(), pa.float64(), pa.string(), NUMERAL)
+NO_FIELDS: Final = pa.struct([])
 NO_COLUMN: Final = "the table has no such field"
+
+
+class Target(NamedTuple):
+    """What values are read as.
+
+    Attributes:
+        type: Their type.
+        given: The fields whose type the user has set. They convert between numbers and text, and round to a double.
+        is_partial: Whether further top-level fields are left out, instead of being reported.
+    """
+
+    type: pa.DataType
+    given: frozenset[Path] = frozenset()
+    is_partial: bool = False
+
+
+def decimal_for(whole_digits: int, scale: int) -> pa.DataType:
+    """Return the open type of numbers with so many digits before and after the point."""
+    return pa.decimal256(whole_digits + scale, scale) if whole_digits + scale <= DECIMAL_DIGITS else JSON
 
 
 def merged(one: pa.DataType, other: pa.DataType) -> pa.DataType:
@@ -45,66 +73,130 @@ def merged(one: pa.DataType, other: pa.DataType) -> pa.DataType:
     if all(types.is_integer(kind) or types.is_floating(kind) for kind in both) and any(map(types.is_floating, both)):
         return pa.float64()
     if all(types.is_integer(kind) or types.is_decimal(kind) for kind in both):
-        return pa.decimal128(DECIMAL_DIGITS, max(getattr(kind, "scale", 0) for kind in both))
+        scale = max(getattr(kind, "scale", 0) for kind in both)
+        seen = [kind.precision - kind.scale for kind in both if types.is_decimal256(kind)]
+        return decimal_for(max(seen), scale) if seen else pa.decimal128(DECIMAL_DIGITS, scale)
     if all(map(types.is_timestamp, both)) and one.tz == other.tz:
         return max(both, key=lambda kind: UNITS.index(kind.unit))
     return pa.binary() if set(both) == {pa.string(), pa.binary()} else JSON
 
 
-def replaced(kind: pa.DataType, leaves: Mapping[pa.DataType, pa.DataType]) -> pa.DataType:
-    """Return a type in which some types are replaced at any depth, and every field is nullable."""
-    if kind in leaves:
-        return leaves[kind]
-    if types.is_struct(kind):
-        return pa.struct({field.name: replaced(field.type, leaves) for field in kind})
+def mapped(kind: pa.DataType, change: Callable[[Path, pa.DataType], pa.DataType], path: Path = ()) -> pa.DataType:
+    """Return a type with each leaf changed, and every field nullable. Lists and maps add nothing to a path."""
+    if types.is_struct(kind) and kind.num_fields:
+        return pa.struct({field.name: mapped(field.type, change, (*path, field.name)) for field in kind})
     if types.is_map(kind):
-        return pa.map_(kind.key_type, replaced(kind.item_type, leaves))
-    return pa.list_(replaced(kind.value_type, leaves)) if types.is_list(kind) else kind
+        return pa.map_(kind.key_type, mapped(kind.item_type, change, path))
+    return pa.list_(mapped(kind.value_type, change, path)) if types.is_list(kind) else change(path, kind)
 
 
-def array_of(values: list[Any], kind: pa.DataType) -> pa.Array:
+def replaced(kind: pa.DataType, leaves: Mapping[pa.DataType, pa.DataType]) -> pa.DataType:
+    """Return a type in which some leaves are replaced, and every field is nullable."""
+    return mapped(kind, lambda _, leaf: leaves.get(leaf, leaf))
+
+
+def leaves_of(kind: pa.DataType, path: Path = ()) -> Iterator[tuple[Path, pa.DataType]]:
+    """Yield the path and the type of each leaf."""
+    if types.is_struct(kind) and kind.num_fields:
+        for field in kind:
+            yield from leaves_of(field.type, (*path, field.name))
+    elif types.is_map(kind) or types.is_list(kind):
+        yield from leaves_of(kind.item_type if types.is_map(kind) else kind.value_type, path)
+    else:
+        yield path, kind
+
+
+def values_at(array: pa.Array, path: Path) -> pa.Array:
+    """Return all values of a leaf, in whichever rows and lists they are."""
+    if types.is_map(array.type):
+        return values_at(array.items, path)
+    if types.is_list(array.type):
+        return values_at(array.flatten(), path)
+    if path:
+        return values_at(pc.struct_field(array, [array.type.get_field_index(path[0])]), path[1:])
+    return array.storage if array.type == JSON else array
+
+
+def is_open(leaf: pa.DataType) -> bool:
+    """Return whether a leaf's type is that of the records so far, and says nothing about further ones."""
+    return bool(types.is_null(leaf) or leaf == NO_FIELDS or types.is_decimal256(leaf))
+
+
+def filled(kind: pa.DataType, wider: pa.DataType) -> pa.DataType:
+    """Return a type whose open leaves are taken from a wider one. The others stay as they are."""
+    if types.is_struct(kind) and kind.num_fields and types.is_struct(wider):
+        return pa.struct({field.name: filled(field.type, wider.field(field.name).type) for field in kind})
+    if types.is_list(kind) and types.is_list(wider):
+        return pa.list_(filled(kind.value_type, wider.value_type))
+    return wider if any(is_open(leaf) for _, leaf in leaves_of(kind)) else kind
+
+
+def array_of(values: list[Any], kind: pa.DataType, path: Path = ()) -> pa.Array:
     """Build an array from values that have exactly this shape. Arrow would ignore further fields and fractions."""
     try:
         array = pa.array(values, replaced(kind, {JSON: pa.string()})).cast(kind)
         array.validate(full=True)
     except (ValueError, OverflowError, pa.ArrowTypeError) as error:
-        raise Unfit(f"a value is out of its column's range: {error}") from None
+        if len(values) == 1:  # the search for the record has ended, so find the field
+            for inner, leaf, inner_path in _members(values[0], kind, path):
+                array_of([inner], leaf, inner_path)
+        raise Unfit(f"a value is out of its column's range: {error}", path) from None
     return array
 
 
-def converted(array: pa.Array, target: pa.DataType, defaults: Mapping[Path, pa.Array], path: Path = ()) -> pa.Array:
+def _members(value: Any, kind: pa.DataType, path: Path) -> list[tuple[Any, pa.DataType, Path]]:
+    if types.is_struct(kind):
+        return [(value.get(field.name), field.type, (*path, field.name)) for field in kind]
+    if types.is_map(kind):
+        return [(item, kind.item_type, path) for item in dict(value).values()]
+    return [(item, kind.value_type, path) for item in value] if types.is_list(kind) else []
+
+
+def converted(array: pa.Array, target: Target, defaults: Mapping[Path, pa.Array], path: Path = ()) -> pa.Array:
     """Convert an array. A field that it lacks gets the one value in `defaults`, or null. Raises `Unfit`."""
-    source = array.type
-    if source == target:
+    source, kind = array.type, target.type
+
+    def inner(values: pa.Array, inner_kind: pa.DataType, *name: str) -> pa.Array:
+        return converted(values, Target(inner_kind, target.given), defaults, (*path, *name))
+
+    if source == kind:
         return array
     if array.null_count == len(array):
-        return pa.nulls(len(array), target)
+        return pa.nulls(len(array), kind)
     nulls = array.is_null()
-    if target == JSON:
-        return pc.if_else(nulls, None, pa.array(json_texts(array), pa.string())).cast(JSON)
-    if types.is_struct(source) and types.is_struct(target):
-        given = dict(zip(source.names, array.flatten(), strict=True))
+    if kind == JSON:
+        texts = array.cast(pa.string()) if source == NUMERAL else pa.array(json_texts(array), pa.string())
+        return pc.if_else(nulls, None, texts).cast(JSON)
+    if types.is_struct(source) and types.is_struct(kind):
+        found = dict(zip(source.names, array.flatten(), strict=True))
         for name in source.names:
-            if name not in target.names and given[name].null_count < len(array):
+            if name not in kind.names and found[name].null_count < len(array) and not target.is_partial:
                 raise Unfit(NO_COLUMN, (*path, name))
-        for name in set(target.names) - given.keys():
-            given[name] = defaults.get((*path, name), pa.nulls(1)).take(pa.repeat(0, len(array)))
-        children = [converted(given[field.name], field.type, defaults, (*path, field.name)) for field in target]
-        return pa.StructArray.from_arrays(children, fields=list(target), mask=nulls)
-    if types.is_list(source) and types.is_list(target):
-        items = converted(array.values, target.value_type, defaults, path)
-        return pa.ListArray.from_arrays(array.offsets, items, target, mask=nulls)
-    if types.is_map(source) and types.is_map(target):
-        keys = converted(array.keys, target.key_type, defaults, path)
-        items = converted(array.items, target.item_type, defaults, path)
-        return pa.MapArray.from_arrays(array.offsets, keys, items, target, mask=nulls)
-    if not _is_checked_by_arrow(source, target):
-        raise Unfit(f"expected {target}, got {source}", path)
+        for name in set(kind.names) - found.keys():
+            found[name] = defaults.get((*path, name), pa.nulls(1)).take(pa.repeat(0, len(array)))
+        children = [inner(found[field.name], field.type, field.name) for field in kind]
+        return pa.StructArray.from_arrays(children, fields=list(kind), mask=nulls)
+    if types.is_list(source) and types.is_list(kind):
+        return pa.ListArray.from_arrays(array.offsets, inner(array.values, kind.value_type), kind, mask=nulls)
+    if types.is_map(source) and types.is_map(kind):
+        keys, items = inner(array.keys, kind.key_type), inner(array.items, kind.item_type)
+        return pa.MapArray.from_arrays(array.offsets, keys, items, kind, mask=nulls)
+    is_asked_for = path in target.given and all(map(_is_number_or_text, (source, kind)))
+    if not (is_asked_for or _is_checked_by_arrow(source, kind)):
+        raise Unfit(f"expected {kind}, got {source}", path)
     try:
-        is_widened = types.is_integer(source) and types.is_decimal(target)  # Arrow demands room for any integer
-        return (array.cast(pa.decimal128(DECIMAL_DIGITS)) if is_widened else array).cast(target)
+        if is_asked_for:  # through the digits, since Arrow's casts between numbers may round
+            array = pa.array(json_texts(array), pa.string()) if types.is_decimal(source) else array.cast(pa.string())
+            array = pc.if_else(nulls, None, array)
+        elif types.is_integer(source) and types.is_decimal(kind):  # Arrow demands room for any integer
+            array = array.cast(pa.decimal128(DECIMAL_DIGITS))
+        return array.cast(kind)
     except pa.ArrowInvalid as error:
         raise Unfit(error, path) from None
+
+
+def _is_number_or_text(kind: pa.DataType) -> bool:
+    return bool(types.is_integer(kind) or types.is_decimal(kind)) or kind in _FLOATS_AND_TEXTS
 
 
 def _is_checked_by_arrow(source: pa.DataType, target: pa.DataType) -> bool:
@@ -113,6 +205,6 @@ def _is_checked_by_arrow(source: pa.DataType, target: pa.DataType) -> bool:
         return bool(types.is_integer(target) or types.is_floating(target) or types.is_decimal(target))
     if types.is_timestamp(source) and types.is_timestamp(target):
         return (source.tz is None) == (target.tz is None)
-    if types.is_decimal(source):
+    if types.is_decimal(source) or source == NUMERAL:
         return bool(types.is_decimal(target))
     return {source, target} == {pa.string(), pa.binary()} or (source, target) == (pa.float32(), pa.float64())

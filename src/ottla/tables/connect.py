@@ -8,9 +8,10 @@ import pyarrow as pa
 
 from ottla.search.connect_types import readable_payload
 from ottla.search.errors import Unexaminable
-from ottla.tables.columns import DECIMAL_DIGITS, JSON, array_of
+from ottla.tables.columns import DECIMAL_DIGITS, JSON, NUMERAL, Target, array_of
 from ottla.tables.errors import Unfit
-from ottla.tables.json_values import MAX_DEPTH, convert_all, parse
+from ottla.tables.json_types import MAX_DEPTH
+from ottla.tables.json_values import convert_all, parse
 from ottla.tables.readers import TypedReader
 
 _TYPES: Final = {
@@ -24,11 +25,11 @@ _TYPES: Final = {
     "string": pa.string(),
     "bytes": pa.binary(),
 }
-_LOGICAL_TYPES: Final = {
+LOGICAL_TYPES: Final = {
     "org.apache.kafka.connect.data.Date": pa.date32(),
     "org.apache.kafka.connect.data.Time": pa.string(),
     "org.apache.kafka.connect.data.Timestamp": pa.timestamp("ms", "UTC"),
-    "io.debezium.data.VariableScaleDecimal": JSON,
+    "io.debezium.data.VariableScaleDecimal": NUMERAL,
     "io.debezium.time.Date": pa.date32(),
     "io.debezium.time.Time": pa.string(),  # MySQL's times may be negative or exceed 24 hours
     "io.debezium.time.MicroTime": pa.string(),
@@ -52,16 +53,16 @@ class ConnectReader(TypedReader):
             texts = [readable_payload(self._schema, one.decode(), is_bounded=False) or one for one in payloads]
         except (Unexaminable, UnicodeDecodeError) as error:
             raise Unfit(error) from None
-        return array_of(convert_all(texts, self.type), self.type)
+        return array_of(convert_all(texts, Target(self.type)), self.type)
 
 
 def _type_of(schema: Any, depth: int) -> pa.DataType:
     match schema if depth < MAX_DEPTH else None:
         case {"name": "org.apache.kafka.connect.data.Decimal", "parameters": {"scale": scale}}:
             fits = str(scale) in map(str, range(DECIMAL_DIGITS + 1))
-            return pa.decimal128(DECIMAL_DIGITS, int(scale)) if fits else JSON
-        case {"name": str(name)} if name in _LOGICAL_TYPES:
-            return _LOGICAL_TYPES[name]
+            return pa.decimal128(DECIMAL_DIGITS, int(scale)) if fits else NUMERAL
+        case {"name": str(name)} if name in LOGICAL_TYPES:
+            return LOGICAL_TYPES[name]
         case {"type": "struct", "fields": [*fields]} if all(isinstance(one, dict) and "field" in one for one in fields):
             return pa.struct({str(one["field"]): _type_of(one, depth + 1) for one in fields})
         case {"type": "array", "items": items}:

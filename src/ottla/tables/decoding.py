@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from functools import lru_cache
+from functools import cache, reduce
 from operator import attrgetter
-from typing import Final, Literal, TypeAlias
+from typing import Literal, TypeAlias
 
 import pyarrow as pa
 
@@ -14,17 +14,14 @@ from ottla.client.registry.client import RegistryClient
 from ottla.records.record import Headers, Record
 from ottla.search.errors import Unexaminable
 from ottla.search.wrappers import split_envelope
-from ottla.tables.columns import JSON, merged, replaced
+from ottla.tables.columns import DECIMAL_DIGITS, Target, filled, mapped, merged
 from ottla.tables.connect import ConnectReader
 from ottla.tables.errors import TableError, Unfit
 from ottla.tables.json_values import JsonReader
-from ottla.tables.readers import FormatReader, PlainReader
+from ottla.tables.readers import FormatReader, PlainReader, TextReader
 from ottla.tables.registered import RegisteredReaders
 
 Format: TypeAlias = Literal["auto", "json", "connect", "registry", "text", "bytes"]
-
-_READERS: Final = {"json": JsonReader(), "text": PlainReader(pa.string()), "bytes": PlainReader(pa.binary())}
-_connect_reader: Final = lru_cache(maxsize=64)(ConnectReader)
 
 _Group: TypeAlias = tuple[Sequence[int], list[bytes]]
 """Payloads, and the positions of their records."""
@@ -33,38 +30,78 @@ _Group: TypeAlias = tuple[Sequence[int], list[bytes]]
 class PartDecoder:
     """Decodes a topic's keys or its values.
 
+    Args:
+        source: A format, or the reader for all records.
+        is_guess: Whether the sample chose "text", or "json" for scalars. Other records turn them to bytes and to text.
+
     Attributes:
-        type: The type of the arrays. It grows with `learn`, until `settle` is called.
+        learnt_type: The type that `settle` has last taken over, with its open leaves.
+        may_be_text: Whether the records are read as JSON scalars only because no other text has been seen.
     """
 
-    def __init__(self, topic: str, part: str, format: Format, registry: RegistryClient | None) -> None:
+    def __init__(
+        self,
+        topic: str,
+        part: str,
+        source: Format | FormatReader,
+        registry: RegistryClient | None,
+        *,
+        is_guess: bool = False,
+    ) -> None:
         self._data_of = attrgetter(part)
-        self._reader = _READERS.get(format)
+        self.format = source if isinstance(source, str) else "proto"
+        self._reader: FormatReader | None = None if isinstance(source, str) else source
+        if source == "json":
+            self._reader = JsonReader()
+        elif source in ("text", "bytes"):
+            kind = pa.string() if source == "text" else pa.binary()
+            self._reader = TextReader() if is_guess else PlainReader(kind)
+        self.may_be_text = self._was_guess = is_guess and source == "json"
         self._find = self._find_envelope
         self._envelope: tuple[bytes, FormatReader] | None = None
-        self.type = pa.null() if self._reader is None else self._reader.type_of([])
-        if format == "registry":
+        self._connect_reader, self._blank_reader = cache(ConnectReader), JsonReader()
+        self._types: dict[FormatReader | None, pa.DataType] = {}
+        if self._reader is not None:
+            self._types[self._reader] = self._reader.learn([])
+        if source == "registry":
             if registry is None:
                 raise TableError(f"the {part}s of {topic!r} name schemas; give a registry, or choose the format bytes")
             readers = RegisteredReaders(registry, topic, part)
-            self._find, self.type = readers.find, readers.latest_type
+            self._find, self._types[None] = readers.find, readers.latest_type
+        self.learnt_type = pa.null()
+
+    @property
+    def type(self) -> pa.DataType:
+        """The type to read the records as. Decimals get room for more digits than were seen."""
+        return mapped(
+            self.learnt_type,
+            lambda _, leaf: pa.decimal128(DECIMAL_DIGITS, leaf.scale) if pa.types.is_decimal256(leaf) else leaf,
+        )
 
     def learn(self, records: list[Record]) -> None:
-        """Widen the type for these records."""
+        """Find a type for these records too."""
         for reader, (_, payloads) in self._grouped(records, {}).items():
-            self.type = merged(self.type, reader.type_of(payloads))
+            self._types[reader] = reader.learn(payloads)
+        if self.may_be_text and isinstance(self._reader, JsonReader) and self._reader.has_seen_text:
+            self.format, self._reader, self._types, self.may_be_text = "text", TextReader(), {}, False
+            self.learn(records)
 
-    def settle(self) -> None:
-        """Let the fields of which nothing is known hold any value."""
-        self.type = replaced(self.type, {pa.null(): JSON, pa.struct([]): JSON})
+    def take_revision(self) -> bool:
+        """Return whether records that were skipped since the last call must be seen again."""
+        return any([reader.take_revision() for reader in self._types if reader is not None])
 
-    def decode(self, records: list[Record], *, stops_early: bool) -> tuple[pa.Array, dict[int, str]]:
+    def settle(self, *, only_open: bool = False) -> None:
+        """Take over what was learnt: all of it, or the types of the open leaves."""
+        kind = reduce(merged, self._types.values(), pa.null())
+        self.learnt_type = filled(self.learnt_type, kind) if only_open and not self._was_guess else kind
+
+    def decode(self, records: list[Record], target: Target, *, stops_early: bool) -> tuple[pa.Array, dict[int, str]]:
         """Return a value for each record, and the problems by position. With `stops_early`, not all may be found."""
         problems: dict[int, str] = {}
         positions: list[int] = []
         arrays = []
         for reader, group in self._grouped(records, problems).items():
-            for found, result in self._read(reader, group, is_screened=False):
+            for found, result in self._read(reader, group, target, is_screened=False):
                 if isinstance(result, str):
                     problems[found[0]] = result
                     if stops_early:
@@ -77,32 +114,32 @@ class PartDecoder:
         order: list[int | None] = [None] * len(records)
         for index, position in enumerate(positions):
             order[position] = index
-        return pa.concat_arrays(arrays or [pa.nulls(0, self.type)]).take(pa.array(order, pa.int32())), problems
+        return pa.concat_arrays(arrays or [pa.nulls(0, target.type)]).take(pa.array(order, pa.int32())), problems
 
     def _read(
-        self, reader: FormatReader, group: _Group, *, is_screened: bool
+        self, reader: FormatReader, group: _Group, target: Target, *, is_screened: bool
     ) -> Iterator[tuple[Sequence[int], pa.Array | str]]:
         """Yield arrays, and the problem of each record that is left out. A group that fails is read in halves."""
         positions, payloads = group
         if not payloads:
             return
         try:
-            result = reader.read(payloads, self.type)
+            result = reader.read(payloads, target)
         except Unfit as error:
             result = str(error)
         if not isinstance(result, str) or len(payloads) == 1:
             yield positions, result
         elif is_screened:
             for half in (slice(len(payloads) // 2), slice(len(payloads) // 2, None)):
-                yield from self._read(reader, (positions[half], payloads[half]), is_screened=True)
+                yield from self._read(reader, (positions[half], payloads[half]), target, is_screened=True)
         else:
             rest = {}
             for position, payload in zip(positions, payloads, strict=True):
-                if problem := reader.problem_of(payload, self.type):
+                if problem := reader.problem_of(payload, target):
                     yield [position], problem
                 else:
                     rest[position] = payload
-            yield from self._read(reader, (list(rest), list(rest.values())), is_screened=True)
+            yield from self._read(reader, (list(rest), list(rest.values())), target, is_screened=True)
 
     def _grouped(self, records: list[Record], problems: dict[int, str]) -> dict[FormatReader, _Group]:
         parts = list(map(self._data_of, records))
@@ -126,9 +163,11 @@ class PartDecoder:
         known = self._envelope  # most records repeat the previous schema, which is most of their size
         if known is not None and data.startswith(known[0]) and data.endswith(b"}"):
             return known[1], data[len(known[0]) : -1]
+        if not data.strip():
+            return self._blank_reader, data
         if (envelope := split_envelope(data, is_bounded=False)) is None:
             raise Unfit("it is not an envelope of Kafka Connect, with a schema and a payload")
-        reader, payload = _connect_reader(envelope[0]), envelope[1].encode()
+        reader, payload = self._connect_reader(envelope[0]), envelope[1].encode()
         if data.endswith(b'"payload":' + payload + b"}"):
             self._envelope = data[: -len(payload) - 1], reader
         return reader, payload

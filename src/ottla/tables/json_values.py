@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import base64
+import json
 import re
-from collections import defaultdict
 from collections.abc import Callable
-from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from functools import lru_cache, partial
-from itertools import chain
 from typing import Any, Final
 
 import pyarrow as pa
@@ -20,14 +18,11 @@ from pyarrow import types
 
 from ottla.schemas.iso_times import parse_iso
 from ottla.schemas.json_text import Number, compact, exact, is_numeral, load_value, shown
-from ottla.tables.columns import DECIMAL_DIGITS, JSON, MAX_FIELDS, NO_COLUMN, array_of, replaced
+from ottla.tables.columns import JSON, NO_COLUMN, NUMERAL, Target, array_of, replaced
 from ottla.tables.errors import Path, TableError, Unfit
+from ottla.tables.json_types import EXACT_INTEGERS, MAX_LEAVES, NOT_FINITE_NAMES, Inference, bounded, is_double
 from ottla.tables.readers import FormatReader
 
-MAX_DEPTH: Final = 16
-"""Deeper objects and arrays are kept as JSON text. Arrow's interfaces refuse deeply nested types."""
-
-_EXACT_INTEGERS: Final = 2**53
 _LONG_NUMERAL: Final = r"[0-9.]{17}|[0-9][eE]-[0-9]{3}"
 """Occurs in every number that a double may not hold, except for some integers."""
 _FRACTION: Final = re.compile(rb"(?<![\d.])\d++(?:\.\d++(?:[eE][+-]?\d{1,5})?|[eE][+-]?\d{1,5})")
@@ -38,26 +33,61 @@ Converter = Callable[[Any], Any]
 
 
 def parse(payload: bytes) -> Any:
-    """Parse one value, with the digits of its numbers. Raises `ValueError`."""
-    return load_value(payload.decode("utf-8-sig"))
+    """Parse one value, with the digits of its numbers. A blank line is null. Raises `ValueError`."""
+    text = payload.decode("utf-8-sig")
+    return load_value(text) if text.strip(" \t\r\n") else None
+
+
+def python_value(text: str | None) -> Any:
+    """Parse JSON text. A number that a float would round is a `Decimal`."""
+    if text is None:
+        return None
+    return json.loads(text, parse_float=lambda digits: float(digits) if is_double(Number(digits)) else Decimal(digits))
 
 
 class JsonReader(FormatReader):
-    """Reads JSON, whose type is inferred from the values."""
+    """Reads JSON, whose type is inferred from the values.
 
-    def type_of(self, payloads: list[bytes]) -> pa.DataType:
+    Attributes:
+        has_seen_text: Whether `learn` has met a payload that is not JSON.
+    """
+
+    def __init__(self) -> None:
+        self.has_seen_text = False
+        self._inference = Inference()
+        self._type = pa.null()
+        self._skipped_for: list[pa.DataType] = []
+        self._payloads = self._bytes = self._objects = 0
+
+    def learn(self, payloads: list[bytes]) -> pa.DataType:
+        if self._payloads and _read_in_bulk(payloads, Target(self._type)) is not None:
+            self._skipped_for = self._skipped_for or [self._type]  # inference takes ten times as long
+            return self._type
         values = []
         for payload in payloads:
-            with suppress(ValueError):  # reported when the record is read
+            try:
                 values.append(parse(payload))
-        objects = [value for value in values if type(value) is dict]  # a stray number must not take away all columns
-        return _inferred(objects if 2 * len(objects) > len(values) else values, 0)
+            except ValueError:  # reported when the record is read
+                self.has_seen_text = True
+        self._inference.add(values)
+        self._payloads += sum(value is not None for value in values)
+        self._objects += sum(type(value) is dict for value in values)
+        self._bytes += sum(map(len, payloads))
+        # A stray number must not take away all columns. Large records may have more, since they fill them.
+        kind = self._inference.type(only_objects=2 * self._objects > self._payloads)
+        self._type = bounded(kind, max(MAX_LEAVES, self._bytes // max(1, self._payloads)))
+        return self._type
 
-    def read(self, payloads: list[bytes], target: pa.DataType) -> pa.Array:
+    def take_revision(self) -> bool:
+        """Integers may not fit a column that has since become a double, nor doubles one that has become a decimal."""
+        earlier, self._skipped_for = self._skipped_for, []
+        return any(kind != self._type for kind in earlier)
+
+    def read(self, payloads: list[bytes], target: Target) -> pa.Array:
         array = _read_in_bulk(payloads, target)
-        return array_of(convert_all(payloads, target), target) if array is None else array
+        return array_of(convert_all(payloads, target), target.type) if array is None else array
 
-    def problem_of(self, payload: bytes, target: pa.DataType) -> str | None:
+    def problem_of(self, payload: bytes, target: Target) -> str | None:
         try:
             convert_all([payload], target)
         except Unfit as error:
@@ -65,51 +95,13 @@ class JsonReader(FormatReader):
         return None
 
 
-def _inferred(values: list[Any], depth: int) -> pa.DataType:
-    values = [value for value in values if value is not None]
-    kinds = set(map(type, values))
-    if not kinds:
-        return pa.null()
-    if kinds <= {int, float, Number}:
-        return _number_type(values, is_whole=kinds == {int})
-    if kinds == {list} and depth < MAX_DEPTH:
-        return pa.list_(_inferred(list(chain.from_iterable(values)), depth + 1))
-    if kinds == {dict} and depth < MAX_DEPTH:
-        fields = defaultdict(list)
-        for name, item in chain.from_iterable(value.items() for value in values):
-            fields[name].append(item)
-        if len(fields) <= MAX_FIELDS and all(name and name.isprintable() for name in fields):
-            return pa.struct({name: _inferred(items, depth + 1) for name, items in fields.items()})
-    return pa.string() if kinds == {str} else pa.bool_() if kinds == {bool} else JSON
-
-
-def _number_type(numbers: list[Any], *, is_whole: bool) -> pa.DataType:
-    if is_whole and min(numbers) >= -(2**63) and max(numbers) < 2**63:
-        return pa.int64()
-    if not is_whole and all(map(_is_double, numbers)):
-        return pa.float64()
-    decimals = list(map(exact, numbers))
-    if not all(number.is_finite() for number in decimals):
-        return JSON
-    scale = max(0, *(-int(number.as_tuple().exponent) for number in decimals))
-    digits = max(1, *(number.adjusted() + 1 for number in decimals))
-    return pa.decimal128(DECIMAL_DIGITS, scale) if digits + scale <= DECIMAL_DIGITS else JSON
-
-
-def _is_double(number: int | float) -> bool:
-    """Return whether a double keeps a number. Programs print a double with up to 17 digits."""
-    if not isinstance(number, Number):
-        return type(number) is not int or abs(number) <= _EXACT_INTEGERS
-    written = Decimal(number.text)
-    digits = min(len(written.as_tuple().digits), 17)
-    return written in (Decimal(float.__repr__(number)), Decimal(f"{number:.{digits}g}"))
-
-
-def _read_in_bulk(payloads: list[bytes], target: pa.DataType) -> pa.Array | None:
+def _read_in_bulk(payloads: list[bytes], target: Target) -> pa.Array | None:
     """Return None unless Arrow reads each payload as exactly one unchanged value."""
-    plain = replaced(target, {JSON: pa.null()})  # such fields are often always null
+    plain = replaced(target.type, {JSON: pa.null()})  # such fields are often always null
     if not _is_plain(plain):
         return None
+    # Arrow cannot ignore further fields at the top level alone.
+    further = "ignore" if target.is_partial and not any(types.is_nested(one.type) for one in plain) else "error"
     # A line break between braces is valid only between documents. So each payload gives at least one row, and the
     # count shows whether one gave more.
     text = b'{"v":' + b'}\n{"v":'.join(payloads) + b"}"
@@ -117,7 +109,7 @@ def _read_in_bulk(payloads: list[bytes], target: pa.DataType) -> pa.Array | None
         column = pyarrow.json.read_json(
             pa.BufferReader(text),
             pyarrow.json.ReadOptions(use_threads=False, block_size=len(text) + 1),
-            pyarrow.json.ParseOptions(explicit_schema=pa.schema({"v": plain}), unexpected_field_behavior="error"),
+            pyarrow.json.ParseOptions(explicit_schema=pa.schema({"v": plain}), unexpected_field_behavior=further),
         )["v"]
         array = column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()
         array.validate(full=True)
@@ -125,7 +117,7 @@ def _read_in_bulk(payloads: list[bytes], target: pa.DataType) -> pa.Array | None
         return None
     if len(array) != len(payloads) or _may_be_rounded(array, payloads):
         return None
-    return array.cast(replaced(target, {JSON: pa.string()})).cast(target)
+    return array.cast(replaced(target.type, {JSON: pa.string()})).cast(target.type)
 
 
 def _is_plain(kind: pa.DataType) -> bool:
@@ -143,15 +135,15 @@ def _doubles_in(array: pa.Array) -> list[pa.Array]:
 def _may_be_rounded(array: pa.Array, payloads: list[bytes]) -> bool:
     if not (columns := _doubles_in(array)):
         return False
-    if any((pc.max(pc.abs(column)).as_py() or 0) >= _EXACT_INTEGERS for column in columns):
+    if any((pc.max(pc.abs(column)).as_py() or 0) >= EXACT_INTEGERS for column in columns):
         return True
     texts = pa.array(payloads, pa.binary())
     suspects = b" ".join(texts.filter(pc.match_substring_regex(texts, _LONG_NUMERAL)).to_pylist())
     numerals = map(bytes.decode, _FRACTION.findall(suspects))
-    return not all(repr(float(numeral)) == numeral or _is_double(Number(numeral)) for numeral in numerals)
+    return not all(repr(float(numeral)) == numeral or is_double(Number(numeral)) for numeral in numerals)
 
 
-def convert_all(payloads: list[bytes], target: pa.DataType) -> list[Any]:
+def convert_all(payloads: list[bytes], target: Target) -> list[Any]:
     """Parse payloads into values for `array_of`. Raises `Unfit`."""
     convert = _converter(target, ())
     try:
@@ -161,9 +153,9 @@ def convert_all(payloads: list[bytes], target: pa.DataType) -> list[Any]:
 
 
 @lru_cache(maxsize=64)
-def _converter(kind: pa.DataType, path: Path) -> Converter:
-    accepted, convert = _conversion(kind, path)
-    name = "an object" if dict in accepted else "an array" if list in accepted else kind
+def _converter(target: Target, path: Path) -> Converter:
+    accepted, convert = _conversion(target, path)
+    name = "an object" if dict in accepted else "an array" if list in accepted else target.type
 
     def checked(value: Any) -> Any:
         try:
@@ -180,18 +172,28 @@ def _converter(kind: pa.DataType, path: Path) -> Converter:
     return checked
 
 
-def _conversion(kind: pa.DataType, path: Path) -> tuple[set[type], Converter]:
+def _conversion(target: Target, path: Path) -> tuple[set[type], Converter]:
     """Return the Python types that a column accepts, and a function that raises `ValueError` if it would change one."""
+    kind = target.type
+
+    def inner(inner_kind: pa.DataType, *name: str) -> Converter:
+        return _converter(Target(inner_kind, target.given), (*path, *name))
+
     if kind == JSON:
         return {dict, list, str, bool, int, float, Number}, compact
     if types.is_struct(kind):
-        return {dict}, partial(_struct, {one.name: _converter(one.type, (*path, one.name)) for one in kind}, path)
+        return {dict}, partial(_struct, {one.name: inner(one.type, one.name) for one in kind}, path, target.is_partial)
     if types.is_map(kind) and kind.key_type == pa.string():
-        item = _converter(kind.item_type, path)
+        item = inner(kind.item_type)
         return {dict}, lambda value: {name: item(each) for name, each in value.items()}
     if types.is_list(kind):
-        item = _converter(kind.value_type, path)
+        item = inner(kind.value_type)
         return {list}, lambda value: list(map(item, value))
+    if path in target.given and kind == pa.string():
+        return {str, bool, int, float, Number}, lambda value: (value if type(value) is str else compact(value)).encode()
+    if path in target.given and (types.is_integer(kind) or kind == pa.float64()):
+        convert = float if kind == pa.float64() else _converter(Target(kind), path)
+        return {int, float, Number, str}, lambda value: convert(_number(value) if type(value) is str else value)
     if types.is_integer(kind):
         lowest = -(2 ** (kind.bit_width - 1)) if types.is_signed_integer(kind) else 0
         return {int, Number}, partial(_integer, range(lowest, lowest + 2**kind.bit_width))
@@ -202,7 +204,9 @@ def _conversion(kind: pa.DataType, path: Path) -> tuple[set[type], Converter]:
     conversions: dict[pa.DataType, tuple[set[type], Converter]] = {
         pa.string(): ({str}, str.encode),
         pa.bool_(): ({bool}, bool),
-        pa.float64(): ({int, float, Number}, _double),
+        pa.float64(): ({int, float, Number, str}, _double),
+        NUMERAL: ({int, Number}, lambda value: f"{exact(value):f}"),
+        pa.null(): (set(), bool),
         pa.binary(): ({str}, partial(base64.b64decode, validate=True)),
         pa.date32(): ({str}, date.fromisoformat),
     }
@@ -211,12 +215,18 @@ def _conversion(kind: pa.DataType, path: Path) -> tuple[set[type], Converter]:
     return conversions[kind]
 
 
-def _struct(fields: dict[str, Converter], path: Path, value: dict[str, Any]) -> dict[str, Any]:
-    if not value.keys() <= fields.keys():
+def _struct(fields: dict[str, Converter], path: Path, is_partial: bool, value: dict[str, Any]) -> dict[str, Any]:
+    if not (is_partial or value.keys() <= fields.keys()):
         for name, item in value.items():
             if item is not None and name not in fields:
                 raise Unfit(NO_COLUMN, (*path, name))
-    return {name: fields[name](item) for name, item in value.items() if item is not None}
+    return {name: fields[name](item) for name, item in value.items() if item is not None and name in fields}
+
+
+def _number(text: str) -> Any:
+    if type(number := load_value(text)) not in (int, float, Number):
+        raise ValueError
+    return number
 
 
 def _integer(allowed: range, value: int | Number) -> int:
@@ -226,8 +236,8 @@ def _integer(allowed: range, value: int | Number) -> int:
     return number
 
 
-def _double(value: float) -> float:
-    if not _is_double(value):
+def _double(value: float | str) -> float:
+    if not (value in NOT_FINITE_NAMES if isinstance(value, str) else is_double(value)):
         raise ValueError
     return float(value)
 

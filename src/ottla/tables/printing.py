@@ -25,30 +25,64 @@ _YEARS: Final = range((MINYEAR - 1971) * _SECONDS_PER_YEAR, (MAXYEAR - 1968) * _
 _dumps: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), default=str).encode
 
 
-def json_texts(array: pa.Array, *, is_for_avro: bool = False) -> list[str]:
-    """Print numbers with all digits, times in ISO 8601, and bytes in base64 or as Avro does. Raises `Unfit`."""
-    kind, texts_of = array.type, partial(json_texts, is_for_avro=is_for_avro)
+class Spelling:
+    """How the values in one place are printed. This one is plain JSON; others follow a schema."""
+
+    bytes_are_latin1 = False
+
+    def inside(self, name: str | None) -> Spelling:
+        """Return the spelling of a field or, for None, of the items of a list or a map."""
+        return self
+
+    def omits_null(self, name: str) -> bool:
+        """Return whether a field is left out where it is null."""
+        return False
+
+    def texts(self, array: pa.Array) -> list[str] | None:
+        """Print an array, unless it is printed as usual."""
+        return None
+
+
+_PLAIN: Final = Spelling()
+
+
+def json_texts(array: pa.Array, spelling: Spelling = _PLAIN) -> list[str]:
+    """Print numbers with all digits, times in ISO 8601, and bytes in base64. Raises `Unfit`."""
+    if (texts := spelling.texts(array)) is not None:
+        return texts
+    kind, texts_of = array.type, partial(json_texts, spelling=spelling)
     if types.is_dictionary(kind):
         return texts_of(array.dictionary_decode())
     if types.is_union(kind):  # DuckDB's are sparse
         branches = {code: texts_of(array.field(index)) for index, code in enumerate(kind.type_codes)}
         return [branches[code][row] for row, code in enumerate(array.type_codes.to_pylist())]
     if types.is_struct(kind):
-        names = [_dumps(name) + ":" for name in kind.names]
-        rows = zip(*map(texts_of, array.flatten()), strict=True) if names else [()] * len(array)
-        texts = ["{" + ",".join(map(str.__add__, names, row)) + "}" for row in rows]
+        columns = [_members(name, one, spelling) for name, one in zip(kind.names, array.flatten(), strict=True)]
+        rows = zip(*columns, strict=True) if columns else [()] * len(array)
+        texts = ["{" + ",".join(filter(None, row)) + "}" for row in rows]
     elif types.is_map(kind):
         keys = [key if key.startswith('"') else _dumps(key) for key in texts_of(array.keys)]
-        members = [f"{key}:{item}" for key, item in zip(keys, texts_of(array.items), strict=True)]
+        items = json_texts(array.items, spelling.inside(None))
+        members = [f"{key}:{item}" for key, item in zip(keys, items, strict=True)]
         texts = ["{" + ",".join(members[start:stop]) + "}" for start, stop in pairwise(array.offsets.to_pylist())]
     elif types.is_nested(kind):
-        items, ends = texts_of(array.flatten()), pc.cumulative_sum(pc.list_value_length(array).fill_null(0))
+        items = json_texts(array.flatten(), spelling.inside(None))
+        ends = pc.cumulative_sum(pc.list_value_length(array).fill_null(0))
         texts = ["[" + ",".join(items[start:stop]) + "]" for start, stop in pairwise([0, *ends.to_pylist()])]
     else:
         array, show = _printable(array)
-        show = show or partial(_scalar, is_for_avro)
+        show = show or partial(_scalar, spelling.bytes_are_latin1)
         return ["null" if value is None else show(value) for value in array.to_pylist()]
     return [text if is_valid else "null" for text, is_valid in zip(texts, array.is_valid().to_pylist(), strict=True)]
+
+
+def _members(name: str, array: pa.Array, spelling: Spelling) -> list[str]:
+    prefix, texts = _dumps(name) + ":", json_texts(array, spelling.inside(name))
+    if not (array.null_count and spelling.omits_null(name)):
+        return [prefix + text for text in texts]
+    return [
+        prefix + text if is_valid else "" for text, is_valid in zip(texts, array.is_valid().to_pylist(), strict=True)
+    ]
 
 
 def _printable(array: pa.Array) -> tuple[pa.Array, Callable[[Any], str] | None]:
@@ -78,11 +112,15 @@ def _printable(array: pa.Array) -> tuple[pa.Array, Callable[[Any], str] | None]:
 
 
 def _period(months: int, days: int, nanoseconds: int) -> str:
-    seconds = f"{'-' * (nanoseconds < 0)}{abs(nanoseconds) // 10**9}.{abs(nanoseconds) % 10**9:09}".rstrip("0")
-    return _dumps("P" + f"{months}M" * bool(months) + f"{days}D" * bool(days) + f"T{seconds.rstrip('.')}S")
+    return _dumps("P" + f"{months}M" * bool(months) + f"{days}D" * bool(days) + f"T{seconds_text(nanoseconds)}S")
 
 
-def _scalar(is_for_avro: bool, value: Any) -> str:
+def seconds_text(nanoseconds: int) -> str:
+    """Print a duration in seconds, with the decimals that it needs."""
+    return f"{'-' * (nanoseconds < 0)}{abs(nanoseconds) // 10**9}.{abs(nanoseconds) % 10**9:09}".rstrip("0").rstrip(".")
+
+
+def _scalar(bytes_are_latin1: bool, value: Any) -> str:
     if isinstance(value, bytes):
-        value = value.decode("latin-1") if is_for_avro else base64.b64encode(value).decode()
+        value = value.decode("latin-1") if bytes_are_latin1 else base64.b64encode(value).decode()
     return _dumps(json_float(value) if isinstance(value, float) else value)

@@ -17,7 +17,7 @@ from ottla.schemas.protobuf.scalars import is_repeated
 from ottla.schemas.protobuf.values import DURATION, TIMESTAMP, WELL_KNOWN, WRAPPERS, map_entry, read_message
 from ottla.tables.columns import JSON, array_of
 from ottla.tables.errors import Unfit
-from ottla.tables.json_values import MAX_DEPTH
+from ottla.tables.json_types import MAX_DEPTH
 from ottla.tables.readers import MAX_SCHEMA_FIELDS, TypedReader
 
 _TYPES: Final = {
@@ -63,21 +63,31 @@ class ProtobufReader(TypedReader):
             return _TIMES[file], lambda time: time.seconds * 10**9 + time.nanos
         if file == WRAPPERS:
             return self._value(descriptor.fields[0], outer)[0], attrgetter("value")
-        if file in WELL_KNOWN or name in outer or len(outer) > MAX_DEPTH // 2 or descriptor.extension_ranges:
+        if file in WELL_KNOWN or name in outer or len(outer) > MAX_DEPTH // 2:
             return JSON, lambda message: compact(read_message(message, True))
-        self._fields += len(descriptor.fields)
+        extensions = sorted(descriptor.file.pool.FindAllExtensions(descriptor), key=attrgetter("number"))
+        self._fields += len(descriptor.fields) + len(extensions)
         if self._fields > MAX_SCHEMA_FIELDS:
             raise InvalidSchema(f"it expands to more than {MAX_SCHEMA_FIELDS:,} fields")
-        if not descriptor.fields:
+        if not descriptor.fields and not extensions:
             return JSON, lambda _: "{}"
-        columns = {field: self._field(field, (*outer, name)) for field in descriptor.fields}
-        plan = [(field.name, field.has_presence, convert) for field, (_, convert) in columns.items()]
-        has_field = GetMessageClass(descriptor).HasField
-        return pa.struct({field.name: kind for field, (kind, _) in columns.items()}), lambda message: {
-            field: convert(getattr(message, field))
-            for field, is_optional, convert in plan
-            if not is_optional or has_field(message, field)
-        }
+        columns = {field: self._field(field, (*outer, name)) for field in (*descriptor.fields, *extensions)}
+        plan = [(field.name, field.has_presence, columns[field][1]) for field in descriptor.fields]
+        kind = GetMessageClass(descriptor)
+        has_field = kind.HasField
+
+        def row(message: Any) -> dict[str, Any]:
+            found = {
+                field: convert(getattr(message, field))
+                for field, is_optional, convert in plan
+                if not is_optional or has_field(message, field)
+            }
+            for field, content in kind.ListFields(message) if extensions else ():
+                if field.is_extension:
+                    found[_name_of(field)] = columns[field][1](content)
+            return found
+
+        return pa.struct({_name_of(field): column[0] for field, column in columns.items()}), row
 
     def _field(self, field: Any, outer: tuple[str, ...]) -> Column:
         if entry := map_entry(field):
@@ -93,3 +103,8 @@ class ProtobufReader(TypedReader):
             names = {value.number: value.name for value in reversed(field.enum_type.values)}
             return pa.string(), lambda number: names.get(number) or str(number)
         return pa.binary() if field.type == FieldDescriptor.TYPE_BYTES else _TYPES[field.cpp_type], lambda value: value
+
+
+def _name_of(field: Any) -> str:
+    """Name an extension as Protobuf's JSON does."""
+    return f"[{field.full_name}]" if field.is_extension else str(field.name)

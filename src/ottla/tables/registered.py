@@ -35,12 +35,13 @@ class RegisteredReaders:
         self._is_key = part == "key"
         self._finders: dict[int | str, Finder | str] = {}
         self._by_prefix: dict[bytes, Finder] = {}
+        self._json = JsonReader()
         self._latest: Any = None
         self.latest_type = pa.null()
         found = shared_loop().run(unless_missing(registry.version(f"{topic}-{part}")))
         if found is not None and found.schema.type is SchemaType.AVRO:
             self._latest = self._avro(shared_loop().run(registry.parse(found.schema)))
-            self.latest_type = self._latest.type
+            self.latest_type = self._latest.learn([])
 
     def find(self, data: bytes, headers: Headers) -> tuple[FormatReader, bytes]:
         """Return a reader and its payload. Raises `ValueError`."""
@@ -64,7 +65,7 @@ class RegisteredReaders:
             schema, parsed = found
             if schema.type is SchemaType.PROTOBUF:
                 return partial(_find_message, parsed, {})
-            reader = self._avro(parsed) if schema.type is SchemaType.AVRO else JsonReader()
+            reader = self._avro(parsed) if schema.type is SchemaType.AVRO else self._json
         except InvalidSchema as error:
             return f"schema {schema_id} cannot be used: {error}"
         return lambda payload: (reader, payload)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, Literal, TypeAlias
 
 from ottla.client.registry.client import RegistryClient
 from ottla.records.record import Record
@@ -17,12 +17,16 @@ from ottla.search.wrappers import split_envelope
 from ottla.tables.decoding import Format, PartDecoder
 from ottla.tables.json_values import parse
 from ottla.tables.ranges import TopicSource
+from ottla.tables.readers import FormatReader
 
 SAMPLE_OFFSETS: Final = 1000
 MIN_OFFSETS: Final = 10
 """At each end of a partition, however many partitions share the sample."""
 
 _CONTROL: Final = re.compile(rb"[\x00-\x08\x0e-\x1a]")
+
+_Look: TypeAlias = Format | Literal["scalar", "blank"]
+"""What a key or value looks like."""
 
 
 def decoders_for(
@@ -31,10 +35,15 @@ def decoders_for(
     size: int | None,
     formats: Mapping[str, Format],
     registry: RegistryClient | None,
-) -> dict[str, PartDecoder]:
-    """Return the decoders for "key" and "value". The sample is read twice, so that it need not fit into memory."""
-    counts: dict[str, Counter[Format]] = {part: Counter() for part in formats}
+    readers: Mapping[str, FormatReader],
+) -> tuple[dict[str, PartDecoder], bool]:
+    """Return the decoders for "key" and "value", and whether they have seen the whole range.
+
+    The sample is read more than once, so that it need not fit into memory.
+    """
+    counts: dict[str, Counter[_Look]] = {part: Counter() for part in formats}
     ends = _sampled(source, ranges, size, counts)
+    is_whole = sum(map(count, ends)) == count(ranges)
     if not counts["value"]:  # a query or a program must still find its columns when no records are new
         ends += _sampled(source, source.resolve(None, None, None), size or SAMPLE_OFFSETS, counts)
     if not counts["value"] and registry is not None:
@@ -44,22 +53,31 @@ def decoders_for(
         chosen = _chosen(counts[part]) if name == "auto" else name
         if (part, name, chosen, registry) == ("key", "auto", "registry", None):  # binary keys can look like an id
             chosen = "bytes"
-        decoders[part] = PartDecoder(source.topic, part, chosen, registry)
-    for chunk in (chunk for end in ends for chunk in source.read(end)):
-        for decoder in decoders.values():
-            decoder.learn(chunk.records)
+        is_guess = name == "auto" and chosen in ("scalar", "text") and part not in readers
+        reader = readers.get(part) or ("json" if chosen == "scalar" else chosen)
+        decoders[part] = PartDecoder(source.topic, part, reader, registry, is_guess=is_guess)
+    while learn(source, ends, list(decoders.values())):
+        pass
     for decoder in decoders.values():
         decoder.settle()
-    return decoders
+    return decoders, is_whole
 
 
-def _sampled(source: TopicSource, ranges: Ranges, size: int | None, counts: dict[str, Counter[Format]]) -> list[Ranges]:
+def learn(source: TopicSource, parts: Iterable[Ranges], decoders: Sequence[PartDecoder]) -> bool:
+    """Show records to the decoders, and return whether that must be repeated because they skipped some too early."""
+    for chunk in (chunk for part in parts for chunk in source.read(part)):
+        for decoder in decoders:
+            decoder.learn(chunk.records)
+    return any([decoder.take_revision() for decoder in decoders])
+
+
+def _sampled(source: TopicSource, ranges: Ranges, size: int | None, counts: dict[str, Counter[_Look]]) -> list[Ranges]:
     """Return both ends of the ranges, and add the formats of their records to `counts`."""
     each = count(ranges) if size is None else max(MIN_OFFSETS, size // max(1, len(ranges)))
     while True:
         heads = {key: offsets[:each] for key, offsets in ranges.items()}
         ends: list[Ranges] = [heads, {key: offsets[each:][-each:] for key, offsets in ranges.items()}]
-        found: dict[str, Counter[Format]] = {part: Counter() for part in counts}
+        found: dict[str, Counter[_Look]] = {part: Counter() for part in counts}
         for chunk in (chunk for end in ends for chunk in source.read(end)):
             for part, formats in found.items():
                 formats.update(filter(None, (_format_of(record, part) for record in chunk.records)))
@@ -70,7 +88,7 @@ def _sampled(source: TopicSource, ranges: Ranges, size: int | None, counts: dict
         each *= 16  # the ends have mostly tombstones, aborted records or the gaps of compaction
 
 
-def _format_of(record: Record, part: str) -> Format | None:
+def _format_of(record: Record, part: str) -> _Look | None:
     if (data := getattr(record, part)) is None:
         return None
     if may_name_schema(data, record.headers, is_key=part == "key"):
@@ -79,15 +97,23 @@ def _format_of(record: Record, part: str) -> Format | None:
         text = data.decode("utf-8-sig")
     except UnicodeDecodeError:
         return "bytes"
+    if not text.strip(" \t\r\n"):
+        return "blank"
     with suppress(ValueError, Unexaminable):
         if text.lstrip().startswith(("{", "[")) and parse(data) is not None:
             return "json" if split_envelope(data, is_bounded=False) is None else "connect"
+        if part == "value" or text.startswith('"'):  # a key such as 42 is usually a string, and is joined as one
+            parse(data)
+            return "scalar"
     return "bytes" if _CONTROL.search(data) else "text"
 
 
-def _chosen(counts: Counter[Format]) -> Format:
+def _chosen(counts: Counter[_Look]) -> Format | Literal["scalar"]:
     """Choose the format of at least half of the records, so that the others are reported. Text must fit them all."""
+    del counts["blank"]
+    if counts.keys() == {"scalar"}:
+        return "scalar"
     for name, number in counts.most_common(2):
-        if name not in ("text", "bytes") and 2 * number >= counts.total():
+        if name in ("json", "connect", "registry") and 2 * number >= counts.total():
             return name
     return "bytes" if counts["bytes"] or counts["registry"] else "text"

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import json
+import os
 import re
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from itertools import count
+from tempfile import SpooledTemporaryFile
 from typing import Any, Final
 
 import duckdb
@@ -13,19 +16,25 @@ import pyarrow as pa
 from pyarrow import types
 
 from ottla.doubts import doubt
-from ottla.tables.columns import JSON
-from ottla.tables.errors import TableError
-from ottla.tables.topic import TopicTable
+from ottla.tables.columns import JSON, NO_FIELDS, Target, converted, leaves_of, replaced
+from ottla.tables.comparisons import Checks, json_problem
+from ottla.tables.errors import RecordMismatch, TableError
+from ottla.tables.plans import Origin, Use, uses_in
+from ottla.tables.scan import Scan
 
 BATCH_ROWS: Final = 10_000
+RESULT_BYTES: Final = 8 * 1024 * 1024
+"""A larger result waits in a file until it is complete."""
 
 _SETTINGS: Final = {
     "autoinstall_known_extensions": False,
     "autoload_known_extensions": False,
     "python_enable_replacements": False,  # or a table's name could mean one of our variables
 }
-_QUERIES: Final = ("SELECT", "EXPLAIN", "MULTI")
-"""DESCRIBE and SUMMARIZE are of the first type, and PIVOT is of the last."""
+_INNER_COPY: Final = re.compile(rb"\b(as|materialized)( \()+ copy\b")
+"""WITH also takes COPY, and the statement still counts as a SELECT."""
+_QUERY_START: Final = re.compile(rb"select|from|with|(un)?pivot\w*|values|table|desc(ribe)?|summarize|show|\(")
+"""A PIVOT makes any statement one of the type MULTI, also COPY. Other queries are of the type SELECT."""
 _MISSING_TABLE: Final = re.compile(r"Table with name ([\w.-]+) does not exist!")
 """DuckDB's list of a query's tables fails on `JOIN ... USING`, so its errors say which ones to add."""
 _TABLE_IN_TREE: Final = re.compile(r'(?:"schema_name":"([^"]+)",)?"table_name":"([^"]+)"')
@@ -37,28 +46,30 @@ _AS_TEXT: Final = ("uhugeint", "bignum", "bit", "time with time zone", "variant"
 """DuckDB's types that lose their value in Arrow."""
 
 
-class _TopicScan:
-    """Keeps a table's errors, of which DuckDB reports only the text."""
+class _Stream:
+    """A scan as DuckDB reads it. It keeps the errors, of which DuckDB reports only the text."""
 
-    def __init__(self, table: TopicTable, text: str, errors: list[Exception]) -> None:
-        self._table, self._errors = table, errors
-        renamed: dict[str, str] = {}
-        self._schema = pa.schema(_for_duckdb(pa.struct(table.schema), renamed))
-        for name, new in renamed.items():
-            if re.search(rf"(?<!\w){re.escape(name)}(?!\w)", text):
-                doubt(f"{table.topic!r} has fields whose names differ only in case, so {name!r} is {new!r} in SQL")
+    def __init__(self, scan: Scan, errors: list[Exception]) -> None:
+        self._scan, self._errors = scan, errors
+        self._kinds = [replaced(kind, {NO_FIELDS: JSON}) for kind in scan.schema.types]
+        self.renamed: dict[str, str] = {}
+        self.schema = pa.schema(_for_duckdb(pa.struct(zip(scan.schema.names, self._kinds, strict=True)), self.renamed))
+        self.checks = Checks(scan.topic, self.schema, ())
 
     def __arrow_c_schema__(self) -> object:
-        return self._schema.__arrow_c_schema__()
+        return self.schema.__arrow_c_schema__()
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
-        return pa.RecordBatchReader.from_batches(self._schema, self._batches()).__arrow_c_stream__()
+        return pa.RecordBatchReader.from_batches(self.schema, self._batches()).__arrow_c_stream__()
 
     def _batches(self) -> Iterator[pa.RecordBatch]:
         try:
-            for batch in self._table.batches():
-                columns = [one.view(kind) for one, kind in zip(batch.columns, self._schema.types, strict=True)]
-                yield pa.RecordBatch.from_arrays(columns, schema=self._schema)
+            for read in self._scan.batches():
+                columns = zip(read.columns, self._kinds, self.schema.types, strict=True)
+                arrays = [converted(one, Target(kind), {}).view(shown) for one, kind, shown in columns]
+                batch = pa.RecordBatch.from_arrays(arrays, schema=self.schema)
+                self.checks.check(batch)
+                yield batch
         except Exception as error:
             self._errors.append(error)
             raise
@@ -87,73 +98,207 @@ def _for_duckdb(kind: pa.DataType, renamed: dict[str, str]) -> pa.DataType:
 
 @contextmanager
 def query(
-    text: str, open_topic: Callable[[str], TopicTable], topics: Iterable[str], scratch: str
+    text: str, open_topic: Callable[[str], Scan], topics: Iterable[str], scratch: str
 ) -> Iterator[tuple[list[str], Iterator[list[pa.Array]]]]:
-    """Provide the result's column names and its batches. Raises `TableError`, or the errors of a table.
+    """Run a query to its end, and provide the column names and batches. Raises `TableError`, or the errors of a scan.
 
     Args:
         text: One query.
-        open_topic: Returns the table for a name in the query.
+        open_topic: Returns the scan for a name in the query.
         topics: Names that DuckDB would take for something else, such as `events.json`.
         scratch: A directory for what does not fit into memory.
     """
-    errors: list[Exception] = []
+    scans: dict[str, Scan] = {}
 
-    @contextmanager
-    def translated() -> Iterator[None]:
+    def scan_of(name: str) -> Scan:
+        if name not in scans:
+            scans[name] = open_topic(name)
+            # DuckDB may answer without a read if it takes a field for always null.
+            is_used = any(_mentions(text, word) for path in scans[name].open_paths for word in (path[-1], "columns"))
+            if is_used or scans[name].options.keeps_errors:
+                scans[name].resolve()
+        return scans[name]
+
+    while True:
+        with SpooledTemporaryFile(RESULT_BYTES, dir=scratch) as result:
+            try:
+                names, kinds = _Attempt(text, scan_of, scratch).run(topics, result)
+            except RecordMismatch as error:
+                if not scans[error.topic].look_further():
+                    raise
+            except _NotBound as error:
+                if not any([scan.look_further() for scan in scans.values()]):
+                    raise TableError(str(error)) from None
+            else:
+                result.seek(0)
+                batches = (zip(batch.columns, kinds, strict=True) for batch in pa.ipc.open_stream(result))
+                yield names, ([one.view(kind) for one, kind in columns] for columns in batches)
+                return
+
+
+class _NotBound(Exception):
+    """The query does not fit the columns, which may be because the sample lacks a field."""
+
+
+class _Attempt:
+    """One run of a query, with the columns that the scans have now."""
+
+    def __init__(self, text: str, scan_of: Callable[[str], Scan], scratch: str) -> None:
+        self._text, self._scan_of, self._scratch = text, scan_of, scratch
+        self._streams: dict[str, _Stream] = {}
+        self._errors: list[Exception] = []
+
+    def run(self, topics: Iterable[str], result: Any) -> tuple[list[str], list[pa.DataType]]:
+        """Write the rows to a file, and return the names and types of their columns."""
         try:
-            yield
+            with self._connect() as database:
+                is_explained = _check_is_query(database, self._text)
+                relation = _without_lossy_types(self._bind(database, topics))
+                names, kinds = relation.columns, relation.types
+                self._check_options()
+                if not is_explained:
+                    self._add_checks()
+                options = pa.ipc.IpcWriteOptions(compression="zstd", use_threads=False)
+                with relation.to_arrow_reader(BATCH_ROWS) as reader:
+                    with pa.ipc.new_stream(result, reader.schema, options=options) as writer:
+                        for batch in reader:
+                            writer.write_batch(batch)
+                    exported = reader.schema.types
         except (duckdb.Error, pa.ArrowException, OSError) as error:  # Arrow reports a stream's error as the last two
-            problem = " ".join(str(error).partition("\n\nLINE ")[0].split())
-            hints = [hint for sign, hint in _HINTS.items() if sign in problem]
-            raise errors[0] if errors else TableError(" ".join([problem, *map("({})".format, hints)])) from None
+            raise self._errors[0] if self._errors else self._translated(error) from None
+        for topic, stream in self._streams.items():
+            for name, new in stream.renamed.items():
+                if re.search(rf"(?<!\w){re.escape(name)}(?!\w)", self._text):
+                    doubt(f"{topic!r} has fields whose names differ only in case, so {name!r} is {new!r} in SQL")
+            for problem in stream.checks.doubts.values():
+                doubt(problem)
+        return names, list(map(_with_json, exported, kinds))
 
-    def batches(relation: Any) -> Iterator[list[pa.Array]]:
-        kinds = relation.types
-        with translated(), relation.to_arrow_reader(BATCH_ROWS) as reader:
-            for batch in reader:
-                yield [one.view(_with_json(one.type, kind)) for one, kind in zip(batch.columns, kinds, strict=True)]
+    def _connect(self) -> Any:
+        database = duckdb.connect(config={**_SETTINGS, "temp_directory": self._scratch})
+        database.execute("SET TimeZone = 'UTC'; SET enable_progress_bar = false; SET lock_configuration = true")
+        return database
 
-    with duckdb.connect(config={**_SETTINGS, "temp_directory": scratch}) as database:
-        with translated():
-            database.execute("SET TimeZone = 'UTC'; SET enable_progress_bar = false; SET lock_configuration = true")
-            _check_is_query(database, text)
-            relation = _bind(database, text, lambda name: _TopicScan(open_topic(name), text, errors), topics)
-            relation = _without_lossy_types(relation)
-        yield relation.columns, batches(relation)
+    def _translated(self, error: Exception) -> Exception:
+        problem = " ".join(str(error).partition("\n\nLINE ")[0].split())
+        hints = [hint for sign, hint in _HINTS.items() if sign in problem]
+        if "JSON" in problem:
+            hints += self._named_json_fields()[:1]
+        kind = _NotBound if isinstance(error, duckdb.BinderException) else TableError
+        return kind(" ".join([problem, *map("({})".format, hints)]))
+
+    def _named_json_fields(self) -> list[str]:
+        return [
+            json_problem(topic, path)
+            for topic, stream in self._streams.items()
+            for path, leaf in leaves_of(pa.struct(stream.schema))
+            if leaf == JSON and _mentions(self._text, path[-1])
+        ]
+
+    def _bind(self, database: Any, topics: Iterable[str]) -> Any:
+        def register(name: str) -> None:
+            self._streams[name] = _Stream(self._scan_of(name), self._errors)
+            database.register(name, self._streams[name])
+
+        for name in set(topics):
+            register(name)
+        while True:
+            try:
+                relation = database.sql(self._text).select("*")  # which makes repeated column names distinct
+                break
+            except duckdb.CatalogException as error:
+                if (found := _MISSING_TABLE.search(str(error))) is None or found[1] in self._streams:
+                    raise
+            register(found[1])
+        _check_names(_tables_in(database, self._text), set(self._streams))
+        return relation
+
+    def _check_options(self) -> None:
+        scans = list(map(self._scan_of, self._streams))
+        for name in scans[0].unknown_names if scans else ():
+            if all(name in scan.unknown_names for scan in scans):
+                raise _NotBound(f"no topic of the query has a field {name!r}; the first has {scans[0].listed_names}")
+
+    def _add_checks(self) -> None:
+        if (uses := self._uses()) is None:
+            for problem in self._named_json_fields():
+                doubt(f"a query with PIVOT or a function that reads a file cannot be checked for this: {problem}")
+            return
+        for topic, stream in self._streams.items():
+            stream.checks = Checks(topic, stream.schema, [use for use in uses if use[1].table == topic])
+        for use, (table, path, is_inside) in uses:
+            if table not in self._streams and use is Use.AS_SCALAR:
+                doubt(json_problem(table, path, is_inside=is_inside).partition(", or set --type")[0])
+
+    def _uses(self) -> set[tuple[Use, Origin]] | None:
+        """Plan the query on empty tables with the same columns, since DuckDB gives no plan that scans anything else."""
+        with closing(self._connect()) as twin, suppress(duckdb.Error):
+            files = [name for _, name in _tables_in(twin, self._text) if "." in name and not _is_special_file(name)]
+            for name in {*self._streams, *files}:
+                source = quoted = _quoted(name)
+                if name in self._streams:
+                    twin.register(source := "(empty)", pa.Table.from_batches([], self._streams[name].schema))
+                    source = _quoted(source)
+                with suppress(duckdb.CatalogException):  # the name of a subquery
+                    twin.execute(f"CREATE TEMP TABLE {quoted} AS FROM {source} LIMIT 0")
+            ((answer,),) = twin.execute("SELECT json_serialize_plan(?)", [self._text]).fetchall()
+            if plans := json.loads(answer).get("plans"):
+                return uses_in(plans[0], self._text)
+        return None
 
 
-def _check_is_query(database: Any, text: str) -> None:
-    """Refuse other statements, among which is INSTALL."""
+def _is_special_file(name: str) -> bool:
+    """A pipe can be read only once."""
+    return os.path.exists(name) and not os.path.isfile(name)
+
+
+def _mentions(text: str, name: str) -> bool:
+    return re.search(rf"(?<!\w){re.escape(name)}(?!\w)", text.replace('""', '"'), re.IGNORECASE) is not None
+
+
+def _quoted(name: str) -> str:
+    return '"{}"'.format(name.replace('"', '""'))
+
+
+def _check_is_query(database: Any, text: str) -> bool:
+    """Refuse other statements, among which is INSTALL, and return whether it is explained. EXPLAIN ANALYZE runs it."""
     try:
         kinds = [statement.type.name for statement in database.extract_statements(text)]
     except ValueError:  # DuckDB's Python package has no name for some
         kinds = []
-    if len(kinds) != 1 or kinds[0] not in _QUERIES:
+    words = b" ".join(word for word, _ in _words(text))
+    if kinds == ["EXPLAIN"]:
+        _check_is_query(database, _explained(text))
+    elif not (kinds == ["SELECT"] or (kinds == ["MULTI"] and _QUERY_START.match(words))) or _INNER_COPY.search(words):
         raise TableError("expected one query, such as SELECT, DESCRIBE, SUMMARIZE or PIVOT; topics are only read")
+    return kinds == ["EXPLAIN"]
 
 
-def _bind(database: Any, text: str, scan: Callable[[str], _TopicScan], topics: Iterable[str]) -> Any:
-    names = set(topics)
-    for name in names:
-        database.register(name, scan(name))
-    while True:
-        try:
-            relation = database.sql(text).select("*")  # which makes repeated column names distinct
-            break
-        except duckdb.CatalogException as error:
-            if (found := _MISSING_TABLE.search(str(error))) is None or found[1] in names:
-                raise
-        names.add(found[1])
-        database.register(found[1], scan(found[1]))
-    _check_names(database, text, names)
-    return relation
+def _words(text: str) -> list[tuple[bytes, int]]:
+    """Return the first word or character of each token, and where it starts in UTF-8."""
+    data, word = text.encode(), re.compile(rb"\w+|.|", re.DOTALL)
+    return [(found[0].lower(), start) for start, _ in duckdb.tokenize(text) if (found := word.match(data, start))]
 
 
-def _check_names(database: Any, text: str, topics: set[str]) -> None:
-    """Refuse names for which DuckDB would read another topic: `Orders` or `main.orders`, and `orders`."""
+def _explained(text: str) -> str:
+    """Return the statement after EXPLAIN, ANALYZE and a list of options."""
+    words, starts = zip(*_words(text), strict=True)
+    at = words.index(b"explain") + 1
+    at += words[at] in (b"analyze", b"analyse")
+    if words[at] == b"(" and words[at + 1] in (b"analyze", b"analyse", b"format"):
+        at = words.index(b")", at) + 1
+    return text.encode()[starts[at] :].decode()
+
+
+def _tables_in(database: Any, text: str) -> list[tuple[str, str]]:
+    """Return the schema and name of each table in a query, as it spells them."""
     ((tree,),) = database.execute("SELECT json_serialize_sql(?, skip_empty := true)", [text]).fetchall()
-    for schema, name in _TABLE_IN_TREE.findall(tree):
+    return _TABLE_IN_TREE.findall(tree)
+
+
+def _check_names(tables: list[tuple[str, str]], topics: set[str]) -> None:
+    """Refuse names for which DuckDB would read another topic: `Orders` or `main.orders`, and `orders`."""
+    for schema, name in tables:
         if schema and name in topics:
             raise TableError(f'put the name of a topic in double quotes: "{schema}.{name}"')
         for topic in topics - {name}:
@@ -163,7 +308,7 @@ def _check_names(database: Any, text: str, topics: set[str]) -> None:
 
 def _without_lossy_types(relation: Any) -> Any:
     columns = [
-        f"#{number}{'::VARCHAR' * (kind.id in _AS_TEXT)} AS " + '"{}"'.format(name.replace('"', '""'))
+        f"#{number}{'::VARCHAR' * (kind.id in _AS_TEXT)} AS {_quoted(name)}"
         for number, (name, kind) in enumerate(zip(relation.columns, relation.types, strict=True), 1)
     ]
     return relation.select(", ".join(columns))

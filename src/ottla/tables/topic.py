@@ -3,36 +3,32 @@
 from __future__ import annotations
 
 import json
+import logging
 import os
 import secrets
 import shutil
-from collections.abc import Collection, Iterable, Iterator, Mapping
-from contextlib import closing
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, Literal, get_args
 
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from ottla.client.cluster import ClusterSettings
 from ottla.client.registry.client import RegistryClient
 from ottla.client.validation import conform, wrong_type
-from ottla.model import NO_TIMESTAMP_MS
-from ottla.search.fetching import Ranges
-from ottla.tables.columns import replaced
-from ottla.tables.decoding import Format, PartDecoder
-from ottla.tables.errors import RecordMismatch
-from ottla.tables.ranges import Bound, RecordChunk, TopicSource, latest_of
-from ottla.tables.sampling import decoders_for
+from ottla.tables.choosing import parse_type
+from ottla.tables.columns import JSON, NO_FIELDS, Target, converted, leaves_of, mapped, values_at
+from ottla.tables.comparisons import has_scalars
+from ottla.tables.decoding import Format
+from ottla.tables.json_values import python_value
+from ottla.tables.ranges import Bound, TopicSource
+from ottla.tables.scan import Scan, ScanOptions
 
 METADATA_KEY: Final = "ottla"
 """The entry of a Parquet file's metadata that holds the topic and the offsets."""
 
-_TIMESTAMP: Final = pa.timestamp("ms", "UTC")
-_HEADERS: Final = pa.list_(pa.struct({"key": pa.string(), "value": pa.binary()}))
-RECORD_COLUMNS: Final = ("_partition", "_offset", "_timestamp", "_key", "_headers", "_tombstone")
-ERROR_COLUMNS: Final = {"_error": pa.string(), "_raw": pa.binary(), "_raw_key": pa.binary()}
+_log = logging.getLogger("ottla.client.doubts")
 
 
 class TopicTable:
@@ -45,32 +41,23 @@ class TopicTable:
     Attributes:
         topic: The topic's name.
         offsets: The range of each partition.
-        schema: The columns, as a `pyarrow.Schema`.
     """
 
-    def __init__(
-        self,
-        source: TopicSource,
-        ranges: Ranges,
-        decoders: Mapping[str, PartDecoder],
-        *,
-        latest: bool,
-        keeps_errors: bool,
-    ) -> None:
-        self._source, self._ranges, self._decoders = source, ranges, decoders
-        self._latest, self._keeps_errors = latest, keeps_errors
-        self.topic = source.topic
-        self.offsets = {key.partition: offsets for key, offsets in ranges.items()}
-        value = decoders["value"].type
-        reserved = {*RECORD_COLUMNS, *ERROR_COLUMNS}
-        self._has_fields = pa.types.is_struct(value) and reserved.isdisjoint(map(str.lower, value.names))
-        kinds = (pa.int32(), pa.int64(), _TIMESTAMP, decoders["key"].type, _HEADERS, pa.bool_())
-        columns = {field.name: field.type for field in value} if self._has_fields else {"value": value}
-        columns |= dict(zip(RECORD_COLUMNS, kinds, strict=True)) | (ERROR_COLUMNS if keeps_errors else {})
-        self.schema: pa.Schema = pa.schema(columns)
+    def __init__(self, scan: Scan, warn: Callable[[str], None] = _log.warning) -> None:
+        self._scan, self._warn = scan, warn
+        self._reported: set[tuple[str, ...]] = set()
+        self.topic = scan.topic
+        self.offsets = {key.partition: offsets for key, offsets in scan.ranges.items()}
+
+    @property
+    def schema(self) -> Any:
+        """The columns, as a `pyarrow.Schema`. If the sample left a field's type open, the first use reads the range."""
+        self._scan.resolve()
+        return self._present_schema()
 
     def __repr__(self) -> str:
-        return f"TopicTable({self.topic!r}, {sum(map(len, self.offsets.values())):,} offsets)\n{self.schema}"
+        offsets = sum(map(len, self.offsets.values()))
+        return f"TopicTable({self.topic!r}, {offsets:,} offsets)\n{self._present_schema()}"
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         """Return a new stream, which connects only when it is first read."""
@@ -78,18 +65,28 @@ class TopicTable:
 
     def batches(self) -> Iterator[pa.RecordBatch]:
         """Yield the rows in batches of about 20,000, in each partition's order."""
-        with closing(self._source.read(self._ranges)) as chunks:
-            yield from map(self._batch, latest_of(chunks) if self._latest else chunks)
+        self._scan.resolve()
+        yield from map(self._announced, self._batches())
 
     def to_arrow(self) -> pa.Table:
         """Read all rows into a `pyarrow.Table`."""
-        return pa.Table.from_batches(self.batches(), self.schema)
+        return self._announced(self._read_all())
 
     def to_pandas(self) -> Any:
-        """Read all rows into a `pandas.DataFrame` with Arrow's types, in which integers stay exact beside nulls."""
+        """Read all rows into a `pandas.DataFrame` with Arrow's types, in which integers stay exact beside nulls.
+
+        A column that has numbers or strings of mixed types holds them as Python's objects.
+        """
         import pandas
 
-        return self.to_arrow().to_pandas(types_mapper=pandas.ArrowDtype)
+        table = self._read_all()
+        mixed = [path[0] for path in self._mixed_in(table) if table[path[0]].type == JSON]
+        kinds = {field.name: pa.string() if field.type == JSON else field.type for field in table.schema}
+        frame = table.cast(pa.schema(kinds)).to_pandas(types_mapper=pandas.ArrowDtype)  # pandas cannot group JSON
+        for name in mixed:
+            frame[name] = pandas.Series(list(map(python_value, table[name].to_pylist())), dtype=object)
+        self._announced(table.drop_columns(mixed))
+        return frame
 
     def to_parquet(self, path: str | os.PathLike[str]) -> int:
         """Write a Parquet file, with the topic and its offsets as JSON in the metadata entry `ottla`.
@@ -100,12 +97,26 @@ class TopicTable:
         Returns:
             The number of rows.
         """
+        return self._scan.retrying(lambda: self._write(path))
+
+    def _write(self, path: str | os.PathLike[str]) -> int:
         from pyarrow import parquet
 
-        starts = {partition: offsets.start for partition, offsets in self.offsets.items()}
-        ends = {partition: offsets.stop for partition, offsets in self.offsets.items()}
-        about = {"topic": self.topic, "start": starts, "end": ends, "latest": self._latest, "fields": self._has_fields}
-        schema = self.schema.with_metadata({METADATA_KEY: json.dumps(about)})
+        scan, schema = self._scan, self._present_schema()
+        about = {
+            "topic": self.topic,
+            "start": {partition: offsets.start for partition, offsets in self.offsets.items()},
+            "end": {partition: offsets.stop for partition, offsets in self.offsets.items()},
+            "latest": scan.options.latest,
+            "fields": scan.has_fields,
+            "format": scan.decoders["value"].format,
+        }
+        # Partitioning and compaction go by a key's bytes, which its decoded form does not give back.
+        is_plain = scan.decoders["key"].format in ("text", "bytes") and ("_key",) not in scan.given_paths
+        with_raw_keys = "_key" in schema.names and not is_plain
+        if with_raw_keys and "_raw_key" not in schema.names:
+            schema = schema.append(pa.field("_raw_key", pa.binary()))
+        schema = schema.with_metadata({METADATA_KEY: json.dumps(about)})
         target, rows = Path(os.path.realpath(path)), 0
         temporary = target.with_name(f".{target.name[:100]}.{secrets.token_hex(4)}.tmp")
         try:
@@ -113,8 +124,8 @@ class TopicTable:
                 if target.exists():  # a private file must stay private
                     shutil.copymode(target, temporary)
                 with parquet.ParquetWriter(file, schema, compression="zstd") as writer:
-                    for batch in self.batches():
-                        writer.write_batch(batch)
+                    for batch in self._batches(with_raw_keys=with_raw_keys):
+                        writer.write_batch(self._announced(batch))
                         rows += len(batch)
                 file.flush()
                 os.fsync(file.fileno())
@@ -123,32 +134,45 @@ class TopicTable:
             temporary.unlink(missing_ok=True)
         return rows
 
-    def _batch(self, chunk: RecordChunk) -> pa.RecordBatch:
-        records, stops_early = chunk.records, not self._keeps_errors
-        keys, key_problems = self._decoders["key"].decode(records, stops_early=stops_early)
-        values, value_problems = self._decoders["value"].decode(records, stops_early=stops_early)
-        problems = {at: f"the key does not fit: {problem}" for at, problem in key_problems.items()}
-        problems |= {at: f"the value does not fit: {problem}" for at, problem in value_problems.items()}
-        if problems and stops_early:
-            first = min(problems)
-            raise RecordMismatch(self.topic, chunk.partitions[first], records[first].offset, problems[first])
-        timestamps = pa.array([record.timestamp for record in records], pa.int64())
-        columns = [
-            *(values.flatten() if self._has_fields else [values]),
-            pa.array(chunk.partitions, pa.int32()),
-            pa.array([record.offset for record in records], pa.int64()),
-            pc.if_else(pc.equal(timestamps, NO_TIMESTAMP_MS), None, timestamps).cast(_TIMESTAMP),
-            keys,
-            pa.array([record.headers for record in records], _HEADERS),
-            pa.array([record.value is None for record in records], pa.bool_()),
-        ]
-        if self._keeps_errors:
-            errors: list[list[Any]] = [[None] * len(records) for _ in ERROR_COLUMNS]
-            for at, problem in problems.items():
-                text = problem.encode(errors="backslashreplace")
-                errors[0][at], errors[1][at], errors[2][at] = text, records[at].value, records[at].key
-            columns += map(pa.array, errors, ERROR_COLUMNS.values())
-        return pa.RecordBatch.from_arrays(columns, schema=self.schema)
+    def _read_all(self) -> pa.Table:
+        return self._scan.retrying(lambda: pa.Table.from_batches(self._batches(), self._present_schema()))
+
+    def _present_schema(self) -> pa.Schema:
+        """A field that never has a value is JSON, which all libraries can store."""
+        scan = self._scan
+
+        def leaf_at(path: tuple[str, ...], leaf: pa.DataType) -> pa.DataType:
+            return JSON if leaf in (pa.null(), NO_FIELDS) and path in scan.open_paths else leaf
+
+        return pa.schema(mapped(pa.struct(scan.schema), leaf_at))
+
+    def _batches(self, *, with_raw_keys: bool = False) -> Iterator[pa.RecordBatch]:
+        kinds = {field.name: field.type for field in self._present_schema()}
+        for batch in self._scan.batches(with_raw_keys=with_raw_keys):
+            columns = zip(batch.schema.names, batch.columns, strict=True)
+            yield pa.record_batch(
+                {name: converted(one, Target(kinds.get(name, one.type)), {}) for name, one in columns}
+            )
+
+    def _mixed_in(self, rows: pa.Table | pa.RecordBatch) -> Iterator[tuple[str, ...]]:
+        """Yield the fields that hold numbers or strings as JSON text, unless the user has asked for that."""
+        scan = self._scan
+        for path, leaf in leaves_of(pa.struct(rows.schema)):
+            is_given = path in scan.given_paths or (scan.options.schema is not None and path[0] != "_key")
+            if leaf == JSON and not is_given:
+                column = rows[path[0]]
+                if any(has_scalars(values_at(chunk, path[1:])) for chunk in getattr(column, "chunks", [column])):
+                    yield path
+
+    def _announced(self, rows: Any) -> Any:
+        """Warn of such fields, since other libraries compare them as text without an error."""
+        for path in sorted(set(self._mixed_in(rows)) - self._reported):
+            self._reported.add(path)
+            self._warn(
+                f"the field {'.'.join(path)!r} of {self.topic!r} is JSON, since no single type holds its values, so "
+                "its numbers and strings compare as text; set its type to double or string, or to json to keep it"
+            )
+        return rows
 
 
 def read_topic(
@@ -163,6 +187,8 @@ def read_topic(
     key_format: Format = "auto",
     registry: str | RegistryClient | None = None,
     schema: Any = None,
+    columns: Sequence[str] | None = None,
+    types: Mapping[str, Any] | None = None,
     sample: int | None = 1000,
     on_error: Literal["raise", "column"] = "raise",
     progress: bool = True,
@@ -183,6 +209,8 @@ def read_topic(
         key_format: The same for keys.
         registry: The schema registry or its URL. Needs the `schemas` extra.
         schema: The values' fields as a `pyarrow.Schema`, or their `pyarrow.DataType`, instead of the inferred ones.
+        columns: Keep only these columns, in this order. Other fields need not fit.
+        types: The types of single fields, such as `{"after.price": "decimal(9,2)"}`, by name or as `pyarrow.DataType`.
         sample: How many offsets at each end of the range decide the formats and columns. None reads all for that.
         on_error: Whether a record that does not fit raises, or fills the columns `_error`, `_raw` and `_raw_key`.
         progress: Show the progress of long reads, if standard error is a terminal.
@@ -194,11 +222,11 @@ def read_topic(
     Raises:
         KafkaError: For example `ClusterUnreachable` or `UnknownTopicOrPartition`.
         RegistryError: The registry cannot be reached, or refuses.
-        TableError: The values need a registry.
+        TableError: The values need a registry, or `columns` or `types` names a field that does not exist.
         ValueError: An argument is invalid.
     """
-    for name, given in (("format", format), ("key_format", key_format)):
-        _check_choice(name, given, get_args(Format))
+    for name, chosen in (("format", format), ("key_format", key_format)):
+        _check_choice(name, chosen, get_args(Format))
     _check_choice("on_error", on_error, ("raise", "column"))
     start, end = conform("start", start, Bound), conform("end", end, Bound)
     partitions = conform("partitions", partitions, Collection[int] | None)
@@ -206,15 +234,35 @@ def read_topic(
         raise ValueError(f"sample must be at least 1 or None, not {sample}")
     if not isinstance(schema, pa.Schema | pa.DataType | None):
         raise wrong_type("schema", schema, "a pyarrow.Schema or a pyarrow.DataType")
+    if columns is not None and (
+        isinstance(columns, str) or not (columns := conform("columns", columns, Sequence[str]))
+    ):
+        raise ValueError(f"columns must be a list of one or more names, not {columns!r}")
+    given = conform("types", types, Mapping[str, Any] | None) or {}
     client = RegistryClient(registry) if isinstance(registry, str) else registry
     source = TopicSource(
         bootstrap, conform("topic", topic, str), conform("cluster", cluster, ClusterSettings | None), progress
     )
-    ranges = source.resolve(partitions, start, end)
-    decoders = decoders_for(source, ranges, sample, {"key": key_format, "value": format}, client)
-    if schema is not None:
-        decoders["value"].type = replaced(pa.struct(schema) if isinstance(schema, pa.Schema) else schema, {})
-    return TopicTable(source, ranges, decoders, latest=latest, keeps_errors=on_error == "column")
+    options = ScanOptions(
+        latest=latest,
+        format=format,
+        key_format=key_format,
+        registry=client,
+        schema=pa.struct(schema) if isinstance(schema, pa.Schema) else schema,
+        columns=columns,
+        types={name: _checked_type(name, kind) for name, kind in given.items()},
+        sample=sample,
+        keeps_errors=on_error == "column",
+    )
+    scan = Scan(source, source.resolve(partitions, start, end), options)
+    scan.require_names()
+    return TopicTable(scan)
+
+
+def _checked_type(name: str, kind: Any) -> pa.DataType:
+    if not isinstance(kind, str | pa.DataType):
+        raise wrong_type(f"types[{name!r}]", kind, "a type's name or a pyarrow.DataType")
+    return parse_type(kind) if isinstance(kind, str) else kind
 
 
 def _check_choice(name: str, given: str, choices: tuple[str, ...]) -> None:

@@ -9,7 +9,9 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from ottla.schemas.wire import VALUE_HEADER
+from ottla.client import sync
+from ottla.client.registry import Schema
+from ottla.schemas.wire import VALUE_HEADER, frame
 from ottla.tables import read_topic
 from tests.cli.harness import Ottla
 
@@ -93,6 +95,89 @@ def test_an_export_is_produced_again_as_it_was(ottla, ottla_broker, values):
     assert ottla("export", "t", "t.parquet", "--on-error", "column").code == 0
     assert ottla("produce", "copy", "t.parquet", "-i", "parquet", "--keep-partition", "-q") == (0, "", "")
     assert [record[1:] for record in ottla_broker.records("copy")] == [one[1:] for one in ottla_broker.records("t")]
+
+
+@pytest.mark.parametrize("options", [(), ("--on-error", "column")])
+def test_an_export_keeps_the_bytes_of_keys_and_the_quotes_of_strings(ottla, ottla_broker, options):
+    for key in ('{"id": 1}', '{"region": "eu",  "id": 2.0}', None):
+        ottla_broker.produce("t", '"tea"', key=key)
+    assert ottla("export", "t", "t.parquet", *options).code == 0
+    assert ottla("produce", "copy", "t.parquet", "-i", "parquet", "-q") == (0, "", "")
+    assert [record[1:] for record in ottla_broker.records("copy")] == [one[1:] for one in ottla_broker.records("t")]
+
+
+def test_an_export_of_version_0_6_0_is_produced(ottla, ottla_broker):
+    file = Path(__file__).parents[2] / "tables/exported-by-0.6.0.parquet"
+    assert ottla("produce", "t", str(file), "-i", "parquet", "-q") == (0, "", "")
+    assert [(one.key, one.value, one.headers, one.timestamp_ms) for one in ottla_broker.records("t")] == [
+        (b'{"id":1,"region":null}', b'{"n":1,"x":1.10,"z":null}', (("h", b"\xff"),), 1_777_896_000_000),
+        (b'{"id":2,"region":"eu"}', b'{"n":2,"x":"a","z":null}', (), 1_777_896_000_001),
+        (b'{"id":1,"region":null}', None, (), 1_777_896_000_002),
+        (b'{"id": 3}', b"oops", (), 1_777_896_000_003),
+    ]
+
+
+def avro_record(name, /, **fields):
+    return {"type": "record", "name": name, "fields": [{"name": key, "type": kind} for key, kind in fields.items()]}
+
+
+NANOS = {"type": "long", "logicalType": "timestamp-nanos"}
+CONNECT_DECIMAL = {"connect.name": "org.apache.kafka.connect.data.Decimal", "connect.parameters": {"scale": "2"}}
+BRANCHES = ["null", "int", "long", "string", "bytes", {"type": "map", "values": "long"}, avro_record("A", at=NANOS)]
+AVRO = avro_record(
+    "Row",
+    mixed={"type": "array", "items": BRANCHES},
+    local=["null", {"type": "long", "logicalType": "local-timestamp-nanos"}],
+    never={"type": "long", "logicalType": "timestamp-millis"},
+    day={"type": "int", "connect.name": "io.debezium.time.Date"},
+    price={"type": "bytes", **CONNECT_DECIMAL},
+    amount=avro_record("io.debezium.data.VariableScaleDecimal", scale="int", value="bytes"),
+    ratio="float",
+    parent=["null", "Row"],
+)
+AVRO_VALUE = {
+    "mixed": [None, 1, ("long", 1), "\xff", b"\xff", ("map", {"long": 1}), ("A", {"at": 1})],
+    "local": 1_700_000_000_123_456_789,
+    "never": 2**63 - 1,
+    "day": 20_000,
+    "price": b"\x07\xc6",
+    "amount": {"scale": 1, "value": b"\xa2"},
+    "ratio": float("-inf"),
+    "parent": None,
+}
+PROTO = """syntax = "proto3"; import "google/protobuf/duration.proto"; import "google/protobuf/struct.proto";
+import "google/protobuf/timestamp.proto";
+message Row {
+  enum State { NEW = 0; } State state = 1; repeated google.protobuf.Duration took = 2; map<bool, bytes> files = 3;
+  oneof one { uint64 id = 4; google.protobuf.Value any = 5; } google.protobuf.Timestamp at = 6; float ratio = 7;
+}"""
+PROTO_VALUE = {"state": 7, "took": ["-1.000000001s", "10s"], "files": {"true": "/w=="}, "id": 2**64 - 1}
+PROTO_VALUE |= {"at": "2026-05-04T12:00:00.000000001Z", "ratio": "NaN"}
+ITEM = {"type": "object", "properties": {"a": {"type": "string"}, "b": {"type": ["integer", "null"]}}}
+
+
+@pytest.mark.parametrize(
+    ("kind", "schema", "values"),
+    [
+        ("AVRO", AVRO, [AVRO_VALUE, AVRO_VALUE | {"parent": AVRO_VALUE | {"never": NOON}}]),
+        ("AVRO", ["long", "string", avro_record("A", n="int")], [1, "1", {"n": 1}]),
+        ("AVRO", ["int", "long", "string"], [1, ("long", 1), "1"]),
+        ("PROTOBUF", PROTO, [PROTO_VALUE, {}]),
+        ("JSON", {"type": "array", "items": ITEM}, [[{"a": "x", "b": None}, {"b": 1}]]),
+    ],
+    ids=["avro", "union", "scalars", "protobuf", "json"],
+)
+def test_an_export_is_produced_with_its_own_schema(ottla, ottla_broker, kind, schema, values):
+    schema = Schema(schema if kind == "PROTOBUF" else json.dumps(schema), kind)
+    with sync.RegistryClient(ottla_broker.registry_url) as registry:
+        number, parsed = registry.register("t-value", schema), registry.parse(schema)
+    written = [frame(number, parsed.encode(value, from_json=kind == "PROTOBUF")) for value in values]
+    for value in written:
+        ottla_broker.produce("t", value)
+    words = ("--registry", ottla_broker.registry_url, "-q")
+    assert ottla("export", "t", "t.parquet", *words) == (0, "", "")
+    assert ottla("produce", "copy", "t.parquet", "-i", "parquet", "--subject", "t-value", *words) == (0, "", "")
+    assert [record.value for record in ottla_broker.records("copy")] == written
 
 
 @pytest.mark.parametrize(("format", "is_kept"), [("bytes", True), ("json", False)])

@@ -7,6 +7,7 @@ import sys
 
 import duckdb
 import pytest
+from pyarrow import parquet
 
 from ottla.client import sync
 from ottla.client.registry import Schema
@@ -136,6 +137,18 @@ def test_a_registry_decodes_the_values(ottla, ottla_broker):
         (["from shop.orders"], 1, "name in double quotes"),
         (['from "events.json"'], 1, "--topic"),
         (["select 1; select 2"], 1, "expected one query"),
+        (["explain analyze load json"], 1, "expected one query"),
+        (["/* é */ EXPLAIN (ANALYZE, FORMAT json) copy (select 1) to 'x.csv'"], 1, "expected one query"),
+        (["explain analyze explain analyse copy (select 1) to 'x.csv'"], 1, ""),
+        (["copy (pivot (select 1 a) on a) to 'x.csv'"], 1, "expected one query"),
+        (["explain analyze copy (pivot (select 1 a) on a) to 'x.csv'"], 1, "expected one query"),
+        (["with c as (copy (select 1) to 'x.csv') select 1"], 1, "expected one query"),
+        (["with c as (with d as (select 1) copy d to 'x.csv') select 1"], 1, ""),
+        (["from orders", "--column", "nope"], 1, "has a field 'nope'; the first has id, item"),
+        (["from orders", "--type", "nope=double"], 1, "has a field 'nope'"),
+        (["from orders", "--type", "id=real"], 2, "expected the type bigint"),
+        (["from orders", "--type", "id"], 2, "expected NAME=TYPE"),
+        (["from orders", "--message", "Order"], 2, "requires --proto"),
         (["load json"], 1, "expected one query"),
         (["set autoinstall_known_extensions = true"], 1, "expected one query"),
         (["from orders", "--from", "9", "--strict"], 1, "orders-0 has offsets 0 to 3"),
@@ -145,10 +158,52 @@ def test_a_registry_decodes_the_values(ottla, ottla_broker):
         (["from orders", "-b", DEAD], 3, "cannot reach the cluster"),
     ],
 )
-def test_a_failure_is_one_line_and_an_exit_code(ottla, words, code, message):
+def test_a_failure_is_one_line_and_an_exit_code(ottla, tmp_path, words, code, message):
     result = ottla("sql", *words)
     assert (result.code, result.out) == (code, "")
     assert message in result.err
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("start", ["explain", "/* é */ explain analyze", "explain (format json)"])
+def test_a_query_can_be_explained(ottla, start):
+    result = ottla("sql", f"{start} (select max(id) from orders)")
+    assert (result.code, result.err, "max" in result.out) == (0, "", True)
+
+
+def test_only_csv_for_a_spreadsheet_guards_formulas(ottla):
+    query = """select '=1+1' "@a", -2 b"""
+    assert ottla("sql", query, "--csv").out == "@a,b\n=1+1,-2\n"
+    assert ottla("sql", query, "--spreadsheet").out == "'@a,b\n'=1+1,-2\n"
+
+
+def test_the_commands_look_beyond_the_sample(ottla, ottla_broker):
+    usual = ['{"n": 1, "rare": null}'] * 10
+    with sync.Producer(ottla_broker.address) as producer:
+        for value in [*usual, '{"n": 2.5, "rare": 9.4, "late": "x"}', '{"rare": 100.25}', *usual]:
+            producer.send("t", value, partition=0)
+    result = ottla("sql", "select max(late), max(n), max(rare) from t", "--sample", "1", "--csv")
+    assert (result.out.split()[1], result.err) == ("x,2.5,100.25", "")
+    assert ottla("export", "t", "t.parquet", "--sample", "1", "-q") == (0, "", "")
+    assert parquet.read_table("t.parquet").slice(10, 1).to_pylist()[0]["late"] == "x"
+
+
+def test_an_export_names_a_mixed_field_and_takes_its_type(ottla, ottla_broker):
+    ottla_broker.produce("orders", '{"id": "a7", "item": 1}')
+    words = ("export", "orders", "o.parquet", "--overwrite", "-q", "--column", "id", "--column", "_offset")
+    result = ottla(*words)
+    assert (result.code, result.err.count("\n"), "the field 'id' of 'orders' is JSON" in result.err) == (0, 1, True)
+    assert "the field 'id' of 'o.parquet'" in ottla("sql", "select max(id) from 'o.parquet'").err
+    assert ottla(*words, "--type", "id=json") == ottla(*words, "--type", "id=string") == (0, "", "")
+    assert parquet.read_table("o.parquet").to_pydict() == {"id": ["0", "1", "2", "a7"], "_offset": [0, 1, 2, 3]}
+
+
+def test_a_local_proto_file_decodes_keys_and_values(ottla, ottla_broker, tmp_path):
+    (tmp_path / "a.proto").write_text('syntax = "proto3"; message Key { int32 id = 1; } message Stop { int32 n = 1; }')
+    ottla_broker.produce("stops", b"\x08\x05", key=b"\x08\x07")
+    words = ("--proto", "a.proto", "--message", "Stop", "--key-message", "Key")
+    assert ottla("sql", "select _key.id, n from stops", "--csv", *words) == (0, "id,n\n7,5\n", "")
+    assert ottla("sql", "from stops", *words, "--key-format", "text").code == 2
 
 
 def test_duckdb_neither_installs_nor_loads_extensions(ottla):
@@ -185,7 +240,7 @@ def test_a_missing_library_is_named(ottla, monkeypatch, words):
 
 
 def test_a_signal_during_an_export_leaves_no_file(ottla, monkeypatch, tmp_path):
-    monkeypatch.setattr("ottla.tables.topic.TopicTable._batch", lambda *_: signal.raise_signal(signal.SIGTERM))
+    monkeypatch.setattr("ottla.tables.scan.Scan._batch", lambda *_: signal.raise_signal(signal.SIGTERM))
     handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
     try:
         assert ottla("export", "orders", "o.parquet") == (143, "", "")

@@ -8,7 +8,7 @@ from typing import NoReturn
 import click
 
 from ottla.cli.common.options import examples, json_option
-from ottla.cli.common.output import DONE, Refused, count_text, print_json, run_blocking, say
+from ottla.cli.common.output import DONE, Refused, count_text, print_json, run_blocking, say, warn
 from ottla.cli.common.signals import StopSignals
 from ottla.cli.common.tables import OpenTopic, table_errors, table_options
 
@@ -36,11 +36,15 @@ def export(topic: str, file: str, overwrite: bool, as_json: bool, open_topic: Op
         raise click.BadParameter(f"the directory {directory!r} does not exist", param_hint="FILE")
 
     def write() -> int:
+        from ottla.tables.topic import TopicTable
+
         if os.path.exists(file) and not overwrite:
             raise Refused(f"{file} exists; add --overwrite to replace it")
         with table_errors(), StopSignals(stop) as signals:
             try:
-                table = open_topic(topic)
+                scan = open_topic(topic)
+                scan.require_names()
+                table = TopicTable(scan, lambda problem: warn(f"{problem} (see --type)"))
                 rows = table.to_parquet(file)
             except KeyboardInterrupt:
                 assert signals.exit_code is not None

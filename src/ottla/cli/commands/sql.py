@@ -8,9 +8,7 @@ import re
 import shutil
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import nullcontext, redirect_stderr
 from contextvars import copy_context
-from io import StringIO
 from itertools import chain, islice
 from typing import NoReturn
 
@@ -21,6 +19,7 @@ from ottla.cli.common.options import examples
 from ottla.cli.common.output import DONE, print_table, run_blocking
 from ottla.cli.common.signals import INTERRUPTED, StopSignals
 from ottla.cli.common.tables import OpenTopic, require_tables, table_errors, table_options
+from ottla.search.spreadsheets import without_formulas
 
 
 @click.command(
@@ -33,9 +32,18 @@ from ottla.cli.common.tables import OpenTopic, require_tables, table_errors, tab
 @click.argument("query")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 @click.option("--csv", "as_csv", is_flag=True, help="Print CSV with a header.")
+@click.option("--spreadsheet", is_flag=True, help="Like --csv, with an apostrophe before what could be a formula.")
 @click.option("--topic", "topics", multiple=True, metavar="NAME", help="A topic whose name looks like a file's.")
 @table_options
-def sql(query: str, as_json: bool, as_csv: bool, topics: tuple[str, ...], open_topic: OpenTopic, quiet: bool) -> None:
+def sql(
+    query: str,
+    as_json: bool,
+    as_csv: bool,
+    spreadsheet: bool,
+    topics: tuple[str, ...],
+    open_topic: OpenTopic,
+    quiet: bool,
+) -> None:
     """Run a QUERY in DuckDB's SQL, in which each topic is a table of its committed records.
 
     The fields of the values are columns, followed by _partition, _offset, _timestamp, _key, _headers and _tombstone.
@@ -45,24 +53,25 @@ def sql(query: str, as_json: bool, as_csv: bool, topics: tuple[str, ...], open_t
     from concurrent.futures import ThreadPoolExecutor, wait
     from tempfile import TemporaryDirectory
 
-    if as_json and as_csv:
-        raise click.UsageError("--json and --csv are mutually exclusive")
+    if as_json and (as_csv or spreadsheet):
+        raise click.UsageError(f"--json and {'--csv' if as_csv else '--spreadsheet'} are mutually exclusive")
     require_tables("duckdb")
 
     def show() -> int:
         from ottla.tables import sql as engine
         from ottla.tables.printing import json_texts
+        from ottla.tables.ranges import show_progress
 
         with table_errors(), engine.query(query, open_topic, topics, scratch) as (names, batches):
+            show_progress("")  # of a read that LIMIT has cut short
             rows = chain.from_iterable(zip(*map(json_texts, columns), strict=True) for columns in batches)
-            rows = chain(list(islice(rows, 1)), rows)  # a query that fails at once prints no header
-            with _without_progress() if sys.stdout.isatty() and sys.stderr.isatty() else nullcontext():
-                if as_json:
-                    _print_json(names, rows)
-                elif as_csv:
-                    _print_csv(chain([names], map(_cells, rows)))
-                else:
-                    print_table(names, map(_cells, rows))
+            rows = chain(list(islice(rows, 1)), rows)  # a first row that cannot be printed leaves no header
+            if as_json:
+                _print_json(names, rows)
+            elif as_csv or spreadsheet:
+                _print_csv(chain([names], map(_cells, rows)), is_for_spreadsheet=spreadsheet)
+            else:
+                print_table(names, map(_cells, rows))
         return DONE
 
     def stop() -> NoReturn:
@@ -75,14 +84,6 @@ def sql(query: str, as_json: bool, as_csv: bool, topics: tuple[str, ...], open_t
         while not wait([result], timeout=0.1).done:  # a signal may be delivered to another thread
             pass
     run_blocking(result.result)
-
-
-def _without_progress() -> redirect_stderr[StringIO]:
-    """Remove the line of progress, which would mix with the rows."""
-    from ottla.tables.ranges import show_progress
-
-    show_progress("")
-    return redirect_stderr(StringIO())
 
 
 def _cells(texts: Sequence[str]) -> list[str | None]:
@@ -98,11 +99,11 @@ def _print_json(names: Sequence[str], rows: Iterator[Sequence[str]]) -> None:
         sys.stdout.buffer.write(escape_json("{" + line + "}").encode() + b"\n")
 
 
-def _print_csv(rows: Iterable[Sequence[str | None]]) -> None:
+def _print_csv(rows: Iterable[Sequence[str | None]], *, is_for_spreadsheet: bool) -> None:
     """A null is an empty cell, and an empty string is quoted. Python 3.11's `csv` cannot tell them apart."""
-    is_terminal = sys.stdout.isatty()
+    is_terminal, guarded = sys.stdout.isatty(), without_formulas if is_for_spreadsheet else str
     for row in rows:
-        line = ",".join(["" if cell is None else _quoted(cell) for cell in row])
+        line = ",".join(["" if cell is None else _quoted(guarded(cell)) for cell in row])
         sys.stdout.buffer.write((escape(line) if is_terminal else line).encode() + b"\n")
 
 

@@ -30,7 +30,8 @@ class LocalMessage:
 
         assert isinstance(parsed, ProtobufSchema)
         self.file, self.source, self.parsed = Path(file).name, source, parsed
-        self.name: str = parsed.descriptor(message).full_name
+        self.descriptor = parsed.descriptor(message)
+        self.name: str = self.descriptor.full_name
         self._indexes = parsed.indexes_of(message)  # they follow a registry's prefix, so these records lack them
 
     def encode(self, value: Any) -> bytes:

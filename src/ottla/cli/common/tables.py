@@ -4,17 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import partial, wraps
+from dataclasses import replace
+from functools import wraps
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import click
 
 from ottla.cli.common.options import (
     F,
+    ProtoOptions,
     bootstrap_option,
     cluster_settings,
     partition_option,
     position_of,
+    proto_options,
     registry_option,
     with_options,
 )
@@ -24,12 +27,13 @@ from ottla.errors import UnknownTopicOrPartition
 
 if TYPE_CHECKING:
     from ottla.client.registry.client import RegistryClient
-    from ottla.tables.topic import TopicTable
+    from ottla.tables.readers import FormatReader
+    from ottla.tables.scan import Scan
 
-OpenTopic = Callable[[str], "TopicTable"]
+OpenTopic = Callable[[str], "Scan"]
 
 _FORMAT: Final = click.Choice(["auto", "json", "connect", "registry", "text", "bytes"])
-_ARGUMENTS: Final = ("partitions", "start", "end", "latest", "format", "key_format", "sample", "on_error")
+_ARGUMENTS: Final = ("latest", "format", "key_format", "sample")
 
 
 def _sample(ctx: click.Context, parameter: click.Parameter, value: str) -> int | None:
@@ -61,13 +65,21 @@ _OPTIONS: Final = (
     click.option("--latest", is_flag=True, help="Keep only each key's last record, and no deleted keys."),
     click.option("--value-format", "format", type=_FORMAT, default="auto", help="How the values are written."),
     click.option("--key-format", type=_FORMAT, default="auto", help="How the keys are written."),
+    click.option("--column", "columns", multiple=True, metavar="NAME", help="Read only this column; repeat for more."),
+    click.option(
+        "--type",
+        "types",
+        multiple=True,
+        metavar="NAME=TYPE",
+        help="Set a field's type: bigint, double, decimal(9,2), string, boolean, date, timestamp, timestamptz or json.",
+    ),
     click.option(
         "--sample",
         default="1000",
         show_default=True,
         metavar="N|all",
         callback=_sample,
-        help="How many offsets at each end of the range decide the columns.",
+        help="How many offsets at each end of the range decide the columns at first.",
     ),
     click.option(
         "--on-error",
@@ -77,6 +89,7 @@ _OPTIONS: Final = (
         help="Fail at a record that does not fit, or put it in the columns _error, _raw and _raw_key.",
     ),
     registry_option,
+    proto_options,
     click.option("-q", "--quiet", is_flag=True, help="Print no summary or progress."),
 )
 
@@ -87,12 +100,33 @@ def table_options(command: F) -> F:
     @wraps(command)
     def invoke(*, bootstrap: str, **arguments: Any) -> Any:
         require_tables("pyarrow")
-        options = {name: arguments.pop(name) for name in _ARGUMENTS}
-        options["start"] = position_of(options["start"], READ_FROM, "--from")
-        options["end"] = position_of(options["end"], READ_UNTIL, "--until")
-        options |= {"partitions": options["partitions"] or None, "progress": not arguments["quiet"]}
-        options |= {"cluster": cluster_settings(), "registry": _registry()}
-        return command(open_topic=partial(_open_topic, bootstrap, options), **arguments)
+        from ottla.tables.ranges import TopicSource
+        from ottla.tables.scan import Scan, ScanOptions
+
+        start = position_of(arguments.pop("start"), READ_FROM, "--from")
+        end = position_of(arguments.pop("end"), READ_UNTIL, "--until")
+        partitions, settings = arguments.pop("partitions") or None, cluster_settings()
+        if arguments.pop("message"):
+            raise click.UsageError("--message requires --proto")
+        options = ScanOptions(
+            **{name: arguments.pop(name) for name in _ARGUMENTS},
+            columns=arguments.pop("columns") or None,
+            types=dict(map(_named_type, arguments.pop("types"))),
+            keeps_errors=arguments.pop("on_error") == "column",
+            registry=_registry(),
+            widens=True,
+        )
+        if (proto := arguments.pop("proto")) is not None:
+            options = replace(options, readers=_proto_readers(proto, options.format, options.key_format))
+
+        def open_topic(topic: str) -> Scan:
+            source = TopicSource(bootstrap, topic, settings, not arguments["quiet"])
+            try:
+                return Scan(source, source.resolve(partitions, start, end), options)
+            except UnknownTopicOrPartition as error:
+                raise error if "has no partition" in str(error) else no_topic(topic) from None
+
+        return command(open_topic=open_topic, **arguments)
 
     return with_options(bootstrap_option(cast(F, invoke)), *_OPTIONS)
 
@@ -120,13 +154,33 @@ def _registry() -> RegistryClient | None:
         return None
 
 
-def _open_topic(bootstrap: str, options: dict[str, Any], topic: str) -> TopicTable:
-    from ottla.tables.topic import read_topic
+def _named_type(text: str) -> tuple[str, Any]:
+    from ottla.tables.choosing import parse_type
+
+    name, _, kind = text.rpartition("=")
+    if not name:
+        raise click.BadParameter(f"expected NAME=TYPE, got {text!r}", param_hint="--type")
+    try:
+        return name, parse_type(kind)
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--type") from None
+
+
+def _proto_readers(proto: ProtoOptions, value_format: str, key_format: str) -> dict[str, FormatReader]:
+    from ottla.cli.common.local_proto import load_messages
+
+    messages = load_messages(proto)
+    for part, chosen in (("value", value_format), ("key", key_format)):
+        if part in messages and chosen != "auto":
+            raise click.UsageError(f"--proto and --{part}-format cannot both decide how the {part}s are written")
+
+    from ottla.schemas.model import InvalidSchema
+    from ottla.tables.protobuf import ProtobufReader
 
     try:
-        return read_topic(bootstrap, topic, **options)
-    except UnknownTopicOrPartition as error:
-        raise error if "has no partition" in str(error) else no_topic(topic) from None
+        return {part: ProtobufReader(one.descriptor) for part, one in messages.items()}
+    except InvalidSchema as error:
+        raise click.ClickException(f"{proto.file}: {error}") from None
 
 
 @contextmanager
@@ -141,7 +195,7 @@ def table_errors() -> Iterator[None]:
     try:
         yield
     except RecordMismatch as error:
-        hint = "--sample all takes the columns from all records, and --on-error column keeps those that do not fit"
+        hint = "--on-error column keeps the records that do not fit, and --column leaves out other fields"
         raise Refused(f"{error.topic}-{error.partition} at offset {error.offset}: {error.problem}; {hint}") from None
     except RegistryUnavailable as error:
         raise registry_outage(error) from None

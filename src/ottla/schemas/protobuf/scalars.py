@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import math
+import re
 import reprlib
 import sys
 from collections.abc import Callable
@@ -101,6 +102,8 @@ def _checker(field: FieldDescriptor, from_json: bool) -> Callable[[Any], Any]:
 def _enum(enum: EnumDescriptor, value: Any) -> int:
     if isinstance(value, str) and value in enum.values_by_name:
         return int(enum.values_by_name[value].number)
+    if isinstance(value, str) and re.fullmatch(r"-?[0-9]{1,10}", value):  # as the library's JSON parser takes it
+        value = int(value)
     if value is None and enum.full_name == "google.protobuf.NullValue":
         return 0
     if isinstance(value, int) and not isinstance(value, bool):

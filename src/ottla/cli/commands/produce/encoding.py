@@ -19,7 +19,7 @@ from ottla.client.registry.errors import RegistryError
 from ottla.client.registry.serializers import RegistrySerializer
 from ottla.doubts import Doubt, doubt
 from ottla.schemas.json_text import shown
-from ottla.schemas.model import SchemaType
+from ottla.schemas.model import ParsedSchema, SchemaType
 from ottla.schemas.shapes import Kind, Shape, shape_of
 
 _UNDECLARED: Final = Shape(Kind.TEXT, is_optional=True)
@@ -28,13 +28,18 @@ _UNDECLARED: Final = Shape(Kind.TEXT, is_optional=True)
 class SchemaEncoder:
     """Encodes a topic's keys or values. Each method raises `ValueError` for input that does not match.
 
-    `problem` is a doubt to report when the schema is first used.
+    `problem` is a doubt to report when the schema is first used. `schema` is its type and its parsed form.
     """
 
     def __init__(
-        self, encoding: Callable[[Any], bytes], shape: Shape, decimal_mark: str | None, problem: str = ""
+        self,
+        encoding: Callable[[Any], bytes],
+        schema: tuple[SchemaType, ParsedSchema],
+        shape: Shape,
+        decimal_mark: str | None,
+        problem: str = "",
     ) -> None:
-        self.encoding = encoding
+        self.encoding, self.schema = encoding, schema
         self._problem = problem
         self._shape = shape
         self._numbers = Numbers(decimal_mark)
@@ -163,17 +168,20 @@ async def _load_encoder(
         ) from None
     if choice.message is not None and encoding.schema.type is not SchemaType.PROTOBUF:
         raise Refused(f"--message requires a Protobuf schema, but that of {subject} is {encoding.schema.type}")
-    names, problem = (await registry.parse(encoding.schema, subject=subject)).message_names(nested=False), ""
+    parsed = await registry.parse(encoding.schema, subject=subject)
+    names, problem = parsed.message_names(nested=False), ""
     if choice.message is None and len(names) > 1 and not is_key:
         problem = f"{subject} declares {len(names)} messages, and values are written as the first, {names[0]}"
         problem += "; name the intended one with --message"
     shape = await load_shape(registry, encoding.schema, subject, choice.message)
-    return SchemaEncoder(encoding, shape, decimal_mark, problem)
+    return SchemaEncoder(encoding, (encoding.schema.type, parsed), shape, decimal_mark, problem)
 
 
 def local_encoders(proto: ProtoOptions, decimal_mark: str | None) -> dict[str, SchemaEncoder]:
     """Return the encoders that --proto selects for "key" and "value". Raises `click.ClickException`."""
     return {
-        name: SchemaEncoder(one.encode, shape_of(one.source, one.parsed, f".{one.name}"), decimal_mark)
+        name: SchemaEncoder(
+            one.encode, (one.source.type, one.parsed), shape_of(one.source, one.parsed, f".{one.name}"), decimal_mark
+        )
         for name, one in load_messages(proto).items()
     }

@@ -15,12 +15,11 @@ from ottla.cli.commands.produce.encoding import SchemaEncoder
 from ottla.cli.commands.produce.sending import InputRecord
 from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.output import Refused
-from ottla.client.registry.serializers import Encoding
-from ottla.schemas.model import SchemaType
 from ottla.schemas.wire import KEY_HEADER, VALUE_HEADER
 from ottla.tables.errors import Unfit
 from ottla.tables.printing import json_texts
-from ottla.tables.topic import ERROR_COLUMNS, METADATA_KEY, RECORD_COLUMNS
+from ottla.tables.scan import ERROR_COLUMNS, RECORD_COLUMNS
+from ottla.tables.topic import METADATA_KEY
 
 BATCH_ROWS: Final = 1000
 
@@ -33,7 +32,7 @@ class ParquetInput:
     ) -> None:
         self._common, self._dropped, self._keep_partition = common, dropped, keep_partition
         self._conversion, self._for_values = conversion, replace(conversion, key_fields=())
-        self._is_export, self._has_fields = False, True
+        self._is_export, self._has_fields, self._was_json = False, True, False
         self._fields: list[str] = []
 
     def read(self, stream: BinaryIO) -> Iterator[Iterator[InputRecord]]:
@@ -55,6 +54,7 @@ class ParquetInput:
         about = (schema.metadata or {}).get(METADATA_KEY.encode())
         self._is_export = about is not None and set(RECORD_COLUMNS) <= set(schema.names)
         self._has_fields = not self._is_export or json.loads(about or "")["fields"]
+        self._was_json = self._is_export and json.loads(about or "").get("format") == "json"
         own = (*RECORD_COLUMNS, *ERROR_COLUMNS) if self._is_export else ()
         self._fields = [name for name in schema.names if name not in own]
         problems = [f"{count} columns are named {name!r}" for name, count in Counter(schema.names).items() if count > 1]
@@ -70,19 +70,23 @@ class ParquetInput:
         conversion, source = self._conversion, self._common.where
         kept = [name for name in self._fields if name not in self._dropped]
         try:
-            values = _parts(self._value(batch, kept), conversion.value_encoder)
-            wholes = _parts(self._value(batch, self._fields), conversion.key_encoder) if conversion.key_fields else None
-            keys = _parts(batch["_key"], conversion.key_encoder) if self._is_export else [None] * len(batch)
+            values = self._parts(self._value(batch, kept), conversion.value_encoder, is_json=self._was_json)
+            wholes = (
+                self._parts(self._value(batch, self._fields), conversion.key_encoder) if conversion.key_fields else None
+            )
+            keys = self._parts(batch["_key"], conversion.key_encoder) if self._is_export else [None] * len(batch)
         except (Unfit, pa.ArrowException) as error:
             raise Refused(f"{source}, rows {first} to {first + len(batch) - 1}: {error}") from None
         rewritten = self._rewritten_headers(batch.schema) if self._is_export else []
         for index, row in enumerate(self._own_columns(batch)):
-            key = self._common.key if keys[index] is None else keys[index]
+            has_raw_key = row.get("_raw_key") is not None and conversion.key_encoder is None
+            key = row["_raw_key"] if has_raw_key else self._common.key if keys[index] is None else keys[index]
             record = replace(self._common, where=f"{source}, row {first + index}", key=key)
             if row:
                 record.timestamp_ms = row["_timestamp"]
                 record.partition = row["_partition"] if self._keep_partition else record.partition
-                stale = [] if row.get("_error") else rewritten
+                kept_headers = [KEY_HEADER] if has_raw_key and not conversion.key_fields else []
+                stale = [] if row.get("_error") else [name for name in rewritten if name not in kept_headers]
                 record.headers += tuple(
                     (one["key"], one["value"]) for one in row["_headers"] if one["key"] not in stale
                 )
@@ -116,11 +120,14 @@ class ParquetInput:
         rows: list[dict[str, Any]] = pa.table(own | {"_timestamp": own["_timestamp"].cast(pa.int64())}).to_pylist()
         return rows
 
+    def _parts(self, array: pa.Array, encoder: SchemaEncoder | None, *, is_json: bool = False) -> list[bytes | None]:
+        """Return keys or values as JSON. Without a schema, text and bytes stay as they are."""
+        if encoder is not None:
+            from ottla.tables.spellings import spelling_for  # needs the `schemas` extra
 
-def _parts(array: pa.Array, encoder: SchemaEncoder | None) -> list[bytes | None]:
-    """Return keys or values as JSON. Without a schema, text and bytes stay as they are."""
-    if encoder is None and array.type in (pa.string(), pa.binary()):
-        return list(array.cast(pa.binary()).to_pylist())
-    encoding = encoder and encoder.encoding
-    texts = json_texts(array, is_for_avro=isinstance(encoding, Encoding) and encoding.schema.type is SchemaType.AVRO)
-    return [None if text == "null" else text.encode() for text in texts]
+            texts = json_texts(array, spelling_for(*encoder.schema, is_export=self._is_export))
+        elif array.type in (pa.string(), pa.binary()) and not is_json:
+            return list(array.cast(pa.binary()).to_pylist())
+        else:
+            texts = json_texts(array)
+        return [None if text == "null" else text.encode() for text in texts]

@@ -1,0 +1,62 @@
+"""The names and types with which a user sets single columns."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+import pyarrow as pa
+from pyarrow import types
+
+from ottla.tables.columns import DECIMAL_DIGITS, JSON, replaced
+from ottla.tables.errors import Path
+
+_TYPES: Final = {
+    **dict.fromkeys(("bigint", "int64", "integer", "int"), pa.int64()),
+    **dict.fromkeys(("double", "float64"), pa.float64()),
+    **dict.fromkeys(("string", "varchar", "text"), pa.string()),
+    **dict.fromkeys(("boolean", "bool"), pa.bool_()),
+    "date": pa.date32(),
+    "timestamp": pa.timestamp("us"),
+    "timestamptz": pa.timestamp("us", "UTC"),
+    "json": JSON,
+}
+
+
+def parse_type(text: str) -> pa.DataType:
+    """Return the type for a name of SQL's. Raises `ValueError`."""
+    name = text.lower().replace(" ", "")
+    found = re.fullmatch(r"decimal\(([0-9]{1,2}),([0-9]{1,2})\)", name)
+    if found and max(1, int(found[2])) <= int(found[1]) <= DECIMAL_DIGITS:
+        return pa.decimal128(int(found[1]), int(found[2]))
+    if name not in _TYPES:
+        raise ValueError(
+            "expected the type bigint, double, decimal(DIGITS,SCALE) with up to 38 digits, string, boolean, date, "
+            f"timestamp, timestamptz or json, got {text!r}"
+        )
+    return _TYPES[name]
+
+
+def path_to(kind: pa.DataType, name: str) -> Path | None:
+    """Find a field by its name or, failing that, by a path such as `after.amount`."""
+    while types.is_list(kind) or types.is_map(kind):
+        kind = kind.item_type if types.is_map(kind) else kind.value_type
+    if not types.is_struct(kind):
+        return None
+    if name in kind.names:
+        return (name,)
+    for field in kind:
+        if name.startswith(f"{field.name}.") and (rest := path_to(field.type, name[len(field.name) + 1 :])):
+            return (field.name, *rest)
+    return None
+
+
+def with_type(kind: pa.DataType, path: Path, wanted: pa.DataType) -> pa.DataType:
+    """Return a type in which one field is changed. For a list or a map, a scalar type is that of its items."""
+    if not path and (types.is_nested(wanted) or wanted == JSON or not (types.is_list(kind) or types.is_map(kind))):
+        return replaced(wanted, {})
+    if types.is_list(kind):
+        return pa.list_(with_type(kind.value_type, path, wanted))
+    if types.is_map(kind):
+        return pa.map_(kind.key_type, with_type(kind.item_type, path, wanted))
+    return pa.struct({one.name: one.type for one in kind} | {path[0]: with_type(kind[path[0]].type, path[1:], wanted)})

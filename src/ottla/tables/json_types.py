@@ -1,0 +1,129 @@
+"""Infer the type of JSON values. The result does not depend on the order or the grouping in which they are seen."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from decimal import Decimal
+from functools import reduce
+from itertools import chain
+from typing import Any, Final
+
+import pyarrow as pa
+from pyarrow import types
+
+from ottla.schemas.floats import NOT_FINITE
+from ottla.schemas.json_text import Number, exact
+from ottla.tables.columns import JSON, MAX_FIELDS, decimal_for, leaves_of, merged
+
+MAX_DEPTH: Final = 16
+"""Deeper objects and arrays are kept as JSON text. Arrow's interfaces refuse deeply nested types."""
+
+MAX_LEAVES: Final = 1000
+"""The columns of a table at all depths. Each takes about 8 bytes in every row, even where it is null."""
+
+EXACT_INTEGERS: Final = 2**53
+NOT_FINITE_NAMES: Final = frozenset(NOT_FINITE.values())
+"""JSON has no such numbers, so Ottla, Jackson and Protobuf write them as strings."""
+
+_NUMBERS: Final = frozenset({int, float, Number})
+_DOUBLE_DIGITS: Final = 17
+
+
+class Inference:
+    """What has been seen in one place of the documents."""
+
+    def __init__(self, depth: int = 0) -> None:
+        self._depth = depth
+        self._kinds: set[type] = set()
+        self._fields: dict[str, Inference] | None = {} if depth < MAX_DEPTH else None
+        self._items: Inference | None = None
+        self._has_text = False
+        self._fit_int64 = self._fit_double = self._are_finite = True
+        self._whole_digits, self._scale = 1, 0
+
+    def add(self, values: list[Any]) -> None:
+        by_kind = defaultdict(list)
+        for value in values:
+            if value is not None:
+                by_kind[type(value)].append(value)
+        self._kinds.update(by_kind)
+        self._has_text = self._has_text or not NOT_FINITE_NAMES.issuperset(by_kind[str])
+        self._add_numbers(by_kind[int], by_kind[float] + by_kind[Number])
+        if by_kind[list] and self._depth < MAX_DEPTH:
+            self._items = self._items or Inference(self._depth + 1)
+            self._items.add(list(chain.from_iterable(by_kind[list])))
+        if self._fields is not None:
+            members = defaultdict(list)
+            for name, item in chain.from_iterable(value.items() for value in by_kind[dict]):
+                members[name].append(item)
+            if len(self._fields.keys() | members.keys()) > MAX_FIELDS or not all(map(_is_name, members)):
+                self._fields = None
+                return
+            for name, items in members.items():
+                self._fields.setdefault(name, Inference(self._depth + 1)).add(items)
+
+    def _add_numbers(self, integers: list[int], others: list[float]) -> None:
+        extremes = [min(integers), max(integers)] if integers else []
+        self._fit_int64 = self._fit_int64 and not others and all(-(2**63) <= one < 2**63 for one in extremes)
+        self._fit_double = self._fit_double and all(map(is_double, [*extremes, *others]))
+        for number in map(exact, [*extremes, *others]):
+            if number.is_finite():
+                self._scale = max(self._scale, -int(number.as_tuple().exponent))
+                self._whole_digits = max(self._whole_digits, number.adjusted() + 1)
+            else:
+                self._are_finite = False
+
+    def type(self, *, only_objects: bool = False) -> pa.DataType:
+        """Return a type that holds all values, or all objects among them."""
+        kinds = {dict} if only_objects else self._kinds
+        if kinds & _NUMBERS and kinds <= {str, *_NUMBERS} and not self._has_text:
+            if self._fit_int64 and str not in kinds:
+                return pa.int64()
+            if self._fit_double:
+                return pa.float64()
+            return decimal_for(self._whole_digits, self._scale) if self._are_finite and str not in kinds else JSON
+        if kinds == {list} and self._items is not None:
+            return pa.list_(self._items.type())
+        if kinds == {dict} and self._fields is not None:
+            return pa.struct({name: field.type() for name, field in self._fields.items()})
+        return pa.string() if kinds == {str} else pa.bool_() if kinds == {bool} else JSON if kinds else pa.null()
+
+
+def _is_name(name: str) -> bool:
+    """Arrow's interfaces end a name at a zero byte and need UTF-8, and DuckDB has no empty names."""
+    return bool(name) and "\0" not in name and name.encode(errors="ignore").decode() == name
+
+
+def is_double(number: int | float) -> bool:
+    """Return whether a double keeps a number. Programs print one with up to 17 digits, and round a tie either way."""
+    if not isinstance(number, Number):
+        return type(number) is not int or abs(number) <= EXACT_INTEGERS
+    if (shortest := float.__repr__(number)) == number.text or (written := Decimal(number.text)) == Decimal(shortest):
+        return True
+    if not math.isfinite(number):
+        return False
+    last_place = Decimal(1).scaleb(written.adjusted() + 1 - min(len(written.as_tuple().digits), _DOUBLE_DIGITS))
+    return written % last_place == 0 and 2 * abs(written - Decimal(number)) <= last_place
+
+
+def bounded(kind: pa.DataType, limit: int) -> pa.DataType:
+    """Return a type with at most `limit` leaves. An object of similar members becomes a map, and others JSON text."""
+    if (leaves := _count(kind)) <= limit:
+        return kind
+    if types.is_list(kind):
+        return pa.list_(bounded(kind.value_type, limit))
+    item = reduce(merged, (field.type for field in kind))
+    if item != JSON and 4 * _count(item) <= leaves:
+        return pa.map_(pa.string(), bounded(item, limit))
+    if len(kind) > limit:
+        return JSON
+    fields = {field.name: field.type for field in kind}
+    for done, name in enumerate(sorted(fields, key=lambda name: _count(fields[name]))):  # small ones leave their share
+        fields[name] = bounded(fields[name], limit // (len(fields) - done))
+        limit -= _count(fields[name])
+    return pa.struct(fields)
+
+
+def _count(kind: pa.DataType) -> int:
+    return sum(1 for _ in leaves_of(kind))
