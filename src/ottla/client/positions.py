@@ -27,8 +27,8 @@ _MAX_AHEAD_MS: Final = 300_000  # allows for wrong clocks, but not for a forgott
 _SYNONYMS: Final = {"earliest": "start", "beginning": "start", "oldest": "start", "latest": "end", "newest": "end"}
 
 
-class Kind(Enum):
-    """The values are how messages name each kind."""
+class Anchor(Enum):
+    """The kind of a position, which says what its number counts from. The values are the names in messages."""
 
     START = "start"
     END = "end"
@@ -41,28 +41,30 @@ class Kind(Enum):
 class Position(NamedTuple):
     """`number` is the offset, the signed count, or the time in milliseconds."""
 
-    kind: Kind
+    kind: Anchor
     number: int = 0
 
 
 class Use(NamedTuple):
     """What a position is for: its kinds, the harm of one that lies beyond the end, and the option for meaning that."""
 
-    kinds: tuple[Kind, ...]
+    kinds: tuple[Anchor, ...]
     harm: str = ""
     option: str = ""
 
 
-START: Final = Position(Kind.START)
-END: Final = Position(Kind.END)
+START: Final = Position(Anchor.START)
+END: Final = Position(Anchor.END)
 
-READ_FROM: Final = Use((Kind.START, Kind.END, Kind.OFFSET, Kind.LAST, Kind.TIME), "reading begins at the end")
+READ_FROM: Final = Use((Anchor.START, Anchor.END, Anchor.OFFSET, Anchor.LAST, Anchor.TIME), "reading begins at the end")
 READ_UNTIL: Final = Use(READ_FROM.kinds)
 TRIM: Final = Use(
-    (Kind.OFFSET, Kind.TIME, Kind.END), "records up to the present would be deleted", "to delete all, use --before end"
+    (Anchor.OFFSET, Anchor.TIME, Anchor.END),
+    "records up to the present would be deleted",
+    "to delete all, use --before end",
 )
 RESET: Final = Use(
-    (Kind.START, Kind.END, Kind.OFFSET, Kind.SHIFT, Kind.TIME),
+    (Anchor.START, Anchor.END, Anchor.OFFSET, Anchor.SHIFT, Anchor.TIME),
     "the group would skip its unread records",
     "to do that, use --to end",
 )
@@ -84,11 +86,11 @@ def parse_position(text: str, use: Use, now_ms: int) -> Position:
     word = _SYNONYMS.get(text, text)
     position = {"start": START, "end": END}.get(word)
     if word.startswith("@"):
-        position = Position(Kind.TIME, _checked_time(word[1:], use, now_ms))
+        position = Position(Anchor.TIME, _checked_time(word[1:], use, now_ms))
     elif word.isdecimal():
-        position = Position(Kind.OFFSET, int(word))
+        position = Position(Anchor.OFFSET, int(word))
     elif word.startswith(("+", "-")) and word[1:].isdecimal():
-        position = Position(Kind.LAST if word[0] == "-" and Kind.LAST in use.kinds else Kind.SHIFT, int(word))
+        position = Position(Anchor.LAST if word[0] == "-" and Anchor.LAST in use.kinds else Anchor.SHIFT, int(word))
     if position is None or position.kind not in use.kinds:
         *others, last = (kind.value for kind in use.kinds)
         raise InvalidPosition(f"expected {', '.join(others)} or {last}, got {text!r}")
@@ -100,7 +102,7 @@ def _checked_time(text: str, use: Use, now_ms: int) -> int:
     if use.harm and time_ms > now_ms + _MAX_AHEAD_MS:
         doubt(f"{format_time(time_ms)} is in the future, so {use.harm}", option=use.option)
     elif text.isdecimal() and not is_plausible(time_ms):
-        option = "for an offset, leave out the @" if Kind.OFFSET in use.kinds else ""
+        option = "for an offset, leave out the @" if Anchor.OFFSET in use.kinds else ""
         doubt(f"{text} is a time in the first days of 1970", option=option)
     return time_ms
 
@@ -117,12 +119,12 @@ async def resolve(
     deleted. A shift needs the `committed` offset of each partition.
     """
     kind, number = position
-    found = await look_up(dict.fromkeys(logs, ExactTime(number))) if kind is Kind.TIME else {}
+    found = await look_up(dict.fromkeys(logs, ExactTime(number))) if kind is Anchor.TIME else {}
     resolved = {}
     for key, log in logs.items():
-        if kind is not Kind.TIME:
-            origin = committed[key] if kind is Kind.SHIFT else log.stop if kind in (Kind.END, Kind.LAST) else 0
-            resolved[key] = Resolved(log.start) if kind is Kind.START else _nearest(origin + number, log)
+        if kind is not Anchor.TIME:
+            origin = committed[key] if kind is Anchor.SHIFT else log.stop if kind in (Anchor.END, Anchor.LAST) else 0
+            resolved[key] = Resolved(log.start) if kind is Anchor.START else _nearest(origin + number, log)
         elif isinstance(result := found[key], KafkaError):
             raise result  # taking it for "no such record" would skip to the end
         elif result is None or result.offset < 0:
@@ -147,7 +149,7 @@ def missed_starts(
     return [
         f"{key} has offsets {logs[key].start} to {logs[key].stop}, so reading begins at {start.offset}"
         for key, start in starts.items()
-        if start.remark and position.kind is Kind.OFFSET and position.number
+        if start.remark and position.kind is Anchor.OFFSET and position.number
     ]
 
 
@@ -166,7 +168,7 @@ def check_one_offset(
     `moves` says by how much each partition's beginning or committed offset would advance.
     """
     moved = [key for key, distance in moves.items() if distance]
-    if position.kind is not Kind.OFFSET or not position.number or all(moves[key] < 0 for key in moved):
+    if position.kind is not Anchor.OFFSET or not position.number or all(moves[key] < 0 for key in moved):
         return
     problem = f"each partition has its own offsets, but {len(moved):,} partitions would be moved to {position.number}"
     if not names_partitions and len({key.partition for key in moved}) > 1:

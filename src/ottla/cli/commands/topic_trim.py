@@ -20,7 +20,7 @@ from ottla.cli.common.output import Refused, failed_rows, print_json, print_tabl
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.topic_settings import source_in, topic_settings
 from ottla.client.metadata import TopicInfo
-from ottla.client.positions import TRIM, Kind, check_one_offset, resolve
+from ottla.client.positions import TRIM, Anchor, check_one_offset, resolve
 from ottla.config.topic_settings import MIRROR
 from ottla.errors import InvalidTopicException, KafkaError, PolicyViolation
 from ottla.model import IsolationLevel, TopicPartition
@@ -64,7 +64,7 @@ def trim(name: str, before: str, partitions: tuple[int, ...], dry_run: bool, as_
             selected = [TopicPartition(name, number) for number in sorted(set(partitions or range(count)))]
             logs = await log_ranges(admin, selected, IsolationLevel.READ_UNCOMMITTED)
             for key, log in logs.items():
-                if position.kind is Kind.OFFSET and position.number > log.stop:
+                if position.kind is Anchor.OFFSET and position.number > log.stop:
                     raise Refused(f"offset {before} is past the end of {key} ({log.stop}); nothing was deleted")
             targets = {key: one.offset for key, one in (await resolve(position, logs, admin.list_offsets)).items()}
             moves = {key: offset - logs[key].start for key, offset in targets.items()}

@@ -38,7 +38,7 @@ from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.rules import check_new_topic, check_not_internal, check_retention, check_topic_settings
 from ottla.client.list_offsets import available_offsets
 from ottla.client.metadata import TopicInfo
-from ottla.client.positions import Kind, Use
+from ottla.client.positions import Anchor, Use
 from ottla.errors import KafkaError, TopicAlreadyExists, UnsupportedVersion
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition, format_uuid
 
@@ -358,7 +358,7 @@ def delete(names: tuple[str, ...], force: bool, as_json: bool, bootstrap: str) -
 @bootstrap_option
 def offsets(names: tuple[str, ...], at: str | None, as_json: bool, bootstrap: str) -> None:
     """Show the beginning and end offset of every partition."""
-    at_ms = None if at is None else position_of(f"@{at.removeprefix('@')}", Use((Kind.TIME,)), "--at").number
+    at_ms = None if at is None else position_of(f"@{at.removeprefix('@')}", Use((Anchor.TIME,)), "--at").number
     times = (EARLIEST_TIMESTAMP, LATEST_TIMESTAMP) if at_ms is None else (EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, at_ms)
 
     async def work() -> int:

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, GroupDescription, PartitionLag
 from ottla.client.group.offsets import OffsetAndMetadata
-from ottla.client.positions import RESET, Kind, Position, check_one_offset, resolve
+from ottla.client.positions import RESET, Anchor, Position, check_one_offset, resolve
 from ottla.doubts import doubt
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.model import TopicPartition
@@ -50,11 +50,11 @@ async def plan_reset(
     rows = {row.partition: row for row in await _rows_of(admin, name, topics, partitions)}
     logs = {key: range(row.beginning or 0, row.high_watermark or 0) for key, row in rows.items()}
     committed = {key: row.committed for key, row in rows.items() if row.committed is not None}
-    if to.kind is Kind.SHIFT and (lacking := rows.keys() - committed):
+    if to.kind is Anchor.SHIFT and (lacking := rows.keys() - committed):
         raise ResetRefused(f"the group has no offset in {min(lacking)} to shift from; specify an absolute offset")
     resolved = await resolve(to, logs, admin.list_offsets, committed)
     for key, (offset, remark) in resolved.items():
-        if remark and to.kind is not Kind.TIME and logs[key].start != offset == logs[key].stop != committed.get(key):
+        if remark and to.kind is not Anchor.TIME and logs[key].start != offset == logs[key].stop != committed.get(key):
             doubt(f"{key} {remark}, so {RESET.harm}", RESET.harm, option=RESET.option)
     moves = {key: one.offset - max(committed.get(key, 0), logs[key].start) for key, one in resolved.items()}
     check_one_offset(to, moves, names_topics=bool(topics), names_partitions=bool(partitions))

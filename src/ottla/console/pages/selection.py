@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from ottla.client.metadata import TopicInfo
-from ottla.client.positions import READ_FROM, START, Kind, Position, missed_starts, parse_position, resolve
+from ottla.client.positions import READ_FROM, START, Anchor, Position, missed_starts, parse_position, resolve
 from ottla.client.registry.client import RegistryClient
 from ottla.console.problems import Rejected
 from ottla.console.queries.browsing import Search
@@ -86,7 +86,7 @@ async def selected_ranges(visit: Visit, partitions: Iterable[TopicPartition], is
     logs = await log_ranges(visit.admin, partitions, isolation)
     at = visit.text("at").strip()
     if visit.text("from") == "offset":
-        start = Position(Kind.OFFSET, parse_integer("offset", at, 0, INT64_MAX))
+        start = Position(Anchor.OFFSET, parse_integer("offset", at, 0, INT64_MAX))
     else:
         start = parse_position(f"@{at}", READ_FROM, visit.now_ms) if visit.text("from") == "time" else START
     found = await resolve(start, logs, partial(visit.admin.list_offsets, isolation_level=isolation))

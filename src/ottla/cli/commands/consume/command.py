@@ -20,7 +20,7 @@ from ottla.cli.common.options import (
     registry_option,
 )
 from ottla.cli.common.output import run, warn
-from ottla.client.positions import END, READ_FROM, START, Kind, Position, Use, check_order
+from ottla.client.positions import END, READ_FROM, START, Anchor, Position, Use, check_order
 from ottla.clock import SystemClock
 from ottla.doubts import doubt
 from ottla.model import IsolationLevel
@@ -31,9 +31,9 @@ if TYPE_CHECKING:
     from ottla.search.filtering import RecordFilter
 
 COMMIT_INTERVAL_MS: Final = 1000
-DEFAULT_POSITIONS: Final = {Kind.START: "earliest", Kind.END: "latest", Kind.TIME: "by_duration:PT0S"}
+DEFAULT_POSITIONS: Final = {Anchor.START: "earliest", Anchor.END: "latest", Anchor.TIME: "by_duration:PT0S"}
 """The `auto.offset.reset` value for each kind of --from that a group can begin at."""
-_UNTIL: Final = Use((Kind.END, Kind.TIME))
+_UNTIL: Final = Use((Anchor.END, Anchor.TIME))
 
 
 @click.command(
@@ -185,7 +185,9 @@ def consume(
     first = position_of(start, READ_FROM, "--from") if configured_reset is None else _start_of(configured_reset)
     wanted = ReadRange(first, None if until is None else position_of(until, _UNTIL, "--until"), count)
     check_order(first, wanted.until or END)
-    reset = configured_reset if configured_reset and first.kind is not Kind.TIME else DEFAULT_POSITIONS.get(first.kind)
+    reset = (
+        configured_reset if configured_reset and first.kind is not Anchor.TIME else DEFAULT_POSITIONS.get(first.kind)
+    )
     if group_id := properties.get("group.id"):
         if not partitions and reset is not None and (until is None or group is not None):
             from ottla.cli.commands.consume.group import GroupReader
@@ -281,7 +283,7 @@ def _start_of(reset: str) -> Position:
     from ottla.config.offset_reset import OffsetReset
 
     if reset.startswith("by_duration"):
-        return Position(Kind.TIME, OffsetReset(reset, SystemClock().wall_ms).timestamp_ms() or 0)
+        return Position(Anchor.TIME, OffsetReset(reset, SystemClock().wall_ms).timestamp_ms() or 0)
     return END if reset == "latest" else START
 
 

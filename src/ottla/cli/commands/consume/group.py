@@ -20,7 +20,7 @@ from ottla.client.consumer.consumer import Consumer, poller_of
 from ottla.client.consumer.fetcher import FetchSettings
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.group.membership import GroupSettings, RebalanceListener
-from ottla.client.positions import Kind
+from ottla.client.positions import Anchor
 from ottla.clock import real_monotonic
 from ottla.errors import (
     FencedMemberEpoch,
@@ -74,7 +74,7 @@ class GroupReader(RebalanceListener):
         is_quiet: bool,
     ) -> None:
         self._outages = Outages(is_bounded=wanted.is_bounded)
-        clock = _StoppedClock(wanted.start.number) if wanted.start.kind is Kind.TIME else None
+        clock = _StoppedClock(wanted.start.number) if wanted.start.kind is Anchor.TIME else None
         self._consumer = Consumer(
             bootstrap,
             settings=fetch,

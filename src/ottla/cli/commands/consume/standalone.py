@@ -19,7 +19,7 @@ from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.consumer import Consumer, partitions_of_topics, poller_of
 from ottla.client.consumer.fetcher import FetchSettings
 from ottla.client.consumer.records import ConsumerBatch
-from ottla.client.positions import END, Kind, Position, check_order, missed_starts, resolve
+from ottla.client.positions import END, Anchor, Position, check_order, missed_starts, resolve
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 
@@ -47,7 +47,7 @@ class ReadRange:
 
     @property
     def until_ms(self) -> int | None:
-        return self.until.number if self.until and self.until.kind is Kind.TIME else None
+        return self.until.number if self.until and self.until.kind is Anchor.TIME else None
 
 
 class StandaloneReader:
