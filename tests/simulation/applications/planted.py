@@ -51,9 +51,9 @@ PLANTED_IN_CLIENT = {
         PROCESSING, "position if unfinished is None else", "position if True else", 3
     ),
     "process_keeps_its_read_ahead": Planted(PROCESSING, "state.rewind(offset)", "state.rewind(state.position)", 3),
-    "process_ignores_its_lease": Planted("client/group/lease.py", "not self.is_needed or", "True or", 1),
-    "process_hands_nothing_over": Planted(PROCESSING, "offset), runs)", "offset), [])", 1),
-    "process_skips_one_record_too_many": Planted(HANDOVER, "runs[0].end <= offset", "runs[0].end < offset", 1),
+    "process_ignores_its_lease": Planted("client/group/lease.py", "not self.is_needed or", "True or", 12),
+    "process_hands_nothing_over": Planted(PROCESSING, "offset), runs)", "offset), [])", 153),
+    "process_skips_one_record_too_many": Planted(HANDOVER, "runs[0].end <= offset", "runs[0].end < offset", 65),
     "process_ignores_keys": Planted("client/consumer/schedule.py", "record.key if by_key else lane", "lane", 3),
     "revocation_waits_for_no_handler": Planted(
         GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 7

@@ -1,6 +1,7 @@
 """Applications that use `Consumer.process`, and the rules for the order of their handlers and for their commits."""
 
 import asyncio
+import math
 from collections import defaultdict
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -167,6 +168,9 @@ class Processor(Application, RebalanceListener):
         seconds = self.random.choice((0, 0, 0.001, 0.3, 1))
         if self.misbehaves(0.08):
             seconds = self.random.choice((3, SESSION_SECONDS + 4, MAX_POLL_SECONDS + 15))
+            if self.stage.disturbed_until == math.inf and self.world.chance(0.5):  # records pile up behind this one
+                self.trace("is cut off")
+                self.stage.network.unreachable.append(self)
         if seconds:
             await asyncio.sleep(seconds)
         if self.misbehaves(0.005):
