@@ -5,8 +5,12 @@ import socket
 import subprocess
 import sys
 import textwrap
+import threading
 from contextlib import suppress
 
+from ottla.cli.watchdog import WatchedExecutor
+from ottla.waits import Waits
+from tests.support.polling import wait_until
 from tests.support.process import READY, TERM, command, launched, serving
 
 
@@ -42,6 +46,16 @@ def test_a_shutdown_that_waits_for_a_hung_thread_ends_with_1_and_says_why(tmp_pa
     with serving(command(tmp_path, program=program)) as broker:
         assert broker.stop() == 1
         assert re.search(r"ottla: the shutdown is incomplete, because .* does not finish", broker.output)
+
+
+def test_work_of_the_default_executor_is_tracked():
+    waits, released = Waits(), threading.Event()
+    with WatchedExecutor(waits) as executor:
+        result = executor.submit(released.wait, timeout=60)
+        wait_until(lambda: [waits.tick() for _ in range(400)] and waits.overdue())
+        released.set()
+    assert result.result()
+    assert not waits.overdue()
 
 
 def flood_log(address, count):

@@ -17,7 +17,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import TYPE_CHECKING, Final, NoReturn, TextIO, cast
 
 from ottla._build import build_kind
 from ottla.cli.common.escaping import escape
@@ -79,7 +79,7 @@ def main(arguments: Sequence[str]) -> int:
         return _fail(str(error), EXIT_USAGE)
     sys.stdout = QueuedOutput(sys.stdout, lambda _: "")
     sys.stderr = errors = QueuedOutput(sys.stderr, partial(_describe_drop, handler))
-    handler.setStream(errors)
+    handler.setStream(cast(TextIO, errors))
     for warning in config.warnings:
         _log.warning(warning)
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
