@@ -123,6 +123,7 @@ MIXED = Topic([f'{{"id": 1, "x": {text}, "o": {{"": 0, "n": {text}}}}}' for text
         "from t order by all",
         "from t where x between 1 and 10",
         "from t where x = 9",
+        "from t where x::json > 9",
         "from t where x = '25'",
         "from t where x in (9, 25)",
         "from t where x like 'n%'",
@@ -229,10 +230,12 @@ def test_a_quoted_key_is_a_string(ask):
 def test_a_filter_on_a_field_that_is_null_in_the_sample_reads_further(ask, options):
     topic = hidden(['"tea"'], shape='{"x": %s}')
     assert ask(topic, "select _offset from t where upper(X) = 'TEA'", **options) == [[10]]
+    assert ask(topic, "select _offset from t u(y) where upper(y) = 'TEA'", **options) == [[10]]
 
 
 def test_a_field_that_is_always_null_has_no_sum_and_costs_others_no_read(ask):
     topic = hidden(["null"], shape='{"id": 1, "x": %s, "empty": {}}')
+    assert ask(topic, "describe t")[1][:2] == ["x", '"NULL"']
     assert ask(topic, "select sum(id) from t") == [[21]]
     assert (topic.table().to_arrow()["x"].type, topic.reads) == (JSON, 2)
     assert ask(topic, "select sum(x), max(x), count(*) filter (x > 9), any_value(empty) from t") == [

@@ -52,7 +52,8 @@ _PASSING_NODES: Final = ("BOUND_UNNEST", "OPERATOR_COALESCE", "CASE_EXPR")
 _ORDER_KEYS: Final = ("orders", "order_bys", "order_by", "arg_orders")
 _GROUP_KEYS: Final = ("groups", "partitions", "distinct_targets")
 _NO_INDEX: Final = 2**64 - 1
-_CAST: Final = re.compile(rb"::|(try_)?cast\b", re.IGNORECASE)
+_CAST: Final = re.compile(rb"(::|(try_)?cast\b)(?!.*\bjson\W*$)", re.IGNORECASE | re.DOTALL)
+"""A needless cast to JSON leaves its position to the one that DuckDB adds."""
 
 
 def uses_in(plan: _Node, text: str) -> set[tuple[Use, Origin]]:
@@ -151,7 +152,8 @@ class _Walker:
     def _cast(self, node: _Node, operand: _Node, found: _Origins, caller: str) -> _Origins:
         """A cast in the query's text is the user's decision. Those to a double or a boolean are right, or fail."""
         start, target = node["query_location"], node["return_type"]["id"]
-        is_written = start != operand["query_location"] and _CAST.match(self._text[start:]) is not None
+        source = self._text[start : start + node["query_location_length"]]
+        is_written = start != operand["query_location"] and _CAST.match(source) is not None
         if _has_json(node) or not _has_json(operand):
             return found if _has_json(node) or not is_written else frozenset()
         if not (is_written or "json" in caller or target in ("DOUBLE", "BOOLEAN")):

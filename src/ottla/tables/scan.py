@@ -84,10 +84,9 @@ class Scan:
         if self.unknown_names:
             raise TableError(f"{self.topic!r} has no field {self.unknown_names[0]!r}; it has {self.listed_names}")
 
-    def resolve(self) -> None:
-        """Give the open fields the types of the whole range."""
-        if self.open_paths and not self._is_resolved:
-            self.look_further()
+    def resolve(self) -> bool:
+        """Give the open fields the types of the whole range, and return whether a column has changed."""
+        return bool(self.open_paths) and not self._is_resolved and self.look_further()
 
     def look_further(self, *, widens: bool = False) -> bool:
         """Take types from the whole range, and return whether a column has changed."""

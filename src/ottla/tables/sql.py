@@ -31,6 +31,8 @@ _SETTINGS: Final = {
     "autoload_known_extensions": False,
     "python_enable_replacements": False,  # or a table's name could mean one of our variables
 }
+_UNUSUAL_SPACE: Final = re.compile(r"[\xa0\u2000-\u200f\u202f\u205f\u2060\u3000\ufeff]")
+"""DuckDB's parser takes these for spaces, but its tokenizer does not."""
 _INNER_COPY: Final = re.compile(rb"\b(as|materialized)( \()+ copy\b")
 """WITH also takes COPY, and the statement still counts as a SELECT."""
 _QUERY_START: Final = re.compile(rb"select|from|with|(un)?pivot\w*|values|table|desc(ribe)?|summarize|show|\(")
@@ -55,6 +57,7 @@ class _Stream:
         self.renamed: dict[str, str] = {}
         self.schema = pa.schema(_for_duckdb(pa.struct(zip(scan.schema.names, self._kinds, strict=True)), self.renamed))
         self.checks = Checks(scan.topic, self.schema, ())
+        self.was_read = False
 
     def __arrow_c_schema__(self) -> object:
         return self.schema.__arrow_c_schema__()
@@ -64,6 +67,7 @@ class _Stream:
 
     def _batches(self) -> Iterator[pa.RecordBatch]:
         try:
+            self.was_read = True
             for read in self._scan.batches():
                 columns = zip(read.columns, self._kinds, self.schema.types, strict=True)
                 arrays = [converted(one, Target(kind), {}).view(shown) for one, kind, shown in columns]
@@ -113,9 +117,7 @@ def query(
     def scan_of(name: str) -> Scan:
         if name not in scans:
             scans[name] = open_topic(name)
-            # DuckDB may answer without a read if it takes a field for always null.
-            is_used = any(_mentions(text, word) for path in scans[name].open_paths for word in (path[-1], "columns"))
-            if is_used or scans[name].options.keeps_errors:
+            if scans[name].options.keeps_errors or any(_mentions(text, path[-1]) for path in scans[name].open_paths):
                 scans[name].resolve()
         return scans[name]
 
@@ -126,6 +128,8 @@ def query(
             except RecordMismatch as error:
                 if not scans[error.topic].look_further():
                     raise
+            except _Outdated:
+                continue
             except _NotBound as error:
                 if not any([scan.look_further() for scan in scans.values()]):
                     raise TableError(str(error)) from None
@@ -134,6 +138,10 @@ def query(
                 batches = (zip(batch.columns, kinds, strict=True) for batch in pa.ipc.open_stream(result))
                 yield names, ([one.view(kind) for one, kind in columns] for columns in batches)
                 return
+
+
+class _Outdated(Exception):
+    """The columns have changed since the query was bound."""
 
 
 class _NotBound(Exception):
@@ -166,6 +174,11 @@ class _Attempt:
                     exported = reader.schema.types
         except (duckdb.Error, pa.ArrowException, OSError) as error:  # Arrow reports a stream's error as the last two
             raise self._errors[0] if self._errors else self._translated(error) from None
+        # DuckDB may answer without a read if it takes a field for always null, under whichever name the query uses.
+        is_about_rows = not (is_explained or re.search(r"\b(describe|show)\b|^\s*desc\b", self._text, re.IGNORECASE))
+        unread = [self._scan_of(topic) for topic, stream in self._streams.items() if not stream.was_read]
+        if is_about_rows and any([scan.resolve() for scan in unread]):
+            raise _Outdated
         for topic, stream in self._streams.items():
             for name, new in stream.renamed.items():
                 if re.search(rf"(?<!\w){re.escape(name)}(?!\w)", self._text):
@@ -276,8 +289,10 @@ def _check_is_query(database: Any, text: str) -> bool:
 
 def _words(text: str) -> list[tuple[bytes, int]]:
     """Return the first word or character of each token, and where it starts in UTF-8."""
-    data, word = text.encode(), re.compile(rb"\w+|.|", re.DOTALL)
-    return [(found[0].lower(), start) for start, _ in duckdb.tokenize(text) if (found := word.match(data, start))]
+    text = _UNUSUAL_SPACE.sub(lambda found: " " * len(found[0].encode()), text)
+    data, word = text.encode(), re.compile(rb"\w+|.", re.DOTALL)
+    starts = [start for start, kind in duckdb.tokenize(text) if kind != duckdb.token_type.comment]
+    return [(found[0].lower(), start) for start in starts if (found := word.match(data, start))]
 
 
 def _explained(text: str) -> str:

@@ -86,7 +86,7 @@ def test_topics_are_found_in_joins_and_under_any_name(ottla, ottla_broker):
     query = 'with o as (from orders) select sum(price) from o join "{}" using (item)'
     assert ottla("sql", query.format("shop.item-prices"), "--csv").out.split()[1] == "4"
     assert ottla("sql", query.format("prices.json"), "--csv", "--topic", "prices.json").out.split()[1] == "4"
-    assert ottla("sql", "pivot (select item from orders) on item", "--csv").out == "cake,tea\n1,2\n"
+    assert ottla("sql", "/* a */ pivot (select item from orders) on item", "--csv").out == "cake,tea\n1,2\n"
 
 
 def test_fields_that_differ_only_in_case_can_all_be_selected(ottla, ottla_broker):
@@ -143,7 +143,7 @@ def test_a_registry_decodes_the_values(ottla, ottla_broker):
         (["copy (pivot (select 1 a) on a) to 'x.csv'"], 1, "expected one query"),
         (["explain analyze copy (pivot (select 1 a) on a) to 'x.csv'"], 1, "expected one query"),
         (["with c as (copy (select 1) to 'x.csv') select 1"], 1, "expected one query"),
-        (["with c as (with d as (select 1) copy d to 'x.csv') select 1"], 1, ""),
+        (["with c as\xa0(/* a */ COPY (select 1) to 'x.csv') select 1"], 1, "expected one query"),
         (["from orders", "--column", "nope"], 1, "has a field 'nope'; the first has id, item"),
         (["from orders", "--type", "nope=double"], 1, "has a field 'nope'"),
         (["from orders", "--type", "id=real"], 2, "expected the type bigint"),
@@ -165,7 +165,7 @@ def test_a_failure_is_one_line_and_an_exit_code(ottla, tmp_path, words, code, me
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.parametrize("start", ["explain", "/* é */ explain analyze", "explain (format json)"])
+@pytest.mark.parametrize("start", ["explain", "/* é */ explain /* a */\xa0analyze", "explain (format json)"])
 def test_a_query_can_be_explained(ottla, start):
     result = ottla("sql", f"{start} (select max(id) from orders)")
     assert (result.code, result.err, "max" in result.out) == (0, "", True)
