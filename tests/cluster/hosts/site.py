@@ -10,9 +10,9 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException
-from pathlib import Path
 
 from ottla.client import Admin
 from tests.cluster.hosts.network import BROKERS, DATABASES, Network, address
@@ -68,6 +68,8 @@ class Site:
     def __init__(self, cleanup, folder, *, store="database", has_standby=False, has_pooler=False):
         self.network, self.folder, self.brokers = Network(cleanup), folder, {}
         self.crashed, self._is_promoted = set(), False
+        for host in BROKERS:
+            (folder / f"{host}.clock").write_bytes(bytes(8))
         self._enter = cleanup.enter_context
         self._enter(self.network.on("operator"))
         # Neither a proxy nor real credentials may reach the test hosts.
@@ -95,11 +97,10 @@ class Site:
             "ottla.cluster.store": f"s3://{BUCKET}/hosts" if store == "s3" else store,
         }
 
-    def run(self, host, name, arguments, **environment):
+    def run(self, host, name, arguments):
         """Start a program that appends its output to `name`.log, and is killed at the end."""
         with self.network.on(host):
-            log, variables = self.folder / f"{name}.log", self.environment | environment
-            return self._enter(ServerProcess(arguments, log, env=variables))
+            return self._enter(ServerProcess(arguments, self.folder / f"{name}.log", env=self.environment))
 
     # -- brokers --
 
@@ -108,9 +109,10 @@ class Site:
         for host in hosts:
             shutil.rmtree(self.folder / host, ignore_errors=True)
             settings = (f"node.id={host[1:]}", *map("=".join, self.settings.items()))
-            serve = command(self.folder / host, *settings, listen=bootstrap([host]))
+            program = (sys.executable, "-m", "tests.cluster.hosts.skewed", self.folder / f"{host}.clock")
+            serve = command(self.folder / host, *settings, listen=bootstrap([host]), program=program)
             serve += ["--http", f"{address(host)}:{HTTP_PORT}", "--console", "off"]
-            self.brokers[host] = self.run(host, host, serve, **self._adjustable_clock(host))
+            self.brokers[host] = self.run(host, host, serve)
         for host in hosts:
             self.brokers[host].wait_until_ready()
 
@@ -123,22 +125,9 @@ class Site:
             self.brokers[host].process.send_signal(signal.SIGCONT)
 
     def set_clock(self, host, offset_seconds):
-        """Move a broker's wall clock, which takes effect within a second."""
-        written = self.folder / f"{host}.clock.new"
-        written.write_text(f"{offset_seconds:+d}")
-        written.replace(written.with_suffix(""))
-
-    def _adjustable_clock(self, host):
-        self.set_clock(host, 0)
-        library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
-        assert library, "libfaketime is not installed; on Debian run `apt-get install libfaketime`"
-        return {
-            "LD_PRELOAD": str(library),
-            "FAKETIME_TIMESTAMP_FILE": str(self.folder / f"{host}.clock"),
-            "FAKETIME_CACHE_DURATION": "1",
-            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-            "NO_FAKE_STAT": "1",
-        }
+        """Move a broker's wall clock, also for its next start."""
+        with (self.folder / f"{host}.clock").open("r+b") as file:
+            file.write(offset_seconds.to_bytes(8, sys.byteorder, signed=True))
 
     def is_ready(self, host):
         """Return whether /readyz responds with 200."""
@@ -202,4 +191,6 @@ def running_site(folder, **options):
         site = Site(cleanup, folder, **options)
         yield site
     for host in site.brokers:
-        assert "Traceback" not in (folder / f"{host}.log").read_text(), f"see {folder / host}.log"
+        log = (folder / f"{host}.log").read_text()
+        # uvloop logs one if a connection is cancelled just as its TLS handshake ends.
+        assert log.count("Traceback") == log.count("Fatal error on SSL protocol"), f"see {folder / host}.log"

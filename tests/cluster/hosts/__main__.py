@@ -1,0 +1,39 @@
+"""Run a cluster on separate test hosts under faults. Needs root; see docs/design/tests.md."""
+
+import argparse
+import signal
+import tempfile
+from itertools import cycle
+from pathlib import Path
+
+from tests.cluster.hosts.faults import FAULTS
+from tests.cluster.hosts.network import BROKERS
+from tests.cluster.hosts.runs import checked_run, say
+from tests.cluster.hosts.workload import PRODUCERS
+
+parser = argparse.ArgumentParser(prog="python -m tests.cluster.hosts", description=__doc__)
+parser.add_argument("--minutes", type=float, default=60, help="for how long to draw faults (default: 60)")
+parser.add_argument("--seed", type=int, default=1)
+parser.add_argument("--store", choices=("database", "s3"), default="database")
+parser.add_argument(
+    "--table",
+    nargs="*",
+    choices=FAULTS,
+    metavar="FAULT",
+    help="measure these faults or all, one at a time, and print the manual's table",
+)
+arguments = parser.parse_args()
+
+signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the namespaces are removed
+folder = Path(tempfile.mkdtemp(prefix="ottla-hosts-"))
+say(f"the logs are in {folder}")
+with checked_run(folder, arguments.store) as run:
+    if arguments.table is None:
+        run.draw_faults(arguments.seed, arguments.minutes)
+    else:
+        rows = [f"| Fault | Not ready | {' | '.join(PRODUCERS.values())} |", f"|---|{'--:|' * (1 + len(PRODUCERS))}"]
+        for name, host in zip(arguments.table or run.faults, cycle(BROKERS)):
+            rows.append(run.measure(name, host))
+            say(rows[-1])
+        print(*rows, sep="\n")
+say("passed")
