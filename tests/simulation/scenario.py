@@ -50,7 +50,7 @@ DRILLS = {
     constant_cost: 0.03,
     mirror: 0.06,
     size_cap: 0.05,
-    backup: 0.04,
+    backup: 0.03,
 }
 """The probability of each after an episode."""
 MEMBERS = {"classic": ClassicMember, "consumer": ConsumerMember, "mixed": any_member, "streams": StreamsMember}

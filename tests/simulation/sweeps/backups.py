@@ -3,6 +3,7 @@
 import asyncio
 import contextvars
 from dataclasses import replace
+from unittest.mock import patch
 
 from tests.simulation.audit import Auditor
 from tests.simulation.backups import Backup, CommandFiles, creating, new_disk, restored_disk
@@ -11,7 +12,7 @@ from tests.simulation.scripted import scripted_world
 from tests.simulation.sweeps.crashes import dump, load, recover
 from tests.simulation.sweeps.scripts import SCRIPTS, first_crashes, script_world
 
-SECONDS_PER_STEP = 0.5
+SECONDS_PER_STEP = 2
 """Slow enough for the script's work to meet the hold."""
 WITH_RESTART = ("shutdown", "recovery")
 
@@ -40,7 +41,8 @@ def _back_up_at(name, operation):
         await client.check_records()  # the deferred work has done no harm
         return backup.as_crash(f"a backup from operation {operation} of {name}")
 
-    return world.run(scenario)
+    with patch("ottla.storage.backup.responder.HELD_POLL_SECONDS", 0.5):  # fewer polls make the sweep faster
+        return world.run(scenario)
 
 
 def _back_up_stopped(crash):

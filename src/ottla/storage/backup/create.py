@@ -13,6 +13,7 @@ from ottla.clock import Clock
 from ottla.model import METADATA_PARTITION, TopicId, TopicPartition, format_uuid
 from ottla.storage.backup.cut import DirectoryCut, LogCut, directory_key, growing_files, is_copied_whole
 from ottla.storage.backup.files import (
+    CHUNK_BYTES,
     BackupError,
     BackupFiles,
     ShortFile,
@@ -244,7 +245,10 @@ class BackupWriter:
         self._files.set_modified_ms(self._path(name), modified_ms)
 
     def _copy_whole(self, source: str, name: str) -> Pausing[None]:
-        """Copy a file that the broker may replace at any time, so that its size cannot be read beforehand."""
+        """Copy a file that the cut does not measure. A small one is read at once, as the broker may replace it."""
+        if (size_bytes := self._files.size(source)) > CHUNK_BYTES:
+            yield from self._copy(source, name, size_bytes)
+            return
         self._keep_hold()
         modified_ms = self._files.modified_ms(source)
         self._write(name, self._files.read(source), modified_ms)
