@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 
 WARNING = "ottla: warning: "
+NOT_RUN = "Not run: "
 
 
 def pytest_collection_modifyitems(config, items):
@@ -15,7 +16,8 @@ def pytest_collection_modifyitems(config, items):
     for item in items:
         for result, tests in wrong_results.items():
             if item.nodeid in tests or item.nodeid.partition("[")[0] in tests:
-                item.add_marker(pytest.mark.xfail(reason=result, strict=item.nodeid in tests))
+                is_run = not result.startswith(NOT_RUN)
+                item.add_marker(pytest.mark.xfail(reason=result, strict=item.nodeid in tests, run=is_run))
 
 
 def pytest_collection_finish():

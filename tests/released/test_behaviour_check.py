@@ -125,6 +125,12 @@ def test_exactly_the_listed_tests_must_fail(tmp_path, listed, passes):
     assert run(tmp_path, ["tests"], {"a wrong result": [f"tests/test_it.py::{name}" for name in listed]}) is passes
 
 
+def test_a_listed_test_can_be_left_out(tmp_path):
+    tree(tmp_path, {"tests/test_it.py": OUTCOMES})
+    listed = ["tests/test_it.py::test_fails", "tests/test_it.py::test_passes"]
+    assert run(tmp_path, ["tests"], {"Not run: it is slow": listed})
+
+
 def test_a_tree_without_history_gets_a_remedy(tmp_path, monkeypatch):
     monkeypatch.setattr(history, "ROOT", tmp_path)
     with pytest.raises(MissingHistory, match="An sdist has no history: clone the repository"):
