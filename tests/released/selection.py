@@ -145,7 +145,7 @@ class Suite:
         self.root = root
         self.files = {
             ".".join(path.relative_to(root).with_suffix("").parts): File(path)
-            for path in sorted((root / "tests").rglob("*.py"))
+            for path in sorted([*root.glob("tests/**/*.py"), *root.glob("tools/reference/*.py")])
         }
         self.pages = {  # the blocks of each page that are run, or that a comment gives to a test
             page.relative_to(root).as_posix(): CODE_IN_PAGE.findall(page.read_text(encoding="utf-8"))
