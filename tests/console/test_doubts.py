@@ -11,6 +11,7 @@ from ottla.schemas.wire import frame
 from tests.console.support import field_errors, submit, text_of, visiting, with_registry
 from tests.support.web import request, serve_with_http
 
+AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 VISIT = {
     "type": "record",
     "name": "Visit",
@@ -53,7 +54,7 @@ def test_a_page_shows_a_doubtful_position_without_naming_options(broker):
     asyncio.run(check())
 
 
-@pytest.mark.parametrize(
+DOUBTFUL_FORMS = pytest.mark.parametrize(
     ("path", "fields", "problem"),
     [
         ("/topics/t/settings/retention.ms", {"value": "86400"}, "after 86.4 seconds"),
@@ -61,6 +62,21 @@ def test_a_page_shows_a_doubtful_position_without_naming_options(broker):
         ("/topics/_schemas/produce", {"key": "k", "value": "v"}, "can lose the registry's schemas"),
     ],
 )
+
+
+@DOUBTFUL_FORMS
+def test_a_script_that_posts_the_fields_continues_with_a_warning(broker, path, fields, problem):
+    broker.create_topic("_schemas", partitions=1)
+
+    async def check():
+        async with visiting(broker.address) as client:
+            done = await submit(client, path, **fields)
+            assert (done.history[0].status_code, problem in text_of(done.text)) == (303, True)
+
+    asyncio.run(check())
+
+
+@DOUBTFUL_FORMS
 def test_a_form_stops_at_a_doubt_until_it_is_confirmed(broker, path, fields, problem):
     broker.create_topic("_schemas", partitions=1)
 
@@ -70,12 +86,23 @@ def test_a_form_stops_at_a_doubt_until_it_is_confirmed(broker, path, fields, pro
     async def check():
         async with visiting(broker.address) as client:
             before = changes()
-            assert 'name="anyway"' not in (await client.get(path)).text
-            stopped = await submit(client, path, **fields)
+            page = (await client.get(path)).text
+            assert ('name="anyway"' in page, '<button name="pressed"' in page) == (False, True)
+            stopped = await submit(client, path, **fields, pressed="")
             assert (stopped.status_code, problem in text_of(stopped.text), changes()) == (400, True, before)
             assert 'name="anyway"' in stopped.text
-            assert (await submit(client, path, **fields, anyway="on")).status_code == 200
+            assert (await submit(client, path, **fields, pressed="", anyway="on")).status_code == 200
             assert changes() != before
+
+    asyncio.run(check())
+
+
+@pytest.mark.ottla({"authorizer.class.name": AUTHORIZER, "super.users": "User:ANONYMOUS"})
+def test_a_mistyped_grant_is_stored_with_a_warning(ottla_broker):
+    async def check():
+        async with visiting(ottla_broker.address) as client:
+            done = await submit(client, "/acls/create", principal="ann", resource="TOPIC", name="pay*", pressed="")
+            assert "Created the ACL. Likely mistake: an ACL may never match" in text_of(done.text)
 
     asyncio.run(check())
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final, NamedTuple
 
 from starlette.responses import Response
@@ -32,7 +32,6 @@ class FormField(NamedTuple):
 
 
 _ANYWAY: Final = FormField("anyway", "Continue anyway", "checkbox")
-_WAY_ON: Final = f"if that is meant, tick “{_ANYWAY.label}”"
 _REJECTIONS: Final = (*EXPECTED, Doubt)
 
 
@@ -61,7 +60,8 @@ class Form(NamedTuple):
 async def run_form(visit: Visit, form: Form, submit: Callable[[], Awaitable[Response]]) -> Response:
     """Show the form, or submit it. After a failure it is shown again with the visitor's input.
 
-    A doubt stops it as it stops a command at a terminal, and the form then offers a checkbox to continue.
+    If the form's button was pressed, a doubt stops it as it stops a command at a terminal, and the form then offers a
+    checkbox to continue. A script posts only the fields, so it continues, and the next page shows the doubt.
     """
     if not visit.is_post:
         return visit.render("form.html", form=form, problem=None, errors={})
@@ -72,7 +72,7 @@ async def run_form(visit: Visit, form: Form, submit: Callable[[], Awaitable[Resp
             if field.choices and visit.text(field.name, field.value) not in field.choices:
                 labels = field.choices.values() if isinstance(field.choices, Mapping) else field.choices
                 raise Rejected(f"{field.label}: expected one of {', '.join(labels)}")
-        with nullcontext() if visit.form.get(_ANYWAY.name) else Doubts(way_on=_WAY_ON).applied():
+        with _stopping_at_doubts(visit) if "pressed" in visit.form else nullcontext():
             return await submit()
     except _REJECTIONS as error:
         problem, errors = explain(error), error.errors if isinstance(error, InvalidFields) else {}
@@ -81,12 +81,18 @@ async def run_form(visit: Visit, form: Form, submit: Callable[[], Awaitable[Resp
         return visit.render("form.html", problem.status, form=form, problem=problem, errors=errors)
 
 
-def encode_fields(encoders: Mapping[str, Callable[[], Any]]) -> dict[str, Any]:
-    """Call each field's encoder. Raises `InvalidFields` with all their `ValueError`s and doubts."""
+def _stopping_at_doubts(visit: Visit) -> AbstractContextManager[None]:
+    way_on = f"if that is meant, tick “{_ANYWAY.label}”"
+    return nullcontext() if visit.form.get(_ANYWAY.name) else Doubts(visit.doubts.append, way_on=way_on).applied()
+
+
+def encode_fields(visit: Visit, encoders: Mapping[str, Callable[[], Any]]) -> dict[str, Any]:
+    """Call each field's encoder. Raises `InvalidFields` with their `ValueError`s and doubts, even for a script."""
     results, errors, doubt = {}, {}, None
     for name, encode in encoders.items():
         try:
-            results[name] = encode()
+            with _stopping_at_doubts(visit):
+                results[name] = encode()
         except ValueError as error:
             errors[name] = str(error)
         except Doubt as error:

@@ -156,9 +156,9 @@ class Visit:
         return response
 
     def redirect(self, target: str, notice: str = "") -> Response:
-        """Continue at another page, which shows `notice` once."""
+        """Continue at another page, which shows `notice` and this request's doubts once."""
         response = RedirectResponse(self.relative(target), 303)
-        if notice:
+        if notice := " ".join([notice, *(f"Likely mistake: {doubt}." for doubt in self.doubts)]).strip():
             self.set_cookie(response, "notice", quote(notice[:MAX_NOTICE], safe=""))
         return response
 

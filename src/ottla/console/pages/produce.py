@@ -78,7 +78,7 @@ async def produce(visit: Visit) -> Response:
     schemas = {part: await _schemas_for(visit, topic, part, sample.with_schema.get(part)) for part in ("key", "value")}
 
     async def submit() -> Response:
-        encoded = encode_fields({part: partial(_encode, visit, part, schemas[part]) for part in schemas})
+        encoded = encode_fields(visit, {part: partial(_encode, visit, part, schemas[part]) for part in schemas})
         headers = tuple((name, text.encode()) for name, text in parse_pairs("Headers", visit.text("headers")))
         check_written_by_hand(topic.name)
         return await send(visit, topic, encoded["key"], encoded["value"], headers)

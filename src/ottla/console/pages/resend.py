@@ -44,8 +44,9 @@ async def one(visit: Visit) -> Response:
             if visit.form.get(f"{name}_form", editor.hint) != editor.hint:  # the registry has come or gone
                 raise InvalidFields({name: "It was shown in another form than it has now. Open this page again."})
         edited = encode_fields(
+            visit,
             {name: partial(editor.result, visit.text(name, editor.text)) for name, editor in editors.items()}
-            | {"headers": partial(header_editor.result, visit.text("headers", header_editor.text))}
+            | {"headers": partial(header_editor.result, visit.text("headers", header_editor.text))},
         )
         value, headers = None if visit.text("tombstone") else edited["value"], edited["headers"]
         is_raw = value is not None and not may_name_schema(value, headers, is_key=False)

@@ -67,10 +67,7 @@ async def create_acl(visit: Visit) -> Response:
         await check_acls(visit.admin, [acl])
         with only_warning():  # a mistyped grant opens nothing, and the next page marks it
             only(await visit.admin.acls.create([acl]))
-        problem = next(acl_problems(acl), None)
-        return visit.redirect(
-            "/acls", f"Created the ACL, but it may never match: {problem}." if problem else "Created the ACL."
-        )
+        return visit.redirect("/acls", "Created the ACL.")
 
     fields = [
         FormField("principal", "Principal", hint="For example User:alice, or User:* for everyone.", is_required=True),
