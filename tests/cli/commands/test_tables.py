@@ -14,6 +14,7 @@ from ottla.client.registry import Schema
 from ottla.schemas.wire import frame
 from ottla.tables import ranges
 from tests.cli.harness import DEAD, Ottla
+from tests.client.registry.scripted import scripted_registry
 from tests.support.polling import wait_until
 from tests.support.process import OTTLA
 
@@ -120,6 +121,10 @@ def test_a_registry_decodes_the_values(ottla, ottla_broker):
         "ottla: the values of 'sums' name schemas; give a registry, or choose the format bytes\n",
     )
     assert ottla("sql", query, "--registry", f"http://{DEAD}").code == 3
+    with scripted_registry() as server:
+        server.failure = 500, {"error_code": 500, "message": "The registry cannot run protoc"}
+        failed = ottla("sql", query, "--registry", server.url, "-X", "max.retries=0")
+    assert (failed.code, "cannot run protoc" in failed.err, "running?" in failed.err) == (3, True, False)
 
 
 @pytest.mark.parametrize(

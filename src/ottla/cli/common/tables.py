@@ -21,7 +21,7 @@ from ottla.cli.common.options import (
     registry_option,
     with_options,
 )
-from ottla.cli.common.output import Refused, no_topic
+from ottla.cli.common.output import Refused, Unreachable, no_topic
 from ottla.client.positions import READ_FROM, READ_UNTIL
 from ottla.errors import UnknownTopicOrPartition
 
@@ -198,6 +198,6 @@ def table_errors() -> Iterator[None]:
         hint = "--on-error column keeps the records that do not fit, and --column leaves out other fields"
         raise Refused(f"{error.topic}-{error.partition} at offset {error.offset}: {error.problem}; {hint}") from None
     except RegistryUnavailable as error:
-        raise registry_outage(error) from None
+        raise Unreachable(str(registry_outage(error))) from None  # these commands give 3 for any outage
     except (TableError, Unfit, RegistryError, InvalidSchema, MissingExtra) as error:
         raise Refused(str(error)) from None
