@@ -28,11 +28,8 @@ def problems_of_all(acls: Sequence[Acl]) -> list[str]:
     resources = {(acl.principal, acl.resource, acl.name) for acl in useful}
     problems: list[str] = []
     for acl in acls:
-        is_surplus = (acl.principal, acl.operation) in operations and (
-            acl.principal,
-            acl.resource,
-            acl.name,
-        ) in resources
+        operation, resource = (acl.principal, acl.operation), (acl.principal, acl.resource, acl.name)
+        is_surplus = operation in operations and resource in resources
         problems += acl_problems(acl._replace(operation=Operation.ALL) if is_surplus else acl)
     return list(dict.fromkeys(problems))
 
