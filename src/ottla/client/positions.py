@@ -163,14 +163,16 @@ def check_order(start: Position, until: Position, lengths: Collection[int] = ())
 def check_one_offset(
     position: Position, moves: Mapping[TopicPartition, int], *, names_topics: bool, names_partitions: bool
 ) -> None:
-    """Doubt an offset that moves several partitions which the user has not named, if one of them loses records.
+    """Doubt an offset or a shift that moves several unnamed partitions, if one of them loses records.
 
     `moves` says by how much each partition's beginning or committed offset would advance.
     """
     moved = [key for key, distance in moves.items() if distance]
-    if position.kind is not Anchor.OFFSET or not position.number or all(moves[key] < 0 for key in moved):
+    is_counted = position.kind in (Anchor.OFFSET, Anchor.SHIFT) and position.number > 0
+    if not is_counted or all(moves[key] < 0 for key in moved):
         return
-    problem = f"each partition has its own offsets, but {len(moved):,} partitions would be moved to {position.number}"
+    target = f"{'to' if position.kind is Anchor.OFFSET else 'forward by'} {position.number}"
+    problem = f"each partition has its own offsets, but {len(moved):,} partitions would be moved {target}"
     if not names_partitions and len({key.partition for key in moved}) > 1:
         doubt(problem, option="select with --partition")
     elif not names_topics and len({key.topic for key in moved}) > 1:

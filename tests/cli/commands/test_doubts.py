@@ -129,9 +129,10 @@ def test_a_reset_to_one_offset_is_a_doubt_if_it_skips_records_of_unnamed_partiti
             ottla_broker.produce(topic, "v", partition=partition)
     ottla("groups reset g --to 1 -t a -t b")
     for selection, remedy in (("", "--partition"), ("-t a", "--partition"), ("-p 0", "--topic")):
-        stopped = ottla(f"groups reset g --to 2 --strict {selection}")
-        assert (stopped.code, f"select with {remedy}" in stopped.err) == (1, True)
-    for meant in ("2 -t a -p 0", "2 -t a", "2 -p 1 -t a -t b", "+1", "1", "0"):
+        for where in ("2", "+1"):
+            stopped = ottla(f"groups reset g --to {where} --strict {selection}")
+            assert (stopped.code, f"select with {remedy}" in stopped.err) == (1, True)
+    for meant in ("2 -t a -p 0", "2 -t a", "2 -p 1 -t a -t b", "+1 -t b -p 0", "-1", "1", "0"):
         done = ottla(f"groups reset g --strict --to {meant}")
         assert (done.code, done.err) == (0, ""), meant
 
@@ -150,12 +151,13 @@ def test_a_surplus_pair_of_operation_and_resource_is_no_doubt(ottla, flag):
 
 
 def test_plain_values_for_a_topic_with_a_schema_draw_a_warning_and_one_request(ottla, monkeypatch):
+    ottla("export orders orders.parquet")
     with scripted_registry({"/subjects/orders-value/versions": (200, [1])}) as server:
         monkeypatch.setenv("OTTLA_REGISTRY", server.url)
-        for options, stdin in (("", "{}\n{}\n"), ("-i csv", "id\n1\n2\n")):
+        for options, stdin in (("", "{}\n{}\n"), ("-i csv", "id\n1\n2\n"), ("-i parquet orders.parquet", "")):
             done = ottla(f"produce orders --strict {options}", stdin)
             assert (done.code, done.err.count("add --encode")) == (0, 1)
-        assert len(server.paths) == 2
+        assert len(server.paths) == 3
         for command, stdin in (("other", "{}\n"), ("orders --null x", "x\n"), ("orders -i json", '{"value":"a"}\n')):
             assert ottla(f"produce {command} --strict -q", stdin) == (0, "", "")
         server.failure = 500, {"error_code": 50001}
@@ -180,6 +182,16 @@ def test_a_strict_copy_does_not_stop_at_what_is_stored(ottla, ottla_broker, monk
     assert copied.code == 0, copied
     (original,), (copy,) = ottla_broker.records("visits"), ottla_broker.records("copies")
     assert (copy.value, copy.timestamp_ms) == (original.value, original.timestamp_ms)
+
+
+def test_a_strict_import_of_an_export_does_not_stop_at_what_is_stored(ottla, ottla_broker, monkeypatch):
+    monkeypatch.setenv("OTTLA_REGISTRY", ottla_broker.registry_url)
+    ottla("produce visits --schema visit.avsc", '{"at":1772619300000000}\n')
+    ottla("export visits visits.parquet")
+    copied = ottla("produce visits visits.parquet -i parquet --encode --strict")
+    assert copied.code == 0, copied
+    original, copy = ottla_broker.records("visits")
+    assert copy.value == original.value
 
 
 def test_the_environment_makes_a_whole_script_strict(ottla, monkeypatch):

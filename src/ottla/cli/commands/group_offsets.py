@@ -86,7 +86,7 @@ def reset(
     """Reset a group's offsets. The group must have no members.
 
     An offset outside the log is replaced by the nearest valid one. A reset that skips unread records is a likely
-    mistake if it is past the end, in the future, or to one offset in several partitions; see --strict.
+    mistake if it is past the end, in the future, or one offset or +N for several partitions; see --strict.
     """
     to = position_of(where, RESET, "--to")
 

@@ -189,7 +189,7 @@ def produce(
         if schemas.key or schemas.value or schemas.proto or form == "json":
             source = replace(reader, conversion=await _conversion(topic, key_fields, schemas, is_json=form == "json"))
         sender = TopicSender(bootstrap, topic, settings, is_quiet=quiet)
-        if form in ("lines", "csv") and encoding != BINARY and not (schemas.value or schemas.proto):
+        if form in ("lines", "csv", "parquet") and encoding != BINARY and not (schemas.value or schemas.proto):
             sender.plain_value_warning = await _plain_value_warning(topic)
             with only_warning():
                 check_written_by_hand(topic)

@@ -15,11 +15,13 @@ from ottla.cli.commands.produce.encoding import SchemaEncoder
 from ottla.cli.commands.produce.sending import InputRecord
 from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.output import Refused
+from ottla.doubts import only_warning
 from ottla.schemas.wire import KEY_HEADER, VALUE_HEADER
 from ottla.tables.errors import Unfit
 from ottla.tables.printing import json_texts
 from ottla.tables.scan import ERROR_COLUMNS, RECORD_COLUMNS
 from ottla.tables.topic import METADATA_KEY
+from ottla.times import IMPLAUSIBLE
 
 BATCH_ROWS: Final = 1000
 
@@ -95,11 +97,13 @@ class ParquetInput:
                 yield record
                 continue
             is_tombstone = row.get("_tombstone")
-            if wholes is not None:  # the key's columns may be dropped from the value
-                record.value = None if is_tombstone else wholes[index]
-                conversion.apply(record, decoded=["value"])
-            record.value = None if is_tombstone else values[index] if values[index] is not None else b"null"
-            yield self._for_values.apply(record, decoded=["key"] if wholes is not None else ())
+            with only_warning([IMPLAUSIBLE] if self._is_export else ()):  # an export holds the times that were stored
+                if wholes is not None:  # the key's columns may be dropped from the value
+                    record.value = None if is_tombstone else wholes[index]
+                    conversion.apply(record, decoded=["value"])
+                record.value = None if is_tombstone else values[index] if values[index] is not None else b"null"
+                record = self._for_values.apply(record, decoded=["key"] if wholes is not None else ())
+            yield record
 
     def _rewritten_headers(self, schema: pa.Schema) -> list[str]:
         """Return the headers that name a former schema. Bytes that are sent as they were still need theirs."""
