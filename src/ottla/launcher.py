@@ -12,8 +12,9 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from importlib import import_module
 from typing import Any, Final
 
@@ -27,7 +28,7 @@ HAS_INTERPRETER: Final = bool(sys.executable) and not getattr(sys, "frozen", Fal
 
 _PYTHON: Final = sys.executable
 _IMPORT_ROOT: Final = __file__[: -len(f"/{__name__}.py")]
-"""An editable installation is not in `sys.path`."""
+"""Added to a child's `sys.path`, because an editable installation may be found without being listed there."""
 _OUT_OF_MEMORY: Final = 71
 _OTHER_VERSION: Final = 72
 
@@ -62,7 +63,8 @@ def run(module: str, version: str) -> None:
         os._exit(_OUT_OF_MEMORY)
     except Exception:
         sys.excepthook(*sys.exc_info())
-        os._exit(1)  # a normal exit would close its sockets first, and its parent's kill would replace the status
+        # A normal exit closes the sockets first. The parent would then kill this process, and see the wrong status.
+        os._exit(1)
 
 
 def start(arguments: Sequence[str], *, is_background: bool = False, **options: Any) -> subprocess.Popen[bytes]:
@@ -83,11 +85,22 @@ def start(arguments: Sequence[str], *, is_background: bool = False, **options: A
             signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
-class Watchdog:
-    """Kills a child that stays silent while it is awaited, which it is from its start."""
+def cpu_seconds(process_id: int) -> float | None:
+    """Return the CPU time that a process has used, or None if it is unknown, as on systems other than Linux."""
+    if sys.platform == "linux":
+        with suppress(OSError):
+            return time.clock_gettime(~process_id << 3 | 2)  # the id from `clock_getcpuclockid`, which Python lacks
+    return None
 
-    def __init__(self, kill: Callable[[], None]) -> None:
+
+class Watchdog:
+    """Kills a child that stays silent while its parent waits for it. The first wait begins with the child's start."""
+
+    def __init__(self, kill: Callable[[], None], progress: Callable[[], object] = lambda: None) -> None:
+        """Each change in the result of `progress` counts as a sign of life."""
         self._kill = kill
+        self._progress = progress
+        self._last_progress: object = None
         self._silent_checks = 0
         self._is_awaited = True
         self.has_killed = False
@@ -98,6 +111,8 @@ class Watchdog:
 
     def check(self) -> None:
         """Call this every `CHECK_SECONDS`."""
+        if (progress := self._progress()) != self._last_progress:
+            self._last_progress, self._silent_checks = progress, 0
         self._silent_checks += self._is_awaited
         if self._silent_checks > SILENT_CHECKS:
             self.has_killed = True

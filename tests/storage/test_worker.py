@@ -48,6 +48,16 @@ class Greedy(Appender):
         raise MemoryError
 
 
+class Slow(Appender):
+    """Computes without a message for as long as its file exists."""
+
+    def step(self):
+        super().step()
+        while os.path.exists(self.path):
+            pass
+        return os.getpid()
+
+
 class RecordingFiles(LocalFileSystem):
     def __init__(self):
         self.opened = []
@@ -162,6 +172,31 @@ def test_a_child_that_hangs_fails_its_task_and_is_replaced(worker, tmp_path):
         step.result()
     task.release()
     assert run_once(worker, tmp_path / "a") not in (first, os.getpid())
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads the child's CPU time")
+def test_a_child_that_computes_slowly_is_not_hung(worker, tmp_path):
+    child, task = worker.running_child(), worker.start(Slow, str(tmp_path / "a"), MIN_CHILD_BYTES)
+    with ThreadPoolExecutor(1) as thread:
+        step = thread.submit(task.step)
+        wait_until((tmp_path / "a").exists)
+        for _ in range(2 * launcher.SILENT_CHECKS):
+            used = launcher.cpu_seconds(child.process.pid)
+            wait_until(lambda used=used: step.done() or launcher.cpu_seconds(child.process.pid) != used)
+            child._watchdog.check()
+        (tmp_path / "a").unlink()
+    assert step.result() == child.process.pid
+    task.release()
+
+
+def test_a_shutdown_does_not_wait_for_a_child_that_hangs_while_it_starts(worker, tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(launcher, "program", lambda _: ["-c", "input()"])
+    with ThreadPoolExecutor(1) as thread:
+        step = thread.submit(run_once, worker, tmp_path / "a")
+        wait_until(lambda: worker.process_id or step.done())
+        worker.interrupt()
+    assert step.result() == os.getpid()
+    assert not caplog.messages
 
 
 def test_a_child_that_waits_for_the_broker_is_not_hung(worker, tmp_path):

@@ -2,7 +2,7 @@
 
 The child only reads the broker's files. It sends every other file operation through a pipe to the thread that waits for
 its step, which performs it. So a child that has outlived its broker can change nothing, and a task has the same effects
-with and without a child. A child that sends no message while one is awaited is killed, which fails its task.
+with and without a child. A child that neither responds nor computes is killed, which fails its task.
 """
 
 from __future__ import annotations
@@ -76,8 +76,10 @@ class Worker:
             self._end_child()
         if self._child is None:
             try:
-                self._child = _WorkerProcess()
+                self._child = _WorkerProcess()  # stored first, so that `interrupt` can end a start that hangs
+                self._child.wait_until_started()
             except OSError as error:
+                self._end_child()
                 if not self._has_warned:
                     _log.warning("cannot start a child process, so compaction will slow down requests: %s", error)
             self._has_warned = self._child is None
@@ -87,6 +89,7 @@ class Worker:
         """Make the child's current step fail now. On a busy machine, its low priority would delay a shutdown."""
         child = self._child
         if child is not None:
+            self._has_warned = True  # a start that this ends deserves no warning
             child.process.kill()
 
     def close(self) -> None:
@@ -110,8 +113,13 @@ class _WorkerProcess:
         self._requests, self._responses = cast(BinaryIO, self.process.stdin), cast(BinaryIO, self.process.stdout)
         enlarge_pipe(self._requests.fileno())
         enlarge_pipe(self._responses.fileno())
-        self._watchdog, self._watching = launcher.Watchdog(self.process.kill), ExitStack()
+        # At its low priority, one step over well-compressed records can take minutes on a busy machine.
+        self._watchdog = launcher.Watchdog(self.process.kill, partial(launcher.cpu_seconds, self.process.pid))
+        self._watching = ExitStack()
         self._watching.enter_context(self._watchdog.on_thread())
+
+    def wait_until_started(self) -> None:
+        """Raises `ChildProcessError`."""
         self._wait(partial(pickle.load, self._responses))
 
     def exchange(self, message: object) -> Any:
