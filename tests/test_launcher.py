@@ -13,6 +13,11 @@ from ottla.web import supervisor
 from tests.support.polling import until
 
 
+def is_dropped(client):
+    with suppress(BlockingIOError):
+        return client.recv(1) == b""
+
+
 def test_only_a_silent_child_is_killed():
     kills = []
     watchdog = launcher.Watchdog(lambda: kills.append(True))
@@ -33,10 +38,6 @@ def test_a_frozen_application_is_not_started_as_an_interpreter(monkeypatch):
 
 def test_an_http_process_that_hangs_is_reported_and_replaced(monkeypatch):
     async def run(listener, client):
-        def is_dropped():
-            with suppress(BlockingIOError):
-                return client.recv(1) == b""
-
         health, calls = Health(), {"target": lambda: asyncio.sleep(0, "no console")}
         task = asyncio.create_task(
             supervisor.supervise("ottla.console.embedded.worker", listener, calls, logging.getLogger(), health)
@@ -44,7 +45,7 @@ def test_an_http_process_that_hangs_is_reported_and_replaced(monkeypatch):
         try:
             (problem,) = await until(health.problems)
             assert "did not respond" in problem.message
-            await until(is_dropped, "the end of a connection that nothing serves")
+            await until(lambda: is_dropped(client), "the end of a connection that nothing serves")
             await until(lambda: not health.problems())
         finally:
             task.cancel()
@@ -63,3 +64,24 @@ def test_an_http_process_that_hangs_is_reported_and_replaced(monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as client:
         client.setblocking(False)
         asyncio.run(run(listener, client))
+
+
+def test_an_http_process_that_crashes_before_it_serves_stays_a_problem(caplog):
+    """The registry's process connects to the broker first, and then fails on an invalid key store."""
+
+    async def run(listener, client):
+        health, calls = Health(), {"key_store": lambda: asyncio.sleep(0, "invalid")}
+        task = asyncio.create_task(
+            supervisor.supervise("ottla.registry.worker", listener, calls, logging.getLogger(), health)
+        )
+        try:
+            await until(lambda: is_dropped(client) or "resolved" in caplog.text)
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
+
+    caplog.set_level("INFO")
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as client:
+        client.setblocking(False)
+        asyncio.run(run(listener, client))
+    assert [message.partition(";")[0] for message in caplog.messages] == ["the HTTP process exited with status 1"]

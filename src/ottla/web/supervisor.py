@@ -42,7 +42,7 @@ async def supervise(
         except OSError as error:
             reason = f"cannot be started: {error}"
         previous, message = message, f"the HTTP process {reason}; restarting it for port {port}"
-        if health.is_reported(ProblemKind.CHILD, module):  # it did not even start, so clients would wait in vain
+        if health.is_reported(ProblemKind.CHILD, module):  # it failed at startup, so clients would wait in vain
             _drop_connections(listener)
             if message != previous:  # a problem is logged only when it begins
                 log.warning("%s", message)

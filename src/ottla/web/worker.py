@@ -41,9 +41,10 @@ async def _run(serve: Serve, sockets: list[socket.socket], to_parent: socket.soc
 
 
 async def _send_heartbeats(link: BrokerLink) -> None:
+    """The first one ends the predecessor's problem, so it waits until this process has survived its startup."""
     while True:
-        link.notify("heartbeat")
         await asyncio.sleep(CHECK_SECONDS)
+        link.notify("heartbeat")
 
 
 class _LogForwarder(logging.Handler):
