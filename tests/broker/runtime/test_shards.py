@@ -206,3 +206,25 @@ def test_a_long_load_is_counted_and_logged(caplog):
         "loading state",
         "loaded 1 partitions of state",
     ]
+
+
+def test_a_slow_load_of_small_shards_is_logged(caplog):
+    caplog.set_level("INFO")
+    runtime = Runtime()
+    for partition in range(1, 50):
+        runtime.shards.load(partition, 3)
+    runtime.clock.advance(5)  # clients have occupied the loop
+    runtime.idle()
+    assert caplog.messages[0].startswith("loading state")
+    assert caplog.messages[1].startswith("loaded 50 partitions of state in 5.")
+
+
+def test_a_load_that_a_shutdown_ends_is_not_logged_as_complete(caplog):
+    caplog.set_level("INFO")
+    runtime = Runtime(batches=200 * RECORDS_PER_STEP)
+    while not caplog.messages:
+        runtime.clock.advance(1)
+        runtime.timers.run_due(runtime.clock.monotonic())
+    assert runtime.shards.is_loading
+    runtime.shards.close()
+    assert "loaded" not in caplog.text

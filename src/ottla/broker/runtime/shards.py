@@ -41,6 +41,8 @@ from ottla.retries import RETRY_SECONDS, TaskRetries
 
 _log = logging.getLogger(__name__)
 
+SLOW_LOAD_SECONDS: Final = 0.25
+"""Loading is logged once it has lasted this long, or as soon as one shard needs several steps."""
 RECORDS_PER_STEP: Final = 256
 """How many records a shard processes between yields."""
 MAX_RELOAD_SECONDS: Final = 30.0
@@ -282,7 +284,8 @@ class ShardSet(Generic[StateT]):
         self._loaded: dict[int, StateT] = {}
         self._unreadable: dict[int, Timer | None] = {}  # with the next attempt to load
         self._expected: set[int] = set()
-        self._loading_since: float | None = None  # if that was logged
+        self._loading_since = 0.0
+        self._is_loading_logged = False
         self._waiting: dict[int, list[Promise[None]]] = {}  # requests, by the loading shard that they need
 
     def open(self, partition_count: int) -> None:
@@ -302,6 +305,8 @@ class ShardSet(Generic[StateT]):
 
     def _begin_load(self, partition: int, epoch: int, retry_seconds: float) -> None:
         log = ShardLog(Shard(self.topic, partition), epoch, self._services, partial(self.unload, partition))
+        if not self.is_replaying and not self._is_loading_logged:
+            self._loading_since = self._services.clock.monotonic()
         self._logs[partition] = log
         log.run_in_background(f"load {log}", partial(self._load, log, retry_seconds))
 
@@ -325,11 +330,13 @@ class ShardSet(Generic[StateT]):
         log.check_open()
         self._loaded[partition] = state
         self._forget_failure(partition)
+        if self.is_replaying and self._services.clock.monotonic() - self._loading_since > SLOW_LOAD_SECONDS:
+            self._announce_loading()  # small shards take long too if they share the loop with clients
         self._wake(partition)
 
     def _announce_loading(self) -> None:
-        if self._loading_since is None:
-            self._loading_since = self._services.clock.monotonic()
+        if not self._is_loading_logged:
+            self._is_loading_logged = True
             _log.info("loading %s; requests for its state wait, and its metrics are incomplete", self.topic)
 
     def _fail_load(self, log: ShardLog, error: Exception, retry_seconds: float) -> None:
@@ -372,8 +379,9 @@ class ShardSet(Generic[StateT]):
     def _wake(self, partition: int) -> None:
         for waiter in self._waiting.pop(partition, ()):
             self._services.background.wake(waiter)
-        if self._loading_since is not None and not self.loading_count:
-            seconds, self._loading_since = self._services.clock.monotonic() - self._loading_since, None
+        if self._is_loading_logged and not self.loading_count:
+            self._is_loading_logged = False
+            seconds = self._services.clock.monotonic() - self._loading_since
             _log.info("loaded %d partitions of %s in %.1f s", len(self._loaded), self.topic, seconds)
 
     def wait_for(self, partition: int) -> Steps[None]:
@@ -396,6 +404,7 @@ class ShardSet(Generic[StateT]):
     def close(self) -> None:
         """Unload all shards, because the broker is stopping or the topic was deleted."""
         self.partition_count = 0
+        self._is_loading_logged = False  # an abandoned load must not be logged as complete
         for partition in [*self._logs, *self._unreadable, *self._expected]:
             self.unload(partition)
 
