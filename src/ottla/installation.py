@@ -79,10 +79,12 @@ class Installation:
 
     @staticmethod
     def _read_version() -> bytes | None:
-        """Return the file with the version; nothing if it is missing, and None if that is unknown."""
+        """Return the contents of the file with the version. They are empty if it is missing, and None if unknown."""
         try:
-            return bytes(vars(_version)["__loader__"].get_data(_version.__file__))  # also from a zip file
+            return bytes(vars(_version)["__spec__"].loader.get_data(_version.__file__))  # also from a zip file
         except (FileNotFoundError, NotADirectoryError):
             return b""
         except (OSError, AttributeError):  # for example, no file descriptor is free
             return None
+        except Exception as error:  # a replaced zip file no longer matches the directory that Python has cached
+            return repr(error).encode()

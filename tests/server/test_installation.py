@@ -5,6 +5,8 @@ import sys
 from contextlib import contextmanager
 from importlib import import_module
 from pathlib import Path
+from zipfile import ZipFile
+from zipimport import zipimporter
 
 import pytest
 
@@ -61,6 +63,23 @@ def test_a_module_that_cannot_be_loaded_is_an_outage_until_it_can(health, tmp_pa
             import_module("ottla.late")
         assert "ottla.late" in health.outages()[0]
     assert not health.problems()
+
+
+def test_a_zip_file_that_is_replaced_does_not_fail_the_probes(tmp_path, monkeypatch):
+    def pack(*names):
+        with ZipFile(tmp_path / "app.zip", "w") as archive:
+            for name in names:
+                archive.writestr(name, name)
+
+    pack("a.py", "_version.py")
+    spec = zipimporter(str(tmp_path / "app.zip")).find_spec("a")
+    monkeypatch.setattr(_version, "__spec__", spec)
+    monkeypatch.setattr(_version, "__file__", str(tmp_path / "app.zip" / "_version.py"))
+    monkeypatch.setattr(sys, "meta_path", list(sys.meta_path))
+    Installation().watch(health := Health())
+    assert not health.problems()
+    pack("longer_name.py", "_version.py")
+    assert "was replaced" in health.problems()[0].message
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="cannot remove a library that is in use")
