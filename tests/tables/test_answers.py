@@ -18,7 +18,8 @@ from ottla.tables import RecordMismatch, TableError, TopicTable, sql
 from ottla.tables.columns import JSON
 from ottla.tables.printing import json_texts
 from ottla.tables.ranges import RecordChunk
-from ottla.tables.scan import Scan, ScanOptions
+from ottla.tables.scan import ScanOptions, TopicScan
+from ottla.tables.topic import table_of
 
 PARTITION = TopicPartition("t", 0)
 
@@ -45,10 +46,10 @@ class Topic:
             yield chunk
 
     def scan(self, **options):
-        return Scan(self, self.resolve(), ScanOptions(sample=1, **options))
+        return TopicScan.sampled(self, self.resolve(), ScanOptions(sample=1, **options))
 
     def table(self, **options):
-        return TopicTable(self.scan(**options))
+        return table_of(self.scan(**options))
 
 
 @pytest.fixture

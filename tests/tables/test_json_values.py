@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from ottla.records.record import Record
 from ottla.tables import RecordMismatch, TableError, json_values
-from ottla.tables.columns import JSON, NO_FIELDS, Target, leaves_of, replaced
+from ottla.tables.columns import JSON, NO_FIELDS, ReadAs, leaves_of, replaced
 from ottla.tables.decoding import PartDecoder
 from ottla.tables.printing import json_texts
 
@@ -25,7 +25,7 @@ def decode(texts, kind=None):
     decoder.learn(records)
     decoder.settle()
     kind = replaced(decoder.type, {pa.null(): JSON, NO_FIELDS: JSON}) if kind is None else kind
-    return decoder.decode(records, Target(kind), stops_early=False)
+    return decoder.decode(records, ReadAs(kind), stops_early=False)
 
 
 @pytest.mark.parametrize(

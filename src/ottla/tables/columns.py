@@ -33,7 +33,7 @@ NO_FIELDS: Final = pa.struct([])
 NO_COLUMN: Final = "the table has no such field"
 
 
-class Target(NamedTuple):
+class ReadAs(NamedTuple):
     """What values are read as.
 
     Attributes:
@@ -152,12 +152,12 @@ def _members(value: Any, kind: pa.DataType, path: Path) -> list[tuple[Any, pa.Da
     return [(item, kind.value_type, path) for item in value] if types.is_list(kind) else []
 
 
-def converted(array: pa.Array, target: Target, defaults: Mapping[Path, pa.Array], path: Path = ()) -> pa.Array:
+def converted(array: pa.Array, target: ReadAs, defaults: Mapping[Path, pa.Array], path: Path = ()) -> pa.Array:
     """Convert an array. A field that it lacks gets the one value in `defaults`, or null. Raises `Unfit`."""
     source, kind = array.type, target.type
 
     def inner(values: pa.Array, inner_kind: pa.DataType, *name: str) -> pa.Array:
-        return converted(values, Target(inner_kind, target.given), defaults, (*path, *name))
+        return converted(values, ReadAs(inner_kind, target.given), defaults, (*path, *name))
 
     if source == kind:
         return array

@@ -11,13 +11,13 @@ import pyarrow.compute as pc
 
 from ottla.tables.columns import JSON, leaves_of, values_at
 from ottla.tables.errors import Path, TableError
-from ottla.tables.plans import Origin, Use
+from ottla.tables.plans import FieldOrigin, ValueUse
 
 _SCALAR: Final = r'^["\-0-9NI]'
 _HARMFUL: Final = {
-    Use.AS_SCALAR: _SCALAR,
-    Use.AS_STRING: r'^"',
-    Use.AS_GROUP: r"(^|[:,\[])-?\d+(\.\d*0|(\.\d+)?[eE][-+]?\d+)($|[,\]}])",  # such as 25.0, which is not the text 25
+    ValueUse.AS_SCALAR: _SCALAR,
+    ValueUse.AS_STRING: r'^"',
+    ValueUse.AS_GROUP: r"(^|[:,\[])-?\d+(\.\d*0|(\.\d+)?[eE][-+]?\d+)($|[,\]}])",  # such as 25.0
 }
 """The JSON texts for which a use can go wrong."""
 _BRANCHES: Final = ("int", "long", "float", "double", "string", "bytes")
@@ -54,7 +54,7 @@ class Checks:
         doubts: The uses that are valid but probably mistakes, by field.
     """
 
-    def __init__(self, table: str, schema: pa.Schema, uses: Iterable[tuple[Use, Origin]]) -> None:
+    def __init__(self, table: str, schema: pa.Schema, uses: Iterable[tuple[ValueUse, FieldOrigin]]) -> None:
         self._table = table
         self.doubts: dict[Path, str] = {}
         self._branches_seen: dict[Path, set[str]] = {}
@@ -70,7 +70,7 @@ class Checks:
         """Raises `TableError`."""
         for use, path, is_inside in self._checks:
             texts, name = values_at(batch[path[0]], path[1:]), ".".join(path)
-            if use is Use.STRUCT_ORDER:
+            if use is ValueUse.STRUCT_ORDER:
                 if texts.null_count < len(texts):
                     self._branches_seen.setdefault(path[:-1], set()).add(path[-1])
                 if len(branches := sorted(self._branches_seen.get(path[:-1], ()))) > 1:
@@ -79,13 +79,13 @@ class Checks:
                         f"the field {union!r} of {self._table!r} is a union, which SQL would order by its branches; "
                         f"name one, or write coalesce({', '.join(f'{union}.{one}' for one in branches)})"
                     )
-            elif use is Use.TEXT_ORDER:
+            elif use is ValueUse.TEXT_ORDER:
                 if path not in self.doubts and _is_misordered(texts):
                     self.doubts[path] = (
                         f"the field {name!r} of {self._table!r} holds numbers as strings, which SQL orders as text; "
                         f"cast it to a number, or write {name} || '' to order it as text"
                     )
-            elif use is Use.AS_GROUP:
+            elif use is ValueUse.AS_GROUP:
                 if _has_match(texts, _HARMFUL[use]):
                     problem = json_problem(self._table, path, is_inside=is_inside)
                     self.doubts[path] = f"25 and 25.0 would count as different: {problem}"
@@ -93,10 +93,10 @@ class Checks:
                 raise TableError(json_problem(self._table, path, is_inside=is_inside))
 
 
-def _concerns(use: Use, used: Path, path: Path, leaf: pa.DataType) -> bool:
-    if use is Use.STRUCT_ORDER:
+def _concerns(use: ValueUse, used: Path, path: Path, leaf: pa.DataType) -> bool:
+    if use is ValueUse.STRUCT_ORDER:
         return len(path) == len(used) + 1 and path[-1] in _BRANCHES
-    return bool(leaf == (pa.string() if use is Use.TEXT_ORDER else JSON))
+    return bool(leaf == (pa.string() if use is ValueUse.TEXT_ORDER else JSON))
 
 
 def _leads_to(used: Path, leaf: Path) -> bool:

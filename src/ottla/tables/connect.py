@@ -8,7 +8,7 @@ import pyarrow as pa
 
 from ottla.search.connect_types import readable_payload
 from ottla.search.errors import Unexaminable
-from ottla.tables.columns import DECIMAL_DIGITS, JSON, NUMERAL, Target, array_of
+from ottla.tables.columns import DECIMAL_DIGITS, JSON, NUMERAL, ReadAs, array_of
 from ottla.tables.errors import Unfit
 from ottla.tables.json_types import MAX_DEPTH
 from ottla.tables.json_values import convert_all, parse
@@ -53,7 +53,7 @@ class ConnectReader(TypedReader):
             texts = [readable_payload(self._schema, one.decode(), is_bounded=False) or one for one in payloads]
         except (Unexaminable, UnicodeDecodeError) as error:
             raise Unfit(error) from None
-        return array_of(convert_all(texts, Target(self.type)), self.type)
+        return array_of(convert_all(texts, ReadAs(self.type)), self.type)
 
 
 def _type_of(schema: Any, depth: int) -> pa.DataType:

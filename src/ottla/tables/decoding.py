@@ -14,7 +14,7 @@ from ottla.client.registry.client import RegistryClient
 from ottla.records.record import Headers, Record
 from ottla.search.errors import Unexaminable
 from ottla.search.wrappers import split_envelope
-from ottla.tables.columns import DECIMAL_DIGITS, Target, filled, mapped, merged
+from ottla.tables.columns import DECIMAL_DIGITS, ReadAs, filled, mapped, merged
 from ottla.tables.connect import ConnectReader
 from ottla.tables.errors import TableError, Unfit
 from ottla.tables.json_values import JsonReader
@@ -36,6 +36,7 @@ class PartDecoder:
 
     Attributes:
         learnt_type: The type that `settle` has last taken over, with its open leaves.
+        has_seen_all: Whether `learn` has had all records of the table.
         may_be_text: Whether the records are read as JSON scalars only because no other text has been seen.
     """
 
@@ -68,7 +69,7 @@ class PartDecoder:
                 raise TableError(f"the {part}s of {topic!r} name schemas; give a registry, or choose the format bytes")
             readers = RegisteredReaders(registry, topic, part)
             self._find, self._types[None] = readers.find, readers.latest_type
-        self.learnt_type = pa.null()
+        self.learnt_type, self.has_seen_all = pa.null(), False
 
     @property
     def type(self) -> pa.DataType:
@@ -95,7 +96,7 @@ class PartDecoder:
         kind = reduce(merged, self._types.values(), pa.null())
         self.learnt_type = filled(self.learnt_type, kind) if only_open and not self._was_guess else kind
 
-    def decode(self, records: list[Record], target: Target, *, stops_early: bool) -> tuple[pa.Array, dict[int, str]]:
+    def decode(self, records: list[Record], target: ReadAs, *, stops_early: bool) -> tuple[pa.Array, dict[int, str]]:
         """Return a value for each record, and the problems by position. With `stops_early`, not all may be found."""
         problems: dict[int, str] = {}
         positions: list[int] = []
@@ -117,7 +118,7 @@ class PartDecoder:
         return pa.concat_arrays(arrays or [pa.nulls(0, target.type)]).take(pa.array(order, pa.int32())), problems
 
     def _read(
-        self, reader: FormatReader, group: _Group, target: Target, *, is_screened: bool
+        self, reader: FormatReader, group: _Group, target: ReadAs, *, is_screened: bool
     ) -> Iterator[tuple[Sequence[int], pa.Array | str]]:
         """Yield arrays, and the problem of each record that is left out. A group that fails is read in halves."""
         positions, payloads = group

@@ -18,7 +18,7 @@ from pyarrow import types
 
 from ottla.schemas.iso_times import parse_iso
 from ottla.schemas.json_text import Number, compact, exact, is_numeral, load_value, shown
-from ottla.tables.columns import JSON, NO_COLUMN, NUMERAL, Target, array_of, replaced
+from ottla.tables.columns import JSON, NO_COLUMN, NUMERAL, ReadAs, array_of, replaced
 from ottla.tables.errors import Path, TableError, Unfit
 from ottla.tables.json_types import EXACT_INTEGERS, MAX_LEAVES, NOT_FINITE_NAMES, Inference, bounded, is_double
 from ottla.tables.readers import FormatReader
@@ -60,7 +60,7 @@ class JsonReader(FormatReader):
         self._payloads = self._bytes = self._objects = 0
 
     def learn(self, payloads: list[bytes]) -> pa.DataType:
-        if self._payloads and _read_in_bulk(payloads, Target(self._type)) is not None:
+        if self._payloads and _read_in_bulk(payloads, ReadAs(self._type)) is not None:
             self._skipped_for = self._skipped_for or [self._type]  # inference takes ten times as long
             return self._type
         values = []
@@ -83,11 +83,11 @@ class JsonReader(FormatReader):
         earlier, self._skipped_for = self._skipped_for, []
         return any(kind != self._type for kind in earlier)
 
-    def read(self, payloads: list[bytes], target: Target) -> pa.Array:
+    def read(self, payloads: list[bytes], target: ReadAs) -> pa.Array:
         array = _read_in_bulk(payloads, target)
         return array_of(convert_all(payloads, target), target.type) if array is None else array
 
-    def problem_of(self, payload: bytes, target: Target) -> str | None:
+    def problem_of(self, payload: bytes, target: ReadAs) -> str | None:
         try:
             convert_all([payload], target)
         except Unfit as error:
@@ -95,7 +95,7 @@ class JsonReader(FormatReader):
         return None
 
 
-def _read_in_bulk(payloads: list[bytes], target: Target) -> pa.Array | None:
+def _read_in_bulk(payloads: list[bytes], target: ReadAs) -> pa.Array | None:
     """Return None unless Arrow reads each payload as exactly one unchanged value."""
     plain = replaced(target.type, {JSON: pa.null()})  # such fields are often always null
     if not _is_plain(plain):
@@ -143,7 +143,7 @@ def _may_be_rounded(array: pa.Array, payloads: list[bytes]) -> bool:
     return not all(repr(float(numeral)) == numeral or is_double(Number(numeral)) for numeral in numerals)
 
 
-def convert_all(payloads: list[bytes], target: Target) -> list[Any]:
+def convert_all(payloads: list[bytes], target: ReadAs) -> list[Any]:
     """Parse payloads into values for `array_of`. Raises `Unfit`."""
     convert = _converter(target, ())
     try:
@@ -153,7 +153,7 @@ def convert_all(payloads: list[bytes], target: Target) -> list[Any]:
 
 
 @lru_cache(maxsize=64)
-def _converter(target: Target, path: Path) -> Converter:
+def _converter(target: ReadAs, path: Path) -> Converter:
     accepted, convert = _conversion(target, path)
     name = "an object" if dict in accepted else "an array" if list in accepted else target.type
 
@@ -172,12 +172,12 @@ def _converter(target: Target, path: Path) -> Converter:
     return checked
 
 
-def _conversion(target: Target, path: Path) -> tuple[set[type], Converter]:
+def _conversion(target: ReadAs, path: Path) -> tuple[set[type], Converter]:
     """Return the Python types that a column accepts, and a function that raises `ValueError` if it would change one."""
     kind = target.type
 
     def inner(inner_kind: pa.DataType, *name: str) -> Converter:
-        return _converter(Target(inner_kind, target.given), (*path, *name))
+        return _converter(ReadAs(inner_kind, target.given), (*path, *name))
 
     if kind == JSON:
         return {dict, list, str, bool, int, float, Number}, compact
@@ -192,7 +192,7 @@ def _conversion(target: Target, path: Path) -> tuple[set[type], Converter]:
     if path in target.given and kind == pa.string():
         return {str, bool, int, float, Number}, lambda value: (value if type(value) is str else compact(value)).encode()
     if path in target.given and (types.is_integer(kind) or kind == pa.float64()):
-        convert = float if kind == pa.float64() else _converter(Target(kind), path)
+        convert = float if kind == pa.float64() else _converter(ReadAs(kind), path)
         return {int, float, Number, str}, lambda value: convert(_number(value) if type(value) is str else value)
     if types.is_integer(kind):
         lowest = -(2 ** (kind.bit_width - 1)) if types.is_signed_integer(kind) else 0

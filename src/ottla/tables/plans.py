@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from ottla.tables.errors import Path
 
 
-class Use(enum.Enum):
+class ValueUse(enum.Enum):
     """What a query does with a value."""
 
     AS_SCALAR = enum.auto()
@@ -29,7 +29,7 @@ class Use(enum.Enum):
     """It orders structs, which goes field by field."""
 
 
-class Origin(NamedTuple):
+class FieldOrigin(NamedTuple):
     """The field that a value comes from. `is_inside` if it was taken out of that field's JSON."""
 
     table: str
@@ -37,7 +37,7 @@ class Origin(NamedTuple):
     is_inside: bool = False
 
 
-_Origins = frozenset[Origin]
+_Origins = frozenset[FieldOrigin]
 _Node = dict[str, Any]
 
 _ORDERING: Final = re.compile(
@@ -56,7 +56,7 @@ _CAST: Final = re.compile(rb"(::|(try_)?cast\b)(?!.*\bjson\W*$)", re.IGNORECASE 
 """A needless cast to JSON leaves its position to the one that DuckDB adds."""
 
 
-def uses_in(plan: _Node, text: str) -> set[tuple[Use, Origin]]:
+def uses_in(plan: _Node, text: str) -> set[tuple[ValueUse, FieldOrigin]]:
     """Return the uses in a plan of `json_serialize_plan` for the query `text`."""
     walker = _Walker(text)
     walker.columns_of(plan)
@@ -65,7 +65,7 @@ def uses_in(plan: _Node, text: str) -> set[tuple[Use, Origin]]:
 
 class _Walker:
     def __init__(self, text: str) -> None:
-        self.uses: set[tuple[Use, Origin]] = set()
+        self.uses: set[tuple[ValueUse, FieldOrigin]] = set()
         self._text = text.encode()
         self._subqueries: dict[int, list[_Origins]] = {}
         self._tables: dict[int | None, list[_Origins]] = {}
@@ -84,7 +84,9 @@ class _Walker:
         given = [column for side in sides for column in side]
         if kind == "GET" and (table := (operator.get("function_data") or {}).get("table")):
             names = dict(enumerate(operator["names"]))
-            return [frozenset({Origin(table, (names.get(one["index"], ""),))}) for one in operator["column_indexes"]]
+            return [
+                frozenset({FieldOrigin(table, (names.get(one["index"], ""),))}) for one in operator["column_indexes"]
+            ]
         if kind == "GET":  # a function such as `unnest` or `json_each`, whose columns precede those that it passes on
             found = frozenset(one._replace(is_inside=_name(operator) != "unnest") for one in _joined(given))
             passed = [_joined(given[index : index + 1]) for index in operator["projected_input"]]
@@ -117,7 +119,7 @@ class _Walker:
         for one in _expressions([node.get(key) for key in _ORDER_KEYS]):
             self._order(one, self._origins(one, columns))
         for one in _expressions([node.get(key) for key in _GROUP_KEYS]):
-            self._record(Use.AS_GROUP, one, self._origins(one, columns))
+            self._record(ValueUse.AS_GROUP, one, self._origins(one, columns))
 
     def _origins(self, node: _Node, columns: Sequence[_Origins], caller: str = "") -> _Origins:
         """Record an expression's uses, and return the fields whose values it may give."""
@@ -142,7 +144,7 @@ class _Walker:
             self._compare("COMPARE_EQUAL", operands)
         elif node.get("aggregate_type") == "DISTINCT" or node.get("distinct") or _GROUPING.fullmatch(name):
             for operand in operands:
-                self._record(Use.AS_GROUP, *operand)
+                self._record(ValueUse.AS_GROUP, *operand)
         if name == "struct_extract" and isinstance(field := _constant(operands[1][0]), str):
             return frozenset(one._replace(path=(*one.path, field)) for one in found)
         if _has_json(node):
@@ -157,24 +159,26 @@ class _Walker:
         if _has_json(node) or not _has_json(operand):
             return found if _has_json(node) or not is_written else frozenset()
         if not (is_written or "json" in caller or target in ("DOUBLE", "BOOLEAN")):
-            self._record(Use.AS_STRING if target == "VARCHAR" else Use.AS_SCALAR, operand, found)
+            self._record(ValueUse.AS_STRING if target == "VARCHAR" else ValueUse.AS_SCALAR, operand, found)
         return frozenset()
 
     def _compare(self, comparison: str, operands: Sequence[tuple[_Node, _Origins]]) -> None:
         is_with_scalar = any(_is_scalar_as_json(one) for one, _ in operands)
         for operand in operands:
             if _is_equality(comparison):
-                self._record(Use.AS_SCALAR if is_with_scalar else Use.AS_GROUP, *operand)
+                self._record(ValueUse.AS_SCALAR if is_with_scalar else ValueUse.AS_GROUP, *operand)
             else:
                 self._order(*operand)
 
     def _order(self, node: _Node, origins: _Origins) -> None:
-        self._record(Use.AS_SCALAR, node, origins)
-        use = {"VARCHAR": Use.TEXT_ORDER, "STRUCT": Use.STRUCT_ORDER}.get(node.get("return_type", {}).get("id"))
+        self._record(ValueUse.AS_SCALAR, node, origins)
+        use = {"VARCHAR": ValueUse.TEXT_ORDER, "STRUCT": ValueUse.STRUCT_ORDER}.get(
+            node.get("return_type", {}).get("id")
+        )
         if use is not None and not _has_json(node):
             self.uses.update((use, origin) for origin in origins)
 
-    def _record(self, use: Use, node: _Node, origins: _Origins) -> None:
+    def _record(self, use: ValueUse, node: _Node, origins: _Origins) -> None:
         if _has_json(node):
             self.uses.update((use, origin) for origin in origins)
 
@@ -193,7 +197,7 @@ def _selected(columns: list[_Origins], indexes: list[int] | None) -> list[_Origi
 
 
 def _joined(columns: Iterable[_Origins]) -> _Origins:
-    return frozenset[Origin]().union(*columns)
+    return frozenset[FieldOrigin]().union(*columns)
 
 
 def _name(node: _Node) -> str:

@@ -9,7 +9,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from ottla.tables.columns import NUMERAL, Target, converted, decimal_for, leaves_of, mapped, merged, replaced, values_at
+from ottla.tables.columns import NUMERAL, ReadAs, converted, decimal_for, leaves_of, mapped, merged, replaced, values_at
 from ottla.tables.errors import Path, Unfit
 
 MAX_SCHEMA_FIELDS: Final = 10_000
@@ -24,14 +24,14 @@ class FormatReader(ABC):
         """Return a type for the valid payloads of this call and of all earlier ones."""
 
     @abstractmethod
-    def read(self, payloads: list[bytes], target: Target) -> pa.Array:
+    def read(self, payloads: list[bytes], target: ReadAs) -> pa.Array:
         """Return one value for each payload. Raises `Unfit` if any of them does not fit."""
 
     def take_revision(self) -> bool:
         """Return whether `learn` has skipped payloads since the last call that might not fit its present type."""
         return False
 
-    def problem_of(self, payload: bytes, target: Target) -> str | None:
+    def problem_of(self, payload: bytes, target: ReadAs) -> str | None:
         """Return why a payload does not fit, if that is much cheaper to find out than with `read`."""
         return None
 
@@ -71,7 +71,7 @@ class TypedReader(FormatReader):
         array = self.decode(payloads)
         self._learnt = merged(self._learnt, mapped(self.type, type_at))
 
-    def read(self, payloads: list[bytes], target: Target) -> pa.Array:
+    def read(self, payloads: list[bytes], target: ReadAs) -> pa.Array:
         return converted(self.decode(payloads), target, self.defaults)
 
 

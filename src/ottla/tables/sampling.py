@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final, Literal, TypeAlias
 
@@ -36,11 +36,8 @@ def decoders_for(
     formats: Mapping[str, Format],
     registry: RegistryClient | None,
     readers: Mapping[str, FormatReader],
-) -> tuple[dict[str, PartDecoder], bool]:
-    """Return the decoders for "key" and "value", and whether they have seen the whole range.
-
-    The sample is read more than once, so that it need not fit into memory.
-    """
+) -> dict[str, PartDecoder]:
+    """Return the decoders for "key" and "value". The sample is read again, so that it need not fit into memory."""
     counts: dict[str, Counter[_Look]] = {part: Counter() for part in formats}
     ends = _sampled(source, ranges, size, counts)
     is_whole = sum(map(count, ends)) == count(ranges)
@@ -56,19 +53,20 @@ def decoders_for(
         is_guess = name == "auto" and chosen in ("scalar", "text") and part not in readers
         reader = readers.get(part) or ("json" if chosen == "scalar" else chosen)
         decoders[part] = PartDecoder(source.topic, part, reader, registry, is_guess=is_guess)
-    while learn(source, ends, list(decoders.values())):
-        pass
+    learn(source, ends, list(decoders.values()))
     for decoder in decoders.values():
         decoder.settle()
-    return decoders, is_whole
+        decoder.has_seen_all = is_whole
+    return decoders
 
 
-def learn(source: TopicSource, parts: Iterable[Ranges], decoders: Sequence[PartDecoder]) -> bool:
-    """Show records to the decoders, and return whether that must be repeated because they skipped some too early."""
-    for chunk in (chunk for part in parts for chunk in source.read(part)):
-        for decoder in decoders:
-            decoder.learn(chunk.records)
-    return any([decoder.take_revision() for decoder in decoders])
+def learn(source: TopicSource, parts: Sequence[Ranges], decoders: Sequence[PartDecoder]) -> None:
+    """Show records to the decoders, and again to those that skipped some before their type changed."""
+    while decoders:
+        for chunk in (chunk for part in parts for chunk in source.read(part)):
+            for decoder in decoders:
+                decoder.learn(chunk.records)
+        decoders = [decoder for decoder in decoders if decoder.take_revision()]
 
 
 def _sampled(source: TopicSource, ranges: Ranges, size: int | None, counts: dict[str, Counter[_Look]]) -> list[Ranges]:

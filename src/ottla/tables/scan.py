@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Self, TypeVar
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -14,8 +14,8 @@ from ottla.client.registry.client import RegistryClient
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.search.fetching import Ranges
 from ottla.tables.choosing import path_to, with_type
-from ottla.tables.columns import Target, is_open, leaves_of, replaced
-from ottla.tables.decoding import Format
+from ottla.tables.columns import ReadAs, is_open, leaves_of, replaced
+from ottla.tables.decoding import Format, PartDecoder
 from ottla.tables.errors import Path, RecordMismatch, TableError
 from ottla.tables.ranges import RecordChunk, TopicSource, latest_of
 from ottla.tables.readers import FormatReader
@@ -52,8 +52,8 @@ class ScanOptions:
     widens: bool = False
 
 
-class Scan:
-    """Reads the sample when it is made, and the range for each use.
+class TopicScan:
+    """Reads the range again for each use.
 
     Attributes:
         schema: The columns. A field that has had no value yet is null or a struct without fields.
@@ -63,15 +63,21 @@ class Scan:
         unknown_names: The names in the options that no field has.
     """
 
-    def __init__(self, source: TopicSource, ranges: Ranges, options: ScanOptions) -> None:
-        self._source, self.ranges, self.options, self.topic = source, ranges, options, source.topic
-        formats = {"key": options.key_format, "value": options.format}
-        self.decoders, self._has_seen_all = decoders_for(
-            source, ranges, options.sample, formats, options.registry, options.readers
-        )
-        self._is_resolved = self._has_seen_all
+    def __init__(
+        self, source: TopicSource, ranges: Ranges, decoders: Mapping[str, PartDecoder], options: ScanOptions
+    ) -> None:
+        self.source, self.ranges, self.decoders, self.options = source, ranges, decoders, options
+        self.topic = source.topic
+        self._is_resolved = all(decoder.has_seen_all for decoder in decoders.values())
         self._added: dict[str, pa.DataType] = {}
         self._arrange()
+
+    @classmethod
+    def sampled(cls, source: TopicSource, ranges: Ranges, options: ScanOptions) -> Self:
+        """Read the sample."""
+        formats = {"key": options.key_format, "value": options.format}
+        decoders = decoders_for(source, ranges, options.sample, formats, options.registry, options.readers)
+        return cls(source, ranges, decoders, options)
 
     def require_names(self) -> None:
         """Find the fields that the options name. One that has a type but no values is added. Raises `TableError`."""
@@ -94,9 +100,9 @@ class Scan:
         if not widens and (self._is_resolved or not self.open_paths):
             return False
         before = self.schema
-        while not self._has_seen_all:
-            self._has_seen_all = not learn(self._source, [self.ranges], self._in_use)
+        learn(self.source, [self.ranges], [decoder for decoder in self._in_use if not decoder.has_seen_all])
         for decoder in self._in_use:
+            decoder.has_seen_all = True
             decoder.settle(only_open=not widens)
         self._is_resolved = True
         self._arrange()
@@ -143,12 +149,12 @@ class Scan:
         self.schema: pa.Schema = pa.schema(columns | errors)
         self.given_paths = frozenset(given)
 
-        def target(name: str) -> Target:
-            return Target(columns[name], frozenset(path[1:] for path in given if path[0] == name))
+        def target(name: str) -> ReadAs:
+            return ReadAs(columns[name], frozenset(path[1:] for path in given if path[0] == name))
 
         self._targets = {"key": target("_key")} if "_key" in columns else {}
         if chosen := {name: kind for name, kind in columns.items() if name in fields}:
-            whole = Target(pa.struct(chosen), self.given_paths, is_partial=options.columns is not None)
+            whole = ReadAs(pa.struct(chosen), self.given_paths, is_partial=options.columns is not None)
             self._targets["value"] = whole if self.has_fields else target("value")
         learning = [part for part in self._targets if part == "key" or options.schema is None]
         self._in_use = [self.decoders[part] for part in ("key", "value") if part in learning or self.unknown_names]
@@ -164,7 +170,7 @@ class Scan:
 
     def batches(self, *, with_raw_keys: bool = False) -> Iterator[pa.RecordBatch]:
         """Yield the rows. Raises `RecordMismatch`. `with_raw_keys` fills `_raw_key` for all of them."""
-        with closing(self._source.read(self.ranges)) as chunks:
+        with closing(self.source.read(self.ranges)) as chunks:
             for chunk in latest_of(chunks) if self.options.latest else chunks:
                 yield self._batch(chunk, with_raw_keys)
 

@@ -16,11 +16,11 @@ import pyarrow as pa
 from pyarrow import types
 
 from ottla.doubts import doubt
-from ottla.tables.columns import JSON, NO_FIELDS, Target, converted, leaves_of, replaced
+from ottla.tables.columns import JSON, NO_FIELDS, ReadAs, converted, leaves_of, replaced
 from ottla.tables.comparisons import Checks, json_problem
 from ottla.tables.errors import RecordMismatch, TableError
-from ottla.tables.plans import Origin, Use, uses_in
-from ottla.tables.scan import Scan
+from ottla.tables.plans import FieldOrigin, ValueUse, uses_in
+from ottla.tables.scan import TopicScan
 
 BATCH_ROWS: Final = 10_000
 RESULT_BYTES: Final = 8 * 1024 * 1024
@@ -51,7 +51,7 @@ _AS_TEXT: Final = ("uhugeint", "bignum", "bit", "time with time zone", "variant"
 class _Stream:
     """A scan as DuckDB reads it. It keeps the errors, of which DuckDB reports only the text."""
 
-    def __init__(self, scan: Scan, errors: list[Exception]) -> None:
+    def __init__(self, scan: TopicScan, errors: list[Exception]) -> None:
         self._scan, self._errors = scan, errors
         self._kinds = [replaced(kind, {NO_FIELDS: JSON}) for kind in scan.schema.types]
         self.renamed: dict[str, str] = {}
@@ -70,7 +70,7 @@ class _Stream:
             self.was_read = True
             for read in self._scan.batches():
                 columns = zip(read.columns, self._kinds, self.schema.types, strict=True)
-                arrays = [converted(one, Target(kind), {}).view(shown) for one, kind, shown in columns]
+                arrays = [converted(one, ReadAs(kind), {}).view(shown) for one, kind, shown in columns]
                 batch = pa.RecordBatch.from_arrays(arrays, schema=self.schema)
                 self.checks.check(batch)
                 yield batch
@@ -102,7 +102,7 @@ def _for_duckdb(kind: pa.DataType, renamed: dict[str, str]) -> pa.DataType:
 
 @contextmanager
 def query(
-    text: str, open_topic: Callable[[str], Scan], topics: Iterable[str], scratch: str
+    text: str, open_topic: Callable[[str], TopicScan], topics: Iterable[str], scratch: str
 ) -> Iterator[tuple[list[str], Iterator[list[pa.Array]]]]:
     """Run a query to its end, and provide the column names and batches. Raises `TableError`, or the errors of a scan.
 
@@ -112,9 +112,9 @@ def query(
         topics: Names that DuckDB would take for something else, such as `events.json`.
         scratch: A directory for what does not fit into memory.
     """
-    scans: dict[str, Scan] = {}
+    scans: dict[str, TopicScan] = {}
 
-    def scan_of(name: str) -> Scan:
+    def scan_of(name: str) -> TopicScan:
         if name not in scans:
             scans[name] = open_topic(name)
             if scans[name].options.keeps_errors or any(_mentions(text, path[-1]) for path in scans[name].open_paths):
@@ -151,7 +151,7 @@ class _NotBound(Exception):
 class _Attempt:
     """One run of a query, with the columns that the scans have now."""
 
-    def __init__(self, text: str, scan_of: Callable[[str], Scan], scratch: str) -> None:
+    def __init__(self, text: str, scan_of: Callable[[str], TopicScan], scratch: str) -> None:
         self._text, self._scan_of, self._scratch = text, scan_of, scratch
         self._streams: dict[str, _Stream] = {}
         self._errors: list[Exception] = []
@@ -240,10 +240,10 @@ class _Attempt:
         for topic, stream in self._streams.items():
             stream.checks = Checks(topic, stream.schema, [use for use in uses if use[1].table == topic])
         for use, (table, path, is_inside) in uses:
-            if table not in self._streams and use is Use.AS_SCALAR:
+            if table not in self._streams and use is ValueUse.AS_SCALAR:
                 doubt(json_problem(table, path, is_inside=is_inside).partition(", or set --type")[0])
 
-    def _uses(self) -> set[tuple[Use, Origin]] | None:
+    def _uses(self) -> set[tuple[ValueUse, FieldOrigin]] | None:
         """Plan the query on empty tables with the same columns, since DuckDB gives no plan that scans anything else."""
         with closing(self._connect()) as twin, suppress(duckdb.Error):
             files = [name for _, name in _tables_in(twin, self._text) if "." in name and not _is_special_file(name)]

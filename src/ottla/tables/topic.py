@@ -8,6 +8,7 @@ import os
 import secrets
 import shutil
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, Literal, get_args
@@ -17,13 +18,14 @@ import pyarrow as pa
 from ottla.client.cluster import ClusterSettings
 from ottla.client.registry.client import RegistryClient
 from ottla.client.validation import conform, wrong_type
+from ottla.search.fetching import Ranges
 from ottla.tables.choosing import parse_type
-from ottla.tables.columns import JSON, NO_FIELDS, Target, converted, leaves_of, mapped, values_at
+from ottla.tables.columns import JSON, NO_FIELDS, ReadAs, converted, leaves_of, mapped, values_at
 from ottla.tables.comparisons import has_scalars
-from ottla.tables.decoding import Format
+from ottla.tables.decoding import Format, PartDecoder
 from ottla.tables.json_values import python_value
 from ottla.tables.ranges import Bound, TopicSource
-from ottla.tables.scan import Scan, ScanOptions
+from ottla.tables.scan import ScanOptions, TopicScan
 
 METADATA_KEY: Final = "ottla"
 """The entry of a Parquet file's metadata that holds the topic and the offsets."""
@@ -43,11 +45,23 @@ class TopicTable:
         offsets: The range of each partition.
     """
 
-    def __init__(self, scan: Scan, warn: Callable[[str], None] = _log.warning) -> None:
-        self._scan, self._warn = scan, warn
+    def __init__(
+        self,
+        source: TopicSource,
+        ranges: Ranges,
+        decoders: Mapping[str, PartDecoder],
+        *,
+        latest: bool,
+        keeps_errors: bool,
+        options: ScanOptions | None = None,
+        warn: Callable[[str], None] = _log.warning,
+    ) -> None:
+        options = replace(options or ScanOptions(), latest=latest, keeps_errors=keeps_errors)
+        self._scan, self._warn = TopicScan(source, ranges, decoders, options), warn
+        self._scan.require_names()
         self._reported: set[tuple[str, ...]] = set()
-        self.topic = scan.topic
-        self.offsets = {key.partition: offsets for key, offsets in scan.ranges.items()}
+        self.topic = source.topic
+        self.offsets = {key.partition: offsets for key, offsets in ranges.items()}
 
     @property
     def schema(self) -> Any:
@@ -151,7 +165,7 @@ class TopicTable:
         for batch in self._scan.batches(with_raw_keys=with_raw_keys):
             columns = zip(batch.schema.names, batch.columns, strict=True)
             yield pa.record_batch(
-                {name: converted(one, Target(kinds.get(name, one.type)), {}) for name, one in columns}
+                {name: converted(one, ReadAs(kinds.get(name, one.type)), {}) for name, one in columns}
             )
 
     def _mixed_in(self, rows: pa.Table | pa.RecordBatch) -> Iterator[tuple[str, ...]]:
@@ -254,9 +268,21 @@ def read_topic(
         sample=sample,
         keeps_errors=on_error == "column",
     )
-    scan = Scan(source, source.resolve(partitions, start, end), options)
-    scan.require_names()
-    return TopicTable(scan)
+    return table_of(TopicScan.sampled(source, source.resolve(partitions, start, end), options))
+
+
+def table_of(scan: TopicScan, warn: Callable[[str], None] = _log.warning) -> TopicTable:
+    """Return the table for a scan that has only read its sample. Raises `TableError`."""
+    options = scan.options
+    return TopicTable(
+        scan.source,
+        scan.ranges,
+        scan.decoders,
+        latest=options.latest,
+        keeps_errors=options.keeps_errors,
+        options=options,
+        warn=warn,
+    )
 
 
 def _checked_type(name: str, kind: Any) -> pa.DataType:

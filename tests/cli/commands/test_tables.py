@@ -245,7 +245,7 @@ def test_a_missing_library_is_named(ottla, monkeypatch, words):
 
 
 def test_a_signal_during_an_export_leaves_no_file(ottla, monkeypatch, tmp_path):
-    monkeypatch.setattr("ottla.tables.scan.Scan._batch", lambda *_: signal.raise_signal(signal.SIGTERM))
+    monkeypatch.setattr("ottla.tables.scan.TopicScan._batch", lambda *_: signal.raise_signal(signal.SIGTERM))
     handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
     try:
         assert ottla("export", "orders", "o.parquet") == (143, "", "")

@@ -36,15 +36,13 @@ def export(topic: str, file: str, overwrite: bool, as_json: bool, open_topic: Op
         raise click.BadParameter(f"the directory {directory!r} does not exist", param_hint="FILE")
 
     def write() -> int:
-        from ottla.tables.topic import TopicTable
+        from ottla.tables.topic import table_of
 
         if os.path.exists(file) and not overwrite:
             raise Refused(f"{file} exists; add --overwrite to replace it")
         with table_errors(), StopSignals(stop) as signals:
             try:
-                scan = open_topic(topic)
-                scan.require_names()
-                table = TopicTable(scan, lambda problem: warn(f"{problem} (see --type)"))
+                table = table_of(open_topic(topic), lambda problem: warn(f"{problem} (see --type)"))
                 rows = table.to_parquet(file)
             except KeyboardInterrupt:
                 assert signals.exit_code is not None

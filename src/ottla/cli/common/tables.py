@@ -28,9 +28,9 @@ from ottla.errors import UnknownTopicOrPartition
 if TYPE_CHECKING:
     from ottla.client.registry.client import RegistryClient
     from ottla.tables.readers import FormatReader
-    from ottla.tables.scan import Scan
+    from ottla.tables.scan import TopicScan
 
-OpenTopic = Callable[[str], "Scan"]
+OpenTopic = Callable[[str], "TopicScan"]
 
 _FORMAT: Final = click.Choice(["auto", "json", "connect", "registry", "text", "bytes"])
 _ARGUMENTS: Final = ("latest", "format", "key_format", "sample")
@@ -101,7 +101,7 @@ def table_options(command: F) -> F:
     def invoke(*, bootstrap: str, **arguments: Any) -> Any:
         require_tables("pyarrow")
         from ottla.tables.ranges import TopicSource
-        from ottla.tables.scan import Scan, ScanOptions
+        from ottla.tables.scan import ScanOptions, TopicScan
 
         start = position_of(arguments.pop("start"), READ_FROM, "--from")
         end = position_of(arguments.pop("end"), READ_UNTIL, "--until")
@@ -119,10 +119,10 @@ def table_options(command: F) -> F:
         if (proto := arguments.pop("proto")) is not None:
             options = replace(options, readers=_proto_readers(proto, options.format, options.key_format))
 
-        def open_topic(topic: str) -> Scan:
+        def open_topic(topic: str) -> TopicScan:
             source = TopicSource(bootstrap, topic, settings, not arguments["quiet"])
             try:
-                return Scan(source, source.resolve(partitions, start, end), options)
+                return TopicScan.sampled(source, source.resolve(partitions, start, end), options)
             except UnknownTopicOrPartition as error:
                 raise error if "has no partition" in str(error) else no_topic(topic) from None
 
