@@ -6,6 +6,7 @@ import socket
 import sys
 from base64 import b64encode
 
+import httpx
 import pytest
 
 from ottla.client import sync
@@ -98,6 +99,28 @@ def test_a_silent_address_does_not_hide_the_others_of_its_host(monkeypatch):
     with scripted_registry(SUBJECTS) as server, socket.create_server(("127.0.0.2", server.server_port)):
         registry = client(f"http://localhost:{server.server_port}", request_timeout_ms=1000, max_retries=9)
         assert asyncio.run(registry.subjects()) == ["a", "b"]
+
+
+def test_the_client_works_without_the_private_attributes_of_httpx(monkeypatch):
+    class PublicClient:
+        def __init__(self, **options):
+            self.real = real_class(**options)
+
+        def __getattr__(self, name):
+            if name.startswith("_"):
+                raise AttributeError(name)
+            return getattr(self.real, name)
+
+        async def __aenter__(self):
+            return self
+
+        async def __aexit__(self, *_):
+            await self.aclose()
+
+    real_class = httpx.AsyncClient
+    monkeypatch.setattr(httpx, "AsyncClient", PublicClient)
+    with scripted_registry(SUBJECTS) as server:
+        assert asyncio.run(client(server.url).subjects()) == ["a", "b"]
 
 
 def test_an_outage_names_each_url_and_its_cause():

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import cached_property
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Any, Final, cast
 from urllib.parse import urlsplit
 
 import httpcore
@@ -156,9 +156,11 @@ class Transport:
             client = await in_thread(lambda: httpx.AsyncClient(verify=self._tls, timeout=None, trust_env=not is_local))
         except (ValueError, ImportError, httpx.InvalidURL):  # their messages may quote the proxy's password
             raise RegistryError("the proxy in HTTP_PROXY, HTTPS_PROXY or ALL_PROXY is not supported") from None
-        for transport in (client._transport, *client._mounts.values()):  # httpx has no option for this
-            if (pool := getattr(transport, "_pool", None)) is not None:
-                pool._network_backend = self._network
+        # httpx has no option for this, and a transport of our own would ignore the proxy variables. If a later version
+        # renames these private attributes, it opens its sockets itself.
+        for transport in (getattr(client, "_transport", None), *getattr(client, "_mounts", {}).values()):
+            if hasattr(pool := getattr(transport, "_pool", None), "_network_backend"):
+                cast(Any, pool)._network_backend = self._network
         return client
 
     @cached_property
