@@ -339,7 +339,10 @@ def mark_process() -> ProcessMarker:
             page = mmap.mmap(-1, 1, flags=mmap.MAP_PRIVATE)
             page.madvise(_MADV_WIPEONFORK)
             page[0] = 1
-            return page
+            try:
+                page.madvise(-1)  # an emulator that accepts invalid advice, as QEMU may, has ignored the valid one too
+            except OSError:
+                return page
     return _PidMarker()
 
 

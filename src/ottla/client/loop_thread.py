@@ -330,4 +330,15 @@ def shared_loop() -> LoopThread:
                 _loops.append(LoopThread())
         finally:
             _lock.release()
+        _warn_in_uwsgi_master()  # only now, because a log handler may use a client
     return _loops[-1]
+
+
+def _warn_in_uwsgi_master() -> None:
+    """uWSGI forks without holding the GIL. If the loop's thread holds it just then, the worker waits for it forever."""
+    uwsgi: Any = sys.modules.get("uwsgi")
+    if hasattr(uwsgi, "masterpid") and uwsgi.masterpid() == _getpid() and "py-call-uwsgi-fork-hooks" not in uwsgi.opt:
+        _log.warning(
+            "a blocking client has started a thread in uWSGI's master process, so a new worker may hang; "
+            "run uWSGI with --lazy-apps, or create clients on first use instead of at import"
+        )

@@ -1,6 +1,7 @@
 """`enqueue` on the blocking producer: order, errors, a full buffer, transactions, and unclosed clients."""
 
 import gc
+import os
 import subprocess
 import sys
 import threading
@@ -9,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from ottla.client import ClusterSettings, Delivery, ProducerSettings, sync
+from ottla.client import ClusterSettings, Delivery, ProducerSettings, loop_thread, sync
 from ottla.client.errors import BufferFull, ClientClosed, DeliveryExpired, TransactionAborted
 from ottla.client.serializers import serialize_json
 from ottla.errors import InvalidTopicException, MessageTooLarge, UnknownTopicOrPartition
@@ -270,6 +271,11 @@ if sys.argv[2] == "pid":
     def refuse(*_, **__):
         raise OSError
     mmap.mmap = refuse
+elif sys.argv[2] == "emulator":
+    class Page(mmap.mmap):
+        def madvise(self, advice):
+            pass
+    mmap.mmap = Page
 producer = sync.Producer(sys.argv[1])
 is_held, may_continue = threading.Event(), threading.Event()
 producer._loop._loop.call_soon_threadsafe(lambda: (is_held.set(), may_continue.wait()))
@@ -289,13 +295,26 @@ may_continue.set()
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs fork, and tests a feature of Linux")
-@pytest.mark.parametrize("marker", ["page", "pid"])
+@pytest.mark.parametrize("marker", ["page", "pid", "emulator"])
 def test_a_child_that_was_forked_without_the_hooks_of_python_cannot_enqueue(broker, marker):
     command = [sys.executable, "-c", FORKED_IN_C, broker.address, marker]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
     assert "create a new client after a fork" in done.stdout
     assert not done.stderr
     assert values(broker) == [b"parent"]
+
+
+@pytest.mark.parametrize(
+    ("is_master", "options", "warnings"),
+    [(True, {}, 1), (False, {"lazy-apps": True}, 0), (True, {"py-call-uwsgi-fork-hooks": True}, 0)],
+)
+def test_a_thread_in_the_master_of_uwsgi_causes_a_warning(monkeypatch, caplog, is_master, options, warnings):
+    uwsgi = SimpleNamespace(masterpid=os.getpid if is_master else os.getppid, opt=options)
+    monkeypatch.setitem(sys.modules, "uwsgi", uwsgi)
+    monkeypatch.setattr(loop_thread, "_loops", [])
+    monkeypatch.setattr(loop_thread, "LoopThread", lambda: SimpleNamespace(is_alive=True))
+    assert loop_thread.shared_loop() is loop_thread.shared_loop()
+    assert caplog.text.count("--lazy-apps") == warnings
 
 
 def test_a_delivery_is_not_done_if_the_loop_splits_its_batch_during_the_check():
