@@ -8,6 +8,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack
 from functools import partial
+from itertools import product
 from types import SimpleNamespace
 
 import pytest
@@ -17,6 +18,8 @@ from ottla.client import (
     Admin,
     ClusterSettings,
     ConnectionSettings,
+    Consumer,
+    IsolationLevel,
     Producer,
     ProducerSettings,
     ShareConsumer,
@@ -24,6 +27,7 @@ from ottla.client import (
     sync,
 )
 from ottla.client.admin import ConfigResource, MemberDescription, NewTopic, QuotaEntity, ResourceType, ScramMechanism
+from ottla.client.admin.quorum import UpgradeType
 from ottla.client.errors import (
     BufferFull,
     ClusterUnreachable,
@@ -335,6 +339,56 @@ async def test_a_commit_that_ran_out_of_time_can_be_repeated(script):
         assert (await it.partitions_of("t"), it.delivered_count) == ([T0], 2)
 
 
+@pytest.mark.parametrize("transaction_version", [0, 2])
+@staged
+async def test_a_transaction_that_is_cut_off_at_any_request_is_stored_once_or_not_at_all(script, transaction_version):
+    network, expected = script.stage.network, []
+
+    def cut_off(key, fault, socket, api_key):
+        if api_key == key and fault == "delayed":
+            network.unreachable = [script]
+        elif api_key == key and fault == "response lost":
+            socket.is_forgotten = True
+            network.forgotten.append(socket)
+        return api_key == key and fault == "request lost"
+
+    await script.fill("t", 0)
+    async with Admin(PLAIN_ADDRESS) as operator:
+        if transaction_version < 2:
+            levels = {"transaction.version": transaction_version}
+            assert not any((await operator.quorum.update_features(levels, UpgradeType.SAFE_DOWNGRADE)).values())
+    endings = [("commit", "commit"), ("commit", "abort"), ("abort", "abort"), ("abort", "begin")]
+    faults = ["delayed", "response lost", "request lost"]
+    settings = ProducerSettings(transactional_id="x")
+    async with Producer(PLAIN_ADDRESS, settings=settings, cluster=LIMITED, clock=script.loop) as it:
+        assert it._transactions._uses_kip_890 == (transaction_version == 2)
+        for key, fault, (first, second) in product([ApiKey.PRODUCE, ApiKey.END_TXN], faults, endings):
+            value = f"{key.name}, {fault}, {first}, {second}".encode()
+            await it.begin_transaction()
+            await it.send_and_wait("t", value)
+            network.is_silent = partial(cut_off, key, fault)
+            await it.send("t", value)
+            await asyncio.sleep(1)
+            with pytest.raises((ConnectionLost, CommitOutcomeUnknown)) as raised:
+                await getattr(it, f"{first}_transaction")()
+            network.heal()
+            if raised.type is CommitOutcomeUnknown:
+                with pytest.raises(RuntimeError, match="unknown"):
+                    await it.abort_transaction()
+                second = "commit"  # noqa: PLW2901
+            await getattr(it, f"{second}_transaction")()
+            if second != "begin":
+                await it.begin_transaction()
+            await it.send("t", b"next")
+            await it.commit_transaction()
+            expected += [value, value, b"next"] if second == "commit" else [b"next"]
+    await asyncio.sleep(1)  # the last marker follows the response
+    committed = IsolationLevel.READ_COMMITTED
+    async with Consumer(PLAIN_ADDRESS, auto_offset_reset="earliest", isolation_level=committed) as reader:
+        await reader.assign([T0])
+        assert [record.value async for record in reader.records(until_end=True)] == expected
+
+
 @pytest.mark.parametrize(
     ("settings", "seconds"),
     [
@@ -342,6 +396,8 @@ async def test_a_commit_that_ran_out_of_time_can_be_repeated(script):
         ({"api_timeout_ms": 1, "min_call_timeout_ms": 20_000}, 20),
         ({"api_timeout_ms": 0}, 30),
         ({}, 61),
+        ({"connection": ConnectionSettings(request_timeout_ms=300_000)}, 300),
+        ({"connection": ConnectionSettings(request_timeout_ms=300_000), "api_timeout_ms": 9_000}, 10),
     ],
 )
 @staged

@@ -45,7 +45,6 @@ from ottla.protocol.messages.metadata import (
 from ottla.protocol.primitives import EncodeError
 
 M = TypeVar("M", bound=Message)
-T = TypeVar("T")
 
 MAX_STRING_BYTES: Final = 32_767
 MIN_REFRESH_MS: Final = 100

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.client.connection import ConnectionSettings
 from ottla.client.validation import NON_NEGATIVE, check_settings
-from ottla.protocol.codec import Message
 
-M = TypeVar("M", bound=Message)
-T = TypeVar("T")
-
+DEFAULT_API_TIMEOUT_MS: Final = 60_000
 MIN_CALL_TIMEOUT_MS: Final = 5_000
 TOOL_CALL_TIMEOUT_MS: Final = 120_000
 """`min_call_timeout_ms` in Ottla's tools. They retry only briefly, but a broker may be slow to create a large topic."""
@@ -29,15 +26,16 @@ class ClusterSettings:
         reconnect_backoff_max_ms: The longest delay between reconnects.
         metadata_max_age_ms: The interval of periodic metadata refreshes.
         metadata_recovery_rebootstrap_trigger_ms: Bootstrap again after this long without a Metadata response.
-        api_timeout_ms: How long a call retries (Kafka's default.api.timeout.ms). One that is still waiting a second
-            later raises `ConnectionLost`. With 0, a call makes one attempt, within the connection's timeouts.
+        api_timeout_ms: How long a call retries (Kafka's default.api.timeout.ms). A call that still waits for a
+            response a second later raises `ConnectionLost`. The default does not cut a longer `request_timeout_ms`
+            short. With 0, a call makes one attempt, within the connection's timeouts.
         allow_auto_create_topics: Whether looking up a missing topic may create it. By default only a producer does.
         failover_timeout_ms: Replaces a shorter `api_timeout_ms` in a cluster of several brokers, where another broker
             may take over. Not a Kafka setting.
         use_bootstrap_address: If the cluster has a single broker, ignore the address that it advertises and keep using
             the bootstrap address, as a forwarded or remapped port requires. Not a Kafka setting.
-        min_call_timeout_ms: How long a call waits for a response at least, so that a short `api_timeout_ms` only
-            limits the retries. Not a Kafka setting.
+        min_call_timeout_ms: The least time for which a call waits for a response. A shorter `api_timeout_ms` limits
+            only the retries. Not a Kafka setting.
     """
 
     connection: ConnectionSettings = field(default_factory=ConnectionSettings)
@@ -47,7 +45,7 @@ class ClusterSettings:
     reconnect_backoff_max_ms: int = 1_000
     metadata_max_age_ms: int = 300_000
     metadata_recovery_rebootstrap_trigger_ms: int = 300_000
-    api_timeout_ms: int = 60_000
+    api_timeout_ms: int = DEFAULT_API_TIMEOUT_MS
     allow_auto_create_topics: bool | None = None
     failover_timeout_ms: int = 0
     use_bootstrap_address: bool = False

@@ -17,23 +17,16 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
 from typing import Any, Final, TypeVar
 
-from ottla.client.cluster_settings import ClusterSettings
+from ottla.client.cluster_settings import DEFAULT_API_TIMEOUT_MS, ClusterSettings
 from ottla.client.connection import Connection, ConnectionSettings, Dialer, ExpectedBroker, format_address
 from ottla.client.countdown import Countdown
 from ottla.client.errors import ClientClosed, ClusterUnreachable, ConnectionLost
 from ottla.client.logs import client_logger
 from ottla.client.loop_guard import LoopGuard
-from ottla.client.metadata import (
-    BrokerAddress,
-    parse_bootstrap,
-)
+from ottla.client.metadata import BrokerAddress, parse_bootstrap
 from ottla.client.retry import REFUSED_LOGIN, Backoff
 from ottla.config.values import ConfigError
-from ottla.errors import (
-    KafkaError,
-    LeaderNotAvailable,
-    NetworkException,
-)
+from ottla.errors import KafkaError, LeaderNotAvailable, NetworkException
 
 T = TypeVar("T")
 
@@ -333,14 +326,17 @@ class ConnectionPool:
         """How long a call may take if the cluster does not respond."""
         if not self.api_timeout_ms:  # a single attempt, in which the connection limits each wait
             return math.inf
-        return max(self.api_timeout_ms / 1000 + GRACE_SECONDS, self.settings.min_call_timeout_ms / 1000)
+        least_ms = self.settings.min_call_timeout_ms
+        if self.settings.api_timeout_ms == DEFAULT_API_TIMEOUT_MS:  # as in Java, it yields to a longer request timeout
+            least_ms = max(least_ms, self.settings.connection.request_timeout_ms)
+        return max(self.api_timeout_ms / 1000 + GRACE_SECONDS, least_ms / 1000)
 
     @asynccontextmanager
     async def time_limit(self, seconds: float | None = None) -> AsyncIterator[float]:
         """Interrupt a call with `ConnectionLost` after `seconds`, by default `call_seconds`, whatever it waits for.
 
-        Every loop that retries a request runs in such a block, which gives it its `deadline`. That alone would be
-        checked only between attempts, and against a silent broker each of those lasts a request timeout.
+        Every loop that retries a request runs in such a block, which yields the deadline for its retries. A deadline
+        alone is not enough: it is checked between attempts, and an attempt may last a whole request timeout.
         """
         seconds = self.call_seconds if seconds is None else seconds
         if math.isinf(seconds):
