@@ -22,6 +22,8 @@ def test_create_configure_grow_and_delete_a_topic(page, console, admin, topic):
     expect(page.get_by_text("No records")).to_be_visible()
     follow(page, "Settings")
     follow(page, "Edit retention.ms")
+    submit(page, "Change setting", {"retention.ms": "7200"})
+    expect(page.get_by_label("Continue anyway")).to_be_visible()
     submit(page, "Change setting", {"retention.ms": "7200000"})
     follow(page, "Add partitions")
     submit(page, "Add partitions")
