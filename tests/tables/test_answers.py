@@ -100,7 +100,9 @@ def test_generated_queries_agree_with_python_or_name_the_field(ask, seed):
     shape, x, source = PLACES[seed % len(PLACES)]
     topic = hidden(texts, usual, shape)
     values = [json.loads(text, parse_float=Decimal) for text in texts + [usual] * 20 if text != "null"]
-    if len({isinstance(value, str) for value in values}) == 2 or NUMBERS[-1] in makers:
+    parts = [f"{Decimal(value):f}".lstrip("-").partition(".") for value in values if not isinstance(value, str)]
+    digits = sum(max((len(part[side]) for part in parts), default=0) for side in (0, 2))
+    if 0 < len(parts) < len(values) or digits > 38:
         for question in (f"max({x})", f"count(*) filter ({x} > 9)", f"list({x} order by {x})", f"sum({x})"):
             with pytest.raises(TableError, match=r"the field '([ab.]*x|value)' of 't' is JSON.*try_cast"):
                 ask(topic, f"select {question} from {source}")
