@@ -119,6 +119,18 @@ async def test_a_topic_that_is_deleted_and_recreated_meanwhile_is_copied_as_it_w
     assert not [path for path in world.machine.disk.contents() if "-delete/" in path]
 
 
+@simulated(BUSY)
+async def test_a_log_without_a_topic_may_be_replaced_meanwhile(world, client):
+    await world.machine.stop()
+    world.machine.disk.make_directory("/data/t-0")
+    world.machine.disk.write("/data/t-0/partition.metadata", b"version: 0\ntopic_id: " + b"B" * 21 + b"A")
+    await world.machine.start()
+    backup, task = await paused(world)
+    await fill(client)
+    await task
+    assert not [path for path in backup.files.backup_disk.contents() if "/t-0/" in path]
+
+
 @simulated({**BUSY, "log.dirs": "/data,/more"})
 async def test_a_move_completes_after_the_backup(world, client):
     partition = await fill(client)

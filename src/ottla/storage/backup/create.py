@@ -203,7 +203,8 @@ class BackupWriter:
             is_there = self._files.exists(path) and read_topic_id(self._files, path) == topic_id
             if not is_there and partition != METADATA_PARTITION:
                 self._forget(target)
-                yield from self._copy_log(log, directory.discarded_path(partition, topic_id, DELETE_SUFFIX), target)
+                if not log.is_stray:  # that one was set aside for a new topic, like others that a backup leaves out
+                    yield from self._copy_log(log, directory.discarded_path(partition, topic_id, DELETE_SUFFIX), target)
             elif missing is not None:
                 raise missing
 

@@ -19,7 +19,7 @@ from ottla.storage.logdir.checkpoint_files import format_offsets
 from ottla.storage.logdir.directory import FUTURE_SUFFIX, JAFKA_SUFFIX, LocalLogDirectory
 from ottla.storage.logdir.metadata_progress import CUT_MARKER
 from ottla.storage.manager import LogManager
-from ottla.storage.partitions.location import PartitionLocation, collect_checkpoints
+from ottla.storage.partitions.location import Ownership, PartitionLocation, collect_checkpoints
 
 _LEFT_OUT: Final = (".deleted", ".cleaned", ".tmp", "resume-points", "recovery-point", "flush-failed")
 """Obsolete and unfinished files, and those that describe the broker's own disk."""
@@ -42,9 +42,11 @@ class LogCut(NamedTuple):
     """In hexadecimal, as in `partition.metadata`; zeros without that file."""
     end_offset: int
     """-1 if the log is not open."""
-    is_created: bool
     is_offline: bool
     files: LogFiles
+    is_created: bool = True
+    is_stray: bool = False
+    """True if the metadata has no such partition."""
 
 
 class DirectoryCut(NamedTuple):
@@ -111,23 +113,21 @@ def take_cut(
     in_jafka = {log.partition for log_format in manager.formats.loaded() for log in log_format.opened()}
     cuts = {directory: DirectoryCut([], {}) for directory in manager.all_directories}
 
-    def describe(partition: TopicPartition, topic_id: TopicId, files: LogFiles, is_created: bool = True) -> LogCut:
-        if (log := opened.get(partition)) is not None:
-            files = files._replace(segments=[(segment.base_offset, segment.size_bytes) for segment in log.segments])
-        is_offline = partition in offline if log is None else log.failure is not None
-        return LogCut(
-            *partition, topic_id.hex(), -1 if log is None else log.log_end_offset, is_created, is_offline, files
-        )
+    def describe(partition: TopicPartition, topic_id: TopicId, files: LogFiles) -> LogCut:
+        if (log := opened.get(partition)) is None:
+            return LogCut(*partition, topic_id.hex(), -1, partition in offline, files)
+        files = files._replace(segments=[(segment.base_offset, segment.size_bytes) for segment in log.segments])
+        return LogCut(*partition, topic_id.hex(), log.log_end_offset, log.failure is not None, files)
 
     cuts[home].logs.append(describe(METADATA_PARTITION, METADATA_TOPIC_ID, _NO_FILES))
-    for partition, location in locations.items():
-        if location.removal is None:
-            files = scans.get(location, _NO_FILES)
-            if partition in in_jafka:
-                files = _scan(filesystem, location.directory.partition_path(partition), partition in opened)
-            topic_id = location.topic_id if location.is_id_stored else ZERO_TOPIC_ID
-            cuts[location.directory].logs.append(describe(partition, topic_id, files, location.is_created))
     served = {partition: location for partition, location in locations.items() if location.removal is None}
+    for partition, location in served.items():
+        files = scans.get(location, _NO_FILES)
+        if partition in in_jafka:
+            files = _scan(filesystem, location.directory.partition_path(partition), partition in opened)
+        cut = describe(partition, location.topic_id if location.is_id_stored else ZERO_TOPIC_ID, files)
+        is_stray = location.ownership is Ownership.STRAY
+        cuts[location.directory].logs.append(cut._replace(is_created=location.is_created, is_stray=is_stray))
     for checkpoint in collect_checkpoints(manager.directories, served, opened, lambda _: None):
         cuts[checkpoint.directory].texts[checkpoint.name] = format_offsets(checkpoint.offsets)
     return {directory_key(directory): cut for directory, cut in cuts.items()}

@@ -60,7 +60,7 @@ class HoldRequest:
             raise BackupError(f"another backup of {self._home} is running; wait for it, or stop it")
         answer = yield from self._ask("begin")
         return {
-            key: DirectoryCut([LogCut._make([*fields, LogFiles(*files)]) for *fields, files in logs], texts)
+            key: DirectoryCut([log._replace(files=LogFiles(*log.files)) for log in map(LogCut._make, logs)], texts)
             for key, (logs, texts) in answer["cut"].items()
         }, answer["time_ms"]
 
