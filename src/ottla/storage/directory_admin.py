@@ -55,7 +55,7 @@ class DirectoryAdmin:
             self._registry.prefer(partition, directory)
             return
         if self._moves.destination_of(partition) is None:
-            check_movable(partition, self._file_names(partition))
+            check_movable(partition, self._registry.location(partition).config, self._file_names(partition))
             source = self._registry.location(partition).directory
             if source is not directory and os.path.ismount(source.partition_path(partition)):
                 raise KafkaStorageError(f"{partition} cannot be moved: its directory is a mount point")

@@ -113,7 +113,7 @@ def segment_suffix(config: LogConfig) -> str:
     return JAFKA_SUFFIX if config.is_jafka else LOG_SUFFIX
 
 
-def check_movable(partition: TopicPartition, file_names: Sequence[str]) -> None:
-    """Raise `KafkaStorageError` if a partition has files that a move between log directories would not copy."""
-    if file_offsets(file_names, JAFKA_SUFFIX):
+def check_movable(partition: TopicPartition, config: LogConfig, file_names: Sequence[str]) -> None:
+    """Raise `KafkaStorageError` if a partition has, or will get, files that a move would not copy."""
+    if config.is_jafka or file_offsets(file_names, JAFKA_SUFFIX):
         raise KafkaStorageError(f"{partition} has Jafka's files, which cannot be moved to another log directory.")

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from ottla.errors import KafkaStorageError
 from ottla.storage.backup import files, responder
 from ottla.storage.backup.files import BackupError
 from ottla.storage.backup.manifest import read_manifest
@@ -129,6 +130,16 @@ async def test_a_log_without_a_topic_may_be_replaced_meanwhile(world, client):
     await fill(client)
     await task
     assert not [path for path in backup.files.backup_disk.contents() if "/t-0/" in path]
+
+
+@simulated({**BUSY, "log.dirs": "/data,/more"})
+async def test_a_topic_in_jafkas_format_cannot_begin_a_move_before_its_first_record(world, client):
+    """The move would copy none of the records that arrive while it waits, and then delete them."""
+    await asyncio.sleep(0.5)  # between two runs of retention, which would create its files
+    partition = await fill(client, settings=JAFKA, count=0)
+    assert not segments(world)
+    with pytest.raises(KafkaStorageError):
+        await client.move(partition, "/more")
 
 
 @simulated({**BUSY, "log.dirs": "/data,/more"})
