@@ -31,6 +31,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} problems of kind {{ $labels.kind }}; see its log."
+      # No `for`: a hang has already lasted past its limit, and one that comes and goes would never reach it.
+      - alert: OttlaOperationHung
+        expr: max by (instance) (max_over_time(ottla_problems{kind="hang"}[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A disk or another operation of {{ $labels.instance }} has hung in the last 15 minutes; see its log."
       - alert: OttlaStorageErrors
         expr: sum by (instance) (rate(ottla_request_errors_total{error="KAFKA_STORAGE_ERROR"}[5m])) > 0
         for: 2m

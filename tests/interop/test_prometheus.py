@@ -2,6 +2,7 @@
 
 import json
 import re
+import subprocess
 import time
 from dataclasses import replace
 from urllib.parse import urlencode
@@ -73,7 +74,8 @@ def prometheus(tmp_path):
 
 def test_every_query_finds_data_and_the_right_alerts_start(prometheus):
     (group,) = wait_until(lambda: prometheus("rules")["groups"])
-    without_thresholds = [re.sub(r" (==|<|>) [\d.]+$", "", rule["query"]) for rule in group["rules"]]
+    rules = [rule for rule in group["rules"] if rule["name"] != "OttlaOperationHung"]  # nothing hangs here
+    without_thresholds = [re.sub(r" (==|<|>) [\d.]+$", "", rule["query"]) for rule in rules]
     panels = json.loads((CONTRIB / "grafana-dashboard.json").read_text())["panels"]
     charted = [target["expr"] for panel in panels for target in panel["targets"]]
     for template in without_thresholds + charted:
@@ -91,3 +93,16 @@ def test_every_query_finds_data_and_the_right_alerts_start(prometheus):
     )
     assert active()["OttlaConsumerBehind"]["summary"].startswith("late is 1h")
     assert not {"OttlaTransactionHanging", "OttlaCertificateExpiring", "OttlaTransactionStuck"} & active().keys()
+
+
+def test_a_hang_that_comes_and_goes_raises_an_alert(tmp_path):
+    """Each hang is too short for the alerts about outages and problems, and they are too rare to count as flapping."""
+    series = {"series": 'ottla_problems{instance="b",kind="hang",severity="outage"}', "values": "_ 1 stale _x7 1 stale"}
+    query = 'count(ALERTS{alertstate="firing"})'
+    checks = [
+        {"expr": query, "eval_time": f"{minute}m", "exp_samples": [{"value": 1}] if is_firing else []}
+        for minute, is_firing in {0: False, 1: True, 9: True, 20: True, 30: False}.items()
+    ]
+    case = {"interval": "1m", "input_series": [series], "promql_expr_test": checks}
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": [str(CONTRIB / "alerts.yml")], "tests": [case]}))
+    subprocess.run(["promtool", "test", "rules", tmp_path / "test.yml"], check=True, timeout=120)
