@@ -1,15 +1,19 @@
 """What `ottla serve` does about a blocked event loop, a shutdown that hangs and a log that nobody reads."""
 
+import asyncio
 import re
 import socket
 import subprocess
 import sys
 import textwrap
 import threading
+import time
 from contextlib import suppress
+from types import SimpleNamespace
 
-from ottla.cli.watchdog import WatchedExecutor
-from ottla.waits import Waits
+from ottla.cli import watchdog
+from ottla.cli.watchdog import LoopWatchdog, WatchedExecutor
+from ottla.waits import AWAITED_SECONDS, Waits
 from tests.support.polling import wait_until
 from tests.support.process import READY, TERM, command, launched, serving
 
@@ -46,6 +50,36 @@ def test_a_shutdown_that_waits_for_a_hung_thread_ends_with_1_and_says_why(tmp_pa
     with serving(command(tmp_path, program=program)) as broker:
         assert broker.stop() == 1
         assert re.search(r"ottla: the shutdown is incomplete, because .* does not finish", broker.output)
+
+
+def test_a_long_step_of_a_shutdown_is_not_abandoned_where_threads_have_no_cpu_clock(monkeypatch):
+    reasons, ticks = [], []
+    monkeypatch.setattr(watchdog, "TICK_SECONDS", 0.001)
+    monkeypatch.setattr(watchdog, "SHUTDOWN_SECONDS", 0)
+    waits = Waits()
+    without_clock = SimpleNamespace(begin_on_thread=waits.begin, tick=waits.tick, overdue=waits.overdue)
+    monkeypatch.setattr(watchdog, "Health", lambda: SimpleNamespace(waits=without_clock, check_waits=lambda: None))
+    monkeypatch.setattr(time, "process_time", lambda: len(ticks))
+
+    async def stop_slowly():
+        LoopWatchdog(Waits(), lambda: not ticks.append(None), reasons.append)
+        wait_until(lambda: len(ticks) > 2 * AWAITED_SECONDS)
+
+    asyncio.run(stop_slowly())
+    assert not reasons
+
+
+def test_the_watchdog_ends_with_its_loop(monkeypatch):
+    """Otherwise it would take the closed loop for a blocked one, and end a program that has called `main`."""
+    monkeypatch.setattr(watchdog, "TICK_SECONDS", 0.001)
+
+    async def start():
+        before = set(threading.enumerate())
+        LoopWatchdog(Waits(), lambda: False, print)
+        return [thread for thread in set(threading.enumerate()) - before if thread.name == "ottla-watchdog"]
+
+    (thread,) = asyncio.run(start())
+    wait_until(lambda: not thread.is_alive())
 
 
 def test_work_of_the_default_executor_is_tracked():

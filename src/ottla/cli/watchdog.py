@@ -20,6 +20,8 @@ from ottla.waits import TICK_SECONDS, Waits
 
 SHUTDOWN_SECONDS: Final = 30
 """From this age on, a shutdown is abandoned if an operation is overdue. One that makes progress may take any time."""
+PROGRESS_CPU_SECONDS: Final = 0.1
+"""Where only the whole process's CPU time is known, the amount that shows progress. The watchdog uses far less."""
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -28,16 +30,19 @@ _log = logging.getLogger("ottla")
 
 
 class LoopWatchdog:
-    """A thread for the rest of the process. Create it on the event loop."""
+    """A thread that runs until the event loop is closed. Create it on that loop."""
 
     def __init__(self, waits: Waits, is_stopping: Callable[[], bool], give_up: Callable[[str], object]) -> None:
         """`waits` are the broker's. `give_up` must end the process, for the reason that it gets."""
         self._waits = waits
         self._is_stopping = is_stopping
         self._give_up = give_up
+        self._loop = asyncio.get_running_loop()
         self._loop_thread = get_ident()
         self._health = Health()  # the broker's is for its loop only
         self._loop_wait = self._health.waits.begin_on_thread("a system call of the event loop", is_awaited=True)
+        if self._loop_wait.cpu_clock is None:  # closing thousands of logs is one long step, and must count as progress
+            self._loop_wait.cpu_clock = lambda: time.process_time() // PROGRESS_CPU_SECONDS
         self._stopping_seconds = 0
         self._note_progress()
         Thread(target=self._run, name="ottla-watchdog", daemon=True).start()
@@ -45,16 +50,15 @@ class LoopWatchdog:
     def _note_progress(self) -> None:
         self._loop_wait.note_progress()
         self._loop_wait.on_overdue = self._log_position
-        asyncio.get_running_loop().call_later(TICK_SECONDS, self._note_progress)
+        self._loop.call_later(TICK_SECONDS, self._note_progress)
 
     def _log_position(self) -> None:
         frame = sys._current_frames()[self._loop_thread]
         where = f"{frame.f_code.co_filename}:{frame.f_lineno}"
-        _log.error("no request or probe is served until it does; check the disks", extra={"in": where})
+        _log.error("no request or probe is served until that call returns; check the disks", extra={"in": where})
 
     def _run(self) -> None:
-        while True:
-            time.sleep(TICK_SECONDS)
+        while not self._loop.is_closed():
             self._health.waits.tick()
             self._health.check_waits()
             self._stopping_seconds += TICK_SECONDS * self._is_stopping()
@@ -62,6 +66,7 @@ class LoopWatchdog:
                 for wait in (*self._waits.overdue(), *self._health.waits.overdue()):
                     if wait.what != WRITING:
                         self._give_up(f"the shutdown is incomplete, because {wait.what} does not finish")
+            time.sleep(TICK_SECONDS)
 
 
 class WatchedExecutor(ThreadPoolExecutor):
