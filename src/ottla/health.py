@@ -42,7 +42,8 @@ class ProblemKind(StrEnum):
     FLUSH = "flush"
     """Outage: a flush cannot open a file. Only a warning if no request waits for flushes of that partition."""
     FSYNC = "fsync"
-    """Outage: a partition is read-only after a failed fsync. Ends with a restart."""
+    """Outage: a partition is read-only after a failed fsync, or because its active segment was removed, replaced or
+    truncated. Ends with a restart."""
     FSYNC_MARKER = "fsync-marker"
     """Warning: a failed fsync could not be recorded, so reboot the machine before restarting the broker."""
     JOURNAL = "journal"

@@ -12,6 +12,7 @@ from ottla.errors import KafkaStorageError
 from ottla.health import ProblemKind
 from ottla.model import TopicPartition
 from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
+from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
 from ottla.server import Server, StartError
 from ottla.storage import directory_watch
 from ottla.storage.fs.files import LocalFileSystem
@@ -139,6 +140,55 @@ def test_the_loss_of_a_separate_metadata_directory_ends_the_broker(tmp_path):
         async with serving(tmp_path / "data", **{"metadata.log.dir": str(tmp_path / "metadata")}) as (server, _):
             shutil.rmtree(tmp_path / "metadata")
             await until(server.failure.done)
+
+    asyncio.run(scenario())
+
+
+SEGMENT_LOSSES = {
+    "partition removed": lambda segment: shutil.rmtree(segment.parent),
+    "partition renamed": lambda segment: segment.parent.rename(segment.parent.with_name("old")),
+    "segment removed": lambda segment: segment.unlink(),
+    "segment emptied": lambda segment: os.truncate(segment, 0),
+    "segment replaced by a copy": lambda segment: os.replace(shutil.copy(segment, f"{segment}.copy"), segment),
+}
+
+
+@pytest.mark.parametrize("loss", SEGMENT_LOSSES)
+@pytest.mark.usefixtures("frequent_checks")
+def test_a_partition_that_lost_its_active_segment_takes_no_writes(tmp_path, monkeypatch, loss):
+    monkeypatch.setattr(directory_watch, "LOGS_PER_CHECK", 1)
+
+    async def scenario():
+        async with serving(tmp_path) as (server, broker):
+            await broker.create("t", partitions=3)
+            for partition in range(3):
+                await broker.append("t", b"before", partition=partition)
+            await settle(server)
+            segment = tmp_path / f"t-1/{0:020}.log"
+            SEGMENT_LOSSES[loss](segment)
+            await broker.produce("t", batch(b"after"), partition=1)  # a copy lacks nothing until then
+            await until(server.readiness_problems)
+            assert f"{segment} was removed, replaced or truncated" in server.readiness_problems()[0]
+            assert [await is_refused(broker, "t", partition) for partition in range(3)] == [False, True, False]
+            await broker.request(DeleteTopicsRequest(topic_names=["t"], timeout_ms=60_000), 5)
+            await until(lambda: not server.readiness_problems())
+
+    asyncio.run(scenario())
+
+
+def test_the_brokers_own_changes_are_no_loss_of_a_segment(tmp_path, monkeypatch):
+    monkeypatch.setattr(directory_watch, "CHECK_SECONDS", 0)
+    monkeypatch.setattr(directory_watch, "LOGS_PER_CHECK", 1)  # so that deleted logs still await their turn
+
+    async def scenario():
+        async with serving(tmp_path, **{"log.segment.delete.delay.ms": "0"}) as (server, broker):
+            for _ in range(5):
+                await broker.create("t", partitions=4, configs={"segment.ms": "1", "retention.ms": "1"})
+                for number in range(12):
+                    await broker.append("t", b"x", partition=number % 4)
+                    server._engine.run_maintenance()
+                await broker.request(DeleteTopicsRequest(topic_names=["t"], timeout_ms=60_000), 5)
+                assert not server.readiness_problems()
 
     asyncio.run(scenario())
 

@@ -97,7 +97,7 @@ class LocalEngine:
         syncs_metadata = not self._filesystem.is_temporary()
         self._log = LogManager(config, clock, offload, self._filesystem, syncs_metadata=syncs_metadata)
         self.health = self._log.health
-        self._watch = DirectoryWatch(self._log, offload, self._note_loss)
+        self._watch = DirectoryWatch(self._log, offload, self._note_loss, checks_segments=filesystem is None)
         self._membership = LocalMembership(config.node_id, config.rack)
         self._durable_progress: MetadataProgress | None = None
         self._backups: BackupResponder | None = None

@@ -1,8 +1,13 @@
-"""Checks every second that the broker still holds each log directory, and takes a lost one offline until a restart."""
+"""Checks every second that writes still reach the log directories, and takes what is lost offline until a restart.
+
+Writes through an open file succeed even after its path was removed or replaced. So each check asks whether the broker
+still holds the directory, and whether the active segments in it are still at their paths.
+"""
 
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -10,47 +15,74 @@ from typing import Final
 from ottla.engine import Offload
 from ottla.errors import KafkaStorageError
 from ottla.health import Problem, ProblemKind
+from ottla.storage.flush.flusher import Flushable
+from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.storage.manager import LogManager
 from ottla.waits import AwaitedWork
 
 CHECK_SECONDS: Final = 1.0
+LOGS_PER_CHECK: Final = 100
+"""The open logs of a directory take turns, so that thousands of them do not keep an idle broker busy."""
 
 _log = logging.getLogger(__name__)
 
 
 class DirectoryWatch:
-    """All methods run on the event loop. The checks run on threads, because a network volume can hang."""
+    """All methods but `_inspect` run on the event loop. That one runs on a thread, because a volume can hang."""
 
-    def __init__(self, logs: LogManager, offload: Offload, on_loss: Callable[[LocalLogDirectory], None]) -> None:
+    def __init__(
+        self, logs: LogManager, offload: Offload, on_loss: Callable[[LocalLogDirectory], None], *, checks_segments: bool
+    ) -> None:
+        """`checks_segments` requires that the logs are on the machine's own file system."""
         self._logs = logs
         self._offload = offload
         self._on_loss = on_loss
-        self._watched: list[LocalLogDirectory] = []
+        self._checks_segments = checks_segments
+        self._watched: dict[LocalLogDirectory, list[PartitionLog]] = {}
+        """Each directory that is not lost, with the logs that await their turn."""
 
     def start(self) -> None:
-        self._watched = list(self._logs.all_directories)
+        self._watched = {directory: [] for directory in self._logs.all_directories}
         for directory in self._watched:
             self._check(directory)
 
     def stop(self) -> None:
         """Check a last time, so that the shutdown writes to no foreign directory and does not pass for a clean one."""
-        watched, self._watched = self._watched, []
+        watched, self._watched = self._watched, {}
         for directory in watched:
             if directory.find_loss() is not None:
                 self._take_offline(directory)
 
     def _check(self, directory: LocalLogDirectory) -> None:
-        if directory in self._watched:
-            work = AwaitedWork(f"a check of {directory.path}", directory.find_loss)
-            self._offload.submit(work, partial(self._on_checked, directory))
+        waiting = self._watched.get(directory)
+        if waiting is None:
+            return
+        if not waiting and self._checks_segments:
+            waiting += (log for log in self._logs.loader.opened.values() if _is_in(directory, log))
+        logs = waiting[-LOGS_PER_CHECK:]
+        del waiting[-LOGS_PER_CHECK:]
+        suspects: list[PartitionLog] = []
+        work = AwaitedWork(f"a check of {directory.path}", partial(self._inspect, directory, logs, suspects))
+        self._offload.submit(work, partial(self._on_checked, directory, suspects))
 
-    def _on_checked(self, directory: LocalLogDirectory, _: BaseException | None) -> None:
-        if directory.loss is None:
-            self._offload.call_later(CHECK_SECONDS, partial(self._check, directory))
-        elif directory in self._watched:
-            self._watched.remove(directory)
+    @staticmethod
+    def _inspect(directory: LocalLogDirectory, logs: list[PartitionLog], suspects: list[PartitionLog]) -> None:
+        suspects += filter(_has_lost_segment, logs)
+        directory.find_loss()  # last, so that a lost directory is not mistaken for lost segments
+
+    def _on_checked(self, directory: LocalLogDirectory, suspects: list[PartitionLog], _: BaseException | None) -> None:
+        if directory not in self._watched:
+            return
+        if directory.loss is not None:
+            del self._watched[directory]
             self._take_offline(directory)
+            return
+        self._offload.call_later(CHECK_SECONDS, partial(self._check, directory))
+        for log in suspects:  # checked again, because the loop may have rolled, moved or deleted it meanwhile
+            if _has_lost_segment(log):
+                reason = f"{log.active.file.path} was removed, replaced or truncated, so records are missing from it"
+                log.fail(KafkaStorageError(f"{log.partition}: {reason}"))
 
     def _take_offline(self, directory: LocalLogDirectory) -> None:
         assert directory.loss is not None
@@ -58,6 +90,22 @@ class DirectoryWatch:
         failure = KafkaStorageError(f"the log directory {directory.path} is lost")
         formats = self._logs.formats.loaded()
         for log in (*self._logs.loader.opened.values(), *(log for one in formats for log in one.opened())):
-            if log.directory.rpartition("/")[0] == directory.path:
+            if _is_in(directory, log):
                 log.fail(failure)
         self._on_loss(directory)
+
+
+def _is_in(directory: LocalLogDirectory, log: Flushable) -> bool:
+    return log.directory.rpartition("/")[0] == directory.path
+
+
+def _has_lost_segment(log: PartitionLog) -> bool:
+    """True if the file at the path of the active segment lacks bytes that were appended to that segment."""
+    segment = log.active
+    size_bytes = segment.size_bytes  # read first, because the file grows before this number does
+    if not size_bytes or log.failure is not None:  # an empty segment may have no file yet; a deleted log has failed
+        return False
+    try:
+        return os.stat(segment.file.path).st_size < size_bytes
+    except OSError as error:  # other errors prove nothing
+        return isinstance(error, FileNotFoundError | NotADirectoryError)

@@ -71,7 +71,7 @@ class LoopOffload:
         self._loop.call_later(seconds, callback)
 
     def close(self) -> None:
-        """OutsideWait for submitted work; its callbacks still run on the loop."""
+        """Wait for submitted work; its callbacks still run on the loop."""
         self._is_closed = True
         self._kernel.close()
         self._threads.close()

@@ -34,8 +34,11 @@ class LocalLock:
 
     def find_loss(self, marker: str | None) -> str | None:
         loss = self._compare(marker) if self._directory_descriptor >= 0 else None
-        if loss is not None and self._directory_descriptor >= 0:  # another thread may have released it meanwhile
+        if loss is not None:
             _lost[self] = self._prefix
+        if self._directory_descriptor < 0:  # another thread has released the lock meanwhile
+            _lost.pop(self, None)
+            return None
         return loss
 
     def _compare(self, marker: str | None) -> str | None:
