@@ -457,7 +457,8 @@ class LogManager:
             return
         if load is not None and not self._background.is_stopping:
             loaded = self._new_ticket()
-            self._background.submit(AwaitedWork("a read from disk", load), lambda _: loaded.settle())
+            what = "a read from disk in " + log.directory.rpartition("/")[0]
+            self._background.submit(AwaitedWork(what, load), lambda _: loaded.settle())
             raise Pending(loaded)
 
     def _new_ticket(self) -> Ticket:

@@ -44,6 +44,25 @@ def test_jobs_that_hang_do_not_occupy_all_threads(monkeypatch):
     run(scenario)
 
 
+def test_repeated_reads_of_a_hung_disk_leave_threads_for_other_work(monkeypatch):
+    monkeypatch.setattr(threads, "STUCK_SECONDS", 0.01)
+    monkeypatch.setattr(threads, "MAX_THREADS", 12)
+    monkeypatch.setattr(threads, "MAX_JOBS_OF_KIND", 10)
+
+    async def scenario(offload, released):
+        ended = []
+        for _ in range(30):
+            offload.submit(AwaitedWork("a read in /hung", released.wait), ended.append)
+        offload.submit(AwaitedWork("a read in /healthy", lambda: None), ended.append)
+        await until(lambda: ended)
+        released.set()
+        await until(lambda: len(ended) == 31)
+        offload.submit(AwaitedWork("a read in /hung", released.wait), ended.append)
+        await until(lambda: len(ended) == 32)
+
+    run(scenario)
+
+
 def test_a_burst_of_jobs_shares_a_few_threads_and_close_runs_the_rest(monkeypatch):
     monkeypatch.setattr(threads, "STUCK_SECONDS", 1000)
     started = []

@@ -44,7 +44,8 @@ class LoopOffload:
         if self._is_closed:
             return
         if isinstance(work, AwaitedWork):
-            self._threads.submit(work, partial(self._complete, done, self.waits.begin(work.what, is_awaited=True)))
+            wait = self.waits.begin(work.what, is_awaited=True)
+            self._threads.submit(work, partial(self._complete, done, wait), work.what)
         else:
             self._threads.submit(partial(self._run_in_background, work), partial(self._complete, done, None))
 
