@@ -96,7 +96,7 @@ class Stage:
         with ExitStack() as stack:
             for name in SHARE_MODULES:
                 stack.enter_context(patch(f"ottla.client.share.{name}.real_monotonic", loop.time))
-            stack.enter_context(patch("ottla.client.group.lease.real_monotonic", loop.time))
+            stack.enter_context(patch("ottla.client.group.lease._now", loop.time))
             stack.enter_context(patch("ottla.client.consumer.poller.YIELD_SECONDS", math.inf))  # it uses real time
             stack.enter_context(patch("ottla.client.consumer.backlog.CHECK_MS", 2000))  # idle checks cost CPU time
             stack.enter_context(patch.object(loop, "create_connection", self.network.create_connection))

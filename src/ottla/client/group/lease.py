@@ -10,9 +10,16 @@ from __future__ import annotations
 
 import asyncio
 import math
+import sys
+import time
 from collections.abc import Callable
+from functools import partial
 
 from ottla.clock import real_monotonic
+
+_now: Callable[[], float] = real_monotonic
+if sys.platform == "linux":  # its monotonic clock stops while the machine is suspended, but the session runs on
+    _now = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
 
 
 class MemberLease:
@@ -31,15 +38,15 @@ class MemberLease:
     @staticmethod
     def now() -> float:
         """Return the time for `renew`. The loop's clock will not do, since uvloop reads it once per iteration."""
-        return real_monotonic()
+        return _now()
 
     def is_valid(self) -> bool:
         """Any thread may call this. It reads the clock, because no timer has run yet when a paused process resumes."""
-        return not self.is_needed or real_monotonic() < self._until
+        return not self.is_needed or _now() < self._until
 
     @property
     def seconds_since_renewal(self) -> float | None:
-        return None if self._confirmed_at is None else real_monotonic() - self._confirmed_at
+        return None if self._confirmed_at is None else _now() - self._confirmed_at
 
     def watch(self, on_renewal: Callable[[], object] | None) -> None:
         """Have a function called after each renewal, or end that with None."""
@@ -55,7 +62,7 @@ class MemberLease:
 
     def renew(self, sent_at: float, *, is_rebalancing: bool = False) -> None:
         """Note that the coordinator has accepted a request. `is_rebalancing` means that it waits for this member."""
-        self._confirmed_at = real_monotonic()
+        self._confirmed_at = _now()
         self._sent_at = max(sent_at, self._sent_at)
         if not is_rebalancing:
             self._settled_at = self._sent_at
