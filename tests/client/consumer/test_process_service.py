@@ -1,8 +1,10 @@
 """`Consumer.process` in a long-running service: ownership, a new group's start, status, memory and stops."""
 
 import asyncio
+import runpy
 import sys
 import threading
+import time
 from contextvars import ContextVar
 
 import pytest
@@ -10,7 +12,9 @@ import pytest
 from ottla.client import Admin, ClusterSettings, Consumer, FetchSettings, GroupSettings, Producer, ProducerSettings
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.consumer import unfinished
+from ottla.client.group import lease
 from ottla.errors import GroupAuthorizationFailed, KafkaError
+from ottla.model import IsolationLevel
 from tests.client.consumer.processing import (
     FOREVER,
     PROTOCOLS,
@@ -72,6 +76,20 @@ async def test_a_paused_process_starts_no_record_before_any_timer_has_run(script
     consumer = member()
     await process(consumer, handle)
     assert max(contacts) < 5
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has a separate clock for this")
+def test_a_suspend_of_the_machine_counts_against_the_session(monkeypatch):
+    clocks = {time.CLOCK_MONOTONIC: 0, time.CLOCK_BOOTTIME: 0}
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "clock_gettime", clocks.get)
+        held = runpy.run_path(lease.__file__)["MemberLease"]()
+    held.is_needed = True
+    held.set_timeouts(45_000, 300_000)
+    held.renew(held.now())
+    assert held.is_valid()
+    clocks[time.CLOCK_BOOTTIME] += 45
+    assert not held.is_valid()
 
 
 @staged
@@ -176,6 +194,23 @@ async def test_lag_and_status_count_unfinished_records(script):
         assert 20 < status.partitions[T0].oldest_pending_seconds < 21
         assert (status.membership, status.seconds_since_contact < 4) == ("member", True)
         assert 10 < status.seconds_since_commit < 20
+
+
+@pytest.mark.parametrize("isolation_level", IsolationLevel)
+@pytest.mark.parametrize("limit", ["window", "buffer"])
+@staged
+async def test_lag_grows_while_a_partition_is_not_fetched(script, limit, isolation_level):
+    await fill(script, distinct(600))
+    settings = FetchSettings(max_partition_fetch_bytes=1 if limit == "buffer" else 1 << 20)
+    options = {"concurrency": 8, "max_pending_records": 4} if limit == "window" else {}
+    async with member(settings=settings, isolation_level=isolation_level) as consumer:
+        await consumer.assign([T0])
+        task = asyncio.create_task(consumer.process(Handler(default=FOREVER), drain_timeout_ms=0, **options))
+        await asyncio.sleep(20)
+        await script.append("t", 7)
+        await asyncio.sleep(20)
+        assert (consumer.lag(T0), consumer.status().seconds_since_contact < 10) == (607, True)
+    await task
 
 
 @staged

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 from typing import Any, Final
@@ -57,6 +58,7 @@ OTHER_TOPIC_SECONDS: Final = 1.0
 """How often the metadata is refreshed while it has another topic id than the group's assignment."""
 WITHOUT_RACK_SECONDS: Final = 15.0
 """After a follower fails, fetches name no rack for this long. The leader would otherwise name that follower again."""
+END_LOOKUP_SECONDS: Final = 5.0
 STALLED_FETCHES: Final = 100
 """A warning is logged if this many responses have no records at all, although a partition is not at its end."""
 
@@ -165,7 +167,7 @@ class Fetcher:
         self._last_turn: dict[TopicPartition, int] = {}
         """Orders the partitions by when they last got records."""
         self.responded_at: float | None = None
-        """The loop time of the last Fetch response."""
+        """The loop time of the last Fetch response, or of the last lookup by `follow_ends`."""
 
     async def close(self) -> None:
         """Stop fetching. Brokers evict the unused fetch sessions themselves."""
@@ -176,6 +178,15 @@ class Fetcher:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def follow_ends(self) -> None:
+        """Keep the lag current until cancelled. Unread records and pauses hold back the fetches that would do so."""
+        while True:
+            await asyncio.sleep(END_LOOKUP_SECONDS)
+            is_held_back = self._awaits_drain or any(state.is_paused for state in self._subscription.states.values())
+            with suppress(KafkaError):  # the next round tries again
+                if is_held_back and await self._offsets.look_up_ends():
+                    self.responded_at = asyncio.get_running_loop().time()
 
     # ---- scheduling
 
@@ -438,6 +449,7 @@ class Fetcher:
         state.failures = 0
         state.high_watermark = row.high_watermark
         state.last_stable_offset = row.last_stable_offset
+        state.looked_up_end = -1
         state.log_start_offset = max(state.log_start_offset, row.log_start_offset)
         assert row.records is None or isinstance(row.records, memoryview)
         if row.records:

@@ -120,6 +120,16 @@ class OffsetFetcher:
             for state in self._led_by(leader):
                 self._errors.fail(state, error)
 
+    async def look_up_ends(self) -> bool:
+        """Note the ends of the assigned partitions for their lag. Return whether any leader has responded."""
+        states = self._subscription.states
+        timestamps = dict.fromkeys(states, LATEST_TIMESTAMP)
+        results = await list_offsets(self._cluster, timestamps, self._isolation_level, NO_RETRY)
+        ends = {partition: one.offset for partition, one in results.items() if not isinstance(one, KafkaError)}
+        for partition, end in ends.items():
+            states[partition].looked_up_end = end
+        return bool(ends)
+
     async def _find_leaders(self) -> None:
         self._cluster.want(partition.topic for partition in self._subscription.states)
         await self._cluster.refresh()

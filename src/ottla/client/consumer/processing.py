@@ -122,6 +122,7 @@ class Processing:
             group.lease.watch(self._workers.dispatch)
         reader = poller.sole_reader = self._loop.create_task(self._read())
         reader.add_done_callback(self._on_reader_done)
+        end_lookups = self._loop.create_task(self._fetcher.follow_ends())
         self._watch()
         try:
             try:
@@ -131,6 +132,7 @@ class Processing:
                     self._abandon(self._windows.values())
                 raise
             finally:
+                end_lookups.cancel()
                 await self._wind_down(reader)
         except BaseException:
             self._report_errors(self._errors)

@@ -31,7 +31,7 @@ class ConsumerStatus:
         membership: "member"; "joining" before it has joined or after a removal; "unconfirmed" if it has partitions that
             the group may have taken away, so that `process` starts no record; or "none" without a subscription.
         seconds_since_contact: The time since the coordinator last confirmed the membership, or without a subscription
-            since the last Fetch response. None before the first.
+            since a leader last responded. None before the first.
         seconds_since_commit: The time since the last successful commit, or None before the first. A consumer that makes
             no progress does not commit.
         partitions: The assigned partitions.

@@ -44,6 +44,7 @@ class PartitionState:
         "last_stable_offset",
         "leader_epoch",
         "log_start_offset",
+        "looked_up_end",
         "partition",
         "position",
         "preferred_replica",
@@ -91,6 +92,8 @@ class PartitionState:
         self.high_watermark = -1
         self.last_stable_offset = -1
         self.log_start_offset = -1
+        self.looked_up_end = -1
+        """The end of the log, if it has been looked up since the last Fetch response. Only the lag uses it."""
         self.buffered_bytes = 0
         self.failures = 0
         """The number of consecutive failures. The first happened at the loop time `failing_since`."""
@@ -160,14 +163,14 @@ class PartitionState:
         """
         if not self.has_position or self.high_watermark < 0:
             return None
-        return partition_lag(self.position, self.log_start_offset, self.high_watermark)
+        return partition_lag(self.position, self.log_start_offset, max(self.high_watermark, self.looked_up_end))
 
     @property
     def stable_lag(self) -> int | None:
         """Like `lag`, but up to the last stable offset if the broker reports one."""
         if not self.has_position or self.last_stable_offset < 0:
             return self.lag
-        return partition_lag(self.position, self.log_start_offset, self.last_stable_offset)
+        return partition_lag(self.position, self.log_start_offset, max(self.last_stable_offset, self.looked_up_end))
 
 
 class Subscription:
