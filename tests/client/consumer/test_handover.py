@@ -2,12 +2,25 @@
 
 import asyncio
 import random
+from unittest.mock import patch
 
 import pytest
 
-from ottla.client import Admin, Consumer, FetchSettings, OffsetAndMetadata, RebalanceListener
+from ottla.client import (
+    Admin,
+    Consumer,
+    FetchSettings,
+    OffsetAndMetadata,
+    Producer,
+    ProducerSettings,
+    RebalanceListener,
+    Retry,
+    Skip,
+)
+from ottla.client.consumer import commits
 from ottla.client.consumer.handover import MAX_LENGTH, PREFIX, CommitPlace, FinishedRun, Inheritance, decode, encode
-from ottla.model import ZERO_TOPIC_ID
+from ottla.errors import InvalidCommitOffsetSize, UnknownServerError
+from ottla.model import ZERO_TOPIC_ID, IsolationLevel
 from tests.client.consumer.processing import (
     FOREVER,
     PROTOCOLS,
@@ -216,3 +229,75 @@ async def test_the_list_does_not_count_as_progress_of_an_idle_member(script):
     async with processing(consumer, Handler({1: FOREVER}), concurrency=8, drain_timeout_ms=0):
         await asyncio.sleep(50)
         assert consumer.status().seconds_since_commit > 40
+
+
+@pytest.mark.parametrize("refusal", [InvalidCommitOffsetSize, UnknownServerError])
+@staged
+async def test_a_commit_that_the_lists_make_too_large_is_sent_without_them(script, refusal):
+    async def refuse_lists(link, offsets, *arguments):
+        if any(one.metadata for one in offsets.values()):
+            return dict.fromkeys(offsets, refusal())
+        return await commit_offsets(link, offsets, *arguments)
+
+    await fill(script, distinct(6))
+    commit_offsets = commits.commit_offsets
+    with patch.object(commits, "commit_offsets", refuse_lists):
+        await leave_unfinished(member())
+    assert await committed() == [1]
+
+
+@staged
+async def test_a_skipped_record_is_listed_and_one_that_awaits_a_retry_is_not(script):
+    def decide(failed):
+        return Skip() if failed.record.offset == 2 else Retry(delay_ms=FOREVER)
+
+    await fill(script, distinct(5))
+    handler = Handler(errors=dict.fromkeys((1, 2, 3), ValueError()), default=0)
+    async with processing(member(), handler, on_error=decide):
+        await asyncio.sleep(1)
+    assert await handled_by(member()) == [1, 3]
+
+
+@staged
+async def test_markers_and_aborted_records_do_not_shift_the_list(script):
+    await script.fill("t", 0)
+    settings = ProducerSettings(transactional_id="writer")
+    async with Producer(PLAIN_ADDRESS, settings=settings, clock=script.loop) as producer:
+        for end in ("commit", "abort", "commit", "commit"):  # two records and a marker each
+            await producer.begin_transaction()
+            for _ in range(2):
+                await producer.send_and_wait("t", b"")
+            await getattr(producer, f"{end}_transaction")()
+    await leave_unfinished(member(isolation_level=IsolationLevel.READ_COMMITTED), (0, 7, 9))
+    assert await handled_by(member(isolation_level=IsolationLevel.READ_COMMITTED)) == [0, 7, 9]
+
+
+@staged
+async def test_the_list_is_not_shifted_when_its_first_records_are_deleted(script):
+    await fill(script, distinct(8))
+    await leave_unfinished(member(), (1, 3, 6))
+    async with Admin(PLAIN_ADDRESS) as admin:
+        await admin.delete_records({T0: 2})
+    assert {3, 6} <= set(await handled_by(member()))
+
+
+# ---- the application's own metadata
+
+
+@staged
+async def test_a_consumer_does_not_get_the_list_as_the_applications_text(script):
+    await fill(script, distinct(6))
+    await leave_unfinished(member())
+    async with member() as consumer:
+        assert (await consumer.committed(T0))[T0][::2] == (1, "")
+
+
+@staged
+async def test_the_applications_text_stays_until_the_offset_moves(script):
+    await fill(script, distinct(6))
+    async with Admin(PLAIN_ADDRESS) as admin:
+        await admin.groups.commit("g", {T0: OffsetAndMetadata(1, metadata="mine")})
+    await leave_unfinished(member())
+    async with member() as consumer:
+        assert (await consumer.committed())[T0][::2] == (1, "mine")
+    assert await handled_by(member()) == [1, 2, 3, 4, 5]

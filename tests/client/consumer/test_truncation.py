@@ -57,7 +57,7 @@ def test_process_skips_no_record_that_has_replaced_a_finished_one(cluster, is_wo
             await first.assign([T0])
             task = asyncio.create_task(first.process(stick_at_the_first, concurrency=4, drain_timeout_ms=0))
             await asyncio.sleep(10)
-            assert (await first.committed(T0))[T0].metadata
+            assert cluster.committed_metadata[0]
             if is_working:
                 elect_unclean(cluster, b"ab", b"CDE")
                 await asyncio.sleep(10)

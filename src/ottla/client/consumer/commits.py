@@ -36,6 +36,7 @@ from ottla.errors import (
     RequestTimedOut,
     StaleMemberEpoch,
     UnknownMemberId,
+    UnknownServerError,
     UnknownTopicId,
     UnknownTopicOrPartition,
 )
@@ -291,11 +292,14 @@ class Commits:
                 await asyncio.sleep(self._cluster.retry_delay_seconds(attempt))
 
     def _without_refused(self, offsets: Committed, errors: Mapping[TopicPartition, KafkaError]) -> Committed:
-        """Return the offsets whose lists of finished records were too long for the broker, without those lists."""
+        """Return the offsets whose lists of finished records were too long for the broker, without those lists.
+
+        Kafka 4 responds with UNKNOWN_SERVER_ERROR if the lists of all partitions exceed the size of one record batch.
+        """
         refused = {
             partition: one
             for partition, one in offsets.items()
-            if isinstance(errors[partition], OffsetMetadataTooLarge | InvalidCommitOffsetSize)
+            if isinstance(errors[partition], OffsetMetadataTooLarge | InvalidCommitOffsetSize | UnknownServerError)
             and one.metadata.startswith(handover.PREFIX)
         }
         if refused and self._refused_length == math.inf:
@@ -361,8 +365,9 @@ class Commits:
         known = self._stored.get(state.partition) if self._is_subscribed else None
         if known is None or known.offset != position.offset:
             return False
-        finished = known.metadata if known.metadata.startswith(handover.PREFIX) else ""  # other text may stay
-        return known.leader_epoch in (-1, state.epochs.before(known.offset)) and finished == position.metadata
+        has_own_text = bool(handover.without_list(known.metadata))  # no list replaces the application's text
+        is_same_log = known.leader_epoch in (-1, state.epochs.before(known.offset))
+        return is_same_log and (has_own_text or known.metadata == position.metadata)
 
     def _with_epoch(self, partition: TopicPartition, offset: OffsetAndMetadata) -> OffsetAndMetadata:
         """Add the leader epoch to an offset that lacks it, so that the next owner notices a truncation.

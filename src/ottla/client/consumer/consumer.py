@@ -363,14 +363,14 @@ class Consumer:
             *partitions: Partitions, or lists of them; all if there is no argument.
 
         Returns:
-            The offset of each partition that has one.
+            The offset of each partition that has one. Its metadata is empty if `process` has written it.
 
         Raises:
             KafkaError: The lookup failed.
             ValueError: The consumer has no group.
         """
         wanted = flatten_partitions(partitions)
-        return await self._require_group().committed(wanted) if wanted or not partitions else {}
+        return await self._require_group().committed_for_application(wanted) if wanted or not partitions else {}
 
     @property
     def _group(self) -> GroupConsumer | None:
@@ -626,8 +626,8 @@ class Consumer:
     def lag(self, partition: TopicPartition) -> int | None:
         """Get the distance from the position to the high watermark, or under READ_COMMITTED the last stable offset.
 
-        During `process`, the records that it has read and not finished count too. The end is that of the last Fetch
-        response, so it stands still while the partition is not read.
+        The end is that of the last Fetch response. While `process` holds fetches back, it looks the end up every 5
+        seconds. The records that it has read and not finished count too.
 
         Args:
             partition: An assigned partition.

@@ -7,7 +7,8 @@ proven:
 * Its checksum covers the group, the topic id, the partition and the committed offset. Text of another client, or text
   that a tool has copied to another offset or log, is ignored.
 * It names each record by offset and leader epoch, which a record that replaces it after a truncation does not share.
-  A broker that loses the end of its log may keep its epoch, so no skipped record may be newer than the newest finished.
+  A broker that loses the end of its log may keep its epoch, so a record is not skipped either if its timestamp is later
+  than those of all listed records.
 
 Whatever is left out, for lack of room or of proof, is always the end. Repeating one record of a key and skipping a
 later one would leave the key at the older value.
@@ -89,6 +90,11 @@ def decode(place: CommitPlace, text: str) -> list[FinishedRun]:
     except (ValueError, TypeError, zlib.error):
         return []
     return runs
+
+
+def without_list(metadata: str) -> str:
+    """Return a commit's metadata if it is the application's own text, or else an empty one."""
+    return "" if metadata.startswith(PREFIX) else metadata
 
 
 class Inheritance:
