@@ -69,13 +69,17 @@ async def pipeline(address, source, target):
         Consumer(address, group=group, **COMMITTED) as consumer,
     ):
         await consumer.subscribe(source)
-        while batch := await consumer.next_batch(max_records=500, join_batches=True):
-            async with producer.transaction():
-                for record in batch.records:
-                    await producer.send(target, record.value)
-                offsets = {batch.partition: batch.next_offset}
-                await producer.send_offsets_to_transaction(offsets, consumer.group_metadata())
+        while True:
             await asyncio.sleep(PAUSE_SECONDS)
+            batches = [await consumer.next_batch()]
+            while batch := await consumer.next_batch(0):
+                batches.append(batch)
+            async with producer.transaction():
+                for batch in batches:
+                    for record in batch.records:
+                        await producer.send(target, record.value)
+                offsets = {batch.partition: batch.next_offset for batch in batches}
+                await producer.send_offsets_to_transaction(offsets, consumer.group_metadata())
 
 
 async def process(address, topic):
