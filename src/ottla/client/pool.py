@@ -327,7 +327,7 @@ class ConnectionPool:
         if not self.api_timeout_ms:  # a single attempt, in which the connection limits each wait
             return math.inf
         least_ms = self.settings.min_call_timeout_ms
-        if self.settings.api_timeout_ms == DEFAULT_API_TIMEOUT_MS:  # as in Java, it yields to a longer request timeout
+        if self.api_timeout_ms == DEFAULT_API_TIMEOUT_MS:  # as in Java, it yields to a longer request timeout
             least_ms = max(least_ms, self.settings.connection.request_timeout_ms)
         return max(self.api_timeout_ms / 1000 + GRACE_SECONDS, least_ms / 1000)
 
