@@ -9,66 +9,66 @@ HANDOVER = "client/consumer/handover.py"
 PLANTED_IN_CLIENT = {
     # Membership
     "no_heartbeats_in_a_rebalance": Planted(
-        CLASSIC, "if identity is not None:", "if identity is not None and not self._must_rejoin.is_set():", 31
+        CLASSIC, "if identity is not None:", "if identity is not None and not self._must_rejoin.is_set():", 196
     ),
     "stalled_member_returns_its_buffer": Planted(
         MEMBERSHIP,
         "            if is_overdue:\n",
         "            if is_overdue:\n                self._gate.is_wanted = False\n",
-        10,
+        19,
     ),
     "stalled_member_commits_as_a_non_member": Planted(
-        MEMBERSHIP, "self.removal = removal", "self._assigner.identity = MemberIdentity()", 10
+        MEMBERSHIP, "self.removal = removal", "self._assigner.identity = MemberIdentity()", 19
     ),
     # Positions and commits
     "exit_commits_unfinished_work": Planted(
         CONSUMER,
         "self._poller.unread_unfinished(error)",
         "self._poller.unread_unfinished(None if type(error) is SystemExit else error)",
-        12,
+        18,
     ),
     "signal_handler_commits_unfinished_work": Planted(
-        "client/consumer/unfinished.py", "if task is asyncio.current_task():", "if True:", 31
+        "client/consumer/unfinished.py", "if task is asyncio.current_task():", "if True:", 39
     ),
     "revocation_does_not_commit": Planted(
-        GROUP, "await self.commits.auto_commit(partitions, is_last=self._is_changing)", "pass", 4
+        GROUP, "await self.commits.auto_commit(partitions, is_last=self._is_changing)", "pass", 18
     ),
-    "new_topic_starts_at_its_end": Planted(GROUP, "if is_new and default", "if False and default", 25),
-    "assign_ignores_committed_offsets": Planted(GROUP, "await self.committed(added) if added and", "{} if", 11),
+    "new_topic_starts_at_its_end": Planted(GROUP, "if is_new and default", "if False and default", 5),
+    "assign_ignores_committed_offsets": Planted(GROUP, "await self.committed(added) if added and", "{} if", 10),
     "reset_is_silent": Planted(
-        "client/consumer/fetch_errors.py", '_log.warning("%s: %s; cont', '_log.debug("%s: %s; cont'
+        "client/consumer/fetch_errors.py", '_log.warning("%s: %s; cont', '_log.debug("%s: %s; cont', 3
     ),
     "revocation_is_acknowledged_first": Planted(
         "client/group/consumer.py",
         "                await self._assigner.revoke(revoked)\n",
         "                self._acknowledge(dict(self._owned.items() & target.items()))\n"
         "                await self._assigner.revoke(revoked)\n",
-        20,
+        6,
     ),
     "commit_omits_unchanged_positions": Planted(COMMITS, "elif not only_changed:", "elif False:", 6),
     # `process`
     "process_commits_its_position": Planted(
-        PROCESSING, "position if unfinished is None else", "position if True else", 3
+        PROCESSING, "position if unfinished is None else", "position if True else", 9
     ),
-    "process_keeps_its_read_ahead": Planted(PROCESSING, "state.rewind(offset)", "state.rewind(state.position)", 3),
+    "process_keeps_its_read_ahead": Planted(PROCESSING, "state.rewind(offset)", "state.rewind(state.position)", 29),
     "process_ignores_its_lease": Planted("client/group/lease.py", "not self.is_needed or", "True or", 12),
     "process_hands_nothing_over": Planted(PROCESSING, "offset), runs)", "offset), [])", 153),
     "process_skips_one_record_too_many": Planted(HANDOVER, "runs[0].end <= offset", "runs[0].end < offset", 65),
-    "process_ignores_keys": Planted("client/consumer/schedule.py", "record.key if by_key else lane", "lane", 3),
+    "process_ignores_keys": Planted("client/consumer/schedule.py", "record.key if by_key else lane", "lane", 9),
     "revocation_waits_for_no_handler": Planted(
-        GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 7
+        GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 44
     ),
     # Several brokers
     "seek_forgets_the_epochs": Planted(
         "client/consumer/subscription.py", "or not 0 <= offset <= self.fetch_offset:", "or True:", 12
     ),
-    "plain_commit_has_no_epoch": Planted(COMMITS, "len(info.replicas) < 2", "True", 12),
+    "plain_commit_has_no_epoch": Planted(COMMITS, "len(info.replicas) < 2", "True", 6),
     # The producer and the share consumer
     "refused_login_ends_a_producer": Planted(
-        "client/producer/sender.py", "self._on_refusal(error, node_id)", "self._give_up(error)", 146
+        "client/producer/sender.py", "self._on_refusal(error, node_id)", "self._give_up(error)", 1
     ),
     "failed_job_is_accepted": Planted(
-        "client/share/consumer.py", "outcome = AcknowledgeType.RELEASE", "outcome = AcknowledgeType.ACCEPT", 21
+        "client/share/consumer.py", "outcome = AcknowledgeType.RELEASE", "outcome = AcknowledgeType.ACCEPT", 24
     ),
-    "lock_is_not_renewed": Planted("client/share/locks.py", ">= lock.seconds / 3", ">= lock.seconds * 3", 8),
+    "lock_is_not_renewed": Planted("client/share/locks.py", ">= lock.seconds / 3", ">= lock.seconds * 3", 42),
 }
