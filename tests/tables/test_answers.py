@@ -128,6 +128,10 @@ MIXED = Topic([f'{{"id": 1, "x": {text}, "o": {{"": 0, "n": {text}}}}}' for text
         "from t where x = 9",
         "from t where x::json > 9",
         "from t where x = '25'",
+        "from t where x = true",
+        "from t where o.n = true",
+        "from t a join range(10) on x is not distinct from range",
+        "select concat_ws('-', x, id) from t",
         "from t where x in (9, 25)",
         "from t where x like 'n%'",
         "from t where o.n > 9",
@@ -155,6 +159,8 @@ MIXED = Topic([f'{{"id": 1, "x": {text}, "o": {{"": 0, "n": {text}}}}}' for text
         "from t a join t b on a.x < b.x",
         "from t join range(10) on x = range",
         "pivot t on id in (1) using max(x)",
+        "pivot t on id using max(x)",
+        "select max(y) from (select unnest(map_values(o::map(varchar, json))) as y from t)",
         "summarize t",
     ],
 )
@@ -187,11 +193,30 @@ def test_other_uses_of_json_are_answered(ask, text, answer):
 
 def test_a_join_with_a_file_is_checked_and_a_query_without_a_plan_is_doubted(ask, tmp_path):
     (file := tmp_path / "ids.csv").write_text("id\n1\n")
-    with pytest.raises(TableError, match="the field 'x'"):
-        ask(MIXED, f"select max(x) from t join '{file}' using (id)")
+    for source in (f"'{file}'", f"read_csv('{file}', header = (1 = 1)) ids"):
+        with pytest.raises(TableError, match="the field 'x'"):
+            ask(MIXED, f"select /* é */ max(x) from t join {source} using (id)")
     with pytest.raises(Doubt, match=r"cannot be checked.*the field 'x'"):
-        ask(MIXED, "pivot (select id, x from t) on id using max(x)")
-    assert ask(MIXED, f"select count(*) from t join read_csv('{file}') using (id)") == [[4]]
+        ask(MIXED, "pivot t on id, _partition using max(x)")
+    assert ask(MIXED, f"select count(x) from t join read_csv('{file}') using (id)") == [[4]]
+
+
+@pytest.mark.parametrize("walk", [lambda plan, _: plan["renamed"], lambda *_: set()], ids=["fails", "finds nothing"])
+def test_a_plan_in_an_unknown_form_leaves_a_query_doubted_only_if_it_names_json(ask, monkeypatch, walk):
+    monkeypatch.setattr(sql, "uses_in", walk)
+    with pytest.raises(Doubt, match=r"cannot be checked.*the field 'x'"):
+        ask(MIXED, "select max(x) from t")
+    assert ask(MIXED, "select max(id) from t") == [[1]]
+
+
+def test_integers_and_booleans_inside_json_are_compared_whatever_is_beside_them(ask):
+    topic = Topic(
+        [f'{{"o": {{"": 0.5, "a": {{"n": {n}, "on": true, "f": [{n}.4], "x.n": 9.4}}}}}}' for n in (9, 25, 100)]
+    )
+    assert ask(topic, "select count(*) from t where o.a.n > 9 and o.a.on and (o->'$.a.n') != 100") == [[1]]
+    for value in ("o.a.f[0]", 'o.a."x.n"'):
+        with pytest.raises(TableError, match="the field 'o'"):
+            ask(topic, f"select count(*) from t where {value} > 9")
 
 
 def test_a_union_is_not_ordered_by_its_branches(ask):

@@ -13,13 +13,15 @@ from ottla.tables.columns import JSON, leaves_of, values_at
 from ottla.tables.errors import Path, TableError
 from ottla.tables.plans import FieldOrigin, ValueUse
 
-_SCALAR: Final = r'^["\-0-9NI]'
+_SCALAR: Final = r'["\-0-9NI]'
 _HARMFUL: Final = {
     ValueUse.AS_SCALAR: _SCALAR,
-    ValueUse.AS_STRING: r'^"',
-    ValueUse.AS_GROUP: r"(^|[:,\[])-?\d+(\.\d*0|(\.\d+)?[eE][-+]?\d+)($|[,\]}])",  # such as 25.0
+    ValueUse.AS_INTEGER: r'["tfNI]|-?(\d+[.eE]|I)',
+    ValueUse.AS_STRING: '"',
 }
-"""The JSON texts for which a use can go wrong."""
+"""The starts of the JSON values for which a use can go wrong."""
+_RESPELT_NUMBER: Final = r"(^|[:,\[])-?\d+(\.\d*0|(\.\d+)?[eE][-+]?\d+)($|[,\]}])"
+"""A number such as 25.0, which others may write differently."""
 _BRANCHES: Final = ("int", "long", "float", "double", "string", "bytes")
 """The fields that hold a number or a string in the struct of an Avro union."""
 _NUMBER: Final = r"^-?\d{1,300}(\.\d+)?([eE][-+]?\d\d?)?$"
@@ -28,7 +30,7 @@ _TIME: Final = r"^(-?\d+):(\d\d):(\d\d(?:\.\d+)?)$"
 
 def has_scalars(texts: pa.Array) -> bool:
     """Return whether any of these JSON texts is a number or a string."""
-    return _has_match(texts, _SCALAR)
+    return _has_match(texts, f"^{_SCALAR}")
 
 
 def _has_match(texts: pa.Array, pattern: str) -> bool:
@@ -60,15 +62,18 @@ class Checks:
         self._branches_seen: dict[Path, set[str]] = {}
         leaves = list(leaves_of(pa.struct(schema)))
         self._checks = [
-            (use, path, origin.is_inside)
+            (use, path, origin)
             for use, origin in sorted(uses, key=lambda one: (one[0].value, one[1]))
             for path, leaf in leaves
             if _leads_to(origin.path, path) and _concerns(use, origin.path, path, leaf)
         ]
 
+    def __bool__(self) -> bool:
+        return bool(self._checks)
+
     def check(self, batch: pa.RecordBatch) -> None:
         """Raises `TableError`."""
-        for use, path, is_inside in self._checks:
+        for use, path, origin in self._checks:
             texts, name = values_at(batch[path[0]], path[1:]), ".".join(path)
             if use is ValueUse.STRUCT_ORDER:
                 if texts.null_count < len(texts):
@@ -86,11 +91,17 @@ class Checks:
                         f"cast it to a number, or write {name} || '' to order it as text"
                     )
             elif use is ValueUse.AS_GROUP:
-                if _has_match(texts, _HARMFUL[use]):
-                    problem = json_problem(self._table, path, is_inside=is_inside)
+                if _has_match(texts, _RESPELT_NUMBER):
+                    problem = json_problem(self._table, path, is_inside=origin.is_inside)
                     self.doubts[path] = f"25 and 25.0 would count as different: {problem}"
-            elif _has_match(texts, "" if is_inside else _HARMFUL[use]):
-                raise TableError(json_problem(self._table, path, is_inside=is_inside))
+            elif _has_match(texts, _harmful(use, origin)):
+                raise TableError(json_problem(self._table, path, is_inside=origin.is_inside))
+
+
+def _harmful(use: ValueUse, origin: FieldOrigin) -> str:
+    """Return a pattern for a field's texts. For a value inside them, it also finds others of that name, or all."""
+    before = rf'"{origin.member}"\s*:' if origin.member else r"^|[:,\[]" if origin.is_inside else "^"
+    return rf"({before})\s*({_HARMFUL[use]})"
 
 
 def _concerns(use: ValueUse, used: Path, path: Path, leaf: pa.DataType) -> bool:

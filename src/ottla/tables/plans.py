@@ -19,6 +19,8 @@ class ValueUse(enum.Enum):
 
     AS_SCALAR = enum.auto()
     """It orders JSON, or converts it to a type that the query does not name."""
+    AS_INTEGER = enum.auto()
+    """It converts JSON to an integer without saying so, which rounds."""
     AS_STRING = enum.auto()
     """It passes JSON to a function for strings, which sees the quotes."""
     AS_GROUP = enum.auto()
@@ -30,11 +32,17 @@ class ValueUse(enum.Enum):
 
 
 class FieldOrigin(NamedTuple):
-    """The field that a value comes from. `is_inside` if it was taken out of that field's JSON."""
+    """The field that a value comes from.
+
+    Attributes:
+        is_inside: Whether the value was taken out of that field's JSON.
+        member: Its name in there, if that is known.
+    """
 
     table: str
     path: Path
     is_inside: bool = False
+    member: str = ""
 
 
 _Origins = frozenset[FieldOrigin]
@@ -48,9 +56,13 @@ _EQUALITIES: Final = ("COMPARE_EQUAL", "COMPARE_NOTEQUAL", "COMPARE_IN", "COMPAR
 _GROUPING: Final = re.compile(r"mode|histogram|entropy|approx_count_distinct|(list|array)_(distinct|unique)")
 _SEARCHING: Final = re.compile(r"(list|array)_(contains|has|position|indexof)|contains")
 _PASSING: Final = re.compile(r"(struct|list|array|map)_extract.*|first|last|any_value|min|max|list|list_value")
+_TAKING_APART: Final = re.compile(r"(from_json|json_transform).*")
 _PASSING_NODES: Final = ("BOUND_UNNEST", "OPERATOR_COALESCE", "CASE_EXPR")
 _ORDER_KEYS: Final = ("orders", "order_bys", "order_by", "arg_orders")
 _GROUP_KEYS: Final = ("groups", "partitions", "distinct_targets")
+_INTEGERS: Final = re.compile(r"U?(INTEGER|(TINY|SMALL|BIG|HUGE)INT)")
+_MEMBER: Final = re.compile(r'(?:\$.*\.)?("?)([a-zA-Z_]\w*)\1', re.ASCII)
+"""A JSON path that ends with a plain name."""
 _NO_INDEX: Final = 2**64 - 1
 _CAST: Final = re.compile(rb"(::|(try_)?cast\b)(?!.*\bjson\W*$)", re.IGNORECASE | re.DOTALL)
 """A needless cast to JSON leaves its position to the one that DuckDB adds."""
@@ -88,7 +100,7 @@ class _Walker:
                 frozenset({FieldOrigin(table, (names.get(one["index"], ""),))}) for one in operator["column_indexes"]
             ]
         if kind == "GET":  # a function such as `unnest` or `json_each`, whose columns precede those that it passes on
-            found = frozenset(one._replace(is_inside=_name(operator) != "unnest") for one in _joined(given))
+            found = _joined(given) if _name(operator) == "unnest" else _inside(_joined(given))
             passed = [_joined(given[index : index + 1]) for index in operator["projected_input"]]
             return [found] * len(operator["column_indexes"]) + passed
         if kind == "CTE_REF":
@@ -100,7 +112,7 @@ class _Walker:
         for condition in operator.get("conditions", ()):
             if condition.get("right") is None:
                 self._origins(condition["left"], given)
-            elif condition["comparison"] != "COMPARE_NOT_DISTINCT_FROM":  # with which DuckDB joins a subquery back
+            elif not _joins_subquery_back(condition):
                 pairs = zip((condition["left"], condition["right"]), sides, strict=True)
                 self._compare(condition["comparison"], [(one, self._origins(one, side)) for one, side in pairs])
         if operator.get("groupings_index") != _NO_INDEX:  # or DuckDB has added it for a subquery
@@ -142,24 +154,32 @@ class _Walker:
                 self._order(*operand)
         elif _is_equality(node["type"]) or _SEARCHING.fullmatch(name):
             self._compare("COMPARE_EQUAL", operands)
+        elif name == "concat_ws":  # the other functions for strings cast their arguments
+            for operand in operands:
+                self._record(ValueUse.AS_STRING, *operand)
         elif node.get("aggregate_type") == "DISTINCT" or node.get("distinct") or _GROUPING.fullmatch(name):
             for operand in operands:
                 self._record(ValueUse.AS_GROUP, *operand)
         if name == "struct_extract" and isinstance(field := _constant(operands[1][0]), str):
             return frozenset(one._replace(path=(*one.path, field)) for one in found)
+        if _has_json(node) and "json_extract" in name:
+            return _inside(found, _constant(operands[-1][0]))
         if _has_json(node):
-            return frozenset(one._replace(is_inside=True) for one in found) if "json_extract" in name else found
+            return _inside(found) if _TAKING_APART.fullmatch(name) else found
         return found if _PASSING.fullmatch(name) or node["type"] in _PASSING_NODES else frozenset()
 
     def _cast(self, node: _Node, operand: _Node, found: _Origins, caller: str) -> _Origins:
-        """A cast in the query's text is the user's decision. Those to a double or a boolean are right, or fail."""
+        """A cast in the query's text is the user's decision. One to a double is right, or fails."""
         start, target = node["query_location"], node["return_type"]["id"]
         source = self._text[start : start + node["query_location_length"]]
         is_written = start != operand["query_location"] and _CAST.match(source) is not None
+        if _has_json(node) and _has_json(operand) and target != operand["return_type"]["id"]:  # as to a list of JSON
+            return _inside(found)
         if _has_json(node) or not _has_json(operand):
             return found if _has_json(node) or not is_written else frozenset()
-        if not (is_written or "json" in caller or target in ("DOUBLE", "BOOLEAN")):
-            self._record(ValueUse.AS_STRING if target == "VARCHAR" else ValueUse.AS_SCALAR, operand, found)
+        if not (is_written or "json" in caller or target == "DOUBLE"):
+            use = ValueUse.AS_INTEGER if _INTEGERS.fullmatch(target) else ValueUse.AS_SCALAR
+            self._record(ValueUse.AS_STRING if target == "VARCHAR" else use, operand, found)
         return frozenset()
 
     def _compare(self, comparison: str, operands: Sequence[tuple[_Node, _Origins]]) -> None:
@@ -198,6 +218,17 @@ def _selected(columns: list[_Origins], indexes: list[int] | None) -> list[_Origi
 
 def _joined(columns: Iterable[_Origins]) -> _Origins:
     return frozenset[FieldOrigin]().union(*columns)
+
+
+def _inside(origins: _Origins, json_path: object = None) -> _Origins:
+    member = _MEMBER.fullmatch(json_path) if isinstance(json_path, str) else None
+    return frozenset(one._replace(is_inside=True, member=member[2] if member else "") for one in origins)
+
+
+def _joins_subquery_back(condition: _Node) -> bool:
+    """DuckDB joins a correlated subquery to its rows by comparing columns with their own copies."""
+    has_cast = "OPERATOR_CAST" in (condition["left"]["type"], condition["right"]["type"])
+    return condition["comparison"] == "COMPARE_NOT_DISTINCT_FROM" and not has_cast
 
 
 def _name(node: _Node) -> str:

@@ -7,7 +7,7 @@ import os
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
-from itertools import count
+from itertools import accumulate, count, pairwise
 from tempfile import SpooledTemporaryFile
 from typing import Any, Final
 
@@ -44,6 +44,13 @@ _HINTS: Final = {
     "does not exist because schema": "Put a topic's name in double quotes",
     "No files found that match": "If that is a topic, also name it with --topic",
 }
+_FILE_FUNCTION: Final = re.compile(rb"read_\w+|parquet_scan|glob")
+_PROBE: Final = "SELECT max(x) FROM probe WHERE y > 9"
+_PROBE_USES: Final = {
+    (ValueUse.AS_SCALAR, FieldOrigin("probe", ("x",))),
+    (ValueUse.AS_INTEGER, FieldOrigin("probe", ("y",))),
+}
+"""DuckDB does not document its plans, so a query with known uses shows whether we still understand them."""
 _AS_TEXT: Final = ("uhugeint", "bignum", "bit", "time with time zone", "variant")
 """DuckDB's types that lose their value in Arrow."""
 
@@ -64,6 +71,12 @@ class _Stream:
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         return pa.RecordBatchReader.from_batches(self.schema, self._batches()).__arrow_c_stream__()
+
+    def check_for(self, uses: Iterable[tuple[ValueUse, FieldOrigin]]) -> None:
+        self.checks = Checks(self._scan.topic, self.schema, uses)
+        if self.was_read and self.checks:  # DuckDB runs a PIVOT as soon as it is bound
+            for _ in self._batches():
+                pass
 
     def _batches(self) -> Iterator[pa.RecordBatch]:
         try:
@@ -195,7 +208,7 @@ class _Attempt:
     def _translated(self, error: Exception) -> Exception:
         problem = " ".join(str(error).partition("\n\nLINE ")[0].split())
         hints = [hint for sign, hint in _HINTS.items() if sign in problem]
-        if "JSON" in problem:
+        if "JSON" in problem or "Failed to cast value" in problem:
             hints += self._named_json_fields()[:1]
         kind = _NotBound if isinstance(error, duckdb.BinderException) else TableError
         return kind(" ".join([problem, *map("({})".format, hints)]))
@@ -235,17 +248,21 @@ class _Attempt:
     def _add_checks(self) -> None:
         if (uses := self._uses()) is None:
             for problem in self._named_json_fields():
-                doubt(f"a query with PIVOT or a function that reads a file cannot be checked for this: {problem}")
+                doubt(f"this query cannot be checked for comparisons of JSON: {problem}")
             return
         for topic, stream in self._streams.items():
-            stream.checks = Checks(topic, stream.schema, [use for use in uses if use[1].table == topic])
-        for use, (table, path, is_inside) in uses:
-            if table not in self._streams and use is ValueUse.AS_SCALAR:
+            stream.check_for([use for use in uses if use[1].table == topic])
+        for use, (table, path, is_inside, _) in uses:
+            if table not in self._streams and use in (ValueUse.AS_SCALAR, ValueUse.AS_INTEGER):
                 doubt(json_problem(table, path, is_inside=is_inside).partition(", or set --type")[0])
 
     def _uses(self) -> set[tuple[ValueUse, FieldOrigin]] | None:
         """Plan the query on empty tables with the same columns, since DuckDB gives no plan that scans anything else."""
         with closing(self._connect()) as twin, suppress(duckdb.Error):
+            twin.execute("CREATE TEMP TABLE probe (x JSON, y JSON)")
+            if _planned_uses(twin, _PROBE) != _PROBE_USES:
+                return None
+            twin.execute("DROP TABLE probe")
             files = [name for _, name in _tables_in(twin, self._text) if "." in name and not _is_special_file(name)]
             for name in {*self._streams, *files}:
                 source = quoted = _quoted(name)
@@ -254,15 +271,46 @@ class _Attempt:
                     source = _quoted(source)
                 with suppress(duckdb.CatalogException):  # the name of a subquery
                     twin.execute(f"CREATE TEMP TABLE {quoted} AS FROM {source} LIMIT 0")
-            ((answer,),) = twin.execute("SELECT json_serialize_plan(?)", [self._text]).fetchall()
-            if plans := json.loads(answer).get("plans"):
-                return uses_in(plans[0], self._text)
+            text = self._text
+            for call in _file_calls(text):
+                twin.execute(f"CREATE TEMP TABLE {_quoted(call)} AS FROM {call} LIMIT 0")
+                text = text.replace(call, _quoted(call))
+            for spelling in _with_fixed_pivot(text):
+                if (uses := _planned_uses(twin, spelling)) is not None:
+                    return uses
         return None
+
+
+def _planned_uses(database: Any, text: str) -> set[tuple[ValueUse, FieldOrigin]] | None:
+    """Return None if DuckDB gives no plan, or one in an unknown form."""
+    ((answer,),) = database.execute("SELECT json_serialize_plan(?)", [text]).fetchall()
+    try:
+        return uses_in(json.loads(answer)["plans"][0], text)
+    except (LookupError, TypeError, AttributeError, ValueError, RecursionError):
+        return None
+
+
+def _with_fixed_pivot(text: str) -> Iterator[str]:
+    """Yield a query, and then with a list of values before each USING, without which a PIVOT has no plan."""
+    yield text
+    data = text.encode()
+    yield from (f"{data[:at].decode()} IN (NULL) {data[at:].decode()}" for word, at in _words(text) if word == b"using")
+
+
+def _file_calls(text: str) -> set[str]:
+    """Return the calls such as `read_csv('a.csv')` in a query, except those that name a pipe."""
+    words, calls = _words(text), set()
+    for at, ((name, start), (following, _)) in enumerate(pairwise(words)):
+        if _FILE_FUNCTION.fullmatch(name) and following == b"(":
+            depths = accumulate((word == b"(") - (word == b")") for word, _ in words[at + 1 :])
+            _, end = words[at + 1 + list(depths).index(0)]
+            calls.add(text.encode()[start : end + 1].decode())
+    return {call for call in calls if not any(map(_is_special_file, re.findall(r"'([^']*)'", call)))}
 
 
 def _is_special_file(name: str) -> bool:
     """A pipe can be read only once."""
-    return os.path.exists(name) and not os.path.isfile(name)
+    return os.path.exists(name) and not (os.path.isfile(name) or os.path.isdir(name))
 
 
 def _mentions(text: str, name: str) -> bool:
