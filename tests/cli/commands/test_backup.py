@@ -237,6 +237,23 @@ def test_nothing_writes_into_a_backup(ottla, backup, original):
     assert tree(backup) == before
 
 
+@pytest.mark.parametrize("name", ["nightly-2026-05-04", "20260504", "notes.txt"])
+@pytest.mark.parametrize("kind", ["backup", "restore"])
+def test_a_repeated_command_keeps_what_was_stored_beside_its_leftovers(ottla, backup, original, kind, name):
+    shutil.copytree(backup, "place")
+    Path("place/ottla-backup-state").write_text(f"incomplete {kind}\n")
+    stored = Path("place", name)
+    stored.write_text("mine") if stored.suffix else shutil.copytree(backup, stored)
+    before = tree(Path("place"))
+    words = (
+        ["create", "place", "--data", str(original)] if kind == "backup" else ["restore", "backup", "--data", "place"]
+    )
+    assert f"place is not empty (it has {name})" in ottla("backup", *words).err
+    assert tree(Path("place")) == before
+    stored.unlink() if stored.suffix else shutil.rmtree(stored)
+    assert ottla("backup", *words).code == 0
+
+
 def test_a_restore_does_not_overwrite_data_but_clears_what_rm_leaves(ottla, backup, original):
     shutil.copytree(original, "data")
     before = tree(Path("data"))
@@ -286,6 +303,8 @@ def test_all_log_directories_are_needed_and_the_properties_name_them(ottla):
         admin.create_topic("wide", partitions=4)
     for incomplete in ("a,b", "a,meta", "a,a/.,meta"):
         assert "list each once" in ottla("backup", "create", "backup", "--data", incomplete).err
+    assert ottla("backup", "create", "backup", "server.properties").code == 0
+    Path("backup/ottla-backup-state").write_text("incomplete backup\n")  # as if it was killed at the very end
     assert ottla("backup", "create", "backup", "server.properties").code == 0
     assert "backup/1 is a backup" in ottla("storage", "repair", "backup/1").err
     assert "has 3 log directories, but 1 were given" in ottla("backup", "restore", "backup", "--data", "c").err

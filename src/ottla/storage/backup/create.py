@@ -14,12 +14,14 @@ from ottla.model import METADATA_PARTITION, TopicId, TopicPartition, format_uuid
 from ottla.storage.backup.cut import DirectoryCut, LogCut, directory_key, growing_files, is_copied_whole
 from ottla.storage.backup.files import (
     CHUNK_BYTES,
+    DIRECTORY_FILES,
     BackupError,
     BackupFiles,
     ShortFile,
     check_space,
     filling,
     is_inside,
+    is_partition_file,
     read_chunks,
     sync_all,
     write_chunks,
@@ -28,14 +30,9 @@ from ottla.storage.backup.manifest import BackupManifest, StoredFile, prefixes, 
 from ottla.storage.backup.request import HoldRequest, Pausing, post
 from ottla.storage.backup.responder import LAST_BACKUP_FILE
 from ottla.storage.backup.state import RETENTION_FILE, STATE_FILE, CopyState, check_usable, write_state
-from ottla.storage.fs.file_names import is_log_file
 from ottla.storage.journal.file import unapplied_names
-from ottla.storage.journal.layout import FILE_NAME as JOURNAL
-from ottla.storage.log.corruption import REMOVED_SUFFIX
-from ottla.storage.logdir import checkpoint_files, metadata_progress
 from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA, format_partition_metadata, read_topic_id
 from ottla.storage.logdir.directory import (
-    CLEAN_SHUTDOWN,
     CLUSTER_CACHE_MARKER,
     DELETE_SUFFIX,
     FUTURE_SUFFIX,
@@ -48,11 +45,6 @@ from ottla.storage.logdir.directory import (
 INSIDE_NAME: Final = ".backup"
 """The only place for a backup inside a log directory. A broker would take another subdirectory for misplaced data."""
 IN_CLUSTER: Final = "a cluster's data is in PostgreSQL and its object store; see docs/cluster-backup.md"
-_STOPPED_FILES: Final = (
-    *(META_PROPERTIES, CLEAN_SHUTDOWN, JOURNAL, RETENTION_FILE, metadata_progress.FILE_NAME, "bootstrap.checkpoint"),
-    *(checkpoint_files.RECOVERY_POINTS, checkpoint_files.LOG_START_OFFSETS),
-    *(checkpoint_files.HIGH_WATERMARKS, checkpoint_files.CLEANER_OFFSETS),
-)
 
 StartProgress = Callable[[int], Callable[[int], None]]
 """Takes a total in bytes, and returns the function that advances towards it."""
@@ -158,11 +150,12 @@ class BackupWriter:
         """Return the path and size of all that a broker would read, including what it needs after a crash."""
         paths: dict[str, str] = {}
         for prefix, directory in sources.items():
-            names = [*_STOPPED_FILES, *unapplied_names(self._files, directory.path)]
+            names = [*DIRECTORY_FILES, *unapplied_names(self._files, directory.path)]
             logs = [directory.partition_path(one) for one in (METADATA_PARTITION, *directory.partitions())]
             logs += [path for one in (DELETE_SUFFIX, FUTURE_SUFFIX, STRAY_SUFFIX) for path in directory.discarded(one)]
             for path in filter(self._files.is_directory, logs):
-                names += [f"{os.path.basename(path)}/{name}" for name in self._files.list(path) if _is_ours(name)]
+                needed = filter(is_partition_file, self._files.list(path))
+                names += [f"{os.path.basename(path)}/{name}" for name in needed]
             paths |= {prefix + name: f"{directory.path}/{name}" for name in names}
         return {name: (path, self._files.size(path)) for name, path in paths.items() if self._files.exists(path)}
 
@@ -294,12 +287,6 @@ class BackupWriter:
 
     def _path(self, name: str) -> str:
         return f"{self._backup}/{name}".removesuffix("/")
-
-
-def _is_ours(name: str) -> bool:
-    """True for a file in a stopped broker's partition directory that recovery or an operator may need."""
-    is_needed = is_log_file(name) or name.endswith(REMOVED_SUFFIX) or name == metadata_progress.CUT_MARKER
-    return is_needed and not name.endswith((".deleted", ".cleaned"))
 
 
 def _check_complete(directories: Iterable[LocalLogDirectory], expected: set[str], *, is_exact: bool) -> None:

@@ -9,11 +9,22 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import Final, Protocol
 
 from ottla.storage.backup.responder import spare_bytes
-from ottla.storage.backup.state import STATE_FILE, CopyState, read_state, write_state
+from ottla.storage.backup.state import RETENTION_FILE, STATE_FILE, CopyState, read_state, write_state
+from ottla.storage.fs.file_names import is_log_file
 from ottla.storage.fs.files import File, FileSystem, LocalFileSystem, Lock
 from ottla.storage.fs.volumes import sync_crowded_volumes
-from ottla.storage.logdir.directory import LOCK_FILE, is_system_name
+from ottla.storage.journal.layout import FILE_NAME as JOURNAL
+from ottla.storage.log.corruption import REMOVED_SUFFIX
+from ottla.storage.logdir import checkpoint_files, metadata_progress
+from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, LOCK_FILE, META_PROPERTIES, is_system_name
 
+MANIFEST_FILE: Final = "ottla-backup.json"
+DIRECTORY_FILES: Final = (
+    *(META_PROPERTIES, CLEAN_SHUTDOWN, JOURNAL, RETENTION_FILE, metadata_progress.FILE_NAME, "bootstrap.checkpoint"),
+    *(checkpoint_files.RECOVERY_POINTS, checkpoint_files.LOG_START_OFFSETS),
+    *(checkpoint_files.HIGH_WATERMARKS, checkpoint_files.CLEANER_OFFSETS),
+)
+"""The files beside a log directory's partitions that a backup may have."""
 CHUNK_BYTES: Final = 1 << 20
 _SYNC_BYTES: Final = 64 << 20
 """A copy is synced this often, because a broker's fsync may have to wait for all that is unwritten."""
@@ -131,8 +142,10 @@ def filling(files: BackupFiles, directories: Sequence[str], state: CopyState) ->
     """Lock empty directories and mark them as incomplete. What an earlier attempt, or this one, leaves is removed."""
     for path in directories:
         names = own_names(files, path) if files.exists(path) else []
-        if not all(re.fullmatch(_LEFTOVER, name) for name in names) and read_state(files, path) != state:
-            raise BackupError(f"{path} is not empty; choose a new directory, or remove this one first")
+        is_repeat = bool(names) and read_state(files, path) == state
+        for name in names:
+            if not (re.fullmatch(_LEFTOVER, name) or (is_repeat and _is_unfinished(files, path, name))):
+                raise BackupError(f"{path} is not empty (it has {name}); choose a new directory, or empty this one")
     with ExitStack() as locks:
         for path in directories:
             files.make_directory(path)
@@ -148,6 +161,24 @@ def filling(files: BackupFiles, directories: Sequence[str], state: CopyState) ->
                 for path in [one for one in directories if read_state(files, one) == state]:
                     _empty(files, path)
             raise
+
+
+def _is_unfinished(files: BackupFiles, directory: str, name: str) -> bool:
+    """True for what an interrupted command can have left. Someone may have stored other things there since."""
+    path = f"{directory}/{name}"
+    if not files.is_directory(path):
+        return name.removesuffix(".tmp") in (*DIRECTORY_FILES, STATE_FILE, MANIFEST_FILE) or name.startswith(JOURNAL)
+    names = own_names(files, path)
+    if name.isdecimal():  # one of several log directories, unless it is a backup or data of its own
+        is_part = MANIFEST_FILE not in names and (META_PROPERTIES not in names or STATE_FILE in names)
+        return is_part and all(_is_unfinished(files, path, one) for one in names)
+    return all(map(is_partition_file, names))
+
+
+def is_partition_file(name: str) -> bool:
+    """True for a file in a partition directory that recovery or an operator may need."""
+    is_needed = is_log_file(name) or name.endswith(REMOVED_SUFFIX) or name == metadata_progress.CUT_MARKER
+    return is_needed and not name.endswith((".deleted", ".cleaned"))
 
 
 def _empty(files: BackupFiles, directory: str) -> None:

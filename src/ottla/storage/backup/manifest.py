@@ -12,11 +12,10 @@ import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from ottla.storage.backup.files import BackupError
+from ottla.storage.backup.files import MANIFEST_FILE, BackupError
 from ottla.storage.backup.state import CopyState, read_state
 from ottla.storage.fs.files import FileSystem
 
-MANIFEST_FILE: Final = "ottla-backup.json"
 VERSION: Final = 1
 
 

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 
 from ottla.model import METADATA_PARTITION
 from ottla.storage.backup.files import (
+    MANIFEST_FILE,
     BackupError,
     BackupFiles,
     filling,
@@ -18,7 +19,7 @@ from ottla.storage.backup.files import (
     sync_all,
     write_chunks,
 )
-from ottla.storage.backup.manifest import MANIFEST_FILE, BackupManifest, StoredFile, prefixes
+from ottla.storage.backup.manifest import BackupManifest, StoredFile, prefixes
 from ottla.storage.backup.state import STATE_FILE, CopyState, check_usable, write_state
 from ottla.storage.logdir.directory import BOOT_ID, CLUSTER_CACHE_MARKER, META_PROPERTIES
 from ottla.storage.tools.finding import Finding
