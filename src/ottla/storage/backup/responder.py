@@ -39,7 +39,7 @@ LAST_BACKUP_FILE: Final = ".ottla-last-backup"
 """Empty. The command replaces it after a complete backup."""
 PROTOCOL_VERSION: Final = 1
 
-POLL_SECONDS = 0.5  # not `Final`: the simulation changes it
+POLL_SECONDS = 1.0  # not `Final`: the simulation changes it
 HELD_POLL_SECONDS: Final = 0.05
 SETTLE_SECONDS: Final = 20
 STALL_SECONDS: Final = 60
