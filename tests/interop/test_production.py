@@ -37,6 +37,7 @@ def test_the_page_sets_up_a_secured_broker(tmp_path, request):
     certificate, settings, service, users, alerts, backup = (block.text for block in page)
 
     run("\n".join((certificate, settings, service)))
+    run(f"sh -c {shlex.quote(certificate.splitlines()[-1])}")  # as certbot runs its hook
     serve = shlex.split(moved(re.search(r"ExecStart=(.+)", service)[1]))
     with serving(serve, variables):
         run(f"{users}\n{alerts}")

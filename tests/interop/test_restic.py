@@ -5,12 +5,15 @@ import re
 import shlex
 import subprocess
 
+import pytest
+
 from tests.interop.brokers import OTTLA
 from tests.released.snapshot import ottla
 from tests.support.pages import ROOT, left_to
 from tests.support.process import serving
 
 
+@pytest.mark.soak  # CI runs the job in test_production.py
 def test_the_nightly_job_and_the_drill_work(tmp_path, request):
     page, name = ROOT / "docs/operations/backup.md", f"tests/interop/test_restic.py::{request.node.name}"
 
@@ -34,12 +37,16 @@ def test_the_nightly_job_and_the_drill_work(tmp_path, request):
     (tmp_path / "etc/ottla").mkdir(parents=True)
     (tmp_path / "etc/ottla/restic.env").touch()
     (properties := tmp_path / "etc/ottla/server.properties").write_text("log.retention.ms=-1\n")
+    for hour in ("01", "02", "03"):  # another job's snapshots, which the unit's policy would thin out
+        run(f"restic backup --time '2020-01-01 {hour}:00:00' ottla-backup.timer")
     (tmp_path / "lines").write_text("one\ntwo\n")
     data = tmp_path / "var/lib/ottla"
     with serving([OTTLA, "serve", properties, "--data", data, "--listen", "127.0.0.1:0"]) as broker:
         ottla("produce", "parcels", tmp_path / "lines", "-b", broker.address)
+        properties.write_text("log.retention.ms=-1\nadvertised.listeners=PLAINTEXT://" + broker.address)
         run(*re.findall(r"(?m)^Exec\w+=(.*)", service))
     assert os.listdir(data.parent) == ["ottla"]
+    assert len(os.listdir(tmp_path / "far/snapshots")) == 4
 
     run(*drill.splitlines())
     assert not list((tmp_path / "drill").rglob("restic.env"))
