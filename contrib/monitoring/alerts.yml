@@ -15,7 +15,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot serve clients; /readyz has the cause."
       - alert: OttlaFlapping
-        expr: changes(ottla_ready[15m]) + changes(up{job="ottla"}[15m]) > 6
+        expr: changes(ottla_ready[15m]) > 6 or changes(up{job="ottla"}[15m]) > 6
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} keeps failing and recovering; see its log."

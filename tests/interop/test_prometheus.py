@@ -106,3 +106,23 @@ def test_a_hang_that_comes_and_goes_raises_an_alert(tmp_path):
     case = {"interval": "1m", "input_series": [series], "promql_expr_test": checks}
     (tmp_path / "test.yml").write_text(json.dumps({"rule_files": [str(CONTRIB / "alerts.yml")], "tests": [case]}))
     subprocess.run(["promtool", "test", "rules", tmp_path / "test.yml"], check=True, timeout=120)
+
+
+@pytest.mark.parametrize(
+    ("ready", "up", "is_firing"),
+    [
+        pytest.param("1 1 1 0 " * 15, "1x59", True, id="not ready every minute"),
+        pytest.param("1 1 stale _ " * 15, "1 1 0 0 " * 15, True, id="down every minute"),
+        pytest.param("1x25 0 stale 1 1 " * 2, "1x25 1 0 1 1 " * 2, False, id="restarted twice"),
+    ],
+)
+def test_only_a_broker_that_keeps_failing_counts_as_flapping(tmp_path, ready, up, is_firing):
+    series = [
+        {"series": f'{name}{{instance="b",job="ottla"}}', "values": values.strip()}
+        for name, values in {"ottla_ready": ready, "up": up}.items()
+    ]
+    query = 'count(ALERTS{alertname="OttlaFlapping",alertstate="firing"})'
+    check = {"expr": query, "eval_time": "15m", "exp_samples": [{"value": 1}] if is_firing else []}
+    case = {"interval": "15s", "input_series": series, "promql_expr_test": [check]}
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": [str(CONTRIB / "alerts.yml")], "tests": [case]}))
+    subprocess.run(["promtool", "test", "rules", tmp_path / "test.yml"], check=True, timeout=120)
