@@ -1,7 +1,6 @@
 """Test hosts as network namespaces, between which packets can vanish without a reset or arrive late.
 
-The hosts share a bridge in a further namespace and have no route to anything else. Needs root and the Debian packages
-iproute2 and nftables; delays also need vde-switch and vde-wirefilter.
+The hosts share a bridge in a further namespace and have no route to anything else. See also `requirements.py`.
 """
 
 import ctypes

@@ -7,6 +7,7 @@ one thread, which would send from an earlier test's host or from the machine its
 import asyncio
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -16,10 +17,13 @@ from http.client import HTTPConnection, HTTPException
 
 from ottla.client import Admin
 from tests.cluster.hosts.network import BROKERS, DATABASES, Network, address
+from tests.cluster.hosts.requirements import check_requirements
 from tests.cluster.services import BUCKET, PgBouncer, Postgres, SeaweedFS
 from tests.support.process import OTTLA, ServerProcess, command
 
 DATABASE_PORT, KAFKA_PORT, HTTP_PORT = 5432, 9092, 9080
+CANCELLED_HANDSHAKE = re.compile(r'Traceback .*\n(?: +File "uvloop/.*\n)+ *RuntimeError: .*; the handler is closed')
+"""uvloop logs this if a connection is cancelled just as its TLS handshake ends. It has no frame of Ottla's."""
 
 
 def bootstrap(brokers=BROKERS):
@@ -187,10 +191,10 @@ class Site:
 @contextmanager
 def running_site(folder, **options):
     """Yield a `Site` without brokers. The block runs on the host `operator`, and fails if a broker logs a traceback."""
+    check_requirements()
     with ExitStack() as cleanup:
         site = Site(cleanup, folder, **options)
         yield site
     for host in site.brokers:
         log = (folder / f"{host}.log").read_text()
-        # uvloop logs one if a connection is cancelled just as its TLS handshake ends.
-        assert log.count("Traceback") == log.count("Fatal error on SSL protocol"), f"see {folder / host}.log"
+        assert "Traceback" not in CANCELLED_HANDSHAKE.sub("", log), f"see {folder / host}.log"
