@@ -70,8 +70,8 @@ class DatabaseStore(Store):
         """Sessions with the keys of their locks. The last is used first, so that an idle broker opens only one."""
         self._turns = asyncio.Semaphore(CONNECTIONS)
 
-    async def probe(self, key: str, size_bytes: int) -> None:
-        await self._run("transfer", "select $1::bytea", bytes(size_bytes))
+    async def probe(self, key: str, size_bytes: int, seconds: float) -> None:
+        await self.within(self._run("transfer", "select $1::bytea", bytes(size_bytes)), seconds)
 
     async def put(self, key: str, data: bytes | AsyncIterator[bytes]) -> None:
         started_at = perf_counter()

@@ -8,12 +8,12 @@ import re
 import socket
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
 from time import perf_counter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import parse_qsl, unquote
 
 from obstore.exceptions import AlreadyExistsError, BaseError
@@ -22,6 +22,8 @@ from obstore.store import LocalStore, S3Store
 from ottla.cluster.errors import ClusterError, CorruptData, MissingObject, StoreError
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.waits import OutsideWait, Waits
+
+T = TypeVar("T")
 
 PART_BYTES: Final = 8 << 20
 """The part size of multipart uploads."""
@@ -72,9 +74,17 @@ class Store(ABC):
         self.waits = Waits()
         """A broker replaces this with its own."""
 
+    async def within(self, request: Awaitable[T], seconds: float | None) -> T:
+        """Raise `StoreError` if a request takes longer than this."""
+        try:
+            async with asyncio.timeout(seconds):
+                return await request
+        except TimeoutError:
+            raise StoreError(f"{self.name} did not respond within {seconds:g} s") from None
+
     @abstractmethod
-    async def probe(self, key: str, size_bytes: int) -> None:
-        """Send this much to the store and receive it back. No other process may use the key."""
+    async def probe(self, key: str, size_bytes: int, seconds: float) -> None:
+        """Send this much and receive it back, within `seconds` for each request. No other process may use the key."""
 
     @abstractmethod
     async def put(self, key: str, data: bytes | AsyncIterator[bytes]) -> None:
@@ -136,12 +146,12 @@ class ObjectStore(Store):
         if self._folder is not None:
             self._marker = self._folder / key, content
 
-    async def probe(self, key: str, size_bytes: int) -> None:
-        await self.replace(key, bytes(size_bytes))
+    async def probe(self, key: str, size_bytes: int, seconds: float) -> None:
+        await self.within(self.replace(key, bytes(size_bytes)), seconds)
         with suppress(MissingObject):
-            await self.get(key)
+            await self.within(self.get(key), seconds)
         with suppress(StoreError):  # no client waits for deletions
-            await self.delete([key])
+            await self.within(self.delete([key]), seconds)
 
     async def put(self, key: str, data: bytes | AsyncIterator[bytes]) -> None:
         started_at = perf_counter()

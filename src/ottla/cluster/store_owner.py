@@ -6,20 +6,16 @@ puts it into the store. So the owner always knows the store's claim, and a backu
 
 from __future__ import annotations
 
-import asyncio
 import json
-from collections.abc import Awaitable
 from contextlib import closing
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 from uuid import uuid4
 
 from ottla.cluster.database import Connection, Database, DatabaseSession
 from ottla.cluster.database_store import DatabaseStore
-from ottla.cluster.errors import ClusterError, DatabaseError, MissingObject, NotOwner, ServiceError, StoreError
+from ottla.cluster.errors import ClusterError, DatabaseError, MissingObject, NotOwner, ServiceError
 from ottla.cluster.failover import find_missing_standby
 from ottla.cluster.services import Services, check_marker
-
-T = TypeVar("T")
 
 CLAIM_KEY: Final = "ottla-owner.json"
 CLAIM_VERSION: Final = 1
@@ -64,7 +60,7 @@ class Claimant:
                 *(claim.writer, claim.number),
             )
         data = json.dumps({"version": CLAIM_VERSION, **claim._asdict()}).encode()
-        await within(self._store.replace(CLAIM_KEY, data), self._store.name, store_seconds)
+        await self._store.within(self._store.replace(CLAIM_KEY, data), store_seconds)
         return claim
 
 
@@ -74,7 +70,7 @@ async def verify_owner(
     """Return the store's claim, if it has one. Raises `NotOwner` if the database lacks it, or `ServiceError`."""
     claim = await read_claim(services, store_seconds)
     if claim is None:  # a bucket that was emptied or replaced must not be claimed as if it were new
-        await within(check_marker(services), services.store.name, store_seconds)
+        await services.store.within(check_marker(services), store_seconds)
         return None
     async with session.use(QUERY_SECONDS) as connection:
         if await _knows(connection, claim):
@@ -128,7 +124,7 @@ def not_owner(services: Services) -> NotOwner:
 async def read_claim(services: Services, store_seconds: float | None = None) -> StoreClaim | None:
     """Raises `StoreError`. A claim that a power cut left incomplete counts as missing."""
     try:
-        fields = json.loads(await within(services.store.get(CLAIM_KEY), services.store.name, store_seconds))
+        fields = json.loads(await services.store.within(services.store.get(CLAIM_KEY), store_seconds))
         return StoreClaim(
             str(fields["writer"]), int(fields["number"]), int(fields["valid_ms"]), Origin(*fields["origin"])
         )
@@ -156,11 +152,3 @@ async def read_origin(session: DatabaseSession) -> Origin:
         if has_system_id:
             tables += await connection.fetchval("select '/' || system_identifier from pg_control_system()")
     return Origin(tables, server)
-
-
-async def within(request: Awaitable[T], store_name: str, seconds: float | None) -> T:
-    try:
-        async with asyncio.timeout(seconds):
-            return await request
-    except TimeoutError:
-        raise StoreError(f"{store_name} did not respond within {seconds:g} s") from None

@@ -96,11 +96,13 @@ async def test_downloads_that_keep_failing_are_an_outage_until_nobody_retries(no
     await until(lambda: not node.server.readiness_problems())
 
 
-async def stays_out_until_repaired(nodes, faulty, healthy, proxy, reason):
+async def stays_out_until_repaired(nodes, faulty, healthy, proxy, reason, short_limits):
+    """`short_limits` are undone with the repair, because a busy machine might never meet them."""
     await until(lambda: len(healthy.led("t")) == 2)
     await until_reported(nodes, reason)
     assert not await faulty.control._monitor._can_work()
     assert faulty.server.readiness_problems() and not faulty.control.is_member
+    short_limits.undo()
     proxy.restore()
     await until(lambda: faulty.led("t") and not faulty.server.readiness_problems())
 
@@ -108,28 +110,58 @@ async def stays_out_until_repaired(nodes, faulty, healthy, proxy, reason):
 @pytest.mark.parametrize("direction", ["requests", "responses"])
 @clustered
 async def test_a_broker_that_loses_large_packets_of_the_database_yields(
-    nodes, database_store, frequent_checks, monkeypatch, direction
+    nodes, database_store, frequent_checks, direction
 ):
     faulty, healthy = await nodes.start_all(2)
     await healthy.wire.create("t", partitions=2)
     probe = faulty.control._monitor._other_session.probe
-    monkeypatch.setattr(faulty.control._monitor._other_session, "probe", lambda size, *_: probe(size, 0.2))
+    limits = nodes.cleanup.enter_context(pytest.MonkeyPatch.context())
+    limits.setattr(faulty.control._monitor._other_session, "probe", lambda size, *_: probe(size, 0.2))
     faulty.proxy.lose_large_packets(getattr(faulty.proxy, direction))
-    await stays_out_until_repaired(nodes, faulty, healthy, faulty.proxy, "cannot exchange 16 KiB with the database")
+    await stays_out_until_repaired(nodes, faulty, healthy, faulty.proxy, "16 KiB with the database", limits)
 
 
 @clustered
-async def test_a_broker_that_loses_large_packets_of_the_store_yields(nodes, seaweedfs, frequent_checks, monkeypatch):
+async def test_a_broker_that_loses_large_packets_of_the_store_yields(nodes, seaweedfs, frequent_checks):
     proxy = nodes.cleanup.enter_context(Proxy(seaweedfs.port))
     faulty, healthy = await asyncio.gather(nodes.start(1, {STORE: proxy.route(nodes.services[STORE])}), nodes.start(2))
     await healthy.wire.create("t", partitions=2)
     (partition,) = await until(lambda: faulty.led("t"))
     proxy.lose_large_packets(proxy.requests)
-    monkeypatch.setattr("ottla.cluster.control.monitor.PROBE_SECONDS", 0.5)
+    store, limits = faulty.control._services.store, nodes.cleanup.enter_context(pytest.MonkeyPatch.context())
+    probe = store.probe
+    limits.setattr(store, "probe", lambda key, size, _: probe(key, size, 0.5))
     writing = asyncio.create_task(faulty.wire.append("t", LARGE, partition=partition))
     await until(lambda: "an upload to the store" in hangs(faulty))
-    await stays_out_until_repaired(nodes, faulty, healthy, proxy, "did not respond")
+    await stays_out_until_repaired(nodes, faulty, healthy, proxy, "did not respond", limits)
     await asyncio.gather(writing, return_exceptions=True)
+
+
+@clustered
+async def test_deletions_that_hang_do_not_keep_a_broker_out(nodes, seaweedfs, monkeypatch):
+    node = await nodes.start(1)
+    monkeypatch.setattr(node.control._services.store, "delete", lambda _: asyncio.Future())
+    monkeypatch.setattr("ottla.cluster.control.monitor.PROBE_SECONDS", 0.5)
+    await until(node.control._monitor._can_work)
+
+
+@clustered
+async def test_the_last_broker_returns_to_a_store_that_accepts_only_small_objects(
+    nodes, database_store, frequent_checks, monkeypatch
+):
+    """Otherwise no broker would serve reads, or delete old records to make room."""
+
+    async def refuse(*_):
+        raise StoreError("no space left")
+
+    node = await nodes.start(1)
+    store = node.control._services.store
+    monkeypatch.setattr(store, "probe", refuse)
+    store.failure_count += 1
+    await until(lambda: "no space left" in node.server.readiness_problems())
+    node.control.on_storage_failure("an upload failed")
+    await until(lambda: node.control.is_member)
+    assert "no space left" in node.server.readiness_problems()
 
 
 @clustered
@@ -139,7 +171,11 @@ async def test_a_link_that_loses_large_packets_makes_a_peer_unreachable(nodes, d
     proxy = nodes.cleanup.enter_context(Proxy(watched.peer.port))
     watched.peer = watched.peer._replace(port=proxy.port)
     await until(lambda: sender.broker.image.broker(2))
-    assert await sender.control.find_unreachable_peers() == []
+
+    async def is_reachable():
+        return not await sender.control.find_unreachable_peers()
+
+    await until(is_reachable)
     proxy.lose_large_packets(proxy.requests)
     monkeypatch.setattr("ottla.cluster.control.peer_network.PROBE_SECONDS", 0.2)
     assert await sender.control.find_unreachable_peers() == [f"broker 2 at 127.0.0.1:{proxy.port}"]

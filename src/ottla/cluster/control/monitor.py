@@ -22,7 +22,7 @@ from ottla.cluster.control.reports import Report, publish_report, read_reports, 
 from ottla.cluster.database import DatabaseSession
 from ottla.cluster.errors import ClusterError, DatabaseError, DatabaseFull, ServiceError, StoreError, StoreFull
 from ottla.cluster.services import Services
-from ottla.cluster.store_owner import Claimant, StoreClaim, verify_owner, within
+from ottla.cluster.store_owner import Claimant, StoreClaim, verify_owner
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.replication import REPLICATION_FACTORS
 from ottla.health import MAX_LISTED, Health, Problem, ProblemKind
@@ -90,6 +90,7 @@ class Monitor:
         self._claimant = Claimant(services, session, round(self._interval * ROUNDS * 1000))
         self._claim: StoreClaim | None = None
         self._store_failures = 0
+        self._passes_small_requests = True
         self._faults: dict[tuple[ProblemKind, str], str] = {}
         self._has_successor = False
         self._is_database_full = False
@@ -152,22 +153,24 @@ class Monitor:
 
     async def _store_fault(self) -> str | None:
         """Read the claim, and write one if no other broker has. Test more if real work has failed or is overdue."""
-        failures = self._services.store.failure_count
+        failures, has_claim = self._services.store.failure_count, False
         try:
             previous, self._claim = self._claim, await verify_owner(self._services, self._session, PROBE_SECONDS)
             is_suspect = failures != self._store_failures or (ProblemKind.STORE, "broker") in self._faults
             if self._claim in (None, previous) or is_suspect:
                 self._claim = await self._claimant.claim(PROBE_SECONDS)
+            has_claim = True
             if is_suspect or any(problem.kind in _OVERDUE for problem in self._health.problems()):
                 await self._probe_store()
         except StoreError as error:
             return str(error)
+        finally:
+            self._passes_small_requests = has_claim
         self._store_failures = failures
         return None
 
     async def _probe_store(self) -> None:
-        store = self._services.store
-        await within(store.probe(f"probe-{self._node_id}", FULL_PROBE_BYTES), store.name, PROBE_SECONDS)
+        await self._services.store.probe(f"probe-{self._node_id}", FULL_PROBE_BYTES, PROBE_SECONDS)
 
     async def _cache_fault(self) -> str | None:
         try:
@@ -266,9 +269,17 @@ class Monitor:
             if self._faults or not self._has_successor:
                 break
             await asyncio.sleep(self._interval)
-        while self._faults or not await self._can_work():
+        while not self._is_last_resort() and (self._faults or not await self._can_work()):
             await asyncio.sleep(self._interval)
         self._returned_at = time.monotonic()
+
+    def _is_last_resort(self) -> bool:
+        """Whether no other broker can lead, and this one fails only the large probe of the store.
+
+        The store may be nearly full, and only a member deletes old records. The broker stays not ready meanwhile.
+        """
+        has_only_store_fault = self._faults.keys() == {(ProblemKind.STORE, "broker")}
+        return has_only_store_fault and self._passes_small_requests and not self._has_successor
 
     async def _can_work(self) -> bool:
         try:
