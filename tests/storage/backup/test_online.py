@@ -167,6 +167,20 @@ async def test_a_log_that_is_first_opened_during_the_backup_ends_where_it_did_at
     backup.audit()
 
 
+@simulated(BUSY)
+async def test_an_unopened_log_with_an_unfinished_swap_is_not_copied_without_that_segment(world, client):
+    """A swap that failed with an I/O error stays until the log is opened again, even after a clean shutdown."""
+    partition = await fill(client, settings={"retention.ms": -1})
+    await world.machine.stop()
+    world.machine.disk.rename(first := min(segments(world)), f"{first}.swap")
+    await world.machine.start()
+    with pytest.raises(BackupError, match="t-0 has an unfinished compaction"):
+        await Backup(world).run()
+    await client.read_all(partition)
+    await (backup := Backup(world)).run()
+    backup.audit()
+
+
 async def check_abandoned(world, task, reason):
     look_for_requests(world.machine)
     await asyncio.sleep(1)

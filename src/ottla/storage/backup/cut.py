@@ -14,7 +14,7 @@ from ottla.model import METADATA_PARTITION, METADATA_TOPIC_ID, ZERO_TOPIC_ID, To
 from ottla.storage.fs.file_names import OFFSET_DIGITS, POSITIONS_NAME, file_offsets, is_log_file
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.corruption import REMOVED_SUFFIX
-from ottla.storage.log.segment import LOG_SUFFIX, SNAPSHOT_SUFFIX, format_offset
+from ottla.storage.log.segment import LOG_SUFFIX, SNAPSHOT_SUFFIX, SWAP_SUFFIX, format_offset
 from ottla.storage.logdir.checkpoint_files import format_offsets
 from ottla.storage.logdir.directory import FUTURE_SUFFIX, JAFKA_SUFFIX, LocalLogDirectory
 from ottla.storage.logdir.metadata_progress import CUT_MARKER
@@ -78,7 +78,7 @@ def find_unsettled(manager: LogManager) -> str | None:
 
 def plan_scan(manager: LogManager, filesystem: FileSystem, scans: Scans) -> Callable[[], None]:
     """Return the work for a thread, which fills `scans` and raises `OSError`."""
-    loader = manager.loader
+    loader, offline = manager.loader, manager.health.offline_partitions()
     logs = [
         (partition, location, partition in loader.opened)
         for partition, location in loader.registry.by_partition.items()
@@ -87,7 +87,11 @@ def plan_scan(manager: LogManager, filesystem: FileSystem, scans: Scans) -> Call
     def scan_all() -> None:
         for partition, location, is_open in logs:
             with suppress(FileNotFoundError):  # not created yet, or deleted meanwhile
-                scans[location] = _scan(filesystem, location.directory.partition_path(partition), is_open)
+                path = location.directory.partition_path(partition)
+                is_served = partition not in offline and location.ownership is Ownership.TOPIC
+                if is_served and not is_open and file_offsets(filesystem.list(path), LOG_SUFFIX + SWAP_SUFFIX):
+                    raise OSError(f"{partition} has an unfinished compaction; read the partition to finish that")
+                scans[location] = _scan(filesystem, path, is_open)
 
     return scan_all
 
