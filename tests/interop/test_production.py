@@ -5,12 +5,15 @@ import re
 import shlex
 import sys
 
+import pytest
+
 from ottla.security.tls.certificates import LOCAL_HOSTS, create_authority, issue_certificate
 from tests.install.shell import environment, serving, shell
 from tests.support.pages import ROOT, left_to
 from tests.support.ports import find_free_port
 
 
+@pytest.mark.soak
 def test_the_page_sets_up_a_secured_broker(tmp_path, request):
     port, http = find_free_port(), find_free_port()
 

@@ -13,7 +13,7 @@ from tests.support.pages import ROOT, left_to
 from tests.support.process import serving
 
 
-@pytest.mark.soak  # CI runs the job in test_production.py
+@pytest.mark.soak
 def test_the_nightly_job_and_the_drill_work(tmp_path, request):
     page, name = ROOT / "docs/operations/backup.md", f"tests/interop/test_restic.py::{request.node.name}"
 

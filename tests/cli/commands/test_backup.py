@@ -134,6 +134,7 @@ def test_an_exactly_once_pipeline_resumes_on_a_restored_online_backup(ottla, tmp
         assert len(values(broker.address, "bulk")) == 3
 
 
+@pytest.mark.soak
 def test_jafka_clients_find_their_positions_again(ottla):
     """Both in a topic of their own, and in the copy that a Kafka topic gets for them."""
     port = find_free_port()
