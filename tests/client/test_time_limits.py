@@ -306,7 +306,7 @@ def test_the_blocking_clients_have_the_same_limits(tmp_path):
             calls = [writer.commit_transaction, partial(reader.commit, {T0: 0}), operator.list_topics]
             errors = [call.exception() for call in list(map(threads.submit, calls))]
     assert [type(error) for error in errors] == [CommitOutcomeUnknown, ConnectionLost, ConnectionLost]
-    assert all("no response within 1.1 s" in str(error) for error in errors)
+    assert all("no response within 1.1 s" in str(error) for error in errors), errors
 
 
 def test_the_table_has_every_call_of_the_admin_client():
