@@ -76,7 +76,7 @@ class OutsideWait:
                     self._cpu_seconds, self.seconds = cpu_seconds, 0
 
     def note_progress(self) -> None:
-        """Start the limit anew, so that a long operation is overdue only if it stands still."""
+        """Restart the limit, so that a long operation is overdue only if it stands still."""
         self.seconds = 0
 
     def end(self) -> None:
