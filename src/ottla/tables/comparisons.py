@@ -1,4 +1,4 @@
-"""The rule that a number or a string behaves as one, or that the user is told which field does not."""
+"""Checks that numbers and strings compare as their types, and reports the fields in which they would not."""
 
 from __future__ import annotations
 
