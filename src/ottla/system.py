@@ -33,6 +33,9 @@ _IS_LINUX: Final = sys.platform == "linux"
 HAS_KERNEL_AIO: Final = _IS_LINUX
 """Whether the kernel can run fsyncs asynchronously. Otherwise threads do."""
 
+CAN_SHARE_BOUND_PORTS: Final = _IS_LINUX
+"""Whether `allow_rebinding` also lets a socket bind a port that another has bound without listening."""
+
 SEND_MORE: Final[int] = getattr(socket, "MSG_MORE", 0) if _IS_LINUX else 0
 """The flag that holds bytes back for the packet of the next write, or 0 if there is none."""
 

@@ -2,9 +2,12 @@
 
 import asyncio
 import os
+import socket
 import tempfile
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -12,6 +15,7 @@ import pytest
 from ottla.client import Consumer, Producer, sync
 from ottla.config.values import ConfigError
 from ottla.errors import KafkaError
+from ottla.system import CAN_SHARE_BOUND_PORTS
 from ottla.testing import EmbeddedBroker, ManualClock, WaitTimeout, broker_in_thread, running_broker
 
 
@@ -36,6 +40,24 @@ def test_a_restart_keeps_the_address_and_data(ottla_broker, crash):
         ottla_broker.topics()
     ottla_broker.start()
     assert (ottla_broker.address, ottla_broker.records("t"), ottla_broker.records("empty")) == (address, [record], [])
+
+
+@pytest.mark.skipif(not CAN_SHARE_BOUND_PORTS, reason="a port is free while its broker starts or shuts down")
+@pytest.mark.ottla(brokers=3)
+def test_no_other_socket_can_take_a_port_during_a_restart(ottla_broker):
+    def restart():
+        ottla_broker.stop_node(3)
+        ottla_broker.restore(ottla_broker.snapshot())
+
+    ports, taken = [int(address.rpartition(":")[2]) for address in ottla_broker.nodes.values()], set()
+    with ThreadPoolExecutor(1) as pool:
+        restarted = pool.submit(restart)
+        while not restarted.done():
+            for port in ports:
+                with socket.socket() as other, suppress(OSError):
+                    other.bind(("127.0.0.1", port))
+                    taken.add(port)
+    assert (taken, restarted.exception()) == (set(), None)
 
 
 @pytest.mark.parametrize("restarts", [False, True])

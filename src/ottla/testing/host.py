@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import logging
-import socket
 import threading
 from collections.abc import Callable, Coroutine, Mapping
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from ottla.broker.broker import Broker
@@ -16,7 +15,6 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.listeners import Listener
 from ottla.dialects.kafka.admission import Interceptor
 from ottla.model import TopicPartition
-from ottla.system import allow_rebinding
 from ottla.testing.clock_skew import ClockSkew, ReadTime
 from ottla.testing.config import check_secure, parse_config
 from ottla.testing.error_log import ErrorLog
@@ -25,6 +23,7 @@ from ottla.testing.faults.fault import Fault
 from ottla.testing.loop_thread import BrokerThread
 from ottla.testing.nodes.topology import NodeTopology
 from ottla.testing.options import Options
+from ottla.testing.ports import ReservedPorts
 from ottla.testing.positions import Positions
 from ottla.testing.request_log import RequestLog
 from ottla.testing.server import ControlledServer
@@ -68,7 +67,7 @@ class BrokerHost:
         self._listeners: list[Listener] = []
         self._interceptors: list[Interceptor] = [] if self._cap is None else [self._cap]
         self._timestamp_shift = TimestampShift(self.clock)
-        self._reserved_ports = ExitStack()
+        self._reserved_ports = ReservedPorts()
         self._run: _Run | None = None
 
     @property
@@ -94,14 +93,14 @@ class BrokerHost:
             thread = on_failure.enter_context(closing(BrokerThread()))
             logging.root.addHandler(self.warning_log)
             on_failure.callback(logging.root.removeHandler, self.warning_log)
-            self._reserved_ports.close()
+            self._reserved_ports.make_way()
             self._run = _Run(thread, thread.run(self._start_server(config, disk)), disk)
             on_failure.pop_all()
 
     async def _start_server(self, config: BrokerConfig, disk: ScratchDisk) -> ControlledServer:
         self.warning_log.thread_id = threading.get_ident()
         self.topology.node_id = config.node_id
-        server = ControlledServer(config, self.clock, disk, self.topology, self._cap)
+        server = ControlledServer(config, self.clock, disk, self.topology, self._cap, self._reserved_ports)
         server.timers.stalls.is_logged = False
         server.admission.attach(self.error_log, first=True, fast_path=False)
         if self._serves_test:
@@ -142,16 +141,11 @@ class BrokerHost:
             with closing(run.disk), closing(run.thread):
                 run.thread.run(run.server.shut_down(crash=crash))
             self._next_producer_id = max(self._next_producer_id, run.server.broker.image.next_producer_id)
-            for listener in run.server.listeners:
-                family = socket.AF_INET6 if ":" in listener.host else socket.AF_INET
-                placeholder = self._reserved_ports.enter_context(socket.socket(family))
-                allow_rebinding(placeholder)
-                with suppress(OSError):  # `start` reports it if the port is still taken then
-                    placeholder.bind((listener.host, listener.port))
+            self._reserved_ports.reserve(run.server.listeners)
 
     def release_ports(self) -> None:
         """Give up the ports of a stopped server."""
-        self._reserved_ports.close()
+        self._reserved_ports.release()
         self._listeners = []
         self.positions.clear()
         self.topology.ports.clear()

@@ -14,6 +14,7 @@ from ottla.engines.local import LocalEngine
 from ottla.server import Server
 from ottla.testing.faults.disk import ScratchDisk
 from ottla.testing.nodes.topology import NodeTopology
+from ottla.testing.ports import ReservedPorts
 from ottla.testing.time_travel import OffsetClock
 from ottla.testing.versions.cap import VersionCap
 
@@ -37,10 +38,12 @@ class ControlledServer(Server):
         disk: ScratchDisk,
         topology: NodeTopology,
         cap: VersionCap | None,
+        ports: ReservedPorts | None = None,
     ) -> None:
         super().__init__(config, clock=clock, filesystem=disk)
         self._topology = topology
         self._cap = cap
+        self._ports = ports
         self.nodes: NodeSet | None = None
 
     async def start(self) -> None:
@@ -58,6 +61,8 @@ class ControlledServer(Server):
 
             self.nodes = NodeSet(self, self._topology)
             await self.nodes.open(self._find_router())
+        if self._ports is not None:
+            self._ports.reserve(self.listeners)  # before they listen
 
     def _find_router(self) -> Router:
         """All Kafka listeners share one, below their layers of security."""
