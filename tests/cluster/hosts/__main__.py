@@ -1,6 +1,7 @@
 """Run a cluster on separate test hosts under faults. Needs root; see docs/design/tests.md."""
 
 import argparse
+import re
 import signal
 import tempfile
 from itertools import cycle
@@ -11,6 +12,8 @@ from tests.cluster.hosts.network import BROKERS
 from tests.cluster.hosts.runs import checked_run, say
 from tests.cluster.hosts.workload import PRODUCERS
 
+MANUAL = Path(__file__).parents[3] / "docs/cluster-operations.md"
+
 parser = argparse.ArgumentParser(prog="python -m tests.cluster.hosts", description=__doc__)
 parser.add_argument("--minutes", type=float, default=60, help="for how long to draw faults (default: 60)")
 parser.add_argument("--seed", type=int, default=1)
@@ -20,7 +23,7 @@ parser.add_argument(
     nargs="*",
     choices=FAULTS,
     metavar="FAULT",
-    help="measure these faults or all, one at a time, and print the manual's table",
+    help="measure these faults, or all, one at a time. All faults need --store s3, and rewrite the manual's table",
 )
 arguments = parser.parse_args()
 
@@ -35,5 +38,7 @@ with checked_run(folder, arguments.store) as run:
         for name, host in zip(arguments.table or run.faults, cycle(BROKERS)):
             rows.append(run.measure(name, host))
             say(rows[-1])
-        print(*rows, sep="\n")
 say("passed")
+if arguments.table == [] and run.faults == [*FAULTS]:
+    table = "".join(f"{row}\n" for row in rows)
+    MANUAL.write_text(re.sub(r"(?m)^\| Fault \| Not ready .*\n(\|.*\n)+", table, MANUAL.read_text()))
