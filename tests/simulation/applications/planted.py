@@ -51,12 +51,12 @@ PLANTED_IN_CLIENT = {
         PROCESSING, "position if unfinished is None else", "position if True else", 9
     ),
     "process_keeps_its_read_ahead": Planted(PROCESSING, "state.rewind(offset)", "state.rewind(state.position)", 29),
-    "process_ignores_its_lease": Planted("client/group/lease.py", "not self.is_needed or", "True or", 12),
+    "process_ignores_its_lease": Planted("client/group/lease.py", "not self.is_needed or", "True or", 37),
     "process_hands_nothing_over": Planted(PROCESSING, "offset), runs)", "offset), [])", 153),
     "process_skips_one_record_too_many": Planted(HANDOVER, "runs[0].end <= offset", "runs[0].end < offset", 65),
     "process_ignores_keys": Planted("client/consumer/schedule.py", "record.key if by_key else lane", "lane", 9),
     "revocation_waits_for_no_handler": Planted(
-        GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 44
+        GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 12
     ),
     # Several brokers
     "seek_forgets_the_epochs": Planted(

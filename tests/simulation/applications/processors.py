@@ -1,7 +1,6 @@
 """Applications that use `Consumer.process`, and the rules for the order of their handlers and for their commits."""
 
 import asyncio
-import math
 from collections import defaultdict
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -79,7 +78,7 @@ class Processor(Application, RebalanceListener):
         """For the task of each running handler: its tenure, its lane, and its log and offset."""
         self._last_handler = None
         self._is_closing = False
-        self._started_at = self.loop.now
+        self._started_at = self._stalled_until = self.loop.now
         group.members.append(self)
 
     def new_consumer(self):
@@ -144,6 +143,15 @@ class Processor(Application, RebalanceListener):
         with suppress(KafkaError):
             await self.consumer.close()
 
+    async def cut_off_with_backlog(self):
+        """Let records pile up behind stalled handlers, which return after another member has taken over."""
+        self._stalled_until = self.loop.now + 4 * SESSION_SECONDS
+        await asyncio.sleep(1.5 * SESSION_SECONDS)
+        self.trace("is cut off")
+        self.stage.network.unreachable.append(self)
+        await asyncio.sleep(3 * SESSION_SECONDS)
+        self.stage.network.heal()
+
     # ---- handlers
 
     async def handle(self, record):
@@ -168,10 +176,7 @@ class Processor(Application, RebalanceListener):
         seconds = self.random.choice((0, 0, 0.001, 0.3, 1))
         if self.misbehaves(0.08):
             seconds = self.random.choice((3, SESSION_SECONDS + 4, MAX_POLL_SECONDS + 15))
-            if self.stage.disturbed_until == math.inf and self.world.chance(0.5):  # records pile up behind this one
-                self.trace("is cut off")
-                self.stage.network.unreachable.append(self)
-        if seconds:
+        if seconds := max(seconds, self._stalled_until - self.loop.now):
             await asyncio.sleep(seconds)
         if self.misbehaves(0.005):
             await self._close()
@@ -283,6 +288,9 @@ class Processor(Application, RebalanceListener):
         group = self.group
         started = {one for tenure in self.tenures.values() for other, one in tenure.unfinished.values() if other == log}
         unfinished = [one for one in started - group.finished[log] if group.requested[log] <= one < offset]
+        if unfinished and not self._handlers:  # a cancelled record cannot be repeated once it is trimmed
+            (topic,) = (one for one in self.stage.topics if one.topic_id == log[0])
+            unfinished = [one for one in unfinished if one >= topic.partitions[log[1]].trimmed_to]
         require(not unfinished, "commit past unfinished work", self, log, offset, unfinished)
         is_divergent = any(DIVERGENCE in warning for one in group.members for warning in one.warnings)
         for passed in sorted(set(range(group.requested[log], offset)) - group.finished[log]):

@@ -109,6 +109,10 @@ class Scenario:
     async def _storm(self, seconds):
         world, stage = self.world, self.stage
         stage.disturbed_until = math.inf
+        if self.kind == "workshop" and (
+            owners := [one for one in self.groups[0].members if one.is_alive and one.tenures]
+        ):
+            await self.random.choice(owners).cut_off_with_backlog()
         disturbing = [world.loop.spawn(self._disturb_network())]
         disturbing += [world.loop.spawn(self.cluster.disturb())] if self.cluster else []
         # The real broker's faults affect all nodes at once, and would hide those of single nodes.
