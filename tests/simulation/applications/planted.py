@@ -60,7 +60,7 @@ PLANTED_IN_CLIENT = {
     ),
     # Several brokers
     "seek_forgets_the_epochs": Planted(
-        "client/consumer/subscription.py", "or not 0 <= offset <= self.fetch_offset:", "or True:", 12
+        "client/consumer/subscription.py", "or not 0 <= offset <= self.fetch_offset:", "or True:", 492
     ),
     "plain_commit_has_no_epoch": Planted(COMMITS, "len(info.replicas) < 2", "True", 6),
     # The producer and the share consumer
