@@ -53,7 +53,7 @@ KAFKA_VERSION ?= 4.4.0
 GOLDEN ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve cluster build test test-all test-pure test-install test-image test-released test-cluster windows test-windows clients interop suites fuzz simulate simulate-client lint lint-platforms docs golden bench gate crash soak lock clean
+.PHONY: help serve cluster build test test-all test-pure test-install test-image test-released test-cluster windows test-windows clients interop interop-ottla interop-kafka suites fuzz simulate simulate-client lint lint-platforms docs golden bench gate crash soak lock clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -143,8 +143,13 @@ $(SEAWEEDFS):
 
 clients: $(SEAWEEDFS) $(KAFKA)/complete $(FRANZ) $(FRANZ_SHARE) $(FRANZ_TRANSACTIONS) $(FRANZ_REGISTRY) $(QUIX) $(LESSON) $(KAFKAJS) $(KAFKAJS_REGISTRY) $(PROZESS) $(JAFKA) $(JAVA) $(CONNECT) $(OLDEST_JAVA)
 
-interop: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) ## run third-party clients against the broker; needs the programs that .ci/run installs
-	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(BIN)/python -m pytest -q -n $(WORKERS) --timeout 300 --durations=10 tests/interop
+interop: interop-ottla interop-kafka ## run third-party clients against the broker; needs the programs that .ci/run installs
+
+# Each file stays on one worker, so that its Kafka or its browser starts once.
+interop-ottla: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON)
+	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --dist loadfile --timeout 300 tests/interop
+
+interop-kafka: $(INSTALLED) clients $(CLASS_ARCHIVE)
 	@echo "ottla: our client and command line on Apache Kafka"
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=kafka $(BIN)/python -m pytest -q --timeout 300 tests/interop/test_our_*_on_kafka.py \
 		tests/interop/console/test_main_flows.py

@@ -4,7 +4,7 @@ import pytest
 
 
 def control(remove_safeguard, failure, match):
-    """Run a test as it is, and again after `remove_safeguard(monkeypatch)`, expecting this failure."""
+    """Run a test as it is, and in the soak again after `remove_safeguard(monkeypatch)`, expecting this failure."""
     fails = pytest.mark.xfail(raises=pytest.RaisesExc(failure, match=match), strict=True)
-    cases = [pytest.param(None, id="guarded"), pytest.param(remove_safeguard, marks=fails)]
+    cases = [pytest.param(None, id="guarded"), pytest.param(remove_safeguard, marks=[fails, pytest.mark.soak])]
     return pytest.mark.parametrize("safeguard", cases, indirect=True)

@@ -30,6 +30,14 @@ UPGRADES = [
 COLLECT_AT_ONCE = {"ottla.cluster.delete.delay.ms": "0", "log.initial.task.delay.ms": "1000"}
 
 
+def oldest_and_latest(releases):
+    """Parametrize a test by release, and leave those between the oldest and the latest to the soak."""
+    marks = {one: pytest.mark.soak for one in releases[1:-1]}
+    return pytest.mark.parametrize(
+        "release", [pytest.param(one, id=one.name, marks=marks.get(one, ())) for one in releases]
+    )
+
+
 def findings(database_url, store_url):
     async def check():
         services = await open_services(database_url, store_url, create_as=None)
@@ -58,7 +66,7 @@ def applied_migrations(postgres, database_url):
     return set(postgres.sql("select name from ottla.migration", database_url).split())
 
 
-@pytest.mark.parametrize("release", CLUSTER_RELEASES, ids=lambda path: path.name)
+@oldest_and_latest(CLUSTER_RELEASES)
 def test_a_released_cluster_opens_intact(release, postgres, database_url, tmp_path):
     unpack(release / "data.tar.gz", tmp_path)
     restore(tmp_path / "cluster.sql", database_url)
@@ -75,9 +83,7 @@ def test_a_released_cluster_opens_intact(release, postgres, database_url, tmp_pa
         assert without_new_fields(contents(broker, recorded), recorded) == recorded
 
 
-@pytest.mark.parametrize(
-    "release", [one for one in RELEASES if "database" in facts_of(one)["stored"]], ids=lambda path: path.name
-)
+@oldest_and_latest([one for one in RELEASES if "database" in facts_of(one)["stored"]])
 def test_a_released_cluster_with_its_objects_in_the_database_opens_intact(release, database_url, tmp_path):
     unpack(release / "data.tar.gz", tmp_path)
     restore(tmp_path / "database.sql", database_url)

@@ -169,6 +169,7 @@ PLANTED = {
 }
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("plant", PLANTED)
 def test_the_sweep_catches_a_planted_fault(sweep, monkeypatch, plant):
     operation, fault, point, timing, symptom = PLANTED[plant]
