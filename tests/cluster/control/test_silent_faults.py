@@ -14,6 +14,7 @@ from ottla.cluster.tools.health import read_health
 from ottla.errors import NotLeaderOrFollower
 from ottla.health import ProblemKind
 from ottla.model import TopicPartition
+from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
 from tests.cluster.control.harness import LARGE, clustered, until_reported
 from tests.cluster.proxy import Proxy
 from tests.support.batches import batch
@@ -53,6 +54,29 @@ async def test_clients_are_sent_away_when_the_lease_lapses(nodes, database_store
     response = await (await node.wire.connect()).request(request, 12)
     assert response.responses[0].partition_responses[0].base_offset == 2
     assert node.lease.incarnation_id == lease_id, "an outage of the database moved the partitions"
+
+
+@clustered
+async def test_a_broker_that_has_given_up_its_partitions_sends_its_clients_away_too(nodes, database_store, monkeypatch):
+    """librdkafka would go on asking it for a producer id, which it may be unable to allocate."""
+    monkeypatch.setattr("ottla.cluster.control.plane.GRACE_SECONDS", 0)
+    node = await nodes.start(1)
+    monkeypatch.setattr(node.control._monitor, "wait_until_fit", asyncio.Future)
+    node.control.on_storage_failure("an upload failed")
+    await until(lambda: node.control._keeper._lease_id is None)
+    node.control.on_renewed(0)
+    assert await node.wire.peer.is_ended()
+    with pytest.raises((EOFError, ConnectionError)):
+        await (await node.wire.connect()).request(InitProducerIdRequest(transactional_id=None), 4)
+
+
+@clustered
+async def test_no_broker_yields_to_one_whose_lease_has_expired(nodes, database_store, monkeypatch):
+    first, second = await nodes.start_all(2)
+    monkeypatch.setattr(second.control, "on_renewed", lambda _: None)
+    second.lease.expires_at = 0
+    await second.control._monitor.report()
+    assert not (await first.control._monitor.read_peers())[2].can_lead
 
 
 @clustered

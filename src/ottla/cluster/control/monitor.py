@@ -53,6 +53,8 @@ class MonitoredBroker(Protocol):
     @property
     def cap_bytes(self) -> int | None: ...
 
+    def problems(self) -> list[str]: ...
+
     def on_storage_failure(self, reason: str) -> None: ...
 
     async def find_unreachable_peers(self) -> list[str]: ...
@@ -210,7 +212,7 @@ class Monitor:
         warnings = [
             one.message for one in self._health.problems() if not one.is_outage and one.kind != ProblemKind.CLOCK
         ]
-        can_lead = self._member.is_member and not self._faults
+        can_lead = not self._member.problems() and not self._faults
         problems = self._health.outages() + warnings[:MAX_LISTED]
         address = self._services.store.address
         report = Report(

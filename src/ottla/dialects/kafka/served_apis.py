@@ -90,7 +90,7 @@ _TABLE: Final = (
               is_divisible=True),
     ServedApi(ApiKey.DELETE_RECORDS, [each(Op.DELETE)], entries="topics partitions", is_divisible=True,
               waits_for=Awaited.PARTITIONS),
-    ServedApi(ApiKey.INIT_PRODUCER_ID, [_TRANSACTION, each(Op.IDEMPOTENT_WRITE, Resource.CLUSTER)]),
+    ServedApi(ApiKey.INIT_PRODUCER_ID, [_TRANSACTION, each(Op.IDEMPOTENT_WRITE, Resource.CLUSTER)], needs_lease=True),
     ServedApi(ApiKey.OFFSET_FOR_LEADER_EPOCH, [each(Op.DESCRIBE)], entries="topics partitions", is_divisible=True,
               waits_for=Awaited.PARTITIONS),
     ServedApi(ApiKey.ADD_PARTITIONS_TO_TXN,
