@@ -38,6 +38,7 @@ with checked_run(folder, arguments.store) as run:
         for name, host in zip(arguments.table or run.faults, cycle(BROKERS)):
             rows.append(run.measure(name, host))
             say(rows[-1])
+        print(*rows, sep="\n")
 say("passed")
 if arguments.table == [] and run.faults == [*FAULTS]:
     table = "".join(f"{row}\n" for row in rows)

@@ -14,6 +14,7 @@ import subprocess
 import sys
 from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException
+from pathlib import Path
 
 from ottla.client import Admin
 from tests.cluster.hosts.network import BROKERS, DATABASES, Network, address
@@ -89,6 +90,9 @@ class Site:
             self.add_standby()
         servers = ",".join(map(address, DATABASES if has_standby else DATABASES[:1]))
         if has_pooler:
+            with self.network.on("db1"):  # or this host's sockets would absorb a whole result on its way to the pooler
+                for name in ("tcp_rmem", "tcp_wmem"):
+                    Path("/proc/sys/net/ipv4", name).write_text("4096 65536 262144")
             pooler = self._enter(HostedPgBouncer(self.network, "db1", self.primary, "session", "broker"))
             servers = f"{address('db1')}:{pooler.port}"
         if store == "s3":
