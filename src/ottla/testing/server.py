@@ -12,6 +12,7 @@ from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.kafka.router import Router
 from ottla.engines.local import LocalEngine
 from ottla.server import Server
+from ottla.system import CAN_SHARE_BOUND_PORTS
 from ottla.testing.faults.disk import ScratchDisk
 from ottla.testing.nodes.topology import NodeTopology
 from ottla.testing.ports import ReservedPorts
@@ -61,7 +62,7 @@ class ControlledServer(Server):
 
             self.nodes = NodeSet(self, self._topology)
             await self.nodes.open(self._find_router())
-        if self._ports is not None:
+        if self._ports is not None and CAN_SHARE_BOUND_PORTS:
             self._ports.reserve(self.listeners)  # before they listen
 
     def _find_router(self) -> Router:
