@@ -18,7 +18,7 @@ from tests.cluster.control.harness import SHORT_LEASE, SHORT_LEASE_MS, clustered
 from tests.support.batches import batch
 from tests.support.polling import until
 from tests.support.transactions import find_coordinators
-from tests.support.wire import fetch_request, produce_request
+from tests.support.wire import broker_at, fetch_request, produce_request
 
 
 async def spread(nodes, *counts):
@@ -163,7 +163,8 @@ async def test_a_broker_that_loses_its_lease_joins_again(nodes, cause):
     else:
         first.control.on_storage_failure("cannot upload")
     await until(lambda: first.lease.incarnation_id != old and first.led("t") == [0])
-    assert await first.wire.append("t", b"w") == 1
+    async with broker_at(first.server.address) as wire:  # a longer absence has ended the first connection
+        assert await wire.append("t", b"w") == 1
 
 
 @clustered
