@@ -406,10 +406,7 @@ def test_until_end_stops_when_only_transaction_markers_remain(tmp_path: Path, is
         (["consume", "--help"], {"asyncio", "rich", "uvloop", "ottla.client.cluster", "ottla.server"}),
         (["perf", "produce", "--help"], {"asyncio", "rich", "uvloop", "ottla.client.cluster", "ottla.server"}),
         (["commitlog", "import", "--help"], {"rich", "uvloop", "ottla.client.cluster", "ottla.server"}),
-        (
-            ["topics", "--help"],
-            {"rich", "uvloop", "ottla.client.consumer.consumer", "ottla.client.producer.producer", "ottla.server"},
-        ),
+        (["topics", "--help"], {"rich", "uvloop", "ottla.client.consumer", "ottla.client.producer", "ottla.server"}),
     ],
     ids=["ottla", "consume", "perf", "commitlog", "topics"],
 )

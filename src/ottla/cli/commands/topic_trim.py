@@ -25,7 +25,6 @@ from ottla.config.topic_settings import MIRROR
 from ottla.errors import InvalidTopicException, KafkaError, PolicyViolation
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.protocol.apis import ApiKey
-from ottla.search.fetching import log_ranges
 
 
 @click.command(
@@ -56,6 +55,8 @@ def trim(name: str, before: str, partitions: tuple[int, ...], dry_run: bool, as_
     position = position_of(before, TRIM, "--before")
 
     async def work() -> int:
+        from ottla.search.fetching import log_ranges  # it would slow down all of `topics`
+
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             topic = await admin.describe_topic(name)
             count = len(topic.partitions)
