@@ -15,9 +15,6 @@ from typing import Final
 
 from ottla.storage.fs.links import is_file_at
 
-if sys.platform != "win32":
-    import fcntl
-
 LOCK_FILE: Final = ".lock"
 
 _lost: Final[dict[LocalLock, str]] = {}
@@ -69,10 +66,10 @@ def hold_directory(lock_path: str) -> int | None:
     Returns None if someone has removed the lock file of a broker that is still running. Other programs lock directories
     too, as systemd-tmpfiles does, so nothing but that is a conflict. Raises `OSError`.
     """
-    if sys.platform == "win32":
+    if sys.platform == "win32" or os.path.basename(lock_path) != LOCK_FILE:
         return -1
-    if os.path.basename(lock_path) != LOCK_FILE:
-        return -1
+    import fcntl
+
     descriptor = os.open(os.path.dirname(lock_path) or os.curdir, os.O_RDONLY | os.O_CLOEXEC)
     with suppress(OSError):  # NFS cannot lock directories
         try:
