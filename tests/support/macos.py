@@ -27,7 +27,7 @@ LINUX_ONLY = {
     fcntl: ("F_OFD_SETLK", "ioctl"),
     socket: ("TCP_CORK", "TCP_QUICKACK", "TCP_KEEPIDLE", "MSG_MORE"),
 }
-_fcntl = fcntl.fcntl
+_fcntl, _flock = fcntl.fcntl, fcntl.flock
 
 
 def _fcntl_with_full_sync(descriptor, command, *arguments):
@@ -36,6 +36,9 @@ def _fcntl_with_full_sync(descriptor, command, *arguments):
 
 def _bsd_flock(descriptor, operation):
     """On macOS, unlike on Linux, `flock` conflicts with `fcntl` locks."""
+    if os.path.isdir(descriptor):  # which cannot be opened for writing, as the imitation needs
+        _flock(descriptor, operation)
+        return
     kind = fcntl.F_RDLCK if operation & fcntl.LOCK_SH else fcntl.F_WRLCK
     _fcntl(descriptor, F_OFD_SETLK, struct.pack("@hhqqi0q", kind, os.SEEK_SET, 0, 0, 0))
 
