@@ -5,6 +5,7 @@ import time
 from types import SimpleNamespace
 
 import pytest
+from aiokafka import AIOKafkaProducer
 
 from ottla.cluster.control.peers import OVERDUE_SECONDS
 from ottla.cluster.database import AWAITED_SECONDS
@@ -68,6 +69,29 @@ async def test_a_broker_that_has_given_up_its_partitions_sends_its_clients_away_
     assert await node.wire.peer.is_ended()
     with pytest.raises((EOFError, ConnectionError)):
         await (await node.wire.connect()).request(InitProducerIdRequest(transactional_id=None), 4)
+
+
+@clustered
+async def test_aiokafka_outlasts_a_coordinator_lookup_at_a_broker_without_a_lease(nodes, database_store):
+    """Its transactional producer fails for good if the connection closes instead of a response."""
+    node = await nodes.start(1)
+    await node.wire.create("t")
+    producer = AIOKafkaProducer(bootstrap_servers=node.server.address, transactional_id="x")
+    nodes.cleanup.push_async_callback(producer.stop)
+    lookup = producer.client.coordinator_lookup
+
+    async def first_lookup(*arguments):
+        producer.client.coordinator_lookup, expires_at = lookup, node.lease.expires_at
+        node.lease.expires_at, node.control.leadership.has_lapsed = 0, True
+        try:
+            return await lookup(*arguments)
+        finally:
+            node.lease.expires_at, node.control.leadership.has_lapsed = expires_at, False
+
+    producer.client.coordinator_lookup = first_lookup
+    await producer.start()
+    async with producer.transaction():
+        assert (await producer.send_and_wait("t", b"v")).offset == 0
 
 
 @clustered

@@ -212,8 +212,8 @@ class Scene(Nodes):
             await self.run_job(node, lambda jobs: jobs.collector.find_orphans())
             await self.run_job(node, lambda jobs: jobs.collector.collect())
         await self._fail_over()
-        leader = self.leader()
-        records = await self._read(leader.wire)
+        async with broker_at(self.leader().server.address) as wire:
+            records = await self._read(wire)
         assert len({value for _, value in records}) == len(records), "a record was duplicated"
         lost = {offset for offset, _ in self.acknowledged.items() - records} - self.deleted
         assert not lost, f"acknowledged records were lost: {sorted(lost)}"

@@ -321,7 +321,7 @@ class ControlPlane:
 
     def _lapse(self) -> None:
         """Keep the partitions and their pending commits: if the database is down for all brokers, none is fenced."""
-        _log.warning("the lease has expired; disconnecting all clients, so that they look for another leader")
+        _log.warning("no valid lease; disconnecting all clients, so that they look for another leader")
         self.on_lapse()
         self.leadership.has_lapsed = True
         self.leadership.notify()

@@ -13,7 +13,7 @@ _POLL_SECONDS: Final = 0.1
 
 
 class Report(NamedTuple):
-    """A broker that `can_lead` is a member whose store, cache and database connections all work."""
+    """A broker that `can_lead` is a member with a valid lease, whose store, cache and database connections all work."""
 
     can_lead: bool
     problems: list[str]

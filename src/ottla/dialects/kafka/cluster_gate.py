@@ -29,8 +29,9 @@ from ottla.dialects.kafka.leader_hints import add_leader_hints
 from ottla.dialects.kafka.responses import HandlerResult, RequestContext, Settled, map_in_steps
 from ottla.dialects.kafka.served_apis import SERVED_APIS, Awaited
 from ottla.engine import Ticket
-from ottla.errors import NotLeaderOrFollower
+from ottla.errors import CoordinatorNotAvailable, KafkaError, NotLeaderOrFollower
 from ottla.protocol.codec import Message
+from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla.protocol.messages.produce import ProduceRequest
 
 MAX_PRODUCE_WAIT_SECONDS: Final = 10.0
@@ -76,9 +77,11 @@ class ClusterGate(Interceptor):
     def _handle_when_renewed(self, exchange: Exchange) -> Steps[Settled]:
         leadership = self._leadership
         yield from leadership.wait_until(lambda: self._lease.is_valid() or leadership.has_lapsed, leadership.deadline())
-        if not self._lease.is_valid():
-            raise CloseConnection
-        return (yield from run_handler(exchange))
+        if self._lease.is_valid():
+            return (yield from run_handler(exchange))
+        if isinstance(exchange.request, FindCoordinatorRequest):  # aiokafka does not retry it without a response
+            return (yield from _refuse_and_close(exchange, CoordinatorNotAvailable()))
+        raise CloseConnection
 
     def _handle_when_loaded(self, exchange: Exchange) -> Steps[Settled]:
         yield from self._wait_for_partitions(exchange, self._leadership.deadline())
@@ -102,8 +105,7 @@ class ClusterGate(Interceptor):
                 return (yield from run_handler(exchange))
             if not (yield from leadership.wait_until(lambda: was_fenced() or self._accepts_records(), deadline)):
                 break
-        exchange.closes_connection = True
-        return (yield from error_response_in_steps(request, exchange.header.api_version, NotLeaderOrFollower()))
+        return (yield from _refuse_and_close(exchange, NotLeaderOrFollower()))
 
     def _accepts_records(self) -> bool:
         ticket = self._leadership.log.backpressure()
@@ -142,6 +144,11 @@ def run_handler(exchange: Exchange) -> Steps[Settled]:
     """Handle a request that an interceptor has held back."""
     result = exchange.handle()
     return (yield from result) if isinstance(result, Generator) else result
+
+
+def _refuse_and_close(exchange: Exchange, error: KafkaError) -> Steps[Settled]:
+    exchange.closes_connection = True
+    return (yield from error_response_in_steps(exchange.request, exchange.header.api_version, error))
 
 
 def _are_led(partitions: Iterable[Partition | None]) -> bool:
