@@ -145,9 +145,9 @@ clients: $(SEAWEEDFS) $(KAFKA)/complete $(FRANZ) $(FRANZ_SHARE) $(FRANZ_TRANSACT
 
 interop: interop-ottla interop-kafka ## run third-party clients against the broker; needs the programs that .ci/run installs
 
-# Each file stays on one worker, so that its Kafka or its browser starts once.
+# Each file stays on one worker, so that its Kafka or its browser starts once. Files share a broker, so they keep their order.
 interop-ottla: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON)
-	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --dist loadfile --timeout 300 tests/interop
+	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --dist loadfile --no-loadscope-reorder --timeout 300 tests/interop
 
 interop-kafka: $(INSTALLED) clients $(CLASS_ARCHIVE)
 	@echo "ottla: our client and command line on Apache Kafka"

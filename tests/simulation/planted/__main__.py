@@ -11,7 +11,7 @@ from importlib.machinery import SourceFileLoader
 from tests.simulation.applications.planted import PLANTED_IN_CLIENT
 from tests.simulation.planted.catalog import PLANTED, SOURCE
 
-CI_SEEDS = range(1, 301)
+SEEDS = range(1, 301)
 MISTAKES = ("NameError", "AttributeError", "TypeError")
 """These show a badly planted fault rather than a good check."""
 
@@ -62,7 +62,7 @@ def main():
     else:
         from tests.simulation.applications.scenario import Scenario
 
-    for seed in dict.fromkeys([fault.seed, *CI_SEEDS]):
+    for seed in dict.fromkeys([fault.seed, *SEEDS]):
         failure, _ = check_seed(seed, argparse.Namespace(scenario=Scenario, trace=False, without=()))
         if failure is not None:
             print(f"{name}: seed {seed} {failure}")
