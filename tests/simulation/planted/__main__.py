@@ -1,4 +1,4 @@
-"""Plant one fault, and run CI's seeds or its sweep until it is caught: `python -m tests.simulation.planted NAME`."""
+"""Plant one fault, and run seeds or its sweep until it is caught: `python -m tests.simulation.planted NAME`."""
 
 import argparse
 import io
