@@ -80,7 +80,7 @@ class ClusterGate(Interceptor):
         if self._lease.is_valid():
             return (yield from run_handler(exchange))
         if isinstance(exchange.request, FindCoordinatorRequest):  # aiokafka does not retry it without a response
-            return (yield from _refuse_and_close(exchange, CoordinatorNotAvailable()))
+            return (yield from _refuse_and_close(exchange, exchange.request, CoordinatorNotAvailable()))
         raise CloseConnection
 
     def _handle_when_loaded(self, exchange: Exchange) -> Steps[Settled]:
@@ -105,7 +105,7 @@ class ClusterGate(Interceptor):
                 return (yield from run_handler(exchange))
             if not (yield from leadership.wait_until(lambda: was_fenced() or self._accepts_records(), deadline)):
                 break
-        return (yield from _refuse_and_close(exchange, NotLeaderOrFollower()))
+        return (yield from _refuse_and_close(exchange, request, NotLeaderOrFollower()))
 
     def _accepts_records(self) -> bool:
         ticket = self._leadership.log.backpressure()
@@ -146,9 +146,9 @@ def run_handler(exchange: Exchange) -> Steps[Settled]:
     return (yield from result) if isinstance(result, Generator) else result
 
 
-def _refuse_and_close(exchange: Exchange, error: KafkaError) -> Steps[Settled]:
+def _refuse_and_close(exchange: Exchange, request: Message, error: KafkaError) -> Steps[Settled]:
     exchange.closes_connection = True
-    return (yield from error_response_in_steps(exchange.request, exchange.header.api_version, error))
+    return (yield from error_response_in_steps(request, exchange.header.api_version, error))
 
 
 def _are_led(partitions: Iterable[Partition | None]) -> bool:
