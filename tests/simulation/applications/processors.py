@@ -50,6 +50,8 @@ class Tenure:
     """For each lane, the record that has started and is not finished."""
     finished: set = field(default_factory=set)
     """The log and offset of each record that has finished in this call of `process`."""
+    cancelled: set = field(default_factory=set)
+    """The log and offset of each record whose last handler was cancelled."""
     sent: dict = field(default_factory=dict)
     """For each log, the offset in the last commit request."""
 
@@ -165,6 +167,9 @@ class Processor(Application, RebalanceListener):
             raise
         except asyncio.CancelledError:
             self.trace("cancelled", record.topic, record.partition, record.offset)
+            if self._handlers[task]:  # None after a violation
+                tenure, _, place = self._handlers[task]
+                tenure.cancelled.add(place)
             if not self.misbehaves(0.3):
                 raise
         else:
@@ -215,6 +220,7 @@ class Processor(Application, RebalanceListener):
             self._check_takeover(tenure, log)
             self._check_repeat(place)
         tenure.unfinished[lane] = place
+        tenure.cancelled.discard(place)
         return tenure, lane, place
 
     def _check_other_owners(self, log):
@@ -288,9 +294,11 @@ class Processor(Application, RebalanceListener):
         group = self.group
         started = {one for tenure in self.tenures.values() for other, one in tenure.unfinished.values() if other == log}
         unfinished = [one for one in started - group.finished[log] if group.requested[log] <= one < offset]
-        if unfinished and not self._handlers:  # a cancelled record cannot be repeated once it is trimmed
+        cancelled = {one for tenure in self.tenures.values() for other, one in tenure.cancelled if other == log}
+        if cancelled.intersection(unfinished):  # they cannot be repeated once they are trimmed
             (topic,) = (one for one in self.stage.topics if one.topic_id == log[0])
-            unfinished = [one for one in unfinished if one >= topic.partitions[log[1]].trimmed_to]
+            trimmed_to = topic.partitions[log[1]].trimmed_to
+            unfinished = [one for one in unfinished if one >= trimmed_to or one not in cancelled]
         require(not unfinished, "commit past unfinished work", self, log, offset, unfinished)
         is_divergent = any(DIVERGENCE in warning for one in group.members for warning in one.warnings)
         for passed in sorted(set(range(group.requested[log], offset)) - group.finished[log]):
