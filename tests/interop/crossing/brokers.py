@@ -33,7 +33,7 @@ USUAL: Final = re.compile(
     r"|Exceptionally slow controller event"  # any that takes 2 s of real time
     # At startup, Kafka may report its directories with the broker epoch of its last run. Other causes still show.
     r"|request RequestHeader\(apiKey=ASSIGN_REPLICAS_TO_DIRS|error: STALE_BROKER_EPOCH\. Retrying"
-    # Its controller may try to register before it has finished becoming active, and then retries.
+    # Its controller may try to register before it is active, and then retries. Other causes get a second line.
     r"|request RequestHeader\(apiKey=CONTROLLER_REGISTRATION"
 )
 
