@@ -42,4 +42,7 @@ with checked_run(folder, arguments.store) as run:
 say("passed")
 if arguments.table == [] and run.faults == [*FAULTS]:
     table = "".join(f"{row}\n" for row in rows)
-    MANUAL.write_text(re.sub(r"(?m)^\| Fault \| Not ready .*\n(\|.*\n)+", table, MANUAL.read_text()))
+    text, count = re.subn(r"(?m)^\| Fault \| Not ready .*\n(\|.*\n)+", table, MANUAL.read_text())
+    if count != 1:
+        raise SystemExit(f"{MANUAL} has {count} tables that begin with '| Fault | Not ready', instead of one")
+    MANUAL.write_text(text)
