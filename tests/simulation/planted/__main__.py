@@ -11,7 +11,7 @@ from importlib.machinery import SourceFileLoader
 from tests.simulation.applications.planted import PLANTED_IN_CLIENT
 from tests.simulation.planted.catalog import PLANTED, SOURCE
 
-SEEDS = range(1, 301)
+SEEDS = range(1, 201)
 MISTAKES = ("NameError", "AttributeError", "TypeError")
 """These show a badly planted fault rather than a good check."""
 

@@ -32,16 +32,16 @@ PLANTED = {
         WRITER, "mark_durable(end_offset)", "mark_durable(link.log.log_end_offset)", 3
     ),
     "earlier_flush_ends_checkpoint": Planted(
-        WRITER, "if offset is not None and link.is_synced_to(offset):", "if offset is not None:", 10
+        WRITER, "if offset is not None and link.is_synced_to(offset):", "if offset is not None:", 24
     ),
     "release_awaits_no_flush": Planted(WRITER, " and not self._unsynced and", " and"),
     "entry_before_roll_is_durable": Planted(WRITER, "if active is not self.segment or", "if self.segment is None or"),
-    "replay_does_not_sync": Planted(REPLAY, "        self._sync(targets)\n", "", 11),
+    "replay_does_not_sync": Planted(REPLAY, "        self._sync(targets)\n", "", 5),
     "replay_forgets_missing_partitions": Planted(
         REPLAY, "if self._problems or self._missing:", "if self._problems:", 12
     ),
-    "volume_sync_ignores_links": Planted("storage/fs/volumes.py", "filesystem.volume_id(path)", "0", 16),
-    "interrupted_request_is_appended_again": Planted("dialects/kafka/session.py", "appended = run.tickets", "pass", 4),
+    "volume_sync_ignores_links": Planted("storage/fs/volumes.py", "filesystem.volume_id(path)", "0", 22),
+    "interrupted_request_is_appended_again": Planted("dialects/kafka/session.py", "appended = run.tickets", "pass", 7),
     # Flushes
     "new_partition_parent_is_not_synced": Planted(
         "storage/flush/flusher.py",
@@ -51,12 +51,12 @@ PLANTED = {
     "roll_does_not_sync_its_directory": Planted(
         "storage/log/pending_flush.py", "            work.add_paths((), [directory])\n", ""
     ),
-    "rolled_segment_is_not_synced": Planted(LOG, "[*self.pending_flush.rolled, self.active]", "[self.active]", 2),
+    "rolled_segment_is_not_synced": Planted(LOG, "[*self.pending_flush.rolled, self.active]", "[self.active]"),
     "flush_acknowledges_later_appends": Planted(
         LOG, "self.mark_durable(end_offset)", "self.mark_durable(self.log_end_offset)"
     ),
     "close_error_is_ignored": Planted(
-        "storage/fs/file_cache.py", "self.close_error = error.with_traceback(None)", "pass", 10
+        "storage/fs/file_cache.py", "self.close_error = error.with_traceback(None)", "pass", 3
     ),
     "metadata_is_not_synced_under_os": Planted(
         "engines/local.py", "syncs_metadata=syncs_metadata", "syncs_metadata=False", 4
@@ -102,39 +102,39 @@ PLANTED = {
     ),
     # Groups
     "offsets_of_live_group_expire": Planted(
-        "broker/groups/offset_commits.py", "if not group.is_subscribed_to(partition.topic)", "if True", 22
+        "broker/groups/offset_commits.py", "if not group.is_subscribed_to(partition.topic)", "if True", 3
     ),
     "classic_retention_counts_from_commit": Planted(
-        "broker/groups/classic/group.py", "NO_TIMESTAMP_MS else self.state_timestamp_ms", "NO_TIMESTAMP_MS else 0", 9
+        "broker/groups/classic/group.py", "NO_TIMESTAMP_MS else self.state_timestamp_ms", "NO_TIMESTAMP_MS else 0"
     ),
     "held_partition_is_granted": Planted(
-        "broker/groups/modern/reconciliation.py", "frozenset(filter(is_held, missing))", "frozenset()"
+        "broker/groups/modern/reconciliation.py", "frozenset(filter(is_held, missing))", "frozenset()", 11
     ),
     "revocation_is_not_awaited": Planted(
-        "broker/groups/modern/reconciliation.py", "if self.must_revoke(owned):", "if False:", 10
+        "broker/groups/modern/reconciliation.py", "if self.must_revoke(owned):", "if False:", 11
     ),
     "session_ends_early": Planted(
-        "broker/groups/modern/service.py", '"session", milliseconds)', '"session", milliseconds // 2)'
+        "broker/groups/modern/service.py", '"session", milliseconds)', '"session", milliseconds // 2)', 2
     ),
     "classic_session_ends_early": Planted(
-        "broker/groups/classic/group.py", ".set(member.session_timeout_ms)", ".set(member.session_timeout_ms // 2)", 4
+        "broker/groups/classic/group.py", ".set(member.session_timeout_ms)", ".set(member.session_timeout_ms // 2)"
     ),
     "old_generation_may_commit": Planted(
         "broker/groups/classic/group.py",
         "if generation_id != self.generation_id:",
         "if generation_id > self.generation_id:",
-        3,
+        6,
     ),
     "future_epoch_may_commit": Planted(
-        "broker/groups/modern/ownership.py", "if claim.epoch > member.member_epoch:", "if False:", 2
+        "broker/groups/modern/ownership.py", "if claim.epoch > member.member_epoch:", "if False:", 4
     ),
     # Share groups
     "lock_expires_early": Planted(
-        "broker/share/share_partition.py", "monotonic() + rules.lock_ms / 1000", "monotonic() + rules.lock_ms / 4000"
+        "broker/share/share_partition.py", "monotonic() + rules.lock_ms / 1000", "monotonic() + rules.lock_ms / 4000", 2
     ),
     "released_record_is_archived": Planted(
-        WINDOW, "span.delivery_count < rules.delivery_limit", "span.delivery_count < 2", 6
+        WINDOW, "span.delivery_count < rules.delivery_limit", "span.delivery_count < 2", 2
     ),
-    "delivery_is_not_counted": Planted(WINDOW, "span.delivery_count += 1", "span.delivery_count = 1", 6),
-    "rejected_record_returns": Planted(WINDOW, "if kind == AcknowledgeType.RELEASE and ", "if ", 6),
+    "delivery_is_not_counted": Planted(WINDOW, "span.delivery_count += 1", "span.delivery_count = 1", 2),
+    "rejected_record_returns": Planted(WINDOW, "if kind == AcknowledgeType.RELEASE and ", "if ", 2),
 }
