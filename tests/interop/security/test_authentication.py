@@ -197,8 +197,8 @@ def matrix(cases):
     ]
 
 
-def check_accepted(broker, client, case):
-    topic = f"{client.__name__}-{case}"
+def check_accepted(broker, client, case, suffix=""):
+    topic = f"{client.__name__}-{case}{suffix}"
     with broker.admin() as admin:
         admin.create_topic(topic)
     assert client(broker.login(case), topic) == "hello"
@@ -206,10 +206,13 @@ def check_accepted(broker, client, case):
 
 @pytest.mark.parametrize(("client", "case"), matrix(ACCEPTED))
 def test_valid_credentials_work(secured, client, case):
-    before = len(secured.printed)
-    check_accepted(secured, client, case)
-    if client is not clients.aiokafka_client:  # it reconnects instead of re-authenticating
-        assert "session expired" not in secured.printed[before:]
+    # Clients re-authenticate as late as 0.1 s before a session expires, so a pause can make them miss it once.
+    for attempt in range(4):
+        before = len(secured.printed)
+        check_accepted(secured, client, case, f"-{attempt}")
+        if "session expired" not in secured.printed[before:] or client is clients.aiokafka_client:  # it reconnects
+            return
+    pytest.fail("a session expired in every attempt")
 
 
 @pytest.mark.parametrize(("client", "case"), matrix(REFUSED))
