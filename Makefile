@@ -26,8 +26,10 @@ WORKERS ?= 2
 PYTEST := $(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal --durations=10
 # `make test` leaves these out, and CI runs them. They replay long histories, sweep faults or start many processes.
 SLOW_TESTS := behaviour bugs codecrafters fuzz released simulation broker/transactions/test_history.py cli/commands/test_faults.py \
-	cli/common/test_supervision.py client/test_sync_interruption.py \
-	project/test_docs.py storage/test_crashes.py storage/test_real_power_cuts.py test_system.py \
+	cli/commands/test_tables.py cli/common/test_supervision.py client/reference client/test_sync_interruption.py \
+	console/test_commands.py project/test_docs.py security/test_documentation.py server/test_read_only.py server/test_readiness.py \
+	storage/partitions/test_moves_crashes.py storage/test_crashes.py storage/test_real_power_cuts.py storage/test_self_healing.py \
+	storage/test_unsynced_recovery.py tables/test_answers.py test_system.py \
 	testing/test_environment.py testing/test_isolation.py testing/test_plugin.py
 SEAWEEDFS := .cache/seaweedfs/bin/weed
 POSTGRESQL_18 := .cache/postgresql-18
