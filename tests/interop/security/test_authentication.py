@@ -207,7 +207,7 @@ def check_accepted(broker, client, case, suffix=""):
 @pytest.mark.parametrize(("client", "case"), matrix(ACCEPTED))
 def test_valid_credentials_work(secured, client, case):
     # Clients re-authenticate as late as 0.1 s before a session expires, so a busy machine can make them too late.
-    for attempt in range(4):
+    for attempt in range(4 if case == "reauthentication" else 1):
         before = len(secured.printed)
         check_accepted(secured, client, case, f"-{attempt}")
         if "session expired" not in secured.printed[before:] or client is clients.aiokafka_client:  # it reconnects
