@@ -24,7 +24,7 @@ WHEELS := build/wheels
 SOURCES := $(shell find src/ottla -type f -not -path '*/__pycache__/*')
 WORKERS ?= 2
 PYTEST := $(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal --durations=10
-# `make test` leaves these out, and CI runs them. They replay long histories, sweep faults or start many processes.
+# `make test` leaves these out, and CI runs them. Most replay long histories, sweep faults or start many processes.
 SLOW_TESTS := behaviour bugs codecrafters fuzz released simulation broker/transactions/test_history.py cli/commands/test_faults.py \
 	cli/commands/test_tables.py cli/common/test_supervision.py client/reference client/test_sync_interruption.py \
 	console/test_commands.py project/test_docs.py security/test_documentation.py server/test_read_only.py server/test_readiness.py \
