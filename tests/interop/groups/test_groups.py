@@ -106,7 +106,9 @@ def test_a_restarted_static_member_causes_no_rebalance(
     library: str, broker: Broker, topic: str, start_member: Start
 ) -> None:
     wanted = produce(broker, topic, 100)
-    stays, goes = start_member(library, instance_id="stays"), start_member(library, instance_id="goes")
+    goes = start_member(library, instance_id="goes")
+    wait_for_share(goes)  # so that it leads the group: a restarted leader is the harder case
+    stays = start_member(library, instance_id="stays")
     wait_for_share(stays, goes)
     wait_for_records(wanted, stays, goes)
     before = len(stays.assigned)
