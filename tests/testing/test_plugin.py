@@ -95,6 +95,12 @@ def test_the_manual(run_pytest):
     assert f"\n{source.count('def test_')} passed" in output, output
 
 
+def test_the_readme_example_runs_inside_the_clone_without_development_plugins(run_pytest):
+    (block,) = left_to(ROOT / "README.md", "tests/testing/test_plugin.py::test_the_manual")
+    output = run_pytest(block.text, "-c", str(ROOT / "pyproject.toml"), "test_it.py")
+    assert "\n1 passed" in output, output
+
+
 def test_a_fixed_port(run_pytest):
     (block,) = left_to(ROOT / "docs/testing/settings.md", "tests/testing/test_plugin.py::test_a_fixed_port")
     port = str(find_free_port())
