@@ -117,12 +117,14 @@ def run_kafka_python(address: str, group: str, topic: str, instance_id: str | No
         def on_partitions_assigned(self, assigned: Any) -> None:
             say(assigned=sorted(one.partition for one in assigned))
 
-    # kafka-python repeats a join that completes between two polls. If the member leads the group, that starts a
-    # rebalance, on Kafka too. A static member must not cause one, so its poll outlasts the join.
+    # kafka-python 3.0.12 discards a join that completes between two polls, and joins again. From the leader, that
+    # starts a rebalance, on Kafka too. A static member must not cause one, so its poll outlasts the join.
     poll_ms = int(POLL_SECONDS * 1000) if instance_id is None else session_timeout_ms(instance_id)
     consumer.subscribe([topic], listener=Listener())
     while not is_stopping:
         try:
+            # Load the metadata first: a leader that assigns without it joins again, and can hang in that join.
+            consumer.partitions_for_topic(topic)
             found = consumer.poll(poll_ms)
         except RetriableError as error:  # it lets a refused connection escape while it looks for the coordinator
             say(failed=repr(error))

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.interop.brokers import Broker
+from tests.interop.groups.generations import read_generations
 from tests.interop.groups.members import LIBRARIES, MemberProcess, wait_for_group
 from tests.interop.groups.workload import (
     SETTINGS,
@@ -111,7 +112,7 @@ def test_a_restarted_static_member_causes_no_rebalance(
     stays = start_member(library, instance_id="stays")
     wait_for_share(stays, goes)
     wait_for_records(wanted, stays, goes)
-    before = len(stays.assigned)
+    generation, _ = read_generations(broker.address, "group")[-1]
 
     goes.kill()
     back = start_member(library, instance_id="goes")
@@ -119,7 +120,7 @@ def test_a_restarted_static_member_causes_no_rebalance(
     wait_for_group(lambda: back.partitions == goes.partitions, [stays, back], "it has its partitions again")
     wanted |= produce(broker, topic, 100, start=100)
     wait_for_records(wanted, stays, goes, back)
-    assert len(stays.assigned) == before
+    assert read_generations(broker.address, "group")[-1][0] == generation
 
 
 @pytest.mark.parametrize("assignor", ["cooperative-sticky", "roundrobin"])
