@@ -324,6 +324,17 @@ def test_a_failed_export_leaves_the_earlier_file(ottla_broker, read, small_steps
     assert [(file.name, file.read_text()) for file in tmp_path.iterdir()] == [("t.parquet", "earlier")]
 
 
+def test_a_dict_of_properties_is_not_a_list_of_hosts():
+    # The key with "@" would be refused later, so no host name is looked up if this check is missing.
+    with pytest.raises(TypeError, match="a dict of properties"):
+        read_topic({"bootstrap.servers": "127.0.0.1:1", "@": ""}, "t")
+
+
+def test_an_iterator_of_addresses_serves_every_connection(ottla_broker):
+    ottla_broker.produce("t", '{"n": 1}')
+    assert read_topic(iter([ottla_broker.address]), "t").to_arrow()["n"].to_pylist() == [1]
+
+
 def test_the_libraries_are_imported_on_first_use_and_named_if_missing():
     program = """if True:
         import sys, ottla.tables, ottla.cli.commands.sql, ottla.cli.commands.export, ottla.cli.commands.produce.command
