@@ -132,9 +132,21 @@ def test_a_reset_to_one_offset_is_a_doubt_if_it_skips_records_of_unnamed_partiti
         for where in ("2", "+1"):
             stopped = ottla(f"groups reset g --to {where} --strict {selection}")
             assert (stopped.code, f"select with {remedy}" in stopped.err) == (1, True)
-    for meant in ("2 -t a -p 0", "2 -t a", "2 -p 1 -t a -t b", "+1 -t b -p 0", "-1", "1", "0"):
+    for meant in ("2 -t a -p 0", "2 -t a -p 0 -p 1", "2 -p 1 -t a -t b", "+1 -t b -p 0", "-1", "1", "0"):
         done = ottla(f"groups reset g --strict --to {meant}")
         assert (done.code, done.err) == (0, ""), meant
+
+
+@pytest.mark.parametrize("command", ["topics trim t --before", "groups reset g -t t --to"])
+def test_one_offset_is_a_doubt_although_only_the_other_partition_would_move(ottla, ottla_broker, command):
+    ottla_broker.create_topic("t", partitions=2)
+    for partition in (0, 0, 1, 1):
+        ottla_broker.produce("t", "v", partition=partition)
+    assert ottla(f"{command} 1 --strict -p 0").code == 0
+    stopped = ottla(f"{command} 1 --strict")
+    assert (stopped.code, "select with --partition" in stopped.err) == (1, True)
+    assert ottla(f"{command} 1 --strict -p 1").code == 0
+    assert ottla(f"{command} 1 --strict").code == 0  # nothing moves
 
 
 def test_a_reset_says_that_it_creates_a_group(ottla):

@@ -68,7 +68,7 @@ def trim(name: str, before: str, partitions: tuple[int, ...], dry_run: bool, as_
                 if position.kind is Anchor.OFFSET and position.number > log.stop:
                     raise Refused(f"offset {before} is past the end of {key} ({log.stop}); nothing was deleted")
             targets = {key: one.offset for key, one in (await resolve(position, logs, admin.list_offsets)).items()}
-            moves = {key: offset - logs[key].start for key, offset in targets.items()}
+            moves = {key: range(logs[key].start, offset) for key, offset in targets.items()}
             check_one_offset(position, moves, names_topics=True, names_partitions=bool(partitions))
             results = await _trim(admin, topic, targets, dry_run=dry_run)
         rows = [

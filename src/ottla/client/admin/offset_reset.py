@@ -56,7 +56,7 @@ async def plan_reset(
     for key, (offset, remark) in resolved.items():
         if remark and to.kind is not Anchor.TIME and logs[key].start != offset == logs[key].stop != committed.get(key):
             doubt(f"{key} {remark}, so {RESET.harm}", RESET.harm, option=RESET.option)
-    moves = {key: one.offset - max(committed.get(key, 0), logs[key].start) for key, one in resolved.items()}
+    moves = {key: range(max(committed.get(key, 0), logs[key].start), one.offset) for key, one in resolved.items()}
     check_one_offset(to, moves, names_topics=bool(topics), names_partitions=bool(partitions))
     return ResetPlan([PlannedOffset(rows[key], *one) for key, one in resolved.items()], is_new=group is None)
 
