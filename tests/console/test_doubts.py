@@ -5,6 +5,7 @@ import json
 
 import pytest
 
+from ottla.acls import Acl, Operation, Permission, Resource
 from ottla.client import TopicPartition, sync
 from ottla.client.registry import Schema
 from ottla.schemas.wire import frame
@@ -105,6 +106,24 @@ def test_a_mistyped_grant_is_stored_with_a_warning(ottla_broker):
             assert "Created the ACL. Likely mistake: an ACL may never match" in text_of(done.text)
 
     asyncio.run(check())
+
+
+@pytest.mark.ottla({"authorizer.class.name": AUTHORIZER, "super.users": "User:ANONYMOUS"})
+def test_a_workers_grants_are_not_marked_but_a_denial_without_effect_is(ottla_broker):
+    async def marks():
+        async with visiting(ottla_broker.address) as client:
+            return (await client.get("/acls")).text.count("May never match")
+
+    grants = [
+        Acl("User:billing", operation, resource, "billing")
+        for operation in (Operation.READ, Operation.WRITE)
+        for resource in (Resource.TOPIC, Resource.GROUP)
+    ]
+    with sync.Admin(ottla_broker.address) as admin:
+        admin.acls.create(grants)
+        assert asyncio.run(marks()) == 0
+        admin.acls.create([grants[-1]._replace(permission=Permission.DENY)])
+        assert asyncio.run(marks()) == 1
 
 
 def test_an_edit_is_doubted_only_for_what_was_typed(ottla_broker):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from ipaddress import ip_network
 
 from ottla.acls import ANONYMOUS, EVERYONE, OPERATIONS, WILDCARD, Acl, Operation, Pattern, Resource
@@ -17,21 +17,22 @@ def acl_problems(acl: Acl) -> Iterator[str]:
     )
 
 
-def problems_of_all(acls: Sequence[Acl]) -> list[str]:
-    """Return the distinct problems of ACLs that are created together.
+def problems_among(acls: Iterable[Acl]) -> Callable[[Acl], Iterator[str]]:
+    """Return a form of `acl_problems` for ACLs that are created or shown together.
 
     "Read and write on a topic and a group" also pairs write with the group, which no request needs. Such a pair is no
     mistake if its operation and its resource are each of use in another pair.
     """
     useful = [acl for acl in acls if operation_problem(acl) is None]
-    operations = {(acl.principal, acl.operation) for acl in useful}
-    resources = {(acl.principal, acl.resource, acl.name) for acl in useful}
-    problems: list[str] = []
-    for acl in acls:
-        operation, resource = (acl.principal, acl.operation), (acl.principal, acl.resource, acl.name)
-        is_surplus = operation in operations and resource in resources
-        problems += acl_problems(acl._replace(operation=Operation.ALL) if is_surplus else acl)
-    return list(dict.fromkeys(problems))
+    operations = {(acl.principal, acl.permission, acl.operation) for acl in useful}
+    resources = {(acl.principal, acl.permission, acl.resource, acl.name) for acl in useful}
+
+    def problems(acl: Acl) -> Iterator[str]:
+        scope = acl.principal, acl.permission
+        is_surplus = (*scope, acl.operation) in operations and (*scope, acl.resource, acl.name) in resources
+        return acl_problems(acl._replace(operation=Operation.ALL) if is_surplus else acl)
+
+    return problems
 
 
 def principal_problem(principal: str) -> str | None:

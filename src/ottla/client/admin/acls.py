@@ -75,10 +75,11 @@ class Acls:
         Returns:
             Each ACL's error, or None.
         """
-        from ottla.security.acl_checks import problems_of_all
+        from ottla.security.acl_checks import problems_among
 
         acls = list(acls)
-        for problem in problems_of_all(acls):
+        problems = problems_among(acls)
+        for problem in dict.fromkeys(problem for acl in acls for problem in problems(acl)):
             doubt(f"an ACL may never match: {problem}")
         errors: list[KafkaError | None] = []
         for chunk in chunks(acls, ITEMS_PER_REQUEST):

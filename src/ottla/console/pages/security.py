@@ -16,7 +16,7 @@ from ottla.console.tables import paginate, search
 from ottla.console.visit import Visit
 from ottla.doubts import only_warning
 from ottla.errors import KafkaError, SecurityDisabled
-from ottla.security.acl_checks import acl_problems
+from ottla.security.acl_checks import problems_among
 
 E = TypeVar("E", bound=IntEnum)
 
@@ -55,10 +55,13 @@ async def delete_user(visit: Visit) -> Response:
 
 async def acls(visit: Visit) -> Response:
     try:
-        rows = search(visit, sorted(await visit.admin.acls.describe()), _describe)
+        found = sorted(await visit.admin.acls.describe())
     except SecurityDisabled:
         return visit.render("acls.html", table=None)
-    return visit.render("acls.html", table=paginate(visit, rows, "principal", "name"), problems=acl_problems)
+    table = paginate(visit, search(visit, found, _describe), "principal", "name")
+    # As in `acls list`, a stored denial that has no effect is always marked.
+    problems = problems_among(acl for acl in found if acl.permission is Permission.ALLOW)
+    return visit.render("acls.html", table=table, problems=problems)
 
 
 async def create_acl(visit: Visit) -> Response:
