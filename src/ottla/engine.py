@@ -341,7 +341,7 @@ class RecordLog(Protocol):
         """Find the first record at or after a timestamp. Also accepts the special timestamps in `ottla.model`.
 
         Raises:
-            Pending: Data must be loaded first.
+            Pending: Data must be loaded first, or a long search has paused.
         """
 
     def end_offset_for_epoch(self, partition: TopicPartition, leader_epoch: int) -> EpochEndOffset: ...

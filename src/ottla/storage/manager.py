@@ -60,7 +60,7 @@ from ottla.storage.log.corruption import REMEDY
 from ottla.storage.log.hold import Hold
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import ProducerState
-from ottla.storage.log.timestamp_search import offset_for_timestamp, prepare_search
+from ottla.storage.log.timestamp_search import SearchPaused, offset_for_timestamp
 from ottla.storage.logdir.checkpointer import Checkpoint, Checkpointer
 from ottla.storage.logdir.directory import (
     DELETE_SUFFIX,
@@ -486,13 +486,13 @@ class LogManager:
     def offset_for_timestamp(self, partition: TopicPartition, timestamp_ms: int) -> TimestampOffset | None:
         log = self.log(partition)
         try:
-            if prepare_search(log, timestamp_ms):
-                return offset_for_timestamp(log, timestamp_ms)
+            return offset_for_timestamp(log, timestamp_ms)
         except OSError as error:
             raise KafkaStorageError(f"{partition} cannot be searched by timestamp: {error}") from error
-        next_iteration = self._new_ticket()
-        self._context.offload.call_soon(next_iteration.settle)
-        raise Pending(next_iteration)
+        except SearchPaused:
+            next_iteration = self._new_ticket()
+            self._context.offload.call_soon(next_iteration.settle)
+            raise Pending(next_iteration) from None
 
     def end_offset_for_epoch(self, partition: TopicPartition, leader_epoch: int) -> EpochEndOffset:
         return self.log(partition).end_offset_for_epoch(leader_epoch)

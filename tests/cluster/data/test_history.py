@@ -7,6 +7,7 @@ from ottla.config.log_config import LogConfig
 from ottla.engine import ReadLimit
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower
 from ottla.model import MAX_TIMESTAMP
+from ottla.storage.log import timestamp_search
 from tests.cluster.data.harness import TP, completed, durable, on_loop, transactional, use_small_pages
 from tests.cluster.proxy import Proxy
 from tests.support.polling import until
@@ -65,8 +66,10 @@ async def test_a_long_log_is_read_through_a_bounded_cache_of_rows(cluster, page_
     assert (len(node.log.led(TP).history.pages), len(node.log.leadership.pager._cache)) == (4, 3)
 
 
+@pytest.mark.parametrize("cost_per_step", [timestamp_search.COST_PER_STEP, 1], ids=["at once", "with pauses"])
 @on_loop
-async def test_timestamps_are_found_in_any_page(cluster, page_out):
+async def test_timestamps_are_found_in_any_page(cluster, page_out, monkeypatch, cost_per_step):
+    monkeypatch.setattr(timestamp_search, "COST_PER_STEP", cost_per_step)
     timestamps = [10, 20, 15, 30, 90, 25, 40, 70, 35, 70, 50, 60]
     node = await page_out(await write_hourly(cluster, lambda number: {"timestamp_ms": timestamps[number]}))
 

@@ -1,6 +1,7 @@
 """A search by time gives the result of a full scan, and reads little."""
 
 import tracemalloc
+from contextlib import suppress
 from random import Random
 
 import pytest
@@ -13,7 +14,7 @@ from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log import timestamp_search
 from ottla.storage.log.segment import Segment
-from ottla.storage.log.timestamp_search import _offset_before, find_max_timestamp, find_timestamp
+from ottla.storage.log.timestamp_search import SearchPaused, _offset_before, find_max_timestamp, find_timestamp
 from ottla.testing.clock import START_WALL_MS
 from tests.storage.harness import TOPIC_ID, TP, ManualOffload, make_batch, start_manager
 from tests.support.batches import batch
@@ -53,6 +54,49 @@ def test_batches_whose_time_stands_still_are_skipped(segment):
         append(segment, [timestamp])
     assert find_timestamp(segment, 6, 0).offset == 100
     assert _offset_before(segment, 6) == 99
+
+
+def finish(search, *arguments):
+    """Return the result of a search, and how often it paused."""
+    for pauses in range(1000):
+        with suppress(SearchPaused):
+            return search(*arguments), pauses
+    pytest.fail("the search makes no progress")
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_searches_that_pause_give_the_results_of_a_scan_while_the_segment_grows(segment, monkeypatch, seed):
+    monkeypatch.setattr(timestamp_search, "COST_PER_STEP", 5)
+    random, stored = Random(seed), [1000]
+    append(segment, stored)
+    for _ in range(60):
+        stored.append(random.randint(1, 100))
+        append(segment, stored[-1:])
+        wanted, start = random.choice((50, 99, 101)), random.choice((1, len(stored) // 2))
+        later = [(at, offset) for offset, at in enumerate(stored) if offset >= start]
+        first, _ = finish(find_timestamp, segment, wanted, start)
+        newest, _ = finish(find_max_timestamp, segment, start)
+        assert (first and first[:2]) == next((one for one in later if one[0] >= wanted), None)
+        assert newest[:2] == max(later, key=lambda one: one[0])
+
+
+@pytest.mark.parametrize("timestamp_ms", [START_WALL_MS + 1, MAX_TIMESTAMP])
+def test_a_scan_behind_a_deleted_late_record_lets_other_requests_run(tmp_path, monkeypatch, timestamp_ms):
+    monkeypatch.setattr(timestamp_search, "COST_PER_STEP", 100)
+    offload = ManualOffload()
+    manager = start_manager(tmp_path, offload=offload)
+    manager.create(TP, TOPIC_ID, LogConfig())
+    for ahead_ms in [9, *[0] * 500, 5]:
+        manager.begin_append(TP, make_batch(timestamp_ms=START_WALL_MS + ahead_ms), leader_epoch=0)
+    offload.run_all()
+    manager.delete_records(TP, 1)
+    for _ in range(5):
+        with pytest.raises(Pending) as raised:
+            manager.offset_for_timestamp(TP, timestamp_ms)
+        offload.run_all()
+        assert raised.value.ticket.is_durable
+    assert manager.offset_for_timestamp(TP, timestamp_ms).offset == 501
+    manager.close()
 
 
 def test_no_record_is_built(segment):

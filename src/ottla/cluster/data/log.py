@@ -39,7 +39,15 @@ from ottla.health import Problem
 from ottla.model import NO_LEADER_EPOCH, NO_TIMESTAMP_MS, AppendOrigin, TopicId, TopicPartition, TxnMarker
 from ottla.records.compression import Codec
 from ottla.records.validation import ValidatedBatch
-from ottla.storage.remote import CapUsage, LocalStateStore, PartitionLog, cache_context, describe_producer, marker_batch
+from ottla.storage.remote import (
+    CapUsage,
+    LocalStateStore,
+    PartitionLog,
+    SearchPaused,
+    cache_context,
+    describe_producer,
+    marker_batch,
+)
 
 
 class ClusterLog:
@@ -267,6 +275,10 @@ class ClusterLog:
             return self._cold.offset_for_timestamp(led, timestamp_ms)
         except OSError as error:
             raise KafkaStorageError(f"{partition} cannot be searched by timestamp: {error}") from error
+        except SearchPaused:
+            next_iteration = new_ticket(self._context.offload)
+            self._context.offload.call_soon(next_iteration.settle)
+            raise Pending(next_iteration) from None
 
     def end_offset_for_epoch(self, partition: TopicPartition, leader_epoch: int) -> EpochEndOffset:
         return self.log(partition).end_offset_for_epoch(leader_epoch)

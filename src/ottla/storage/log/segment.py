@@ -15,7 +15,7 @@ from librt.strings import read_i32_be, read_i64_be
 from mypy_extensions import mypyc_attr
 
 from ottla.config.log_config import LogConfig
-from ottla.engine import ReadLimit
+from ottla.engine import ReadLimit, TimestampOffset
 from ottla.errors import KafkaStorageError
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.records.batch import BATCH_LENGTH_AT, LAST_OFFSET_DELTA_AT, MAGIC_AT, MAX_TIMESTAMP_AT
@@ -98,6 +98,13 @@ class SegmentPrefix(NamedTuple):
     bytes_since_index_entry: int
 
 
+class ScanProgress(NamedTuple):
+    """Where a search by time continues, and the newest record before that position if it looks for the newest."""
+
+    position: int
+    newest: TimestampOffset | None
+
+
 def format_offset(offset: int) -> str:
     """Format an offset for a file name: 20 digits."""
     return f"{offset:0{OFFSET_DIGITS}d}"
@@ -164,6 +171,7 @@ class Segment:
         "offset_of_max_timestamp",
         "path",
         "rolling_timestamp_ms",
+        "scans",
         "size_bytes",
         "time_index",
         "txn_index",
@@ -198,6 +206,8 @@ class Segment:
         """True if the log must roll before the next append: an index is full or the tail is torn."""
         self.has_torn_end = False
         """True if the file ends in an incomplete batch, which is kept until the next append."""
+        self.scans: dict[tuple[int, int], ScanProgress] = {}
+        """The progress of long searches by time, by their timestamp and first offset."""
         self._has_indexes = True
         self._index_interval_bytes = config.index_interval_bytes
         self._bytes_since_index_entry = 0
@@ -346,6 +356,7 @@ class Segment:
         self.next_offset = self.offset_of_max_timestamp = self.base_offset
         self.max_timestamp_ms = NO_TIMESTAMP_MS
         self.rolling_timestamp_ms = None
+        self.scans.clear()
         self.forget_tail()
 
     def prefix(self) -> SegmentPrefix:

@@ -2,11 +2,16 @@
 
 The segment is chosen by its largest timestamp. Its time index gives a starting offset and its offset index a position.
 Batch headers are scanned from there. Only a batch that can contain the result is read, and its records are not built.
+
+The time index only knows the largest timestamp so far. If a record with a late timestamp has been deleted from the
+start of a segment, the index says nothing about the older ones behind it, and all of them must be scanned. Such a scan
+runs in steps: it notes its progress in the segment and raises `SearchPaused`, and the caller repeats the search.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Iterator
 from typing import Final
 
 from ottla.engine import TimestampOffset
@@ -26,20 +31,61 @@ from ottla.records.cursor import RecordCursor
 from ottla.records.legacy import LegacyBatch
 from ottla.storage.log.index_cache import StaleIndex
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.segment import CURRENT_MAGIC, BatchSpan, Segment
+from ottla.storage.log.segment import CURRENT_MAGIC, BatchSpan, ScanProgress, Segment
 
 SEGMENTS_PER_STEP: Final = 100
 SEGMENT_BYTES_PER_STEP: Final = 1 << 30
 """The indexes of this much data take up to 5 MB."""
+COST_PER_STEP: Final = 2000
+"""A header costs 1. Reading a batch costs `_READ_COST` more, and 1 for each KiB."""
+_READ_COST: Final = 10
+_MAX_SCANS_PER_SEGMENT: Final = 256
+
+
+class SearchPaused(Exception):
+    """The search has done one step's work. Repeat it after other requests have had their turn."""
+
+
+class _Scan:
+    """One step of a scan of a segment's batches. It begins where the same search paused, or else at `position`."""
+
+    def __init__(self, segment: Segment, timestamp_ms: int, from_offset: int, position: int) -> None:
+        self._segment = segment
+        self._search = (timestamp_ms, from_offset)
+        self._cost = 0
+        progress = segment.scans.get(self._search, ScanProgress(position, None))
+        self._position = progress.position
+        self.newest = progress.newest
+
+    def batches(self) -> Iterator[BatchSpan]:
+        for span in self._segment.batches_from(self._position):
+            if self._cost >= COST_PER_STEP:
+                self._note_progress(span.position)
+                raise SearchPaused
+            self._cost += 1
+            yield span
+
+    def read(self, span: BatchSpan) -> RecordBatch | LegacyBatch:
+        self._cost += _READ_COST + span.size_bytes // 1024
+        return _read_batch(self._segment, span)
+
+    def _note_progress(self, position: int) -> None:
+        """The note outlives the search, since it stays true while the segment grows. The least recent one gives way."""
+        scans = self._segment.scans
+        scans.pop(self._search, None)
+        scans[self._search] = ScanProgress(position, self.newest)
+        if len(scans) > _MAX_SCANS_PER_SEGMENT:
+            del scans[next(iter(scans))]
 
 
 def find_timestamp(segment: Segment, timestamp_ms: int, from_offset: int) -> TimestampOffset | None:
-    """Return the first record at or above `from_offset` with a timestamp of at least `timestamp_ms`."""
+    """Return the first record at or above `from_offset` that reaches `timestamp_ms`. Raises `SearchPaused`."""
     segment.load_indexes()
     position = segment.offset_index.lookup(max(_offset_before(segment, timestamp_ms), from_offset)).position
-    for span in segment.batches_from(position):
+    scan = _Scan(segment, timestamp_ms, from_offset, position)
+    for span in scan.batches():
         if span.max_timestamp_ms >= timestamp_ms and span.last_offset >= from_offset:
-            found = _find_in_batch(_read_batch(segment, span), timestamp_ms, from_offset)
+            found = _find_in_batch(scan.read(span), timestamp_ms, from_offset)
             if found is not None:
                 return found
     return None
@@ -75,7 +121,7 @@ def _find_in_batch(batch: RecordBatch | LegacyBatch, timestamp_ms: int, from_off
 def find_max_timestamp(segment: Segment, from_offset: int = 0) -> TimestampOffset | None:
     """Return the first record with the largest timestamp at or above `from_offset`.
 
-    If the segment's largest timestamp is below `from_offset`, all later batches are scanned.
+    If the segment's largest timestamp is below `from_offset`, all later batches are scanned. Raises `SearchPaused`.
     """
     segment.load_indexes()
     found = None
@@ -87,14 +133,15 @@ def find_max_timestamp(segment: Segment, from_offset: int = 0) -> TimestampOffse
 
 
 def _find_newest_above(segment: Segment, from_offset: int) -> TimestampOffset | None:
-    newest: TimestampOffset | None = None
-    for span in segment.batches_from(segment.offset_index.lookup(from_offset).position):
+    scan = _Scan(segment, MAX_TIMESTAMP, from_offset, segment.offset_index.lookup(from_offset).position)
+    for span in scan.batches():
+        newest = scan.newest
         if span.last_offset < from_offset or (newest is not None and span.max_timestamp_ms <= newest.timestamp_ms):
             continue
-        found = _find_newest(_read_batch(segment, span), from_offset)
+        found = _find_newest(scan.read(span), from_offset)
         if newest is None or (found is not None and found.timestamp_ms > newest.timestamp_ms):
-            newest = found
-    return newest
+            scan.newest = found
+    return scan.newest
 
 
 def _find_newest(batch: RecordBatch | LegacyBatch, from_offset: int) -> TimestampOffset | None:
@@ -116,29 +163,23 @@ def _epoch_of(batch: RecordBatch) -> int:
     return max(batch.partition_leader_epoch, NO_LEADER_EPOCH)
 
 
-def prepare_search(log: PartitionLog, timestamp_ms: int) -> bool:
-    """Load some of the segments' largest timestamps that a search needs, and return whether that was all.
-
-    After a restart they are known only from the indexes. Raises `OSError`.
-    """
-    if timestamp_ms < 0 and timestamp_ms != MAX_TIMESTAMP:
-        return True
+def _load_timestamps(log: PartitionLog, timestamp_ms: int) -> None:
+    """Load the segments' largest timestamps that a search needs. After a restart, only the indexes have them."""
     count = size_bytes = 0
     for segment in log.segments:
         if segment.max_timestamp_ms == NO_TIMESTAMP_MS:
             if count >= SEGMENTS_PER_STEP or size_bytes >= SEGMENT_BYTES_PER_STEP:
-                return False
+                raise SearchPaused
             segment.load_timestamps()
             if segment.max_timestamp_ms != NO_TIMESTAMP_MS:  # otherwise the next call would get no further
                 count += 1
                 size_bytes += segment.size_bytes
         if 0 <= timestamp_ms <= segment.max_timestamp_ms:
             break
-    return True
 
 
 def offset_for_timestamp(log: PartitionLog, timestamp_ms: int) -> TimestampOffset | None:
-    """See `engine.RecordLog.offset_for_timestamp`. Raises `OSError`."""
+    """See `engine.RecordLog.offset_for_timestamp`. Raises `OSError` and `SearchPaused`."""
     if timestamp_ms in (EARLIEST_TIMESTAMP, EARLIEST_LOCAL_TIMESTAMP):
         return TimestampOffset(NO_TIMESTAMP_MS, log.log_start_offset, _earliest_epoch(log))
     if timestamp_ms == LATEST_TIMESTAMP:
@@ -152,6 +193,7 @@ def offset_for_timestamp(log: PartitionLog, timestamp_ms: int) -> TimestampOffse
 
 
 def _search(log: PartitionLog, timestamp_ms: int) -> TimestampOffset | None:
+    _load_timestamps(log, timestamp_ms)
     return _find_newest_in_log(log) if timestamp_ms == MAX_TIMESTAMP else _find_first(log, timestamp_ms)
 
 
@@ -164,8 +206,6 @@ def _earliest_epoch(log: PartitionLog) -> int:
 
 def _find_newest_in_log(log: PartitionLog) -> TimestampOffset | None:
     """Return the log's first record with the largest timestamp."""
-    for segment in log.segments:
-        segment.load_timestamps()
     newest = max(log.segments, key=lambda segment: segment.max_timestamp_ms)
     log.open_indexes(newest)
     found = find_max_timestamp(newest)

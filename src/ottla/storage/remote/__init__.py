@@ -17,7 +17,7 @@ from ottla.storage.kraft.snapshots import ControlBodies
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import Segment
-from ottla.storage.log.timestamp_search import offset_for_timestamp
+from ottla.storage.log.timestamp_search import SearchPaused, offset_for_timestamp
 from ottla.storage.manager import LogManager, describe_producer, marker_batch
 from ottla.storage.remote.checkpoint import CorruptStoredLog, check_checkpoint, take_checkpoint
 from ottla.storage.remote.compaction import SegmentCompaction, adopt_cleaned
@@ -45,6 +45,7 @@ __all__ = [
     "RolledSegment",
     "Salvaging",
     "SealedSegment",
+    "SearchPaused",
     "Segment",
     "SegmentCompaction",
     "SegmentInfo",
