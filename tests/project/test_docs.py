@@ -150,9 +150,10 @@ def test_the_messages_in_the_troubleshooting_guide_are_in_the_source() -> None:
 
 
 def test_every_page_is_found_from_the_index() -> None:
-    index = (DOCS / "index.md").read_text(encoding="utf-8")
-    for page in DOCS.rglob("*.md"):
-        assert page.name == "index.md" or f"]({page.relative_to(DOCS)}" in index, f"{name_of(page)} is not in the index"
+    for page in set(DOCS.rglob("*.md")) - {DOCS / "index.md"}:
+        index = REFERENCE / "python.md" if page.parent == REFERENCE / "python" else DOCS / "index.md"
+        link = f"]({page.relative_to(index.parent)}"
+        assert link in index.read_text(encoding="utf-8"), f"{name_of(page)} is not in {name_of(index)}"
 
 
 # ---- what exists

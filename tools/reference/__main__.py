@@ -1,12 +1,13 @@
 """Write all pages."""
 
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from tools.reference.apis import apis_page
 from tools.reference.cli import cli_page
 from tools.reference.problems import problems_page
-from tools.reference.python import python_page
+from tools.reference.python import PUBLIC_MODULES, module_page, python_page
 from tools.reference.settings import errors_page, settings_page
 
 PAGES: Final = {
@@ -15,6 +16,7 @@ PAGES: Final = {
     "errors.md": errors_page,
     "problems.md": problems_page,
     "python.md": python_page,
+    **{f"python/{path}.md": partial(module_page, path) for path in PUBLIC_MODULES},
     "settings.md": settings_page,
 }
 

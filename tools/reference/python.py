@@ -1,9 +1,10 @@
-"""Generates `python.md` from the docstrings of the public modules."""
+"""Generates `python.md`, and a page in `python/` for each public module, from the docstrings of the public modules."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -37,8 +38,8 @@ PUBLIC_MODULES: Final = (
 HEAD: Final = """\
 # Python API
 
-This page is generated from the docstrings by `make docs`, and defines the public interface. The names listed here keep
-working in later releases, as do the public import paths of earlier releases. Everything else is internal.
+Each module has a page, which `make docs` generates from the docstrings. These pages define the public interface.
+Their names keep working in later releases, as do the public import paths of earlier releases. All else is internal.
 
 `ottla.errors` also has one exception class for each [error code](errors.md).
 """
@@ -50,28 +51,63 @@ MAX_SIGNATURE_WIDTH: Final = 100
 
 
 def python_page() -> str:
-    """Return `python.md`."""
-    package = griffe.load("ottla", search_paths=[SOURCE], docstring_parser="google", allow_inspection=False)
-    blocks = [HEAD, "\n".join(f"* {_link(path)}" for path in PUBLIC_MODULES)]
-    documented_as: dict[str, str] = {}
+    """Return `python.md`, which lists the modules and links their names."""
+    blocks = [HEAD]
     for path in PUBLIC_MODULES:
-        module = package.modules_collection[path]
-        blocks += [f"## {path}", *_docstring(module)]
-        reexports = []
-        for member in _exports(module):
-            name = f"{path}.{member.name}"
-            first_name = documented_as.setdefault(member.canonical_path, name)
-            if first_name == name:
-                blocks += [f"### {name}", *(() if name.startswith(BY_NAME_ONLY) else _definition(member))]
-            else:
-                reexports.append(_link(first_name))
-        if reexports:
-            blocks.append(f"`{path}` also exports {', '.join(reexports)}.")
+        module = _module(path)
+        summary = module.docstring.value.partition("\n")[0]
+        names = [f"[`{member.name}`](python/{_target(member)})" for member in _exports(module)]
+        blocks += [f"## {path}", f"[{summary}](python/{path}.md)", ", ".join(names)]
+    return _join(blocks)
+
+
+def module_page(path: str) -> str:
+    """Return the page of a public module. A name that an earlier module exports too is only linked."""
+    module = _module(path)
+    blocks = [f"# {path}", "Part of the [Python API](../python.md).", *_docstring(module)]
+    reexports = []
+    for member in _exports(module):
+        if _home(member) != path:
+            reexports.append(f"[`{member.name}`]({_target(member)})")
+            continue
+        blocks.append(f"## {member.name}")
+        if not f"{path}.{member.name}".startswith(BY_NAME_ONLY):
+            blocks += _definition(member)
+    if reexports:
+        blocks += ["## Also exported", ", ".join(reexports)]
+    return _join(blocks)
+
+
+def _join(blocks: list[str]) -> str:
     return "\n\n".join(block.strip("\n") for block in blocks if block) + "\n"
 
 
-def _link(heading: str) -> str:
-    return f"[`{heading}`](#{heading.replace('.', '').lower()})"
+@cache
+def _package() -> griffe.Module:
+    return griffe.load("ottla", search_paths=[SOURCE], docstring_parser="google", allow_inspection=False)
+
+
+def _module(path: str) -> griffe.Module:
+    return _package().modules_collection[path]
+
+
+@cache
+def _homes() -> dict[str, str]:
+    """Map each definition to the first public module that exports it, whose page describes it."""
+    homes: dict[str, str] = {}
+    for path in PUBLIC_MODULES:
+        for member in _exports(_module(path)):
+            homes.setdefault(member.canonical_path, path)
+    return homes
+
+
+def _home(member: griffe.Object) -> str:
+    return _homes()[member.canonical_path]
+
+
+def _target(member: griffe.Object, method: str = "") -> str:
+    """Return the link to a definition or to one of its methods, relative to `python/`."""
+    return f"{_home(member)}.md#{member.name.lower()}{method}"
 
 
 def _exports(module: griffe.Module) -> Iterator[griffe.Object]:
@@ -101,12 +137,19 @@ def _definition(definition: griffe.Object) -> Iterator[str]:
     derived = [member.name for member in attributes if str(member.value).startswith("blocking(")]
     yield "\n".join(_attribute(member) for member in attributes if member.name not in derived)
     if derived:
-        links = (f"[`{name}`](#{definition.name.lower()}{name})" for name in derived)
+        asyncio_form = _asyncio_form(definition)
+        links = (f"[`{name}`]({_target(asyncio_form, name)})" for name in derived)
         yield f"Blocking forms of the asyncio methods, with the same arguments and results: {', '.join(links)}."
     for method in public:
         if method.is_function:
-            yield f"#### {definition.name}.{method.name}"
+            yield f"### {definition.name}.{method.name}"
             yield from _definition(method)
+
+
+def _asyncio_form(blocking: griffe.Object) -> griffe.Object:
+    """Return the class of the same name that a blocking client wraps."""
+    modules = (_module(path) for path in PUBLIC_MODULES if path != "ottla.client.sync")
+    return next(module.members[blocking.name] for module in modules if blocking.name in module.members)
 
 
 def _is_declared(attribute: griffe.Attribute) -> bool:
