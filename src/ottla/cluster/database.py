@@ -24,6 +24,7 @@ IDLE_SECONDS: Final = 1.0
 PING_SECONDS: Final = 2.0
 AWAITED_SECONDS: Final = 10
 """A broker is not ready while clients have waited this long for the database or the store, including retries."""
+DEFAULT_LEASE_MS: Final = 10_000
 _RETRIED_WITHIN_SECONDS: Final = 5.0
 
 
@@ -38,9 +39,11 @@ class _Failure(NamedTuple):
 class Database:
     """The cluster's database. If the URL lists several hosts, connections go to the primary."""
 
-    def __init__(self, url: str, format_version: int = FORMAT_VERSION) -> None:
+    def __init__(self, url: str, format_version: int = FORMAT_VERSION, lease_ms: int = 0) -> None:
         """Leases are granted only while the cluster has this version. Raises `ClusterError` for a malformed URL."""
         self.url = parsed = parse_database_url(url)
+        self.stretch = max(lease_ms / DEFAULT_LEASE_MS, 1.0)
+        """The factor for all time limits, which are written for the default lease. Sessions apply it themselves."""
         self.on_commit: Callable[[float], None] = lambda seconds: None
         """Receives the duration of each fenced commit."""
         self.waits = Waits()

@@ -1,3 +1,5 @@
+import math
+
 import pytest
 
 from tests.cluster.control.harness import Nodes
@@ -11,7 +13,9 @@ def frequent_checks(monkeypatch):
 
 
 @pytest.fixture
-def nodes(tmp_path, postgres, cluster_settings, caplog, request):
+def nodes(tmp_path, postgres, cluster_settings, caplog, request, monkeypatch):
+    # These brokers have a long lease only to outlast a busy machine, so it must not stretch their other limits.
+    monkeypatch.setattr("ottla.cluster.database.DEFAULT_LEASE_MS", math.inf)
     yield Nodes(tmp_path, postgres, cluster_settings)
     if not request.node.get_closest_marker("xfail"):
         logged = [record.exc_info[1] for record in caplog.get_records("call") if record.exc_info]
