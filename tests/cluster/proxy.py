@@ -26,7 +26,7 @@ class Proxy:
         return self
 
     def __exit__(self, *_):
-        _shut_down(self._listener)
+        shut_down(self._listener)
         self.cut()
         self.restore()
 
@@ -42,7 +42,7 @@ class Proxy:
         """Close all connections, losing held bytes, and reject new ones until `restore`, with this response."""
         self.is_down, self._rejection = True, response
         for connection in list(self._sockets):
-            _shut_down(connection)
+            shut_down(connection)
 
     def silence_connections(self):
         """Discard the bytes of all current connections from now on, as a firewall does that has forgotten them."""
@@ -86,9 +86,9 @@ class Proxy:
                     self._silent.add(source)
                 if source not in self._silent:
                     target.sendall(data)
-        _shut_down(target)
+        shut_down(target)
 
 
-def _shut_down(connection):
+def shut_down(connection):
     with suppress(OSError):
         connection.shutdown(socket.SHUT_RDWR)
