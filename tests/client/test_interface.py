@@ -20,6 +20,7 @@ VALID = {
     "str": "t",
     "int": 1,
     "Any": b"",
+    "SentValueT": b"",
     "TopicPartition": PARTITION,
     "GroupMetadata": "g",
     "ScramMechanism": 1,
@@ -48,7 +49,7 @@ def mistakes(annotation):
     yield object()
     if annotation.startswith(("Iterable", "Sequence", "Mapping", "int", "float", "bool")) and "| str" not in annotation:
         yield "12"
-    if not annotation.startswith("Iterable[Any]"):
+    if not annotation.startswith(("Iterable[Any]", "Iterable[SentValueT")):
         yield [object()]
 
 

@@ -5,22 +5,26 @@ from __future__ import annotations
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Generic, NoReturn
 
+from ottla.client.type_variables import ReadT, SentT
 from ottla.records.record import Headers
 
-Serializer = Callable[[Any], "bytes | None"]
-"""Called with a key or value that is not None."""
+Serializer = Callable[[SentT], bytes | bytearray | memoryview | str | None]
+"""Called with a key or value that is not None. Text that it returns is sent as UTF-8."""
 
-Deserializer = Callable[[bytes], Any]
+CheckedSerializer = Callable[[Any], bytes | None]
+"""A serializer whose result has been converted to bytes."""
+
+Deserializer = Callable[[bytes], ReadT]
 """Called with the bytes of a key or value that is not None."""
 
 
-class PreparedSerializer(ABC):
+class PreparedSerializer(ABC, Generic[SentT]):
     """A serializer that needs I/O before a topic's first record, as one that uses a schema registry does."""
 
     @abstractmethod
-    async def prepare(self, topic: str, *, is_key: bool) -> Serializer:
+    async def prepare(self, topic: str, *, is_key: bool) -> Serializer[SentT]:
         """Do the I/O. `send` raises any exception, and the next `send` tries again.
 
         Args:
@@ -32,11 +36,19 @@ class PreparedSerializer(ABC):
         """
 
 
-class PreparedDeserializer(ABC):
+AnySerializer = Serializer[SentT] | PreparedSerializer[SentT] | Callable[[Any], NoReturn]
+"""What a producer takes as a serializer.
+
+The last option matches no useful function. Without it, pyright takes the parameter of `lambda text: text.encode()` for
+an `object`, and rejects the lambda's body.
+"""
+
+
+class PreparedDeserializer(ABC, Generic[ReadT]):
     """A deserializer that needs I/O for some records. A consumer takes such a record only after the I/O succeeds."""
 
     @abstractmethod
-    def prepared(self, data: bytes, headers: Headers, *, is_key: bool) -> Deserializer | None:
+    def prepared(self, data: bytes, headers: Headers, *, is_key: bool) -> Deserializer[ReadT] | None:
         """Select the function for a key or value. This neither blocks nor raises.
 
         Args:
@@ -131,7 +143,7 @@ def as_bytes(value: bytes | bytearray | memoryview | str) -> bytes:
     raise TypeError(f"bytes or str expected, not {type(value).__name__}; give the producer a serializer")
 
 
-def checked(serializer: Serializer | None) -> Serializer:
+def checked(serializer: Serializer | None) -> CheckedSerializer:
     """Guard a serializer, so that a result of the wrong type cannot corrupt a batch shared with other records.
 
     Args:

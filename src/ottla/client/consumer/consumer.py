@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Generic, Literal, Self, overload
 
 from ottla.client.arguments import (
     Partitions,
@@ -41,6 +41,7 @@ from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, topic_id_of, with_metadata
 from ottla.client.list_offsets import OffsetAndTimestamp, require_offsets
 from ottla.client.serializers import Deserializer, PreparedDeserializer
+from ottla.client.type_variables import ReadKeyT, ReadValueT
 from ottla.client.validation import checked_arguments, conform, hot_path
 from ottla.clock import Clock, SystemClock
 from ottla.config.offset_reset import NO_RESET, OffsetReset
@@ -54,10 +55,11 @@ if TYPE_CHECKING:
 
 
 @checked_arguments
-class Consumer:
+class Consumer(Generic[ReadKeyT, ReadValueT]):
     """Reads assigned partitions, or subscribed topics as a member of a group.
 
-    Tasks on one event loop may share a consumer; each record goes to exactly one of them.
+    Tasks on one event loop may share a consumer; each record goes to exactly one of them. Type checkers infer the
+    types of keys and values from the deserializers, as in `Consumer[str, Order]`.
 
     Args:
         bootstrap: HOST:PORT addresses, as a list or separated by commas.
@@ -82,8 +84,8 @@ class Consumer:
         settings: FetchSettings | None = None,
         auto_offset_reset: str | None = None,
         isolation_level: IsolationLevel | None = None,
-        key_deserializer: Deserializer | PreparedDeserializer | None = None,
-        value_deserializer: Deserializer | PreparedDeserializer | None = None,
+        key_deserializer: Deserializer[ReadKeyT] | PreparedDeserializer[ReadKeyT] | None = None,
+        value_deserializer: Deserializer[ReadValueT] | PreparedDeserializer[ReadValueT] | None = None,
         group: GroupSettings | str | None = None,
         cluster: ClusterSettings | None = None,
         clock: Clock | None = None,
@@ -668,7 +670,7 @@ class Consumer:
 
     async def process(
         self,
-        handler: Callable[[ConsumerRecord], Any],
+        handler: Callable[[ConsumerRecord[ReadKeyT, ReadValueT]], Any],
         *,
         concurrency: int = 1,
         order: str = "key",
@@ -737,6 +739,12 @@ class Consumer:
         take = partial(self._poller.batch_taker(max_records, join_batches), NO_LIMIT)
         return await self._poller.poll(take, timeout_ms)
 
+    @overload
+    async def next_record(
+        self, timeout_ms: int | None = None, *, deserialize: Literal[True] = True
+    ) -> ConsumerRecord[ReadKeyT, ReadValueT] | None: ...
+    @overload
+    async def next_record(self, timeout_ms: int | None = None, *, deserialize: bool) -> ConsumerRecord | None: ...
     @hot_path
     async def next_record(self, timeout_ms: int | None = None, *, deserialize: bool = True) -> ConsumerRecord | None:
         """Read the next record of any assigned partition.
@@ -784,7 +792,7 @@ class Consumer:
         take = self._poller.batch_taker(max_records, join_batches)
         return self._poller.iterate(take, self if until_end else None)
 
-    def records(self, *, until_end: bool = False) -> AsyncIterator[ConsumerRecord]:
+    def records(self, *, until_end: bool = False) -> AsyncIterator[ConsumerRecord[ReadKeyT, ReadValueT]]:
         """Iterate over records until the consumer is closed. Raises the errors of `next_record`.
 
         Args:
@@ -799,7 +807,7 @@ class Consumer:
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> ConsumerRecord:
+    async def __anext__(self) -> ConsumerRecord[ReadKeyT, ReadValueT]:
         """Iterate over records until the consumer is closed. Raises the errors of `next_record`."""
         poller = self._poller
         if current_task(poller.loop) is not poller.reader:

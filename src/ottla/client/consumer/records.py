@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple
+from typing import Final, Generic, NamedTuple
 
 from ottla.client.serializers import Deserializer
+from ottla.client.type_variables import ReadKeyT, ReadValueT
 from ottla.model import TopicPartition
 from ottla.records.record import Headers, Record
 
@@ -14,15 +15,19 @@ new_tuple: Final = tuple.__new__
 """Bypasses a named tuple's constructor, which is a Python function and takes twice as long."""
 
 
-class ConsumerRecord(NamedTuple):
-    """One record; `key` and `value` are bytes or None unless the consumer has deserializers."""
+class ConsumerRecord(NamedTuple, Generic[ReadKeyT, ReadValueT]):
+    """One record; `key` and `value` are bytes or None unless the consumer has deserializers.
+
+    Its type parameters are those of the key and the value, as in `ConsumerRecord[str, Order]`. A missing key and a
+    tombstone's value are None whatever the deserializer returns; declare `Order | None` for a topic that has them.
+    """
 
     topic: str
     partition: int
     offset: int
     timestamp_ms: int
-    key: Any
-    value: Any
+    key: ReadKeyT
+    value: ReadValueT
     headers: Headers
 
 

@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from types import MappingProxyType, TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, Self, cast
 from weakref import WeakSet
 
 from ottla.client.arguments import HeadersLike
@@ -34,7 +34,8 @@ from ottla.client.producer.idempotence import Sequencing
 from ottla.client.producer.router import LAST_TIMESTAMP_MS, OutgoingRecord, RecordRouter, TopicQueues  # noqa: F401
 from ottla.client.producer.sender import Sender, SenderSettings
 from ottla.client.producer.serializing import TopicSerializers, split
-from ottla.client.serializers import PreparedSerializer, Serializer, checked
+from ottla.client.serializers import AnySerializer, checked
+from ottla.client.type_variables import SentKeyT, SentValueT
 from ottla.client.validation import (
     NON_NEGATIVE,
     POSITIVE,
@@ -120,8 +121,10 @@ class ProducerSettings:
 
 
 @checked_arguments
-class Producer:
+class Producer(Generic[SentKeyT, SentValueT]):
     """Sends records to any Kafka-compatible cluster. Tasks on one event loop may share it.
+
+    Type checkers infer the types of keys and values from the serializers, as in `Producer[str, Order]`.
 
     Args:
         bootstrap: HOST:PORT addresses, as a list or separated by commas.
@@ -141,8 +144,8 @@ class Producer:
         bootstrap: str | Iterable[str],
         *,
         settings: ProducerSettings | None = None,
-        key_serializer: Serializer | PreparedSerializer | None = None,
-        value_serializer: Serializer | PreparedSerializer | None = None,
+        key_serializer: AnySerializer[SentKeyT] | None = None,
+        value_serializer: AnySerializer[SentValueT] | None = None,
         partitioner: Partitioner | None = None,
         cluster: ClusterSettings | None = None,
         clock: Clock | None = None,
@@ -324,9 +327,9 @@ class Producer:
     async def send(
         self,
         topic: str,
-        value: Any,
+        value: SentValueT | None,
         *,
-        key: Any = None,
+        key: SentKeyT | None = None,
         partition: int | None = None,
         headers: HeadersLike = (),
         timestamp_ms: int | None = None,
@@ -389,9 +392,9 @@ class Producer:
     async def send_and_wait(
         self,
         topic: str,
-        value: Any,
+        value: SentValueT | None,
         *,
-        key: Any = None,
+        key: SentKeyT | None = None,
         partition: int | None = None,
         headers: HeadersLike = (),
         timestamp_ms: int | None = None,

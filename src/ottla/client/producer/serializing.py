@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from ottla.client.serializers import PreparedSerializer, Serializer, checked
+from ottla.client.serializers import CheckedSerializer, PreparedSerializer, Serializer, checked
 from ottla.client.validation import conform
 
 
@@ -18,14 +18,14 @@ class TopicSerializers:
 
     def __init__(self, key: PreparedSerializer | None, value: PreparedSerializer | None) -> None:
         self._given = {True: key, False: value}
-        self._prepared: dict[tuple[str, bool], Serializer] = {}
+        self._prepared: dict[tuple[str, bool], CheckedSerializer] = {}
         self._last_waiting: dict[str, asyncio.Future[None]] = {}
 
-    def prepared(self, topic: str, is_key: bool) -> Serializer | None:
+    def prepared(self, topic: str, is_key: bool) -> CheckedSerializer | None:
         """Return the function for a topic's keys or values, if `prepare` has succeeded."""
         return self._prepared.get((topic, is_key))
 
-    async def prepare(self, topic: str, is_key: bool) -> Serializer:
+    async def prepare(self, topic: str, is_key: bool) -> CheckedSerializer:
         """Return the function for a topic's keys or values. Raises the serializer's exception."""
         given = self._given[is_key]
         assert given is not None

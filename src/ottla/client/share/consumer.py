@@ -15,7 +15,7 @@ import asyncio
 import math
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import Final, Self
+from typing import Final, Generic, Self
 
 from ottla.client.arguments import Topics, poll_timeout_ms, subscribed_topics
 from ottla.client.cluster import Cluster, ClusterSettings
@@ -25,6 +25,7 @@ from ottla.client.logs import client_logger
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.share.member import ShareGroupMember
 from ottla.client.share.records import ShareRecord, deserialize_all
+from ottla.client.type_variables import ReadKeyT, ReadValueT
 from ottla.client.validation import checked_arguments, conform, hot_path, wrong_type
 from ottla.clock import real_monotonic
 from ottla.model import AcknowledgeType
@@ -39,7 +40,7 @@ LAST_RESPONSE_SECONDS: Final = 0.25
 
 
 @checked_arguments
-class ShareConsumer:
+class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
     """Reads topics as a work queue. Each record is locked for one member until it is acknowledged or times out.
 
     Tasks on one event loop may share a consumer. The start offset, isolation level, lock duration and delivery limit
@@ -61,8 +62,8 @@ class ShareConsumer:
         bootstrap: str | Iterable[str],
         *,
         group: str,
-        key_deserializer: Deserializer | PreparedDeserializer | None = None,
-        value_deserializer: Deserializer | PreparedDeserializer | None = None,
+        key_deserializer: Deserializer[ReadKeyT] | PreparedDeserializer[ReadKeyT] | None = None,
+        value_deserializer: Deserializer[ReadValueT] | PreparedDeserializer[ReadValueT] | None = None,
         cluster: ClusterSettings | None = None,
     ) -> None:
         if not group.strip():
@@ -134,7 +135,7 @@ class ShareConsumer:
     @hot_path
     async def next_batch(
         self, timeout_ms: int | None = None, *, max_records: int = DEFAULT_MAX_RECORDS
-    ) -> list[ShareRecord]:
+    ) -> list[ShareRecord[ReadKeyT, ReadValueT]]:
         """Acquire records, possibly from several partitions.
 
         Args:
@@ -160,7 +161,7 @@ class ShareConsumer:
         return records
 
     @hot_path
-    async def next_record(self, timeout_ms: int | None = None) -> ShareRecord | None:
+    async def next_record(self, timeout_ms: int | None = None) -> ShareRecord[ReadKeyT, ReadValueT] | None:
         """Acquire one record. Raises the errors of `next_batch`.
 
         Args:
@@ -174,7 +175,7 @@ class ShareConsumer:
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> ShareRecord:
+    async def __anext__(self) -> ShareRecord[ReadKeyT, ReadValueT]:
         """Iterate over records until the consumer is closed. Raises the errors of `next_batch`."""
         try:
             return (await self.next_batch(max_records=1))[0]

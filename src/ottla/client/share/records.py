@@ -3,25 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple, cast
+from typing import Any, Generic, NamedTuple, cast
 
 from ottla.client.deserializing import Deserializers
 from ottla.client.serializers import Deserializer
+from ottla.client.type_variables import ReadKeyT, ReadValueT
 from ottla.errors import KafkaError
 from ottla.protocol.messages.share_fetch import PartitionData
 from ottla.records.reading import RecordReader, split_readable
 from ottla.records.record import Headers
 
 
-class ShareRecord(NamedTuple):
+class ShareRecord(NamedTuple, Generic[ReadKeyT, ReadValueT]):
     """A `ConsumerRecord` with its `delivery_count`, which is 1 on the first attempt."""
 
     topic: str
     partition: int
     offset: int
     timestamp_ms: int
-    key: Any
-    value: Any
+    key: ReadKeyT
+    value: ReadValueT
     headers: Headers
     delivery_count: int
 

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from types import TracebackType
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from ottla.client.arguments import HeadersLike, as_headers, poll_timeout_ms
 from ottla.client.cluster import ClusterSettings
@@ -21,9 +21,10 @@ from ottla.client.producer.producer import CLEANUP_TIMEOUT_SECONDS, ProducerSett
 from ottla.client.producer.queueing import QueueingProducer
 from ottla.client.producer.router import OutgoingRecord
 from ottla.client.producer.serializing import Serialized
-from ottla.client.serializers import PreparedSerializer, Serializer, as_bytes, checked
+from ottla.client.serializers import AnySerializer, CheckedSerializer, PreparedSerializer, Serializer, as_bytes, checked
 from ottla.client.sync.at_exit import exit_flush
 from ottla.client.sync.base import Client, blocking, opened, within
+from ottla.client.type_variables import SentKeyT, SentValueT
 from ottla.client.validation import check_callback, checked_arguments, conform, hot_path, wrong_type
 from ottla.client.worker_exit import at_worker_exit
 from ottla.clock import Clock
@@ -104,7 +105,7 @@ class _Feed:
         self._error: Exception | None = None
         """The first error on the loop. The calling thread raises it, and no later value is sent."""
 
-    def extend(self, values: Iterable[Any], serializer: Serializer, partitioner: Partitioner | None) -> int:
+    def extend(self, values: Iterable[Any], serializer: CheckedSerializer, partitioner: Partitioner | None) -> int:
         """Queue values from the application's thread and return their number, or raise the error of an earlier one."""
         count = size_bytes = 0
         for value in values:
@@ -162,7 +163,7 @@ class _Feed:
 
 
 @checked_arguments
-class Producer(Client[QueueingProducer]):
+class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
     """A blocking `ottla.client.Producer`, which documents the arguments. It connects on creation.
 
     Raises:
@@ -175,8 +176,8 @@ class Producer(Client[QueueingProducer]):
         bootstrap: str | Iterable[str],
         *,
         settings: ProducerSettings | None = None,
-        key_serializer: Serializer | PreparedSerializer | None = None,
-        value_serializer: Serializer | PreparedSerializer | None = None,
+        key_serializer: AnySerializer[SentKeyT] | None = None,
+        value_serializer: AnySerializer[SentValueT] | None = None,
         partitioner: Partitioner | None = None,
         cluster: ClusterSettings | None = None,
         clock: Clock | None = None,
@@ -233,21 +234,21 @@ class Producer(Client[QueueingProducer]):
     def send(
         self,
         topic: str,
-        value: Any,
+        value: SentValueT | None,
         *,
-        key: Any = None,
+        key: SentKeyT | None = None,
         partition: int | None = None,
         headers: HeadersLike = (),
         timestamp_ms: int | None = None,
     ) -> RecordMetadata:
         """Send a record and wait for its acknowledgement. See `ottla.client.Producer.send_and_wait`."""
-        value, key, partition = self._run_user_code(topic, value, key, partition)
+        value_bytes, key_bytes, partition = self._run_user_code(topic, value, key, partition)
         pairs = as_headers(headers) if headers else ()
 
         async def send() -> RecordMetadata:
             await self._target.catch_up(topic)
             return await self._target.send_and_wait(
-                topic, value, key=key, partition=partition, headers=pairs, timestamp_ms=timestamp_ms
+                topic, value_bytes, key=key_bytes, partition=partition, headers=pairs, timestamp_ms=timestamp_ms
             )
 
         return self._loop.run(send())
@@ -259,9 +260,9 @@ class Producer(Client[QueueingProducer]):
     def enqueue(
         self,
         topic: str,
-        value: Any,
+        value: SentValueT | None,
         *,
-        key: Any = None,
+        key: SentKeyT | None = None,
         partition: int | None = None,
         headers: HeadersLike = (),
         timestamp_ms: int | None = None,
@@ -295,8 +296,8 @@ class Producer(Client[QueueingProducer]):
         if self._is_plain:
             record = target.router.record(topic, value, key, partition, headers, timestamp_ms)
         else:
-            value, key, partition = self._run_user_code(topic, value, key, partition)
-            record = target.router.serialized_record(topic, value, key, partition, headers, timestamp_ms)
+            value_bytes, key_bytes, partition = self._run_user_code(topic, value, key, partition)
+            record = target.router.serialized_record(topic, value_bytes, key_bytes, partition, headers, timestamp_ms)
         if target.transactions is not None:
             record.transaction = target.transactions.open_number()
         if not inbox.has_space() and not self._loop.is_current:  # a callback cannot wait, so it may exceed the limit
@@ -321,7 +322,7 @@ class Producer(Client[QueueingProducer]):
         return value, key, partition
 
     @hot_path
-    def send_many(self, topic: str, values: Iterable[Any]) -> int:
+    def send_many(self, topic: str, values: Iterable[SentValueT | None]) -> int:
         """Send keyless records and wait for all acknowledgements.
 
         Args:
@@ -346,7 +347,7 @@ class Producer(Client[QueueingProducer]):
         self._loop.run(feed.finish())
         return count
 
-    def _serializer(self, topic: str, *, is_key: bool) -> Serializer:
+    def _serializer(self, topic: str, *, is_key: bool) -> CheckedSerializer:
         if (plain := self._serializers[is_key]) is not None:
             return plain
         serializers = async_producer.topic_serializers(self._target)
@@ -358,7 +359,7 @@ class Producer(Client[QueueingProducer]):
         """Run a `with` block as a transaction. See `ottla.client.Producer.transaction`."""
         yield from within(self._loop, self._target.transaction())
 
-    def call(self, work: Callable[[async_producer.Producer], Coroutine[Any, Any, T]]) -> T:
+    def call(self, work: Callable[[async_producer.Producer[SentKeyT, SentValueT]], Coroutine[Any, Any, T]]) -> T:
         """Run `work` with the asyncio producer and return its result."""
         self._loop.run(self._target.catch_up())
         return self._loop.run(work(self._target))
@@ -391,7 +392,7 @@ def _choose(partitioner: Partitioner, topic: str, key: bytes | None, value: byte
     return operator.index(partitioner(topic, key, value, count))
 
 
-def _serialize(serializer: Serializer, value: object) -> bytes | None:
+def _serialize(serializer: CheckedSerializer, value: object) -> bytes | None:
     data = None if value is None else serializer(value)
     return data if data is None or serializer is as_bytes else Serialized(data)
 

@@ -13,11 +13,12 @@ from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.share import consumer as async_share
 from ottla.client.share.records import ShareRecord, deserialize_all
 from ottla.client.sync.base import Client, blocking, opened, within
+from ottla.client.type_variables import ReadKeyT, ReadValueT
 from ottla.client.validation import checked_arguments, hot_path
 
 
 @checked_arguments
-class ShareConsumer(Client[async_share.ShareConsumer]):
+class ShareConsumer(Client[async_share.ShareConsumer[ReadKeyT, ReadValueT]]):
     """A blocking `ottla.client.ShareConsumer`, which documents the arguments. It connects on creation.
 
     Raises:
@@ -30,8 +31,8 @@ class ShareConsumer(Client[async_share.ShareConsumer]):
         bootstrap: str | Iterable[str],
         *,
         group: str,
-        key_deserializer: Deserializer | PreparedDeserializer | None = None,
-        value_deserializer: Deserializer | PreparedDeserializer | None = None,
+        key_deserializer: Deserializer[ReadKeyT] | PreparedDeserializer[ReadKeyT] | None = None,
+        value_deserializer: Deserializer[ReadValueT] | PreparedDeserializer[ReadValueT] | None = None,
         cluster: ClusterSettings | None = None,
     ) -> None:
         self._loop = shared_loop()
@@ -58,7 +59,7 @@ class ShareConsumer(Client[async_share.ShareConsumer]):
     @hot_path
     def next_batch(
         self, timeout_ms: int | None = None, *, max_records: int = async_share.DEFAULT_MAX_RECORDS
-    ) -> list[ShareRecord]:
+    ) -> list[ShareRecord[ReadKeyT, ReadValueT]]:
         """Blocking form of `ottla.client.ShareConsumer.next_batch`."""
         self._loop.check_usable()
         raw: list[ShareRecord] = []
@@ -86,12 +87,12 @@ class ShareConsumer(Client[async_share.ShareConsumer]):
         return records
 
     @hot_path
-    def next_record(self, timeout_ms: int | None = None) -> ShareRecord | None:
+    def next_record(self, timeout_ms: int | None = None) -> ShareRecord[ReadKeyT, ReadValueT] | None:
         """Blocking form of `ottla.client.ShareConsumer.next_record`."""
         records = self.next_batch(timeout_ms, max_records=1)
         return records[0] if records else None  # no function call, after which Ctrl-C could drop the record
 
-    def __iter__(self) -> Iterator[ShareRecord]:
+    def __iter__(self) -> Iterator[ShareRecord[ReadKeyT, ReadValueT]]:
         """Iterate over records until the consumer is closed."""
         try:
             yield from iter(self.next_record, None)

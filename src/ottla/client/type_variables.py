@@ -1,0 +1,18 @@
+"""The type parameters of consumers, records, producers and serializers.
+
+Each defaults to `Any`, so that a bare annotation such as `Consumer`, or a client without serializers, accepts anything.
+"""
+
+from typing import Any
+
+from typing_extensions import TypeVar  # that of `typing` has no defaults before Python 3.13
+
+ReadT = TypeVar("ReadT", covariant=True, default=Any)
+"""What a deserializer returns."""
+ReadKeyT = TypeVar("ReadKeyT", covariant=True, default=Any)
+ReadValueT = TypeVar("ReadValueT", covariant=True, default=Any)
+
+SentT = TypeVar("SentT", contravariant=True, default=Any)
+"""What a serializer accepts."""
+SentKeyT = TypeVar("SentKeyT", contravariant=True, default=Any)
+SentValueT = TypeVar("SentValueT", contravariant=True, default=Any)

@@ -1,0 +1,116 @@
+"""Input for type checkers, which never runs. Exactly the lines that end in `# wrong` have an error."""
+
+import json
+from typing import Any, assert_type
+
+from pydantic import BaseModel
+
+from ottla.client import Consumer, ConsumerRecord, Producer, ShareConsumer, ShareRecord, sync
+from ottla.client.serializers import deserialize_text, serialize_json, serialize_text
+
+
+class Order(BaseModel):
+    quantity: int
+
+
+def encode(order: Order) -> str:
+    return order.model_dump_json()
+
+
+async def ship(record: ConsumerRecord[str, Order]) -> None:
+    print(record.value.quantity)
+    print(record.value.quantiy)  # wrong
+
+
+def count(record: ConsumerRecord[str, int]) -> None: ...
+
+
+def log(record: ConsumerRecord) -> None: ...
+
+
+async def consume() -> None:
+    async with Consumer("", key_deserializer=deserialize_text, value_deserializer=Order.model_validate_json) as orders:
+        assert_type(orders, Consumer[str, Order])
+        assert_type(await orders.next_record(), ConsumerRecord[str, Order] | None)
+        assert_type(await orders.next_record(deserialize=False), ConsumerRecord[Any, Any] | None)
+        async for record in orders:
+            assert_type(record, ConsumerRecord[str, Order])
+        async for record in orders.records():
+            print(record.value.quantiy)  # wrong
+        await orders.process(ship)
+        await orders.process(log)
+        await orders.process(count)  # wrong
+        await orders.process(lambda record: record.value.quantiy)  # wrong
+
+
+def consume_blocking() -> None:
+    with sync.Consumer("", key_deserializer=bytes.decode, value_deserializer=Order.model_validate_json) as orders:
+        assert_type(orders.next_record(), ConsumerRecord[str, Order] | None)
+        assert_type(orders.next_record(deserialize=False), ConsumerRecord[Any, Any] | None)
+        for record in orders:
+            assert_type(record, ConsumerRecord[str, Order])
+        for record in orders.records():
+            print(record.value.quantiy)  # wrong
+        orders.process(log)
+        orders.process(count)  # wrong
+        orders.commit()
+        orders.seek_to_time("now")  # wrong
+
+
+def declare_tombstones() -> None:
+    orders = sync.Consumer[str, Order | None]("", value_deserializer=Order.model_validate_json)
+    for record in orders:
+        print(record.value.quantity)  # wrong
+
+
+async def share() -> None:
+    async with ShareConsumer("", group="g", key_deserializer=int, value_deserializer=Order.model_validate_json) as jobs:
+        assert_type(await jobs.next_batch(), list[ShareRecord[int, Order]])
+        async for record in jobs:
+            print(record.value.quantiy)  # wrong
+            await jobs.accept(record)
+
+
+def share_blocking() -> None:
+    with sync.ShareConsumer("", group="g", value_deserializer=Order.model_validate_json) as jobs:
+        for record in jobs:
+            print(record.value.quantiy)  # wrong
+            jobs.accept(record)
+
+
+async def produce(order: Order) -> None:
+    async with Producer("", key_serializer=serialize_text, value_serializer=encode) as producer:
+        await producer.send("orders", order, key="a")
+        await producer.send("orders", None, key="a")
+        await producer.send("orders", {"quantity": 1})  # wrong
+        await producer.send_and_wait("orders", order, key=1)  # wrong
+    await Producer("", value_serializer=Order.model_dump_json).send("orders", order)
+    await Producer("", value_serializer=Order.model_dump_json).send("orders", "text")  # wrong
+    await Producer("", key_serializer=str, value_serializer=serialize_json).send("orders", {"a": 1}, key=1)
+    Producer("", value_serializer=len)  # wrong
+
+
+def produce_blocking(order: Order) -> None:
+    with sync.Producer("", value_serializer=encode) as producer:
+        producer.send("orders", order, key=b"any key")
+        producer.send("orders", 1)  # wrong
+        producer.send_and_wait("orders", 1)  # wrong
+        producer.enqueue("orders", 1)  # wrong
+        producer.send_many("orders", [order])
+        producer.send_many("orders", [1])  # wrong
+
+
+async def leave_untyped(bare: Consumer, blocking: sync.Producer, queued: ShareRecord) -> None:
+    async for record in bare:
+        print(record.key.decode(), record.value["anything"], queued.value.anything)
+    blocking.send("orders", 1, key=2)
+    for plain in sync.Consumer(""):
+        print(plain.value.decode())
+    for parsed in sync.Consumer("", value_deserializer=json.loads):
+        print(parsed.value["anything"])
+    for parsed in sync.Consumer("", value_deserializer=lambda data: json.loads(data)):  # noqa: PLW0108
+        print(parsed.value["anything"])
+    await Producer("").send("orders", "text", key=b"bytes")
+    sync.Producer("", key_serializer=lambda key: key.encode()).send("orders", b"", key="a")
+    await Producer("", value_serializer=json.dumps).send("orders", [1])
+    await Producer("", value_serializer=lambda value: value.to_bytes()).send("orders", 1)
