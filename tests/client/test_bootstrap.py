@@ -45,7 +45,7 @@ def test_a_dict_of_properties_is_not_a_list_of_hosts(kind, module, key) -> None:
 
 
 def test_a_dict_whose_keys_are_addresses_is_still_a_list_of_them() -> None:
-    assert client.Admin(dict.fromkeys(["a", "b:1"])).cluster._bootstrap == [("a", 9092), ("b", 1)]
+    assert client.Admin(dict.fromkeys(["a", "b:1"])).cluster._pool._bootstrap == [("a", 9092), ("b", 1)]
 
 
 def test_addresses_are_written_as_they_are_read() -> None:

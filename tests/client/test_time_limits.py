@@ -298,7 +298,7 @@ def test_the_blocking_clients_have_the_same_limits(tmp_path):
         reader = stack.enter_context(sync.Consumer(broker.address, group="g", cluster=cluster))
         operator = stack.enter_context(sync.Admin(broker.address, cluster=cluster))
         for client in (writer, reader, operator):
-            client._target._cluster.api_timeout_ms = 100  # not earlier, since a busy machine may delay the start
+            client._target._cluster.limits.api_timeout_ms = 100  # not earlier, since a busy machine may delay the start
         broker.process.send_signal(signal.SIGSTOP)
         stack.callback(broker.process.send_signal, signal.SIGCONT)
         os.waitpid(broker.process.pid, os.WUNTRACED)

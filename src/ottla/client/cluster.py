@@ -1,5 +1,6 @@
-"""The client's view of a cluster: cached metadata, on top of the connections of `pool.py`.
+"""The client's view of a cluster: cached metadata, and requests that follow it.
 
+The connections are in `pool.py`, and the limits of a call in `time_limits.py`.
 Metadata is refreshed on demand and periodically. The client returns to the bootstrap addresses when a broker requests
 it, or after a long time without metadata (KIP-1102).
 """
@@ -8,13 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
 
 from ottla.client.cluster_settings import ClusterSettings as ClusterSettings  # noqa: PLC0414  (a released import path)
-from ottla.client.connection import format_address
+from ottla.client.connection import Connection
 from ottla.client.errors import ClusterUnreachable
+from ottla.client.lifetime import Lifetime, mark_seen
 from ottla.client.logs import client_logger
 from ottla.client.metadata import (
     BrokerAddress,
@@ -24,8 +26,9 @@ from ottla.client.metadata import (
     newest_epochs,
     topic_info,
 )
-from ottla.client.pool import ConnectionPool, mark_seen
+from ottla.client.pool import ConnectionPool
 from ottla.client.retry import Reaction, reaction_to
+from ottla.client.time_limits import Progress, TimeLimits
 from ottla.errors import (
     KafkaError,
     NetworkException,
@@ -59,14 +62,33 @@ RELIABLE_EPOCHS_FROM: Final = 9
 _log = client_logger(__name__)
 
 
-class Cluster(ConnectionPool):
+class Cluster:
     """Routes the requests of one producer, consumer or admin client to brokers."""
 
     def __init__(
         self, bootstrap: str | Iterable[str], settings: ClusterSettings | None = None, *, creates_topics: bool = False
     ) -> None:
         """`creates_topics` is the default of `allow_auto_create_topics` for this kind of client."""
-        super().__init__(bootstrap, settings or ClusterSettings())
+        self.settings = settings or ClusterSettings()
+        self._lifetime = lifetime = Lifetime()
+        self._pool = pool = ConnectionPool(bootstrap, self.settings, lifetime, lambda: self.on_disconnected())  # noqa: PLW0108
+        self.limits = limits = TimeLimits(self.settings, pool, lifetime)
+        self.progress = Progress()
+        """When the cluster last stored this client's records or offsets, for which other calls may be queued."""
+
+        # What the rest of the client needs from these parts. They document each method.
+        self.loop_guard = lifetime.loop_guard
+        self.check_loop = lifetime.loop_guard.check
+        self.check_open = lifetime.check_open
+        self.check_generation = lifetime.check_generation
+        self.reopen = lifetime.reopen
+        self.open_connection_to = pool.open_connection_to
+        self.deadline = limits.deadline
+        self.time_limit = limits.time_limit
+        self.watch = limits.watch
+        self.pause = limits.pause
+        self.retry_delay_seconds = limits.retry_delay_seconds
+
         allowed = self.settings.allow_auto_create_topics
         self._creates_topics = creates_topics if allowed is None else allowed
         self.controller_id = -1
@@ -76,6 +98,8 @@ class Cluster(ConnectionPool):
         """Takes the loop time and returns the topics that are no longer used. Refreshes omit them until a lookup."""
         self.on_replaced: Callable[[], None] = lambda: None
         """Called when the bootstrap address turns out to lead to a new cluster."""
+        self.on_disconnected: Callable[[], None] = lambda: None
+        """Called when a connection to a known broker is lost."""
         self._names: dict[TopicId, str] = {}
         self._wanted: set[str] = set()
         self._refreshing: asyncio.Task[None] | None = None
@@ -87,14 +111,40 @@ class Cluster(ConnectionPool):
         self._lookups: dict[str, asyncio.Task[None]] = {}
         self._next_lookup: list[str] = []
 
+    @property
+    def cluster_id(self) -> str | None:
+        return self._pool.cluster_id
+
+    @property
+    def brokers(self) -> Mapping[int, BrokerAddress]:
+        return self._pool.brokers
+
+    @property
+    def api_timeout_ms(self) -> int:
+        return self.limits.api_timeout_ms
+
     # ---- lifecycle
+
+    @property
+    def is_closed(self) -> bool:
+        return self._lifetime.is_closed
+
+    @property
+    def generation(self) -> int:
+        """The argument for a later `check_generation`."""
+        return self._lifetime.generation
+
+    @property
+    def is_connected(self) -> bool:
+        return self._pool.is_connected
 
     async def start(self) -> None:
         """Fetch the initial metadata. Raises `ClusterUnreachable` if no bootstrap address responds."""
         self.reopen()
         if not self.is_connected:
             self.check_open()
-            await self._open_any()  # each address gets its `connect_timeout_ms`, however short the limit of a call is
+            # Each address gets its `connect_timeout_ms`, however short the limit of a call is.
+            await self._pool.connect_to_any()
         await self.refresh()
 
     async def close(self) -> None:
@@ -105,21 +155,51 @@ class Cluster(ConnectionPool):
         tasks = [*self._lookups.values(), *filter(None, [self._refreshing])]
         self._lookups.clear()
         self._next_lookup = []
-        await self._close(tasks)
+        self._lifetime.close()
+        for task in tasks:
+            task.cancel()
+        await self._pool.close()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
     # ---- requests
 
+    async def connection_to(self, node_id: int, channel: str = "") -> Connection:
+        """Return a connection to a broker, opening it if necessary.
+
+        `channel` selects a separate connection for long requests such as fetches. Raises `ConnectionLost`, or
+        `LeaderNotAvailable` for an unknown node id.
+        """
+        self.check_open()
+        if (connection := self.open_connection_to(node_id, channel)) is not None:
+            return connection
+        async with self.time_limit():
+            return await self._pool.connect_to(node_id, channel)
+
+    async def any_connection(self) -> Connection:
+        """Return a connection to any broker, preferring the least busy open one.
+
+        Raises `ClusterUnreachable` if neither a known broker nor a bootstrap address is reachable.
+        """
+        self.check_open()
+        if (connection := self._pool.least_busy_connection()) is not None:
+            return connection
+        async with self.time_limit():
+            return await self._pool.connect_to_any()
+
     def _rebootstrap(self) -> None:
         """Forget brokers and topics; the next request goes through a bootstrap address."""
-        if self._bootstrap_connection is not None:
-            self._bootstrap_connection.abandon()
-        self._bootstrap_connection = None
+        self._pool.drop_bootstrap_connection()
         self._forget_metadata()
 
     def _forget_metadata(self) -> None:
         self._update_brokers({})
         self.topics.clear()
         self._names.clear()
+
+    def _update_brokers(self, brokers: Mapping[int, BrokerAddress]) -> None:
+        self._pool.update_brokers(brokers)
+        if len(brokers) > 1:
+            self.limits.allow_for_failover()
 
     async def call(self, api_key: ApiKey, request: Message, response_type: type[M], node_id: int | None = None) -> M:
         """Send a request to a broker (any if `node_id` is None), retrying on connection failures.
@@ -165,7 +245,7 @@ class Cluster(ConnectionPool):
     def leader_of(self, partition: TopicPartition) -> int | None:
         """Return the leader's node id from cached metadata, or None."""
         info = self.partition_info(partition)
-        return info.leader if info is not None and info.leader in self.brokers else None
+        return info.leader if info is not None and info.leader in self._pool.brokers else None
 
     def leader_epoch_of(self, partition: TopicPartition) -> int:
         """Return the cached leader epoch, or -1 if the partition is unknown or the cluster reports no epochs."""
@@ -240,7 +320,7 @@ class Cluster(ConnectionPool):
             if name not in self.topics or not self.topics[name].partitions:
                 tasks.add(self._lookups.get(name) or self._schedule_lookup(name))
         for task in tasks:
-            await self._join(task)
+            await self._lifetime.join(task)
 
     def _schedule_lookup(self, name: str) -> asyncio.Task[None]:
         if self._next_lookup:
@@ -285,7 +365,7 @@ class Cluster(ConnectionPool):
                 generation = self.generation
                 await asyncio.wait([task])  # it may not include the caller's topics
                 self.check_generation(generation)
-            await self._join(self.refresh_soon())
+            await self._lifetime.join(self.refresh_soon())
 
     async def _refresh(self) -> None:
         loop = asyncio.get_running_loop()
@@ -302,7 +382,7 @@ class Cluster(ConnectionPool):
         is_repeated = loop.time() - self._refreshed_at <= 2 * self.settings.retry_backoff_max_ms / 1000
         self._repeats = self._repeats + 1 if is_repeated else 0
         if self._repeats > USUAL_REPEATS:
-            self._connect_to_another_broker()
+            self._pool.connect_to_another_broker()
         names = sorted(self._wanted)
         self.update(await self.ask_metadata(names, allow_auto_create=self._creates_topics))
         self._refreshing_since, self._refreshed_at = None, loop.time()
@@ -344,13 +424,13 @@ class Cluster(ConnectionPool):
                 _log.warning(
                     "%s now leads to cluster %s instead of %s; continuing with the new one; "
                     "check the address unless the cluster was replaced on purpose",
-                    format_address(*self._entrance),
+                    self._pool.entrance,
                     response.cluster_id,
                     self.cluster_id,
                 )
                 self._forget_metadata()
                 self.on_replaced()
-            self.cluster_id = response.cluster_id
+            self._pool.cluster_id = response.cluster_id
         self.controller_id = response.controller_id
         if response.brokers:  # a broker that is just starting may know none
             self._update_brokers(

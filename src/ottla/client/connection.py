@@ -4,6 +4,9 @@ A connection negotiates API versions when it opens (KIP-35, KIP-511), checks tha
 (KIP-1242), matches responses to requests in order, and delays requests while the broker throttles it (KIP-219). It
 closes on a timeout or an invalid response. `Dialer` adds reconnect backoff (KIP-144). Broker selection and retries
 belong to `cluster`.
+
+A broker serves a connection's requests one after another, and none while it throttles the client. So a request's
+timeout starts again with each response to an earlier request, and when throttling ends.
 """
 
 from __future__ import annotations
@@ -104,6 +107,16 @@ class ExpectedBroker(NamedTuple):
     """Whether the cluster has `Connection.checks_identity`, which needs no further request and precedes the login."""
 
 
+class _Waiting(NamedTuple):
+    """A request that awaits its response."""
+
+    future: asyncio.Future[Message]
+    api_key: ApiKey
+    timeout_seconds: float
+    counts_from: float
+    """The earliest loop time at which the timeout starts."""
+
+
 class Connection(asyncio.BufferedProtocol):
     """An open connection to a broker. Create it with `open_connection`."""
 
@@ -116,18 +129,22 @@ class Connection(asyncio.BufferedProtocol):
         self.session_lifetime_ms = 0
         self.responded_at = 0.0
         """The loop time of the last response."""
+        self.muted_until = -math.inf
+        """The loop time until which the broker has throttled this connection."""
         self.silent_since: float | None = None
         """If a timeout has closed the connection, the loop time at which the broker's silence began."""
         self._settings = settings
         self._loop = asyncio.get_running_loop()
         self._machine = ClientConnection(settings.client_id, MAX_RESPONSE_BYTES)
         self._transport: asyncio.Transport | None = None
-        self._waiting: deque[tuple[asyncio.Future[Message], asyncio.TimerHandle]] = deque()
+        self._waiting: deque[_Waiting] = deque()
+        self._timeout_timer: asyncio.TimerHandle | None = None
+        """One timer serves all requests. It is due no later than the first timeout, and outlives a response."""
+        self._timeout_check_at = math.inf
         self._lost: asyncio.Future[None] = self._loop.create_future()
         self._reason: str | None = None
         self._silent_seconds = 0.0
         self._heard_at = 0.0
-        self._muted_until = 0.0
         self._held: list[Sequence[bytes | memoryview]] | None = None
         """Requests delayed by throttling; None when the connection is not throttled."""
         self._unmute_timer: asyncio.TimerHandle | None = None
@@ -157,9 +174,9 @@ class Connection(asyncio.BufferedProtocol):
                 self._abort("the connection was idle for longer than connections.max.idle.ms")
         return self.is_open
 
-    def has_been_silent(self, since: float) -> bool:
-        """Return whether no byte has arrived since a loop time, and throttling does not explain that."""
-        return max(self._heard_at, self._muted_until) <= since
+    def heard_until(self) -> float:
+        """Return the loop time of the last byte from the broker, or the end of throttling if that is later."""
+        return max(self._heard_at, self.muted_until)
 
     @property
     def in_flight(self) -> int:
@@ -210,11 +227,12 @@ class Connection(asyncio.BufferedProtocol):
         seconds = (self._settings.request_timeout_ms if timeout_ms is None else timeout_ms) / 1000
         correlation_id, buffers = self._machine.send(api_key, api_version, request)
         trace_request(self.address, api_key, api_version, correlation_id, buffers, future)
-        wait = 0.0 if self._held is None else max(0.0, self._muted_until - self._loop.time())
+        counts_from = self._loop.time()
         if self._reauthentication is not None:  # the handshake may be queued behind a long poll or a JoinGroup
-            wait = max([wait, *(earlier.when() - self._loop.time() for _, earlier in self._waiting)])
-        timer = self._loop.call_later(seconds + wait, self._timed_out, API[api_key].name, seconds)
-        self._waiting.append((future, timer))
+            counts_from = max([counts_from, *map(self._deadline_of, self._waiting)])
+        self._waiting.append(_Waiting(future, api_key, seconds, counts_from))
+        if counts_from + seconds < self._timeout_check_at:
+            self._check_timeouts_at(counts_from + seconds)
         self._write(buffers)
 
     def send_unanswered(self, api_key: ApiKey, request: Message, api_version: int) -> asyncio.Future[None]:
@@ -238,7 +256,7 @@ class Connection(asyncio.BufferedProtocol):
         self._write(buffers)
         if not self._draining:
             self._loop.call_soon(self._poll_drain)
-        deadline = max(self._loop.time(), self._muted_until) + self._settings.request_timeout_ms / 1000
+        deadline = max(self._loop.time(), self.muted_until) + self._settings.request_timeout_ms / 1000
         self._draining.append((sent, self._queued_bytes, deadline))
 
     def _poll_drain(self) -> None:
@@ -311,10 +329,11 @@ class Connection(asyncio.BufferedProtocol):
         while self._draining:
             self._draining.popleft()[0].set_exception(self._lost_because())
         waiting, self._waiting = self._waiting, deque()
-        for future, timer in waiting:
-            timer.cancel()
-            if not future.done():
-                future.set_exception(self._lost_because())
+        if self._timeout_timer is not None:
+            self._timeout_timer.cancel()
+        for request in waiting:
+            if not request.future.done():
+                request.future.set_exception(self._lost_because())
         self._send_postponed()  # which fails them
         if not self._lost.done():
             self._lost.set_result(None)
@@ -324,8 +343,7 @@ class Connection(asyncio.BufferedProtocol):
     def _settle(self, response: ReceivedResponse) -> None:
         self._last_response_key = response.api_key
         self.responded_at = self._used_at = self._heard_at
-        future, timer = self._waiting.popleft()
-        timer.cancel()
+        future = self._waiting.popleft().future
         if not future.done():  # a caller may have stopped waiting
             future.set_result(response.message)
         throttle_time_ms = getattr(response.message, "throttle_time_ms", 0)
@@ -390,9 +408,9 @@ class Connection(asyncio.BufferedProtocol):
         until = self._loop.time() + seconds
         if self._held is None:
             self._held = []
-        elif until <= self._muted_until:
+        elif until <= self.muted_until:
             return
-        self._muted_until = until
+        self.muted_until = until
         if self._unmute_timer is not None:
             self._unmute_timer.cancel()
         self._unmute_timer = self._loop.call_at(until, self._unmute)
@@ -418,6 +436,29 @@ class Connection(asyncio.BufferedProtocol):
             self._transport.writelines(buffers)
         else:
             self._held.append(buffers)
+
+    # ---- timeouts
+
+    def _deadline_of(self, request: _Waiting) -> float:
+        return max(request.counts_from, self.responded_at, self.muted_until) + request.timeout_seconds
+
+    def _check_timeouts_at(self, when: float) -> None:
+        if self._timeout_timer is not None:
+            self._timeout_timer.cancel()
+        self._timeout_check_at = when
+        self._timeout_timer = self._loop.call_at(when, self._check_timeouts)
+
+    def _check_timeouts(self) -> None:
+        due_at = self._timeout_check_at
+        self._timeout_timer, self._timeout_check_at = None, math.inf
+        if not self._waiting:
+            return
+        first = min(self._waiting, key=self._deadline_of)
+        deadline = self._deadline_of(first)
+        if deadline <= due_at:
+            self._timed_out(API[first.api_key].name, first.timeout_seconds)
+        else:
+            self._check_timeouts_at(deadline)
 
     def _timed_out(self, request_name: str, seconds: float) -> None:
         """Close after a timeout: responses arrive in order, so all later ones are blocked too."""

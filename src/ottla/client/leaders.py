@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
-from ottla.client.pool import GRACE_SECONDS
+from ottla.client.time_limits import GRACE_SECONDS
 from ottla.errors import KafkaError, LeaderNotAvailable, UnknownServerError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 
@@ -39,7 +39,7 @@ async def call_leaders(
     pending = list(partitions)
     generation = cluster.generation
     loop = asyncio.get_running_loop()
-    seconds, began = cluster.call_seconds, loop.time()
+    seconds, began = cluster.limits.call_seconds, loop.time()
     deadline = cluster.deadline() if deadline is None else deadline
     await cluster.load_topics(partition.topic for partition in pending)
 
@@ -56,7 +56,8 @@ async def call_leaders(
         results.update((partition, found.get(partition, omitted)) for partition in group)
 
     def seconds_left() -> float:
-        return max(began + cluster.call_seconds, deadline + GRACE_SECONDS, loop.time() + GRACE_SECONDS) - loop.time()
+        ends_at = max(began + cluster.limits.call_seconds, deadline + GRACE_SECONDS)
+        return max(ends_at - loop.time(), GRACE_SECONDS)
 
     attempt = 0
     while True:

@@ -124,7 +124,7 @@ class TransactionConformance:
         producer.send(name, "once")
         with monkeypatch.context() as patch:
             lose_responses(patch, lambda key: key == ApiKey.END_TXN)
-            patch.setattr("ottla.client.cluster.Cluster.deadline", lambda _: 0)
+            patch.setattr("ottla.client.time_limits.TimeLimits.deadline", lambda _: 0)
             with pytest.raises(CommitOutcomeUnknown):
                 producer.commit_transaction()
         for call in (producer.abort_transaction, producer.begin_transaction):

@@ -16,6 +16,7 @@ from ottla.client.errors import ConnectionLost
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import BATCHED_GROUPS_FROM, TOPIC_IDS_FROM, fetch_committed
 from ottla.client.list_offsets import available_offsets
+from ottla.client.time_limits import Progress
 from ottla.errors import GroupIdNotFound, KafkaError, UnknownTopicOrPartition, UnsupportedVersion
 from ottla.lag import partition_lag, sum_lags
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
@@ -153,15 +154,17 @@ async def _positions_of(
     """Try one request for all groups of a coordinator, then fetch the remaining ones singly, with retries."""
     is_share = {group.group_id: _type_of(group) == "share" for group in groups}
     results: dict[str, _Positions | KafkaError] = {}
+    progress = Progress()
 
     async def fetch(name: str) -> None:
         try:
             results[name] = await (_share_positions if is_share[name] else _committed_positions)(cluster, name)
+            progress.note()
         except KafkaError as error:
             results[name] = error
 
     try:
-        async with cluster.time_limit():
+        async with cluster.time_limit(progress=progress):
             with suppress(KafkaError):
                 results |= await _batched_positions(cluster, node_id, [name for name in is_share if not is_share[name]])
             await asyncio.gather(*map(fetch, is_share.keys() - results.keys()))

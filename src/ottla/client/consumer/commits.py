@@ -275,7 +275,7 @@ class Commits:
         return Commit(offsets, states if self._is_subscribed else {}, topic_ids)
 
     async def _commit(self, commit: Commit) -> None:
-        async with self._cluster.time_limit(), self._commit_lock:
+        async with self._cluster.time_limit(progress=self._cluster.progress), self._commit_lock:
             attempt = 0
             while errors := await self._commit_once(commit):
                 commit = commit._replace(offsets={key: one for key, one in commit.offsets.items() if key in errors})

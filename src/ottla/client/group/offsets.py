@@ -162,6 +162,8 @@ async def _commit_once(
         for topic in response.topics
         for row in topic.partitions
     }
+    if not any(results.values()):
+        link.cluster.progress.note()
     if unknown := [partition.topic for partition, error in results.items() if isinstance(error, _UNKNOWN)]:
         link.cluster.want(unknown)
         await link.cluster.refresh()

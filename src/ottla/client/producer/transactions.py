@@ -216,16 +216,26 @@ class TransactionManager:
 
     @asynccontextmanager
     async def _turn(self) -> AsyncIterator[None]:
-        """Run one of the application's calls after the earlier ones. Its time limit includes that wait, and a flush."""
+        """Run one of the application's calls after the earlier ones.
+
+        Its time limit includes that wait and a flush, for as long as no record or offset is acknowledged.
+        """
+        cluster = self._link.cluster
         try:
-            async with self._link.cluster.time_limit(), self._lock:
+            async with cluster.time_limit(progress=cluster.progress), self._lock:
                 yield
         except ConnectionLost as error:
             if self.state is not TransactionPhase.COMMITTING:
                 raise
-            if self._committing is not None and not self._lock.locked() and self._committing.cancel():
-                self._committing = None  # its time is up too, and a repeated commit needs a full limit
+            if not self._lock.locked():
+                self._drop_overdue_commit()
             raise _outcome_unknown(error) from error
+
+    def _drop_overdue_commit(self) -> None:
+        """Give a repeated commit a request and a time limit of its own, unless the earlier one has just succeeded."""
+        task = self._committing
+        if task is not None and (task.cancel() or task.cancelled() or task.exception() is not None):
+            self._committing = None
 
     # ---- beginning
 
@@ -365,6 +375,7 @@ class TransactionManager:
             key, request, TxnOffsetCommitResponse, _offset_commit_error, self.max_version(key)
         )
         raise_error(_offset_commit_error(response))
+        self._link.cluster.progress.note()
 
     # ---- ending
 
