@@ -53,9 +53,11 @@ UPGRADE ?=
 STEPS ?=
 KAFKA_VERSION ?= 4.4.0
 GOLDEN ?=
+FILES ?=
+SAMPLE ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve cluster build test test-all test-pure test-install test-image test-released test-cluster windows test-windows clients interop interop-ottla interop-kafka suites fuzz simulate simulate-client lint lint-platforms docs golden bench gate crash soak lock clean
+.PHONY: help serve cluster build test test-all test-pure test-install test-image test-released test-cluster windows test-windows clients interop interop-ottla interop-kafka suites fuzz simulate simulate-client mutate lint lint-platforms docs golden bench gate crash soak lock clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -172,6 +174,9 @@ simulate: $(INSTALLED) ## simulate months of faults on a whole broker (SEED_COUN
 
 simulate-client: $(INSTALLED) ## simulate applications of the client under faults (SEED and SEED_COUNT as above)
 	@$(BIN)/python -m tests.simulation.applications $(SEED) --count $(SEED_COUNT) --workers $(WORKERS)
+
+mutate: $(DEPENDENCIES) ## plant faults in the source FILES, and print those that their nearest tests (or TESTS) miss; SAMPLE=100 tries so many; needs bubblewrap
+	@$(BIN)/python -m tools.mutate $(FILES) --workers $(WORKERS) $(if $(TESTS),--tests $(TESTS)) $(if $(SAMPLE),--sample $(SAMPLE))
 
 lint: $(DEPENDENCIES) ## check style, types and import contracts
 	$(BIN)/ruff check
