@@ -30,9 +30,13 @@ def skip_lost_ids(controller: LocalController, known_producer_id: int, age_ms: i
     ids. The skip therefore grows with time, faster than a broker uses them.
     """
     state = controller.state
-    # A mirror moves the ids to the start of a new range, which is no skip.
-    lost_ids = min(known_producer_id - state.next_producer_id, known_producer_id % (1 << PRODUCER_ID_RANGE_BITS))
-    epochs = EPOCH_MARGIN * (1 + round(max(lost_ids, 0) / PRODUCER_ID_MARGIN)) + age_ms // _MS_PER_EPOCH
+    # A mirror moves the ids to the start of a new range. That is no skip, so only the ids within the range count.
+    ids_in_range = known_producer_id % (1 << PRODUCER_ID_RANGE_BITS)
+    lost_ids = max(min(known_producer_id - state.next_producer_id, ids_in_range), 0)
+    # Each skip raises ids and epochs together. If the lost metadata was two margins of ids ahead, it had skipped
+    # twice, so clients may know epochs that are two margins ahead, and this skip needs three.
+    lost_skips = round(lost_ids / PRODUCER_ID_MARGIN)
+    epochs = EPOCH_MARGIN * (lost_skips + 1) + age_ms // _MS_PER_EPOCH
     for topic in list(state.topics()):
         raised = [one._replace(leader_epoch=one.leader_epoch + epochs) for one in topic.partitions]
         controller.commit(Decision([partition_record(topic.topic_id, one) for one in raised], None))

@@ -10,6 +10,19 @@ open a file is retried after a pause. A failed sync is passed to the log.
 
 That pause is a thread's sleep, not a timer of `Retries`: startup and shutdown wait for flushes while no timers run, and
 a flush must end even if its partition was deleted.
+
+Each log has a `flush_state`, and `Flusher.running` counts the logs that are not `IDLE`.
+
+| State | The log | Set by | Becomes |
+| --- | --- | --- | --- |
+| `IDLE` | Has no flush | The end of its last flush | `SCHEDULED`, `DEFERRED` |
+| `DEFERRED` | Is in `_Disk.deferred` | `defer` | `SCHEDULED`, at its turn or when a request waits |
+| `SCHEDULED` | Is in `_Disk.queue` | `schedule` | `RUNNING`; `IDLE` if the log has failed |
+| `RUNNING` | Has leased its files | `_begin` | `IDLE`; `RUNNING_AND_REQUESTED` |
+| `RUNNING_AND_REQUESTED` | Needs another flush | `schedule`, `defer` | `SCHEDULED`; `IDLE` if all is flushed |
+
+A log stays `SCHEDULED` outside the queue while it waits for its prerequisite, or for a pause after it could not lease
+its files. It stays `RUNNING` during a pause after its sync could not start.
 """
 
 from __future__ import annotations
@@ -322,6 +335,7 @@ class Flusher:
         self._pauses_left = SHUTDOWN_PAUSES
 
     def _enqueue(self, log: Flushable) -> None:
+        assert log.flush_state != RUNNING, "a log has one flush at a time"
         log.flush_state = SCHEDULED
         self._disk_of(log).queue.append(log)
         self._begin_soon()
@@ -352,9 +366,11 @@ class Flusher:
 
     def _begin_on(self, disk: _Disk, syncs: list[Sync]) -> None:
         while disk.begun < self._max_concurrent:
-            is_deferred = bool(disk.deferred) and len(disk.deferred_begun) * _DEFERRED_DIVISOR < self._max_concurrent
+            may_begin_deferred = len(disk.deferred_begun) * _DEFERRED_DIVISOR < self._max_concurrent
+            is_deferred = may_begin_deferred and bool(disk.deferred)
             if is_deferred:
-                log = disk.deferred.popitem(last=False)[0]
+                log, _ = disk.deferred.popitem(last=False)
+                assert log.flush_state == DEFERRED
                 log.flush_state = SCHEDULED
             elif disk.queue:
                 log = disk.queue.popleft()
@@ -366,7 +382,8 @@ class Flusher:
             disk.begun += 1
             if is_deferred:
                 disk.deferred_begun.add(log)
-            work.disk, work.wait = disk, self._health.waits.begin(disk.syncing, self._has_waiters(log))
+            work.disk = disk
+            work.wait = self._health.waits.begin(disk.syncing, self._has_waiters(log))
             file = work.only_file
             if file is None:
                 self._run(log, work)
@@ -375,6 +392,7 @@ class Flusher:
 
     def _begin(self, log: Flushable) -> FlushWork | None:
         """Return the log's flush work, or None if it cannot be flushed now."""
+        assert log.flush_state == SCHEDULED
         if log.failure is not None:  # if it was deleted, its paths may now belong to another log
             self._set_idle(log)
             return None
@@ -413,6 +431,7 @@ class Flusher:
         self._offload.submit(work.run, partial(self._finish, log, work))
 
     def _finish(self, log: Flushable, work: FlushWork, error: BaseException | None) -> None:
+        assert log.flush_state == RUNNING or log.flush_state == RUNNING_AND_REQUESTED
         is_retriable = error is not None and (is_out_of_descriptors(error) or isinstance(error, SyncNotStarted))
         if is_retriable and log.failure is None and self._pauses_left != 0:
             self._try_again(log, partial(self._run_again, log, work, error), error)
@@ -466,6 +485,7 @@ class Flusher:
         _call_all(waiting)
 
     def _set_idle(self, log: Flushable) -> None:
+        assert log.flush_state != IDLE and self.running > 0
         self._unblock(log)
         log.flush_state = IDLE
         if self._callbacks:
