@@ -3,6 +3,10 @@
 Such a handler holds its lock while it waits for the background loop, so that loop must neither wait for the lock nor
 run the handler. The loop passes each log record to another thread instead. It waits briefly for that thread, so that
 ordinary handlers still write their lines in order.
+
+A handler may also create, flush or close a client while `dictConfig` or `fileConfig` holds the lock of the whole
+logging module. The loop and its helper threads need that lock at places beyond our control: for any import that creates
+a logger, and when any logger first checks its level. So a thread that has the lock gives it up while it waits.
 """
 
 from __future__ import annotations
@@ -11,12 +15,14 @@ import logging
 import threading
 from collections.abc import Callable
 from contextvars import copy_context
-from typing import Final
+from typing import Any, Final
 
 HANDLER_SECONDS: Final = 1.0
 """How long the background loop waits for the handlers of a record. It waits for no other until they finish."""
 
 _local = threading.local()
+_logging: Final[Any] = logging
+"""For its private lock, which is looked up on each use because gevent replaces it."""
 
 
 def client_logger(name: str) -> logging.Logger:
@@ -29,11 +35,36 @@ def client_logger(name: str) -> logging.Logger:
 def relay_logs(start_thread: Callable[[Callable[[], object]], object]) -> None:
     """From now on, run the handlers of whatever the calling thread logs on new threads from `start_thread`."""
     _local.start_thread, _local.awaited = start_thread, threading.Lock()
+    client_logger("asyncio")  # it reports the exceptions of callbacks
+
+
+def holds_logging_lock() -> bool:
+    """Return whether the calling thread is inside a call such as `dictConfig`."""
+    try:
+        is_owned: bool = _logging._lock._is_owned()
+    except AttributeError:  # a Python whose logging has no such lock
+        return False
+    return is_owned
+
+
+def without_logging_lock(wait: Callable[[], None]) -> None:
+    """Call `wait` while other threads can take the logging module's lock, which the caller may hold several times."""
+    lock, depth = _logging._lock, 0
+    try:
+        while lock._is_owned():
+            depth += 1
+            lock.release()
+        wait()
+    finally:
+        for _ in range(depth):
+            lock.acquire()
 
 
 def _unless_relayed(record: logging.LogRecord) -> bool:
     if (start_thread := getattr(_local, "start_thread", None)) is None:
         return True
+    if record.levelno <= logging.DEBUG and _local.awaited.locked():
+        return False  # a handler is waiting for its request, and tracing that request would cause further ones
     context, handling = copy_context(), threading.Lock()
 
     def handle() -> None:

@@ -20,7 +20,7 @@ from concurrent.futures import CancelledError, Future
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar, cast
 
-from ottla.client.logs import client_logger, relay_logs
+from ottla.client.logs import client_logger, holds_logging_lock, relay_logs, without_logging_lock
 from ottla.client.threads import THREAD_PER_CALL, start_thread
 from ottla.clock import real_monotonic
 from ottla.system import new_selector
@@ -166,7 +166,10 @@ class LoopThread:
         call = _Call(work, callbacks)
         try:
             self._loop.call_soon_threadsafe(call.start, self._keep)
-            call.wait()
+            if holds_logging_lock():
+                without_logging_lock(call.wait)
+            else:
+                call.wait()
         except BaseException:
             self._loop.call_soon_threadsafe(call.abandon)
             raise

@@ -19,11 +19,15 @@ from urllib.parse import urlsplit
 import httpcore
 import httpx
 
+from ottla.client.logs import client_logger
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.registry.settings import RegistryEndpoint, RegistrySettings, is_header_text
 from ottla.client.retry import Backoff
 from ottla.client.threads import in_thread, ip_addresses_of
 from ottla.clock import real_monotonic
+
+for _name in ("httpx", "httpcore.connection", "httpcore.http11", "httpcore.proxy"):
+    client_logger(_name)  # they log each request, possibly on the background loop
 
 MEDIA_TYPE: Final = "application/vnd.schemaregistry.v1+json"
 MAX_RESPONSE_BYTES: Final = 64 << 20
