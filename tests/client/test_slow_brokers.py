@@ -115,3 +115,21 @@ async def test_queued_offsets_of_a_transaction_wait_for_as_long_as_earlier_ones_
         await asyncio.gather(*(producer.send_offsets_to_transaction({T0: offset}, "g") for offset in range(1, 11)))
     async with Admin(PLAIN_ADDRESS) as admin:
         assert (await admin.groups.committed("g"))[T0].offset == 10
+
+
+@staged
+async def test_an_exception_waits_for_the_records_for_as_long_as_they_are_acknowledged(script):
+    await script.fill("t", 0)
+    producer = Producer(PLAIN_ADDRESS, settings=ProducerSettings(batch_size=0, max_in_flight=1), clock=script.loop)
+
+    async def send_and_fail():
+        async with producer:
+            await producer.send_and_wait("t", b"x")
+            slow_down(script)
+            for _ in range(20):
+                await producer.send("t", b"x")
+            raise LookupError
+
+    with pytest.raises(LookupError):
+        await send_and_fail()
+    assert (producer.delivered_count, producer.failed_count) == (21, 0)

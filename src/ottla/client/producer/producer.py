@@ -35,6 +35,7 @@ from ottla.client.producer.router import LAST_TIMESTAMP_MS, OutgoingRecord, Reco
 from ottla.client.producer.sender import Sender, SenderSettings
 from ottla.client.producer.serializing import TopicSerializers, split
 from ottla.client.serializers import AnySerializer, checked
+from ottla.client.time_limits import CLEANUP_SECONDS
 from ottla.client.type_variables import SentKeyT, SentValueT
 from ottla.client.validation import (
     NON_NEGATIVE,
@@ -56,8 +57,6 @@ if TYPE_CHECKING:
 
 MAX_IDEMPOTENT_IN_FLIGHT: Final = 5
 """Brokers detect duplicates only among a producer's last five batches."""
-CLEANUP_TIMEOUT_SECONDS: Final = 10.0
-"""How long a flush or abort may delay an exception that is leaving a `with` block."""
 MIN_LOOKUP_SECONDS: Final = 5.0
 """How long a lookup may wait for a silent broker if `max_block_ms` is shorter, so that a first send can succeed."""
 ACKS: Final = {"all": -1, "-1": -1, "0": 0, "1": 1, -1: -1, 0: 0, 1: 1}
@@ -299,10 +298,10 @@ class Producer(Generic[SentKeyT, SentValueT]):
         return isinstance(error, asyncio.CancelledError | KeyboardInterrupt | RetriableError)
 
     async def _within_cleanup_time(self, flushing: Awaitable[None]) -> None:
-        """Await a flush for a limited time, and log its error, because no caller could handle it."""
+        """Await a flush for as long as it makes progress, and log its error, because no caller could handle it."""
         try:
             with suppress(TimeoutError):
-                async with asyncio.timeout(CLEANUP_TIMEOUT_SECONDS):
+                async with self._cluster.limits.patience(CLEANUP_SECONDS, self._cluster.progress):
                     await flushing
         except KafkaError as error:
             _log.warning("not all records were delivered: %s", error)
@@ -519,7 +518,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
             RuntimeError: No transaction is open.
             CommitOutcomeUnknown: The coordinator did not confirm the commit in time. Call this again, or close.
             ProducerFenced: A newer producer has this id or, before Kafka 4.0, the transaction timed out. Close it.
-            ConnectionLost: The records were not acknowledged within `api_timeout_ms`. Call this again, or abort.
+            ConnectionLost: No record was acknowledged for `api_timeout_ms`. Call this again, or abort.
             KafkaError: A record or offset failed, or the transaction timed out. The transaction must be aborted.
         """
         await self._require_transactions().commit(self.flush)
@@ -536,7 +535,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
     async def _abort_quietly(self) -> None:
         """Abort if possible. Otherwise the next `begin_transaction` or the transaction timeout does it."""
         with suppress(KafkaError, RuntimeError, TimeoutError):
-            async with asyncio.timeout(CLEANUP_TIMEOUT_SECONDS):
+            async with self._cluster.limits.patience(CLEANUP_SECONDS, self._cluster.progress):
                 await self.abort_transaction()
 
     def _require_transactions(self) -> TransactionManager:

@@ -17,13 +17,14 @@ from ottla.client.loop_thread import LoopThread, shared_loop
 from ottla.client.partitioner import Partitioner
 from ottla.client.producer import producer as async_producer
 from ottla.client.producer.delivery import Delivery, RecordMetadata, Written, discard_acknowledged
-from ottla.client.producer.producer import CLEANUP_TIMEOUT_SECONDS, ProducerSettings
+from ottla.client.producer.producer import ProducerSettings
 from ottla.client.producer.queueing import QueueingProducer
 from ottla.client.producer.router import OutgoingRecord
 from ottla.client.producer.serializing import Serialized
 from ottla.client.serializers import AnySerializer, CheckedSerializer, PreparedSerializer, Serializer, as_bytes, checked
 from ottla.client.sync.at_exit import exit_flush
 from ottla.client.sync.base import Client, blocking, opened, within
+from ottla.client.time_limits import CLEANUP_SECONDS
 from ottla.client.type_variables import SentKeyT, SentValueT
 from ottla.client.validation import check_callback, checked_arguments, conform, hot_path, wrong_type
 from ottla.client.worker_exit import at_worker_exit
@@ -306,7 +307,7 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
         delivery = BlockingDelivery(self, record)
         if exit_flush.is_over and target.transactions is None and not self._loop.is_current:
             self.send_buffered()
-            delivery.result(CLEANUP_TIMEOUT_SECONDS * 1000)
+            delivery.result(CLEANUP_SECONDS * 1000)
         return delivery
 
     def _run_user_code(
