@@ -42,6 +42,15 @@ def log_leave(group_id: str, protocol: str, member: Member, reason: str, client_
     _write("member left", group_id, protocol, member, reason, client_reason)
 
 
+def log_mismatch(group_id: str, client_id: str, offered: str, expected: str) -> None:
+    """Log the protocols of a member that cannot join. The response has only an error code."""
+    fields = {"group": group_id, "client": client_id, "offered": offered, "expected": expected}
+    _log.info(
+        "member refused: it shares no assignor with the group",
+        extra={name: text[:MAX_TEXT_LENGTH] for name, text in fields.items()},
+    )
+
+
 def replacing(member_id: str) -> str:
     """Return why a restarted static member joined."""
     return f"it replaces static member {member_id}"

@@ -22,8 +22,10 @@ from ottla.client.group.offsets import MemberIdentity, topic_id_of
 from ottla.client.metadata import by_topic
 from ottla.config.values import INT32_MAX
 from ottla.errors import (
+    GroupMaxSizeReached,
     IllegalGeneration,
     InconsistentGroupProtocol,
+    InvalidSessionTimeout,
     KafkaError,
     MemberIdRequired,
     RebalanceInProgress,
@@ -39,7 +41,12 @@ from ottla.protocol.internal.consumer_protocol import (
     ConsumerProtocolSubscriptionTopicPartition,
 )
 from ottla.protocol.internal.framing import decode_versioned, encode_versioned
-from ottla.protocol.messages.describe_groups import DescribedGroupMember, DescribeGroupsRequest, DescribeGroupsResponse
+from ottla.protocol.messages.describe_groups import (
+    DescribedGroup,
+    DescribedGroupMember,
+    DescribeGroupsRequest,
+    DescribeGroupsResponse,
+)
 from ottla.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
 from ottla.protocol.messages.join_group import (
     JoinGroupRequest,
@@ -337,7 +344,7 @@ class ClassicMembership(GroupMembership):
                 self._member_id = response.member_id
                 continue
             if error is not None:
-                raise error
+                raise await self._explained(error, connection)
             has_missed_one = response.generation_id > self._generation_id + 1
             if has_missed_one and self._assigner.owned and self._settings.group_instance_id is not None:
                 raise IllegalGeneration(
@@ -347,6 +354,45 @@ class ClassicMembership(GroupMembership):
             if self._assigner.owned:  # a cooperative member commits its partitions in the new generation
                 self._assigner.identity = self._identity
             return response
+
+    async def _explained(self, error: KafkaError, connection: Connection) -> KafkaError:
+        """Add the settings at fault to the refusal of a JoinGroup, whose response has no room for a message."""
+        refusal = f"cannot join group {self._link.key!r}"
+        if isinstance(error, InvalidSessionTimeout):
+            return InvalidSessionTimeout(
+                f"{refusal}: session_timeout_ms is {self._settings.session_timeout_ms}; choose a value between the "
+                "broker's group.min.session.timeout.ms and group.max.session.timeout.ms"
+            )
+        if isinstance(error, GroupMaxSizeReached):
+            return GroupMaxSizeReached(
+                f"{refusal}: it is full; see the broker's group.max.size or group.consumer.max.size"
+            )
+        if isinstance(error, InconsistentGroupProtocol):
+            return InconsistentGroupProtocol(f"{refusal}: {await self._describe_mismatch(connection)}")
+        return error
+
+    async def _describe_mismatch(self, connection: Connection) -> str:
+        """Say what the group's members use, if the coordinator tells, and what this member offers."""
+        group = DescribedGroup()
+        with suppress(KafkaError):
+            request = DescribeGroupsRequest(groups=[self._link.key])
+            response = await connection.call(ApiKey.DESCRIBE_GROUPS, request, DescribeGroupsResponse)
+            group = next(iter(response.groups), group)
+        if group.protocol_type not in ("", PROTOCOL_TYPE):
+            return f"its members are no consumers, but of the type {group.protocol_type!r}; choose another group id"
+        offered = f"this member offers the assignors {', '.join(self._settings.assignors)}"
+        remedy = "GroupSettings.assignors (partition.assignment.strategy)"
+        if group.protocol_data in ASSIGNORS:
+            return f"{offered}, and the group uses {group.protocol_data}; add that to {remedy}"
+        if group.protocol_data:
+            return (
+                f"{offered}, and the group uses {group.protocol_data!r}, which this client lacks; "
+                f"first give the other members one of the {remedy}"
+            )
+        return (
+            f"{offered}, and the group's members share none of them, or it is no consumer group; "
+            f"add theirs to {remedy}, such as roundrobin for aiokafka"
+        )
 
     @contextmanager
     def _ending_outage_if_held(self) -> Iterator[None]:

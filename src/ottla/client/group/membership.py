@@ -167,7 +167,7 @@ class GroupMembership(ABC):
         gate: PollGate,
     ) -> None:
         """`pattern` is an optional regular expression for further topics."""
-        self.new_partitions = NewPartitions(link.cluster)
+        self.new_partitions = NewPartitions(link.cluster, is_pattern_re2=settings.group_protocol == CONSUMER)
         self.removal: KafkaError | None = None
         """Why the member is out of the group, until a poll has dropped its partitions."""
         self.has_changed_topics = False

@@ -9,17 +9,16 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from ottla.client.cluster import Cluster
-from ottla.client.logs import client_logger
+from ottla.client.group.unmatched import log_missing_topic, log_unmatched_pattern
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicId, TopicPartition
-
-_log = client_logger(__name__)
 
 
 class NewPartitions:
     """The partitions that a member has neither found at its subscription nor read since."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, *, is_pattern_re2: bool) -> None:
+        self._is_pattern_re2 = is_pattern_re2
         self._cluster = cluster
         self._old: set[tuple[TopicPartition, TopicId]] = set()
         self._hidden: set[str] = set()
@@ -30,18 +29,22 @@ class NewPartitions:
     ) -> None:
         """Record the partitions that exist now, so that only later ones count as new. Raises `KafkaError`.
 
-        A missing topic is logged, and the error of a forbidden one is passed to `report`.
+        A missing topic and a pattern without a match are logged, and the error of a forbidden topic goes to `report`.
         """
         cluster = self._cluster
         await cluster.refresh()
         if pattern is not None:
-            cluster.update(await cluster.ask_metadata(None))
+            metadata = await cluster.ask_metadata(None)
+            cluster.update(metadata)
+            # The consumer protocol also matches internal topics, and a classic member does not.
+            rows = [row for row in metadata.topics if self._is_pattern_re2 or not row.is_internal]
+            log_unmatched_pattern(pattern, [row.name for row in rows if row.name], is_re2=self._is_pattern_re2)
         for name, topic in cluster.topics.items():
             self._old.update((TopicPartition(name, row.partition), topic.topic_id) for row in topic.partitions)
         for name in topics:
             error = cluster.topic_errors.get(name)
             if isinstance(error, UnknownTopicOrPartition):
-                _log.warning("the subscribed topic %r does not exist; it will be read once it is created", name)
+                log_missing_topic(name)
             elif error is not None and not error.retriable:
                 self._hidden.add(name)
                 report(error)

@@ -31,6 +31,7 @@ from ottla.errors import (
     ClusterAuthorizationFailed,
     InvalidProducerEpoch,
     InvalidProducerIdMapping,
+    InvalidTransactionTimeout,
     InvalidTxnState,
     KafkaError,
     OperationNotAttempted,
@@ -249,6 +250,10 @@ class TransactionManager:
             request.producer_id, request.producer_epoch = self._producer_id, self._epoch
         try:
             response = await self._link.call(ApiKey.INIT_PRODUCER_ID, request, InitProducerIdResponse)
+            if response.error_code == InvalidTransactionTimeout.code:
+                raise InvalidTransactionTimeout(
+                    f"transaction_timeout_ms is {self._timeout_ms}; lower it to the broker's transaction.max.timeout.ms"
+                )
             raise_error(response.error_code)
         except KafkaError as error:
             if not error.retriable and not isinstance(error, _MENDABLE):

@@ -11,6 +11,7 @@ from typing import Any, Final
 from ottla.client.cluster import Cluster
 from ottla.client.errors import ConnectionLost
 from ottla.client.group.coordinator import CoordinatorLink
+from ottla.client.group.unmatched import log_missing_topics
 from ottla.client.share.locks import Locks, RecordLock
 from ottla.client.share.membership import PartitionId, ShareMembership
 from ottla.client.share.session import PendingAcknowledgement, ShareSessionHandler
@@ -45,6 +46,7 @@ class ShareGroupMember:
         if not self._tasks:
             self._spawn(self.membership.run(), self._tasks)
             self._spawn(self._maintain(), self._tasks)
+        self._spawn(log_missing_topics(self._cluster, self.membership.topics), self._tasks)
 
     def check_connections(self) -> None:
         for session in self._sessions.values():

@@ -15,7 +15,7 @@ from typing import Final, TypeVar, cast
 
 from ottla.clock import Timer
 from ottla.dialects.kafka.dialect import KafkaDialect
-from ottla.dialects.kafka.errors import CloseConnection
+from ottla.dialects.kafka.errors import CloseConnection, unsupported_request
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.session import KafkaSession
 from ottla.dialects.session import Channel, Part, Peer
@@ -292,5 +292,5 @@ class SaslAuthenticator:
 def _decode(request_type: type[MessageT], header: RequestHeader, body: memoryview) -> MessageT:
     api = API[header.api_key]
     if not api.min_version <= header.api_version <= api.max_version:
-        raise CloseConnection
+        raise unsupported_request(header)
     return decode(request_type, header.api_version, body, 0, MAX_ELEMENTS)

@@ -49,7 +49,7 @@ def error_response_in_steps(request: Message, version: int, error: KafkaError) -
     """As `error_response`, for requests of any size."""
     key = cast(int, type(request).SCHEMA.key)
     if getattr(request, "acks", None) == 0:
-        raise CloseConnection
+        raise CloseConnection(f"a Produce request with acks=0 failed: {error.name}")
     values: dict[str, object] = {
         **dict.fromkeys(_UNKNOWN_NUMBERS, -1),
         "error_code": error.code,

@@ -50,7 +50,7 @@ from typing import Final, cast, final
 from ottla.broker.runtime.time_slices import LongWork, Steps
 from ottla.clock import Timer
 from ottla.dialects.kafka.admission import Exchange
-from ottla.dialects.kafka.errors import CloseConnection
+from ottla.dialects.kafka.errors import CloseConnection, unsupported_request
 from ottla.dialects.kafka.handlers.fetch import serve_fetch
 from ottla.dialects.kafka.handlers.fetch_decoding import FetchArguments
 from ottla.dialects.kafka.handlers.produce_fast_path import RUN_REQUESTS, AppendedRun, append_run
@@ -400,7 +400,7 @@ class KafkaSession:
         header, body_at = decode_request_header(frame)
         route = self._routes.get(header.api_key) or self._router.find(header.api_key)
         if route is None:
-            raise CloseConnection
+            raise unsupported_request(header)
         if self._pending and not route.is_pipelined:
             self._parked_frame = memoryview(bytes(frame))
             return
@@ -480,7 +480,7 @@ class KafkaSession:
     def _respond_unsupported(self, header: RequestHeader) -> None:
         """An unsupported version of ApiVersions gets a response in version 0 (KIP-511)."""
         if header.api_key != ApiKey.API_VERSIONS:
-            raise CloseConnection
+            raise unsupported_request(header)
         frame = encode_response_frame(header.api_key, 0, header.correlation_id, self._router.unsupported_version)
         self._out += cast("list[Part]", frame)
 
@@ -717,7 +717,7 @@ class KafkaSession:
         before it read the bad request.
         """
         peer = self._context.peer.host
-        if isinstance(error, (InvalidFrame, DecodeError)):
+        if isinstance(error, (InvalidFrame, DecodeError)) or (isinstance(error, CloseConnection) and error.args):
             _log.info("connection ended: %s", error, extra={"peer": peer})
         elif not isinstance(error, CloseConnection):
             _log.error("connection ended: internal error in a request", exc_info=error, extra={"peer": peer})

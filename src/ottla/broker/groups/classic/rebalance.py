@@ -9,7 +9,7 @@ leader's request carries the assignment, which is returned once durable.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
@@ -32,7 +32,7 @@ from ottla.broker.groups.classic.requests import (
     SyncReply,
     SyncRequest,
 )
-from ottla.broker.groups.member_log import NEW_MEMBER, TIMEOUTS, log_join, log_leave, replacing
+from ottla.broker.groups.member_log import NEW_MEMBER, TIMEOUTS, log_join, log_leave, log_mismatch, replacing
 from ottla.broker.groups.shard import GroupShard
 from ottla.clock import Clock
 from ottla.config.current_config import CurrentConfig
@@ -150,6 +150,9 @@ class ClassicProtocol:
         if found is None:
             self._shard.commit([group.record({})])  # even if the first member is rejected, as in Kafka
         if not group.supports(request.protocol_type, request.protocols):
+            offered = _describe_protocols(request.protocol_type, (protocol.name for protocol in request.protocols))
+            expected = _describe_protocols(group.protocol_type, group.common_protocols() if group.members else ())
+            log_mismatch(group.group_id, request.client_id, offered, expected)
             raise InconsistentGroupProtocol
         return self.find_or_create(request.group_id)
 
@@ -520,6 +523,10 @@ class ClassicProtocol:
 
     def _now_ms(self) -> int:
         return self._services.clock.wall_ms()
+
+
+def _describe_protocols(protocol_type: str | None, names: Iterable[str]) -> str:
+    return f"{protocol_type}: {', '.join(sorted(names))}"
 
 
 def _remove(group: ClassicGroup, member_id: str, reason: str, client_reason: str | None = None) -> None:

@@ -116,7 +116,7 @@ def _filter(one: DescribeAclsRequest | DeleteAclsFilter) -> AclFilter:
 
 def _check_known(*codes: int) -> None:
     if not all(codes):
-        raise CloseConnection
+        raise CloseConnection("an ACL request has the resource type, pattern type, operation or permission UNKNOWN")
 
 
 def _creation_result(error: KafkaError | None) -> AclCreationResult:

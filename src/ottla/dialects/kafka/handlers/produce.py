@@ -52,8 +52,9 @@ from ottla.errors import (
     UnknownTopicId,
     UnknownTopicOrPartition,
     UnsupportedForMessageFormat,
+    error_for_code,
 )
-from ottla.model import NO_OFFSET, NO_TIMESTAMP_MS
+from ottla.model import NO_OFFSET, NO_TIMESTAMP_MS, format_uuid
 from ottla.protocol.flat.produce import (
     new_partition_produce_response,
     new_produce_response,
@@ -441,8 +442,11 @@ def _close_on_error(response: ProduceResponse) -> None:
     """With acks=0, the only way to report an error is to close the connection."""
     for topic in response.responses:
         for result in topic.partition_responses:
-            if result.error_code:
-                raise CloseConnection
+            if (error := error_for_code(result.error_code)) is not None:
+                name = topic.name or format_uuid(topic.topic_id)
+                raise CloseConnection(
+                    f"a Produce request with acks=0 failed for partition {result.index} of {name[:255]!r}: {error.name}"
+                )
 
 
 class _FlushWait:

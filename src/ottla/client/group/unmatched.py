@@ -1,0 +1,63 @@
+"""Says why a subscription reads nothing, which would otherwise look like an idle topic."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from typing import Final
+
+from ottla.client.cluster import Cluster
+from ottla.client.logs import client_logger
+from ottla.errors import KafkaError, UnknownTopicOrPartition
+from ottla.regexes.engines import compile_regex
+from ottla.regexes.translation import InvalidPattern
+
+PATTERN_MEMORY_BYTES: Final = 1 << 20
+
+_log = client_logger(__name__)
+
+
+def log_missing_topic(name: str) -> None:
+    _log.warning("the subscribed topic %r does not exist; it will be read once it is created", name)
+
+
+async def log_missing_topics(cluster: Cluster, names: Sequence[str]) -> None:
+    """Look the topics up without creating them. A failure is left to the member's own requests to report."""
+    with suppress(KafkaError):
+        for row in (await cluster.ask_metadata(names)).topics:
+            if row.error_code == UnknownTopicOrPartition.code and row.name is not None:
+                log_missing_topic(row.name)
+
+
+def log_unmatched_pattern(pattern: str, names: Sequence[str], *, is_re2: bool) -> None:
+    """Log a pattern that matches none of the cluster's topics.
+
+    A program may well subscribe before its topics exist, so that alone is no warning. But it is one if the pattern
+    would match as other clients or a shell read it: librdkafka and kafka-python take "^orders" for "orders-eu".
+    """
+    try:
+        matches_whole = _matcher(pattern, is_re2=is_re2, is_whole=True)
+        matches_part = _matcher(pattern, is_re2=is_re2, is_whole=False)
+    except InvalidPattern:  # the broker decides, and its refusal says why
+        return
+    if any(map(matches_whole, names)):
+        return
+    near_misses = [name for name in names if matches_part(name) or fnmatchcase(name, pattern)]
+    if near_misses:
+        _log.warning(
+            "the subscribed pattern %r matches no topic, not even %r; it is a regular expression for the whole name, "
+            "so write '.*' where other characters may stand",
+            pattern,
+            min(near_misses),
+        )
+    else:
+        _log.info("the subscribed pattern %r matches no topic; those that are created later will be read", pattern)
+
+
+def _matcher(pattern: str, *, is_re2: bool, is_whole: bool) -> Callable[[str], object]:
+    if is_re2:
+        return compile_regex(pattern, PATTERN_MEMORY_BYTES, is_whole=is_whole).matches
+    compiled = re.compile(pattern)
+    return compiled.fullmatch if is_whole else compiled.search
