@@ -8,11 +8,12 @@ from decimal import Decimal
 import pytest
 from confluent_kafka.schema_registry import SchemaRegistryClient, header_schema_id_serializer
 from confluent_kafka.schema_registry.avro import AvroSerializer
-from confluent_kafka.schema_registry.json_schema import JSONSerializer
+from confluent_kafka.schema_registry.json_schema import JSONDeserializer, JSONSerializer
 from confluent_kafka.schema_registry.protobuf import ProtobufSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
+from pydantic import BaseModel, Field
 
 from ottla.client import sync
 from ottla.client.registry import RegistryClient, RegistryDeserializer, RegistrySerializer, Schema
@@ -71,3 +72,33 @@ def test_records_are_the_same_as_confluent_kafkas(ottla_broker, case):
     with sync.Consumer(ottla_broker.address, value_deserializer=reader, auto_offset_reset="earliest") as consumer:
         consumer.assign_topics("t")
         assert [consumer.next_record(60_000).value for _ in range(2)] == [expected] * 2
+
+
+class Line(BaseModel):
+    sku: str = Field(alias="SKU")
+    price: Decimal
+
+
+class Order(BaseModel):
+    order_id: int = Field(alias="orderId")
+    at: datetime
+    lines: list[Line]
+    note: str | None = None
+
+
+def test_confluent_kafka_and_a_pydantic_model_read_each_others_records(ottla_broker):
+    lines = [Line(SKU="tea", price=Decimal("19.90")), Line(SKU="dust", price=Decimal("1E-8"))]
+    order = Order(orderId=1, at=datetime(2026, 5, 14, tzinfo=UTC), lines=lines)
+    registry = RegistryClient(ottla_broker.registry_url)
+    encode = asyncio.run(RegistrySerializer(registry, Order).prepare("t"))
+    with SchemaRegistryClient({"url": ottla_broker.registry_url}) as client:
+        context = SerializationContext("t", MessageField.VALUE, [])
+        fields = JSONDeserializer(None, schema_registry_client=client)(encode(order), context)
+        assert fields == order.model_dump(mode="json", by_alias=True)
+        in_header = {"auto.register.schemas": False, "schema.id.serializer": header_schema_id_serializer}
+        bare = JSONSerializer(encode.schema.text, client, conf=in_header)(fields, context)
+    ottla_broker.produce("t", bare, headers=context.headers)
+    reader = RegistryDeserializer(registry, into=Order)
+    with sync.Consumer(ottla_broker.address, value_deserializer=reader, auto_offset_reset="earliest") as consumer:
+        consumer.assign_topics("t")
+        assert consumer.next_record(60_000).value == order

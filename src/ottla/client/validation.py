@@ -176,7 +176,7 @@ def _converter(annotation: Any) -> Converter:
         return partial(_union, [_converter(part) for part in parts if part is not NoneType], NoneType in parts)
     if origin is Callable:
         return check_callback if parts[1] is object else _function
-    if Generic in origin.__mro__:  # type parameters are left to type checkers
+    if origin is type or Generic in origin.__mro__:  # type parameters are left to type checkers
         return _class_converter(origin)
     if issubclass(origin, Mapping):
         return partial(_mapping, _converter(parts[0]), _converter(parts[1]))

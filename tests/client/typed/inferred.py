@@ -3,9 +3,11 @@
 import json
 from typing import Any, assert_type
 
+from google.protobuf.timestamp_pb2 import Timestamp
 from pydantic import BaseModel
 
 from ottla.client import Consumer, ConsumerRecord, Producer, ShareConsumer, ShareRecord, sync
+from ottla.client.registry import RegistryClient, RegistryDeserializer, RegistrySerializer, Schema
 from ottla.client.serializers import deserialize_text, serialize_json, serialize_text
 
 
@@ -98,6 +100,23 @@ def produce_blocking(order: Order) -> None:
         producer.enqueue("orders", 1)  # wrong
         producer.send_many("orders", [order])
         producer.send_many("orders", [1])  # wrong
+
+
+def use_registry(registry: RegistryClient, order: Order) -> None:
+    producer = sync.Producer("", value_serializer=RegistrySerializer(registry, Order))
+    producer.send("orders", order)
+    producer.send("orders", {"quantity": 1})  # wrong
+    for record in sync.Consumer("", value_deserializer=RegistryDeserializer(registry, into=Order)):
+        assert_type(record.value, Order)
+        print(record.value.quantiy)  # wrong
+
+
+def use_registry_without_models(registry: RegistryClient, schema: Schema) -> None:
+    sync.Producer("", value_serializer=RegistrySerializer(registry)).send("orders", {"quantity": 1})
+    sync.Producer("", value_serializer=RegistrySerializer(registry, schema)).send("orders", {"quantity": 1})
+    sync.Producer("", value_serializer=RegistrySerializer(registry, Timestamp)).send("times", {"seconds": 1})
+    for record in sync.Consumer("", value_deserializer=RegistryDeserializer(registry)):
+        print(record.value["quantity"])
 
 
 async def leave_untyped(bare: Consumer, blocking: sync.Producer, queued: ShareRecord) -> None:

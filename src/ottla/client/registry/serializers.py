@@ -6,7 +6,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol
+
+from typing_extensions import TypeVar
 
 from ottla.client.registry.cache import Cache
 from ottla.client.registry.client import RegistryClient, context_of, context_prefix, load_schema, load_shape
@@ -15,13 +17,32 @@ from ottla.client.registry.errors import RegistryError
 from ottla.client.registry.model import Schema
 from ottla.client.serializers import Deserializer, PreparedDeserializer, PreparedSerializer
 from ottla.client.threads import in_thread
+from ottla.client.type_variables import ReadT
 from ottla.client.validation import checked_arguments, hot_path, wrong_type
 from ottla.clock import Clock, SystemClock
 from ottla.records.record import Headers
-from ottla.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, Reference, Source
+from ottla.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, Reference, SchemaType, Source
 from ottla.schemas.wire import frame
 
+if TYPE_CHECKING:
+    from ottla.client.registry.pydantic_models import ModelReader, ModelWriter
+
 RETRY_AFTER_SECONDS: Final = 30.0
+
+
+class _Model(Protocol):
+    """A Pydantic model, described for type checkers in programs that do not have Pydantic."""
+
+    def model_dump_json(self) -> str: ...
+
+
+class _Message(Protocol):
+    """A generated Protobuf message. Its serializer also takes dicts, so it leaves the type of values open."""
+
+    def SerializeToString(self) -> bytes: ...
+
+
+ModelT = TypeVar("ModelT", bound=_Model, default=Any)
 
 
 class SubjectStrategy(StrEnum):
@@ -46,7 +67,7 @@ class Encoding:
 
 
 @checked_arguments
-class RegistrySerializer(PreparedSerializer):
+class RegistrySerializer(PreparedSerializer[ModelT]):
     """A producer's `key_serializer` or `value_serializer`. It needs the registry only for a topic's first record.
 
     `send` raises `InvalidValue` for a value that does not match, and `RegistryError` if the schema cannot be
@@ -54,12 +75,14 @@ class RegistrySerializer(PreparedSerializer):
 
     Args:
         registry: The registry.
-        schema: The schema to write, or a generated Protobuf class, whose imports become subjects named by their files.
+        schema: The schema to write. A Pydantic model stands for a closed JSON Schema, to which later versions can add
+            optional fields. The imports of a generated Protobuf class become subjects named by their files.
             None uses a version that the subject already has.
         subject: The subject. By default `strategy` names it.
         strategy: "topic", "record" or "topic_record". The last two need `schema`, for the record's name.
         auto_register: Register `schema` if the subject lacks it. If False, it is only looked up.
         version: Write with this version of the subject: a number, or "latest", the default without `schema`.
+            A Pydantic model is then written in that version's format, which may be Avro or Protobuf.
         normalize: Register or look up the schema's normal form.
         message: The name of a Protobuf message other than the first.
         from_json: Values are as `json.loads` returns them, with text for dates, decimals and bytes.
@@ -71,7 +94,7 @@ class RegistrySerializer(PreparedSerializer):
     def __init__(
         self,
         registry: RegistryClient,
-        schema: Schema | type | None = None,
+        schema: Schema | type[ModelT] | type[_Message] | None = None,
         *,
         subject: str | None = None,
         strategy: SubjectStrategy = SubjectStrategy.TOPIC,
@@ -85,12 +108,15 @@ class RegistrySerializer(PreparedSerializer):
             raise ValueError(f"strategy={strategy.value!r} needs a schema, and cannot be combined with a subject")
         if isinstance(version, str) and version != "latest":
             raise ValueError(f"version is {version!r}; expected an integer or 'latest'")
-        if isinstance(schema, type):
+        self._writer = _model_writer(schema) if _is_model(schema) else None
+        if self._writer is not None:
+            schema = self._writer.schema
+        elif isinstance(schema, type):
             if (name := getattr(getattr(schema, "DESCRIPTOR", None), "full_name", None)) is None:
-                raise wrong_type("schema", schema, "a Schema or a generated Protobuf class")
+                raise wrong_type("schema", schema, "a Schema, a Pydantic model or a generated Protobuf class")
             message = f".{name}"
         self._registry = registry
-        self._schema = schema
+        self._schema: Schema | type | None = schema
         self._subject = subject
         self._strategy = strategy
         self._auto_register = auto_register
@@ -138,9 +164,15 @@ class RegistrySerializer(PreparedSerializer):
             schema_id = await self._id_of(subject, schema)
             if self._normalize:  # the stored form may order Protobuf's messages differently
                 schema = await registry.schema(schema_id, subject=subject)
-        parsed = await registry.parse(schema, subject=subject)
-        encode = partial(parsed.encode, from_json=self._from_json, message=self._message)
-        return Encoding(subject, schema_id, schema, encode)
+        return Encoding(subject, schema_id, schema, await self._encoder(subject, schema))
+
+    async def _encoder(self, subject: str, schema: Schema) -> Callable[[Any], bytes]:
+        if self._writer is not None and self._version is None:
+            return self._writer.as_json
+        parsed = await self._registry.parse(schema, subject=subject)
+        if self._writer is not None:
+            return partial(self._writer.with_schema, schema.type, parsed, self._message)
+        return partial(parsed.encode, from_json=self._from_json, message=self._message)
 
     async def _id_of(self, subject: str, schema: Schema) -> int:
         if self._auto_register:
@@ -157,6 +189,25 @@ class RegistrySerializer(PreparedSerializer):
         return Schema(source.text, source.type, [known[name] for name, _ in source.references])
 
 
+def _is_model(kind: object) -> bool:
+    """Return whether `kind` is a model class of Pydantic 2, without importing Pydantic."""
+    return isinstance(kind, type) and hasattr(kind, "model_json_schema")
+
+
+def _model_writer(model: Any) -> ModelWriter:
+    from ottla.client.registry.pydantic_models import ModelWriter
+
+    return ModelWriter(model)
+
+
+def _model_reader(model: Any) -> ModelReader:
+    if not _is_model(model):
+        raise wrong_type("into", model, "a Pydantic model class")
+    from ottla.client.registry.pydantic_models import ModelReader
+
+    return ModelReader(model)
+
+
 def _source_of(message: type) -> Source:
     from ottla.schemas.protobuf.schema import source_of
 
@@ -171,7 +222,7 @@ class _Missing(NamedTuple):
 
 
 @checked_arguments
-class RegistryDeserializer(PreparedDeserializer):
+class RegistryDeserializer(PreparedDeserializer[ReadT]):
     """A consumer's `key_deserializer` or `value_deserializer`. It reads each record with the schema that it names.
 
     While the registry is unreachable or denies access, a poll that needs a new schema raises `RegistryError`, and the
@@ -180,31 +231,40 @@ class RegistryDeserializer(PreparedDeserializer):
 
     Args:
         registry: The registry.
+        into: A Pydantic model to return, whichever format a record has. By default, records become dicts.
         context: The registry's context to which numeric ids belong.
         as_json: Return only what `json.dumps` accepts, with text for dates, decimals and bytes.
         clock: The time source for asking again about a missing schema, after 30 seconds.
         prefixed_bytes: Remove the length that earlier releases wrote before a value of the Avro schema "bytes".
+
+    Raises:
+        ValueError: `into` is combined with `as_json`, or has a field that it writes under a name that it does not read.
     """
 
     def __init__(
         self,
         registry: RegistryClient,
         *,
+        into: type[ReadT] | None = None,
         context: str | None = None,
         as_json: bool = False,
         clock: Clock | None = None,
         prefixed_bytes: bool = False,
     ) -> None:
+        if into is not None and as_json:
+            raise ValueError("as_json=True returns plain JSON values, so it cannot be combined with `into`")
+        self._reader = None if into is None else _model_reader(into)
         self._prefixed_bytes = prefixed_bytes
         self._registry = registry
         self._context = context_prefix(context)
         self._as_json = as_json
         self._clock = clock or SystemClock()
         capacity = max(2, registry.settings.cache_capacity)  # a record's key and value must both fit
-        self._schemas: Cache[int | str, ParsedSchema | _Missing] = Cache(capacity)
+        self._decoders: Cache[int | str, Deserializer | _Missing] = Cache(capacity)
+        """For each schema id or GUID, the function that reads a payload."""
 
     @hot_path
-    def prepared(self, data: bytes, headers: Headers = (), *, is_key: bool = False) -> Deserializer | None:
+    def prepared(self, data: bytes, headers: Headers = (), *, is_key: bool = False) -> Deserializer[ReadT] | None:
         """See `PreparedDeserializer.prepared`."""
         try:
             named = named_schema(data, headers, is_key)
@@ -213,14 +273,12 @@ class RegistryDeserializer(PreparedDeserializer):
         if named is None:
             return partial(_refuse, f"cannot decode the {'key' if is_key else 'value'}: {NO_SCHEMA_ID}")
         schema_id, payload = named
-        found = self._schemas.get(schema_id)
+        found = self._decoders.get(schema_id)
         if isinstance(found, _Missing):
             return partial(_refuse, found.reason) if self._clock.monotonic() < found.until else None
         if found is None:
             return None
-        if self._prefixed_bytes:
-            payload = found.without_length(payload)
-        return lambda _: found.decode(payload, as_json=self._as_json)
+        return lambda _: found(payload)
 
     @hot_path
     async def prepare(self, data: bytes, headers: Headers = (), *, is_key: bool = False) -> None:
@@ -229,13 +287,27 @@ class RegistryDeserializer(PreparedDeserializer):
             return
         schema_id = named[0]
         try:
-            self._schemas.put(schema_id, (await load_schema(self._registry, schema_id, self._context))[1])
+            schema, parsed = await load_schema(self._registry, schema_id, self._context)
         except (RegistryError, InvalidSchema) as error:
             if isinstance(error, RegistryError) and not error.is_not_found:
                 raise
             until = self._clock.monotonic() + RETRY_AFTER_SECONDS
-            self._schemas.put(schema_id, _Missing(f"cannot get schema {schema_id}: {error}", until))
+            self._decoders.put(schema_id, _Missing(f"cannot get schema {schema_id}: {error}", until))
+        else:
+            self._decoders.put(schema_id, self._decoder(schema.type, parsed))
+
+    def _decoder(self, kind: SchemaType, parsed: ParsedSchema) -> Deserializer:
+        decode: Deserializer
+        if self._reader is None:
+            decode = partial(parsed.decode, as_json=self._as_json)
+        elif kind is SchemaType.JSON:
+            decode = self._reader.from_json
+        else:
+            decode = partial(self._reader.with_schema, parsed)
+        if self._prefixed_bytes:
+            return lambda payload: decode(parsed.without_length(payload))
+        return decode
 
 
-def _refuse(reason: str, data: bytes) -> None:
+def _refuse(reason: str, data: bytes) -> NoReturn:
     raise InvalidValue(reason)

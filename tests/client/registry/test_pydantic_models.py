@@ -1,0 +1,318 @@
+"""Pydantic models in the registry's serializers."""
+
+import asyncio
+import codecs
+import dataclasses
+import json
+import math
+import subprocess
+import sys
+from datetime import UTC, datetime
+from decimal import Decimal
+from enum import Enum
+from typing import Annotated, Any, Literal
+
+import jsonschema
+import pytest
+from pydantic import AliasChoices, BaseModel, ConfigDict, Field, RootModel, computed_field, create_model
+from pydantic.alias_generators import to_camel
+from typing_extensions import TypedDict
+
+from ottla.client import sync
+from ottla.client.registry import (
+    InvalidValue,
+    RegistryClient,
+    RegistryDeserializer,
+    RegistryError,
+    RegistrySerializer,
+    RegistrySettings,
+    RegistryUnavailable,
+    Schema,
+    pydantic_models,
+)
+from tests.client.registry.scripted import scripted_registry
+
+
+class Line(BaseModel):
+    sku: str = Field(alias="SKU")
+    weight: float | None = None
+
+
+class Order(BaseModel):
+    model_config = ConfigDict(alias_generator=to_camel, populate_by_name=True)
+
+    order_id: int
+    unit_price: Decimal
+    lines: list[Line] = []
+
+
+ORDER = Order(order_id=1, unit_price=Decimal("19.90"), lines=[Line(SKU="tea")])
+AVRO = {
+    "type": "record",
+    "name": "Order",
+    "fields": [
+        {"name": "order_id", "type": "long"},
+        {"name": "unitPrice", "type": {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}},
+    ],
+}
+PROTOBUF = 'syntax = "proto3"; message Order { int64 order_id = 1; string unit_price = 2; }'
+
+
+@pytest.fixture
+def registry(ottla_broker):
+    return RegistryClient(ottla_broker.registry_url)
+
+
+def encoding(registry, schema, topic="t", **options):
+    return asyncio.run(RegistrySerializer(registry, schema, **options).prepare(topic))
+
+
+def read(registry, model, data):
+    deserializer = RegistryDeserializer(registry, into=model)
+    asyncio.run(deserializer.prepare(data))
+    return deserializer.prepared(data)(data)
+
+
+def test_a_model_travels_from_a_producer_to_a_consumer(ottla_broker, registry):
+    with sync.Producer(ottla_broker.address, value_serializer=RegistrySerializer(registry, Order)) as producer:
+        producer.send_many("t", [ORDER, None, {"order_id": 2, "unitPrice": "4"}])
+    stored = ottla_broker.records("t")[0].value
+    assert stored == b'\0\0\0\0\1{"orderId":1,"unitPrice":"19.90","lines":[{"SKU":"tea","weight":null}]}'
+    reader = RegistryDeserializer(registry, into=Order)
+    with sync.Consumer(ottla_broker.address, value_deserializer=reader, auto_offset_reset="earliest") as consumer:
+        consumer.assign_topics("t")
+        values = [record.value for record in consumer.records(until_end=True)]
+    assert values == [ORDER, None, Order(order_id=2, unit_price=4)]
+
+
+class Size(Enum):
+    SMALL = "s"
+
+
+class Cat(BaseModel):
+    kind: Literal["cat"] = "cat"
+
+
+class Dog(BaseModel):
+    kind: Literal["dog"] = "dog"
+
+
+class Varied(BaseModel):
+    model_config = ConfigDict(strict=True)
+
+    at: datetime = datetime(2026, 5, 14, tzinfo=UTC)
+    tiny: Decimal = Decimal("1E-30")
+    exact: Decimal = Decimal("12345678901234567890.123456789")
+    size: Size = Size.SMALL
+    pair: tuple[int, str] = (1, "NaN")
+    pet: Annotated[Cat | Dog, Field(discriminator="kind")] = Dog()
+    counts: dict[str, float] = {"a": 1.5}
+    type: str | None = None
+    renamed: int = Field(1, validation_alias="other")
+    either: int = Field(1, serialization_alias="b", validation_alias=AliasChoices("a", "b"))
+
+    @computed_field
+    @property
+    def twice(self) -> int:
+        return self.renamed * 2
+
+
+class Tree(BaseModel):
+    children: list["Tree"] = []
+
+
+class Open(BaseModel):
+    model_config = ConfigDict(extra="allow", defer_build=True)
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda: Varied(other=2, a=3),
+        lambda: Tree(children=[Tree()]),
+        lambda: Open(anything=[1]),
+        lambda: RootModel[list[Line]]([Line(SKU="tea")]),
+        lambda: RootModel[dict[str, Line]]({"a": Line(SKU="tea")}),
+    ],
+    ids=["varied", "recursive", "open", "list", "dict"],
+)
+def test_a_record_matches_its_registered_schema_and_is_read_back(registry, make):
+    value = make()
+    encode = encoding(registry, type(value))
+    jsonschema.validate(json.loads(encode(value)[5:]), json.loads(encode.schema.text))
+    assert read(registry, type(value), encode(value)) == value
+
+
+def test_a_subject_can_be_named_after_the_model(registry):
+    assert [encoding(registry, model, strategy="record").subject for model in (Order, Tree)] == ["Order", "Tree"]
+
+
+def as_model(fields):
+    return create_model("Inner", **{name: (kind, ... if name == "a" else None) for name, kind in fields.items()})
+
+
+def as_dataclass(fields):
+    rows = [(name, kind) if name == "a" else (name, kind, None) for name, kind in fields.items()]
+    return dataclasses.make_dataclass("Inner", rows)
+
+
+def outer(annotation):
+    return create_model("Outer", inner=(annotation, ...))
+
+
+@pytest.mark.parametrize(
+    "model_with",
+    [
+        as_model,
+        lambda fields: outer(as_model(fields)),
+        lambda fields: outer(list[as_model(fields)] | None),
+        lambda fields: outer(dict[str, as_model(fields)]),
+        lambda fields: outer(as_dataclass(fields)),
+        lambda fields: outer(TypedDict("Inner", fields, total=False)),
+    ],
+    ids=["top", "nested", "optional list", "dict", "dataclass", "typed dict"],
+)
+def test_adding_an_optional_field_is_compatible_and_changing_a_type_is_not(registry, model_with):
+    first = encoding(registry, model_with({"a": int}))
+    second = encoding(registry, model_with({"a": int, "b": str | None}))
+    assert first.schema_id != second.schema_id
+    with pytest.raises(RegistryError) as refused:
+        encoding(registry, model_with({"a": str, "b": str | None}))
+    assert refused.value.status == 409
+
+
+def test_old_and_new_models_read_each_others_records(registry):
+    old, new = as_model({"a": int}), as_model({"a": int, "b": str | None})
+    assert read(registry, new, encoding(registry, old)(old(a=1))) == new(a=1)
+    assert read(registry, old, encoding(registry, new)(new(a=1, b="x"))) == old(a=1)
+
+
+@pytest.mark.parametrize(
+    ("schema", "value"),
+    [
+        (Schema(json.dumps(AVRO)), {"order_id": 1, "unitPrice": Decimal("19.90")}),
+        (Schema(PROTOBUF, "PROTOBUF"), {"order_id": 1, "unit_price": "19.90"}),
+    ],
+    ids=["Avro", "Protobuf"],
+)
+def test_other_formats_are_read_by_field_name_or_alias(registry, schema, value):
+    data = encoding(registry, schema)(value)
+    assert read(registry, Order, data) == Order(order_id=1, unit_price=Decimal("19.90"))
+    with pytest.raises(InvalidValue, match=r"Line\.SKU: Field required"):
+        read(registry, Line, data)
+
+
+@pytest.mark.parametrize(
+    "schema",
+    [
+        Schema('{"type": "record", "name": "Count", "fields": [{"name": "n", "type": "int"}]}'),
+        Schema('syntax = "proto3"; message Count { int32 n = 1; }', "PROTOBUF"),
+        Schema('{"type": "object", "properties": {"n": {"maximum": 100}}}', "JSON"),
+    ],
+    ids=["Avro", "Protobuf", "JSON"],
+)
+def test_a_model_is_checked_against_a_version_that_it_did_not_define(registry, schema):
+    expected, count = encoding(registry, schema)({"n": 1}), create_model("Count", n=(int, ...))
+    encode = encoding(registry, count, version="latest")
+    assert encode(count(n=1)) == expected
+    with pytest.raises(InvalidValue):
+        encode(count(n=2**40))
+
+
+class Gift(Order):
+    wrapping: str = "red"
+
+
+class Plain(Order):
+    """A subclass that adds no field."""
+
+
+class Loose(BaseModel):
+    content: Any
+
+
+@pytest.mark.parametrize(
+    ("model", "value", "message"),
+    [
+        (Order, Line(SKU="tea"), "Order: Input should be a valid dictionary or instance of Order"),
+        (Order, {"order_id": "x"}, r"Order\.order_id: Input should be a valid integer.* \(and 1 more\)"),
+        (Order, ORDER.model_copy(update={"order_id": "x"}), "not a valid Order"),
+        (Order, Gift(order_id=1, unit_price=1), "has fields that the schema of Order lacks: wrapping"),
+        (Order, Order(order_id=1, unit_price=1, lines=[Line(SKU="", weight=math.nan)]), r"lines\[0\]\.weight: JSON"),
+        (Loose, Loose(content={"a": -math.inf}), r"Loose\.content\.a: JSON has no form"),
+        (Loose, Loose(content=object()), "not a valid Loose"),
+    ],
+)
+def test_a_value_that_would_be_changed_or_break_the_schema_is_refused(registry, model, value, message):
+    with pytest.raises(InvalidValue, match=message):
+        encoding(registry, model)(value)
+
+
+def test_a_subclass_without_further_fields_is_written(registry):
+    encode = encoding(registry, Order)
+    assert encode(Plain(order_id=1, unit_price=1)) == encode(Order(order_id=1, unit_price=1))
+
+
+def test_a_record_that_does_not_fit_is_an_invalid_value_with_its_path(registry):
+    prefix = encoding(registry, Order)(ORDER)[:5]
+    assert read(registry, Line, prefix + codecs.BOM_UTF8 + b'{"SKU": "tea"}') == Line(SKU="tea")
+    with pytest.raises(InvalidValue) as raised:
+        read(registry, Order, prefix + b'{"orderId": 1, "unitPrice": 1, "lines": [{"SKU": ["secret"]}]}')
+    assert raised.value.path == ("lines", 0, "SKU")
+    assert "secret" not in str(raised.value)
+    for payload in (b"", b"\xff", b"[" * 100_000, b'{"orderId": 1' + b"0" * 100_000 + b"}"):
+        with pytest.raises(InvalidValue):
+            read(registry, Order, prefix + payload)
+
+
+def test_an_outage_is_not_mistaken_for_a_bad_record(ottla_broker):
+    for payload in (b'{"SKU": "tea"}', b"{}"):
+        ottla_broker.produce("t", b"\0\0\0\0\1" + payload)
+    with scripted_registry({"/schemas/ids/1": (200, {"schema": "{}", "schemaType": "JSON"})}) as server:
+        reader = RegistryDeserializer(RegistryClient(server.url, settings=RegistrySettings(max_retries=0)), into=Line)
+        with sync.Consumer(ottla_broker.address, value_deserializer=reader, auto_offset_reset="earliest") as consumer:
+            consumer.assign_topics("t")
+            server.failure = 503, {}
+            with pytest.raises(RegistryUnavailable) as outage:
+                consumer.next_record(60_000)
+            server.failure = None
+            assert consumer.next_record(60_000).value == Line(SKU="tea")
+            with pytest.raises(InvalidValue) as bad:
+                consumer.next_record(60_000)
+    assert not hasattr(outage.value, "consumer_record")
+    assert bad.value.consumer_record.offset == 1
+
+
+class WriteOnly(BaseModel):
+    note: str = Field("", serialization_alias="Note")
+
+
+def test_a_model_that_cannot_read_its_own_records_only_writes(registry):
+    assert encoding(registry, WriteOnly)(WriteOnly(note="a"))[5:] == b'{"Note":"a"}'
+    for model in (WriteOnly, outer(list[WriteOnly])):
+        with pytest.raises(ValueError, match="writes the field 'note' as 'Note', but does not read it"):
+            RegistryDeserializer(registry, into=model)
+
+
+def test_wrong_arguments_are_named(monkeypatch):
+    registry = RegistryClient("http://localhost:8081")
+    for wrong in (dict, ORDER):
+        with pytest.raises(TypeError, match="schema has type"):
+            RegistrySerializer(registry, wrong)
+        with pytest.raises(TypeError, match="into has type"):
+            RegistryDeserializer(registry, into=wrong)
+    with pytest.raises(ValueError, match="cannot be combined with `into`"):
+        RegistryDeserializer(registry, into=Order, as_json=True)
+    monkeypatch.setattr(pydantic_models, "VERSION", "2.9.2")
+    with pytest.raises(ImportError, match=r"need 2\.11 or later"):
+        RegistrySerializer(registry, Order)
+
+
+def test_serializers_without_a_model_need_no_pydantic():
+    program = (
+        "import sys; sys.modules['pydantic'] = None\n"
+        "from ottla.client.registry import *\n"
+        "registry = RegistryClient('http://localhost:8081')\n"
+        "RegistrySerializer(registry, Schema('\"int\"')), RegistryDeserializer(registry)"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)
