@@ -19,6 +19,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} keeps failing and recovering; see its log."
+      # A broker is back within a second, so most restarts fall between two scrapes and never show in `up`.
+      - alert: OttlaRestarting
+        expr: changes(process_start_time_seconds{job="ottla"}[1h]) > 2
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in the last hour; see its log."
       - alert: OttlaPartitionsOffline
         expr: ottla_offline_partitions > 0
         for: 1m
@@ -49,6 +55,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.directory }} has {{ $value | humanizePercentage }} free space."
+      # A topic's counter first appears with a deletion, which `increase` cannot see. The second half covers that.
+      - alert: OttlaSizeCapDeleting
+        expr: >-
+          increase(ottla_log_cap_deleted_bytes_total[1h]) > 0
+          or (ottla_log_cap_deleted_bytes_total unless last_over_time(ottla_log_cap_deleted_bytes_total[15m] offset 1h))
+        labels: {severity: warning}
+        annotations:
+          summary: "The size cap has deleted records of {{ $labels.topic }} before their retention ended; raise it, or shorten a retention."
       - alert: OttlaConsumerBehind
         expr: max by (consumergroup, topic) (ottla_consumergroup_lag_seconds) > 600
         for: 10m
@@ -91,6 +105,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Hanging transactions block {{ $value }} partitions; run ottla transactions find-hanging."
+      - alert: OttlaBackupFailed
+        expr: ottla_backup_failure_timestamp_seconds - ottla_last_backup_timestamp_seconds > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup job of {{ $labels.instance }} has failed; see journalctl -u ottla-backup."
       # 26 hours, for nightly backups. The second factor keeps it silent until the first one.
       - alert: OttlaBackupOverdue
         expr: (time() - ottla_last_backup_timestamp_seconds) * (ottla_last_backup_timestamp_seconds > bool 0) > 93600

@@ -74,7 +74,8 @@ def prometheus(tmp_path):
 
 def test_every_query_finds_data_and_the_right_alerts_start(prometheus):
     (group,) = wait_until(lambda: prometheus("rules")["groups"])
-    rules = [rule for rule in group["rules"] if rule["name"] != "OttlaOperationHung"]  # nothing hangs here
+    tested_below = ("OttlaOperationHung", "OttlaSizeCapDeleting")  # their series are absent here
+    rules = [rule for rule in group["rules"] if rule["name"] not in tested_below]
     without_thresholds = [re.sub(r" (==|<|>) [\d.]+$", "", rule["query"]) for rule in rules]
     panels = json.loads((CONTRIB / "grafana-dashboard.json").read_text())["panels"]
     charted = [target["expr"] for panel in panels for target in panel["targets"]]
@@ -95,17 +96,42 @@ def test_every_query_finds_data_and_the_right_alerts_start(prometheus):
     assert not {"OttlaTransactionHanging", "OttlaCertificateExpiring", "OttlaTransactionStuck"} & active().keys()
 
 
-def test_a_hang_that_comes_and_goes_raises_an_alert(tmp_path):
-    """Each hang is too short for the alerts about outages and problems, and they are too rare to count as flapping."""
-    series = {"series": 'ottla_problems{instance="b",kind="hang",severity="outage"}', "values": "_ 1 stale _x7 1 stale"}
-    query = 'count(ALERTS{alertstate="firing"})'
+def check_firing(directory, alert, series, firing_by_minute, interval="1m"):
+    """Let promtool evaluate the rules on `series`, which has the values of each in its notation."""
+    query = f'count(ALERTS{{alertname=~"{alert}",alertstate="firing"}})'
     checks = [
         {"expr": query, "eval_time": f"{minute}m", "exp_samples": [{"value": 1}] if is_firing else []}
-        for minute, is_firing in {0: False, 1: True, 9: True, 20: True, 30: False}.items()
+        for minute, is_firing in firing_by_minute.items()
     ]
-    case = {"interval": "1m", "input_series": [series], "promql_expr_test": checks}
-    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": [str(CONTRIB / "alerts.yml")], "tests": [case]}))
-    subprocess.run(["promtool", "test", "rules", tmp_path / "test.yml"], check=True, timeout=120)
+    inputs = [{"series": name, "values": values.strip()} for name, values in series.items()]
+    case = {"interval": interval, "input_series": inputs, "promql_expr_test": checks}
+    (directory / "test.yml").write_text(json.dumps({"rule_files": [str(CONTRIB / "alerts.yml")], "tests": [case]}))
+    subprocess.run(["promtool", "test", "rules", directory / "test.yml"], check=True, timeout=120)
+
+
+def test_a_hang_that_comes_and_goes_raises_an_alert(tmp_path):
+    """Each hang is too short for the alerts about outages and problems, and they are too rare to count as flapping."""
+    series = {'ottla_problems{instance="b",kind="hang",severity="outage"}': "_ 1 stale _x7 1 stale"}
+    check_firing(tmp_path, ".+", series, {0: False, 1: True, 9: True, 20: True, 30: False})
+
+
+def test_restarts_that_no_scrape_sees_raise_an_alert_but_an_upgrade_and_its_rollback_do_not(tmp_path):
+    series = {'process_start_time_seconds{instance="b",job="ottla"}': "1x9 2x9 3x9 4x99"}
+    check_firing(tmp_path, "OttlaRestarting", series, {25: False, 31: True, 100: False})
+
+
+def test_each_deletion_by_the_size_cap_raises_an_alert_also_the_first(tmp_path):
+    """A scrape fails at minute 80, which must not make the counter look new an hour later."""
+    series = {'ottla_log_cap_deleted_bytes_total{instance="b",topic="t"}': "_x10 5x69 stale 5x118 9x99"}
+    check_firing(tmp_path, "OttlaSizeCapDeleting", series, {5: False, 11: True, 75: False, 140: False, 205: True})
+
+
+def test_a_failed_backup_raises_an_alert_until_the_next_success_even_if_there_never_was_one(tmp_path):
+    series = {
+        'ottla_last_backup_timestamp_seconds{instance="b"}': "0x9 600x9",
+        'ottla_backup_failure_timestamp_seconds{instance="b"}': "0x4 300x14",
+    }
+    check_firing(tmp_path, "OttlaBackupFailed", series, {2: False, 6: True, 12: False})
 
 
 @pytest.mark.parametrize(
@@ -117,12 +143,5 @@ def test_a_hang_that_comes_and_goes_raises_an_alert(tmp_path):
     ],
 )
 def test_only_a_broker_that_keeps_failing_counts_as_flapping(tmp_path, ready, up, is_firing):
-    series = [
-        {"series": f'{name}{{instance="b",job="ottla"}}', "values": values.strip()}
-        for name, values in {"ottla_ready": ready, "up": up}.items()
-    ]
-    query = 'count(ALERTS{alertname="OttlaFlapping",alertstate="firing"})'
-    check = {"expr": query, "eval_time": "15m", "exp_samples": [{"value": 1}] if is_firing else []}
-    case = {"interval": "15s", "input_series": series, "promql_expr_test": [check]}
-    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": [str(CONTRIB / "alerts.yml")], "tests": [case]}))
-    subprocess.run(["promtool", "test", "rules", tmp_path / "test.yml"], check=True, timeout=120)
+    series = {'ottla_ready{instance="b",job="ottla"}': ready, 'up{instance="b",job="ottla"}': up}
+    check_firing(tmp_path, "OttlaFlapping", series, {15: is_firing}, interval="15s")

@@ -1,5 +1,6 @@
-"""The off-site recipe of the backup guide, with a real restic. The test stands in for systemd, under another root."""
+"""The nightly job and the backup guide, with a real restic. The tests stand in for systemd, under another root."""
 
+import json
 import os
 import re
 import shlex
@@ -10,45 +11,116 @@ import pytest
 from tests.interop.brokers import OTTLA
 from tests.released.snapshot import ottla
 from tests.support.pages import ROOT, left_to
+from tests.support.polling import wait_until
 from tests.support.process import serving
+from tests.support.web import request as get
+from tests.support.web import serve_with_http
+
+pytestmark = pytest.mark.soak
 
 
-@pytest.mark.soak
-def test_the_nightly_job_and_the_drill_work(tmp_path, request):
-    page, name = ROOT / "docs/operations/backup.md", f"tests/interop/test_restic.py::{request.node.name}"
+class Host:
+    def __init__(self, root):
+        self.root, self.data, self.units = root, root / "var/lib/ottla", root / "etc/systemd/system"
+        restic = {"RESTIC_REPOSITORY": f"{root}/far", "RESTIC_PASSWORD": "test", "RESTIC_CACHE_DIR": f"{root}/cache"}
+        self.environment = os.environ | restic | {"PATH": f"{os.path.dirname(OTTLA)}:{os.environ['PATH']}"}
+        self.units.mkdir(parents=True)
+        for unit in ROOT.glob("contrib/ottla-backup.*"):
+            (self.units / unit.name).write_text(self.moved(unit.read_text()))
+        (root / "etc/ottla").mkdir()
+        (root / "etc/ottla/restic.env").touch()
+        (root / "lines").write_text("one\ntwo\n")
 
-    def moved(text):
+    def moved(self, text):
         text = text.replace("/opt/ottla/bin/ottla", str(OTTLA)).replace(":19092", ":0")
-        return re.sub(r"(?:(?<=[ =])|(?<=drill))/(?=etc/|var/)", f"{tmp_path}/", text)
+        return re.sub(r"(?:(?<=[ =,])|(?<=drill))/(?=etc/|var/)", f"{self.root}/", text)
 
-    install, drill, serve = (moved(block.text) for block in left_to(page, name))
-    units = [ROOT / word for word in install.split() if word.startswith("contrib/")]
-    service, timer = (moved(unit.read_text()) for unit in units)
-    variables = {"RESTIC_REPOSITORY": f"{tmp_path}/far", "RESTIC_PASSWORD": "test", "RESTIC_CACHE_DIR": f"{tmp_path}/c"}
-    environment = os.environ | variables | {"PATH": f"{os.path.dirname(OTTLA)}:{os.environ['PATH']}"}
+    def blocks(self, request):
+        name = f"tests/interop/test_restic.py::{request.node.name}"
+        return [self.moved(block.text) for block in left_to(ROOT / "docs/operations/backup.md", name)]
 
-    def run(*lines):
-        for line in lines:
-            subprocess.run(shlex.split(line), cwd=tmp_path, env=environment, check=True, timeout=120)
+    def shell(self, script):
+        command = ["bash", "-ec", f"systemctl() {{ :; }}\n{script}"]
+        return subprocess.check_output(command, cwd=self.root, env=self.environment, text=True, timeout=120)
 
-    (tmp_path / "ottla-backup.service").write_text(service)
-    (tmp_path / "ottla-backup.timer").write_text(timer)
-    run("systemd-analyze verify ./ottla-backup.service ./ottla-backup.timer", "restic init")
-    (tmp_path / "etc/ottla").mkdir(parents=True)
-    (tmp_path / "etc/ottla/restic.env").touch()
-    (properties := tmp_path / "etc/ottla/server.properties").write_text("log.retention.ms=-1\n")
+    def run_job(self):
+        """Return whether the unit succeeds."""
+        is_success = all(self._execute(line) for line in self._commands("ExecStart"))
+        for line in self._commands("ExecStopPost"):
+            assert self._execute(line, SERVICE_RESULT="success" if is_success else "exit-code")
+        return is_success
+
+    def _commands(self, key):
+        text = "".join(path.read_text() for path in sorted(self.units.glob("ottla-backup.service*/*")))
+        lines = re.findall(rf"(?m)^{key}=(.*)", (self.units / "ottla-backup.service").read_text() + text)
+        return lines[lines.index("") + 1 :] if "" in lines else lines
+
+    def _execute(self, line, **variables):
+        command = shlex.split(line.removeprefix("-"))
+        code = subprocess.run(command, env=self.environment | variables, check=False, timeout=120).returncode
+        return code == 0 or line.startswith("-")
+
+    def snapshots(self):
+        return [one["time"][:16] for one in json.loads(self.shell("restic snapshots --json"))]
+
+
+@pytest.fixture
+def host(tmp_path):
+    return Host(tmp_path)
+
+
+def test_the_nightly_job_and_the_drill_work(host, request):
+    enable, drill, serve = host.blocks(request)
+    host.shell(f"systemd-analyze verify {host.units}/*\nrestic init\n{enable}")
+    (properties := host.root / "etc/ottla/server.properties").write_text("log.retention.ms=-1\n")
     for hour in ("01", "02", "03"):  # another job's snapshots, which the unit's policy would thin out
-        run(f"restic backup --time '2020-01-01 {hour}:00:00' ottla-backup.timer")
-    (tmp_path / "lines").write_text("one\ntwo\n")
-    data = tmp_path / "var/lib/ottla"
-    with serving([OTTLA, "serve", properties, "--data", data, "--listen", "127.0.0.1:0"]) as broker:
-        ottla("produce", "parcels", tmp_path / "lines", "-b", broker.address)
+        host.shell(f"restic backup --time '2020-01-01 {hour}:00:00' lines")
+    with serving([OTTLA, "serve", properties, "--data", host.data, "--listen", "127.0.0.1:0"]) as broker:
+        ottla("produce", "parcels", host.root / "lines", "-b", broker.address)
         properties.write_text("log.retention.ms=-1\nadvertised.listeners=PLAINTEXT://" + broker.address)
-        run(*re.findall(r"(?m)^Exec\w+=(.*)", service))
-    assert os.listdir(data.parent) == ["ottla"]
-    assert len(os.listdir(tmp_path / "far/snapshots")) == 4
+        assert host.run_job()
+    assert os.listdir(host.data.parent) == ["ottla"]
+    assert len(host.snapshots()) == 4
 
-    run(*drill.splitlines())
-    assert not list((tmp_path / "drill").rglob("restic.env"))
-    with serving(shlex.split(serve), cwd=tmp_path, env=environment) as broker:
+    host.shell(drill)
+    assert not list((host.root / "drill").rglob("restic.env"))
+    with serving(shlex.split(serve), cwd=host.root, env=host.environment) as broker:
         assert ottla("consume", "parcels", "--until", "end", "-b", broker.address) == "one\ntwo\n"
+
+
+def test_only_a_whole_backup_that_has_left_the_host_succeeds_and_prunes(host):
+    def is_alert_firing():
+        metrics = dict(re.findall(r"(?m)^ottla_(\w*backup\w*)_timestamp_seconds (\S+)", get(broker, "/metrics").text))
+        return float(metrics["backup_failure"]) > float(metrics["last_backup"])
+
+    with serve_with_http(host.data, "--console", "off") as broker:
+        ottla("produce", "parcels", host.root / "lines", "-b", broker.address)
+        assert (host.run_job(), is_alert_firing()) == (False, True)  # there is no repository yet
+
+        host.shell(f"restic init\nmkdir {host.data}-backup")
+        for hour in ("01", "02", "03"):
+            host.shell(
+                f"restic backup --tag ottla --time '2020-01-01 {hour}:00:00' {host.data}-backup {host.root}/etc/ottla"
+            )
+        segment = host.data / f"parcels-0/{0:020}.log"
+        intact = segment.read_bytes()
+        segment.write_bytes(intact.replace(b"two", b"six"))
+        assert (host.run_job(), is_alert_firing(), len(host.snapshots())) == (False, True, 4)
+
+        segment.write_bytes(intact)
+        with subprocess.Popen(["restic", "backup", "--stdin"], stdin=subprocess.PIPE, env=host.environment) as killed:
+            wait_until(lambda: list(host.root.glob("far/locks/" + "?" * 64)))
+            killed.kill()
+        assert (host.run_job(), is_alert_firing()) == (True, False)
+    kept = host.snapshots()
+    assert "2020-01-01T02:00" not in kept
+    assert len([time for time in kept if not time.startswith("2020")]) == 2  # also the earlier one of today
+
+
+def test_the_job_can_keep_its_copy_on_the_disk_of_the_data(host, request):
+    (drop_in,) = host.blocks(request)
+    host.shell(f"{drop_in}\nsystemd-analyze verify {host.units}/*.service\nrestic init")
+    with serving([OTTLA, "serve", "--data", host.data, "--listen", "127.0.0.1:0"]):
+        assert host.run_job()
+    host.shell(f"restic restore latest --tag ottla --target drill\nottla backup verify drill{host.data}/.backup")
+    assert not (host.data / ".backup").exists()

@@ -12,8 +12,8 @@ from functools import partial
 from random import Random
 from unittest.mock import patch
 
-from ottla.storage.backup import responder
 from ottla.storage.backup.create import BackupWriter
+from ottla.storage.backup.cut import Survey
 from ottla.storage.backup.files import BackupError
 from ottla.storage.backup.manifest import read_manifest
 from ottla.storage.backup.restore import restore
@@ -64,6 +64,9 @@ class CommandFiles:
     def open_read_only(self, path):
         return self.open(path)
 
+    def read_only_view(self):
+        return self
+
     def lock_shared(self, path):
         return None if path in self._disk(path)._locks else MemoryLock(set(), path)
 
@@ -97,12 +100,13 @@ def creating(world, files):
 
 def restore_to(world, backup_disk, disk):
     files = CommandFiles(backup_disk, lambda: disk, Disk)
-    restore(files, BACKUP, read_manifest(files, BACKUP), log_dirs(world), lambda _: None)
+    return restore(files, BACKUP, read_manifest(files, BACKUP), log_dirs(world), lambda _: None)
 
 
 def restored_disk(world, backup_disk):
     """Return a restored copy. The power is cut after the backup and after the restore, which must both be durable."""
-    restore_to(world, backup_disk.lose_unsynced(), disk := new_disk(world.loop))
+    damage = restore_to(world, backup_disk.lose_unsynced(), disk := new_disk(world.loop))
+    require(not damage, "a crash or a running broker passes for damage", damage)
     disk = disk.lose_unsynced()
     disk.device = world.device
     return disk
@@ -124,13 +128,13 @@ class Backup:
 
     async def run(self):
         """Raises `BackupError`, or `OSError` if it was killed."""
-        machine, take_cut = self._world.machine, responder.take_cut
+        machine, take_cut = self._world.machine, Survey.take_cut
 
         def note_cut(*arguments):
             self._knowledge = dump_knowledge(self._world)
             return take_cut(*arguments)
 
-        with patch.object(responder, "take_cut", note_cut), closing(self._steps):
+        with patch.object(Survey, "take_cut", note_cut), closing(self._steps):
             for number, seconds in enumerate(self._steps):
                 if seconds and number % 10 == 0:
                     look_for_requests(machine)

@@ -27,6 +27,7 @@ BACKUP: Final[dict[str, Shape]] = {
     "cluster_id": "text?",
     "files": "number?",
     "size_bytes": "number?",
+    "findings": [{"path": "text", "problem": "text"}],
 }
 SCHEMA_USED: Final[Shape] = {"id": "any", "type": "text"}
 SCHEMA_VERSION: Final[dict[str, Shape]] = {"subject": "text", "version": "number", "id": "number", "type": "text"}
@@ -319,12 +320,11 @@ SHAPES: Final[dict[str, Shape]] = {
         "problems": ["text"],
     },
     "backup create": {**BACKUP, "shared_bytes": "number", "offline_partitions": ["text"]},
-    "backup verify": {**BACKUP, "findings": [{"path": "text", "problem": "text"}]},
+    "backup verify": BACKUP,
     "backup restore": {
         **BACKUP,
         "data": ["text"],
         "settings": ["text"],
-        "findings": [{"path": "text", "problem": "text"}],
     },
     "storage info": {
         "directory": "text",

@@ -47,9 +47,8 @@ CAP_OCCUPIED: Final = Family(
     "ottla_cluster_cap_occupied_bytes", "The same with copies and space not yet freed. Producers wait at twice the cap."
 )
 CAP_DELETED: Final = Family("ottla_log_cap_deleted_bytes_total", "Bytes that the cap deleted early.", ("topic",))
-LAST_BACKUP: Final = Family(
-    "ottla_last_backup_timestamp_seconds", "When the last online backup was complete; 0 if none."
-)
+LAST_BACKUP: Final = Family("ottla_last_backup_timestamp_seconds", "When a backup last succeeded; 0 if never.")
+FAILED_BACKUP: Final = Family("ottla_backup_failure_timestamp_seconds", "When the backup job last failed; 0 if never.")
 BACKUP_HOLD: Final = Family("ottla_backup_hold_seconds", "For how long a running backup has held back retention.")
 STORAGE: Final[dict[StorageOperation, Family]] = {
     "flush": Family("ottla_flush_duration_seconds", "Duration of an fsync of a partition or the journal."),
@@ -133,6 +132,7 @@ class BrokerMetrics:
         self._collect_cap(scrape)
         if (backups := self._engine.backup_status()) is not None:
             scrape.add(LAST_BACKUP, backups.last_backup_ms / 1000)
+            scrape.add(FAILED_BACKUP, backups.last_failure_ms / 1000)
             scrape.add(BACKUP_HOLD, backups.held_seconds)
         self._formatted = scrape.formatted
         return await scrape.format(PROCESS_COLLECTOR.collect())

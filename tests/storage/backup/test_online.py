@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from ottla.errors import KafkaStorageError
-from ottla.storage.backup import files, responder
+from ottla.storage.backup import files, messages, responder
 from ottla.storage.backup.files import BackupError
 from ottla.storage.backup.manifest import read_manifest
 from ottla.storage.backup.restore import verify
@@ -174,8 +174,9 @@ async def test_an_unopened_log_with_an_unfinished_swap_is_not_copied_without_tha
     await world.machine.stop()
     world.machine.disk.rename(first := min(segments(world)), f"{first}.swap")
     await world.machine.start()
-    with pytest.raises(BackupError, match="t-0 has an unfinished compaction"):
-        await Backup(world).run()
+    await (backup := Backup(world)).run()
+    assert "unfinished compaction" in backup.writer.manifest.omitted["t-0"]
+    assert not backup.writer.is_whole
     await client.read_all(partition)
     await (backup := Backup(world)).run()
     backup.audit()
@@ -241,7 +242,7 @@ async def test_a_backup_fails_if_the_broker_stops(world, client, restarts):
     await world.machine.stop()
     if restarts:
         await world.machine.start()
-        world.machine.disk.lock(f"/data/{responder.LOCK_FILE}")  # the command's, which this disk forgot at the stop
+        world.machine.disk.lock(f"/data/{messages.LOCK_FILE}")  # the command's, which this disk forgot at the stop
     with pytest.raises(BackupError, match="was restarted" if restarts else "stopped during the backup"):
         await task
 

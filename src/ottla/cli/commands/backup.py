@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -20,21 +21,24 @@ from ottla.cli.serve import serve_parser
 from ottla.cli.serve_config import read_config
 from ottla.clock import SystemClock
 from ottla.config.broker_config import BrokerConfig
-from ottla.storage.backup.create import IN_CLUSTER, BackupWriter, StartProgress
-from ottla.storage.backup.files import BackupError, LocalBackupFiles
-from ottla.storage.backup.manifest import BackupManifest, read_manifest
+from ottla.storage.backup.create import BackupWriter
+from ottla.storage.backup.files import Advance, BackupError, LocalBackupFiles, StartProgress
+from ottla.storage.backup.manifest import BackupManifest, directories_in, read_manifest
 from ottla.storage.backup.restore import Damaged, adopt_snapshot, restore_in_place
 from ottla.storage.backup.restore import restore as restore_backup
 from ottla.storage.backup.restore import verify as verify_backup
+from ottla.storage.backup.sources import IN_CLUSTER
 from ottla.storage.backup.state import format_retention, read_retention
 from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.logdir.directory import DirectoryError
 from ottla.storage.partitions.registry import directory_paths
+from ottla.storage.tools.finding import Finding
 from ottla.storage.tools.ownership import give_to_owner
 
 _NICENESS: Final = 10
 _LARGE_BYTES: Final = 50_000_000
 _HOURS_IN_TWO_DAYS: Final = 48
+_STANDARD_ERROR: Final = 2
 
 backup_argument = click.argument("directory", metavar="BACKUP", type=click.Path(exists=True, file_okay=False))
 properties_argument = click.argument(
@@ -54,33 +58,41 @@ def backup() -> None:
 @click.argument("directory", metavar="BACKUP", type=click.Path(file_okay=False))
 @properties_argument
 @data_option
+@click.option(
+    "--send",
+    metavar="COMMAND",
+    help="A shell command that sends BACKUP off the host. The backup counts as done only if this succeeds too.",
+)
 @json_option
-def create(directory: str, properties: str | None, data: str | None, as_json: bool) -> None:
+def create(directory: str, properties: str | None, data: str | None, send: str | None, as_json: bool) -> None:
     """Copy one instant of a running or stopped broker into the new directory BACKUP.
 
-    Run it on the broker's host, as the broker's user or as root. Exits 1 if a partition is offline, although the
-    backup is then written.
+    Run it on the broker's host, as the broker's user or as root. If a partition is offline, corrupt or unreadable, or a
+    log directory is lost, the rest is still written and sent, and the exit code is 1.
     """
+    if send is not None and not send.strip():
+        raise click.UsageError("--send needs a command")
 
     def work() -> int:
-        config = _read_config(properties, data)
-        with _reporting(as_json), transfer_progress() as start_progress:
-            writer = BackupWriter(
-                LocalBackupFiles(), SystemClock(), _normalize(directory), partial(_start_politely, start_progress)
-            )
-            with closing(writer.run(directory_paths(config), _registered_ids, format_retention(config))) as steps:
-                for seconds in steps:
-                    if seconds:
-                        time.sleep(seconds)
-        summary = {**_describe(directory, writer.manifest), "shared_bytes": writer.shared_bytes}
+        writer = _write_backup(_normalize(directory), _read_config(properties, data))
         if as_json:
-            print_json({**summary, "offline_partitions": writer.offline})
+            details = {"shared_bytes": writer.shared_bytes, "offline_partitions": writer.offline}
+            print_json({**_describe(directory, writer.manifest, writer.damage), **details})
         say(f"created {_summarize(directory, writer.manifest)}")
-        if writer.shared_bytes:
+        if writer.shared_bytes and send is None:
             say(f"{_size(writer.shared_bytes)} are hard links to the broker's files: copy the backup to another disk")
         for partition in writer.offline:
             say_error(f"{partition} is offline and was copied as it is; see the broker's log, and keep earlier backups")
-        return 1 if writer.offline else 0
+        for finding in writer.damage:
+            say_error(f"{finding.path}: {finding.problem}")
+        if send is not None:
+            _send(send)
+        if writer.damage:
+            raise Refused(f"{directory} has the rest, but cannot bring back the above; keep earlier backups")
+        # Without --send, the directory of a stopped broker stays unchanged: it may be a snapshot.
+        if writer.is_whole and (writer.manifest.is_online or send is not None):
+            writer.record_success()
+        return 0 if writer.is_whole else 1
 
     run_blocking(work)
 
@@ -89,15 +101,19 @@ def create(directory: str, properties: str | None, data: str | None, as_json: bo
 @backup_argument
 @json_option
 def verify(directory: str, as_json: bool) -> None:
-    """Check every file against the manifest. Lists the changed, missing and extra ones, and then exits 1."""
+    """Check every file against the manifest, and every batch against its checksum.
+
+    Lists the changed, missing, extra and corrupt files, and then exits 1.
+    """
 
     def work() -> int:
         files, path = LocalBackupFiles(), _normalize(directory)
         with _reporting(as_json), transfer_progress() as start_progress:
             manifest = read_manifest(files, path)
-            verify_backup(files, path, manifest, start_progress(manifest.size_bytes))
-        if as_json:
-            print_json({**_describe(directory, manifest), "findings": []})
+            damage = verify_backup(files, path, manifest, start_progress(manifest.size_bytes))
+        _print_findings(directory, manifest, damage, as_json)
+        if damage:
+            raise Refused(f"{directory} was made from damaged data; only an earlier backup can have what it lacks")
         say(f"verified {_summarize(directory, manifest)}")
         return 0
 
@@ -129,6 +145,7 @@ def restore(
     def work() -> int:
         files, path, manifest = LocalBackupFiles(), _normalize(directory), None
         paths = [path] if in_place or snapshot else directory_paths(_read_config(properties, data))
+        damage: list[Finding] = []
         with _reporting(as_json), transfer_progress() as start_progress:
             if snapshot:
                 adopt_snapshot(files, path)
@@ -136,16 +153,21 @@ def restore(
                 manifest = read_manifest(files, path)
                 advance = start_progress(manifest.size_bytes)
                 if in_place:
-                    paths = restore_in_place(files, path, manifest, advance)
+                    paths = directories_in(path, manifest)
+                    damage = restore_in_place(files, path, manifest, advance)
                 else:
-                    restore_backup(files, path, manifest, list(map(_normalize, paths)), advance)
+                    damage = restore_backup(files, path, manifest, list(map(_normalize, paths)), advance)
         for one in paths:
             give_to_owner(one)
         settings = [line for one in paths for line in read_retention(files, one).splitlines()]
         if as_json:
-            print_json({**_describe(directory, manifest), "data": paths, "settings": settings, "findings": []})
+            print_json({**_describe(directory, manifest, damage), "data": paths, "settings": settings})
         place = "in place" if paths == [path] else f"as {','.join(paths)}"
         say(f"restored {directory if manifest is None else _summarize(directory, manifest)} {place}")
+        for finding in damage:
+            warn(f"{finding.path}: {finding.problem}")
+        if damage:
+            warn("that was so when the backup was created; use an earlier backup, or run `ottla storage repair`")
         say("start the broker with its properties file" + (f", which had {', '.join(settings)}" if settings else ""))
         say("retention then deletes what has expired since; `ottla serve --read-only` keeps it")
         say("restart all clients, because later offsets and schema ids will be used again")
@@ -163,7 +185,25 @@ def _read_config(properties: str | None, data: str | None) -> BrokerConfig:
     return config
 
 
-def _start_politely(start_progress: StartProgress, total_bytes: int) -> Callable[[int], None]:
+def _write_backup(path: str, config: BrokerConfig) -> BackupWriter:
+    with _reporting(as_json=False), transfer_progress() as start_progress:
+        writer = BackupWriter(LocalBackupFiles(), SystemClock(), path, partial(_start_politely, start_progress))
+        with closing(writer.run(directory_paths(config), _registered_ids, format_retention(config))) as steps:
+            for seconds in steps:
+                if seconds:
+                    time.sleep(seconds)
+    return writer
+
+
+def _send(command: str) -> None:
+    """It has no deadline, because a slow upload is healthy; the job sets one. Its output is no data of ours."""
+    sys.stdout.flush()
+    code = subprocess.run(command, shell=True, stdout=_STANDARD_ERROR, check=False).returncode
+    if code:
+        raise Refused(f"the command of --send ended with exit code {code}, so the backup has not left the host")
+
+
+def _start_politely(start_progress: StartProgress, total_bytes: int) -> Advance:
     """Hashing keeps a core busy, so a large backup runs at a lower priority than the broker and its clients."""
     if sys.platform != "win32" and total_bytes >= _LARGE_BYTES:
         with suppress(OSError):
@@ -186,21 +226,25 @@ def _reporting(as_json: bool) -> Iterator[None]:
     try:
         yield
     except Damaged as error:
-        if as_json:
-            findings = [{"path": one.path, "problem": one.problem} for one in error.findings]
-            print_json({**_describe(error.backup, error.manifest), "findings": findings})
-        for finding in () if as_json else error.findings:
-            print_line(f"{finding.path}: {finding.problem}")
+        _print_findings(error.backup, error.manifest, error.findings, as_json)
         raise Refused(str(error)) from None
     except (BackupError, DirectoryError) as error:
         raise Refused(str(error)) from None
+
+
+def _print_findings(directory: str, manifest: BackupManifest, findings: list[Finding], as_json: bool) -> None:
+    if as_json:
+        print_json(_describe(directory, manifest, findings))
+        return
+    for finding in findings:
+        print_line(f"{finding.path}: {finding.problem}")
 
 
 def _normalize(path: str) -> str:
     return os.path.normpath(path).replace(os.sep, "/")
 
 
-def _describe(directory: str, manifest: BackupManifest | None) -> dict[str, object]:
+def _describe(directory: str, manifest: BackupManifest | None, findings: Iterable[Finding]) -> dict[str, object]:
     """A snapshot has no manifest."""
     return {
         "backup": directory,
@@ -208,6 +252,7 @@ def _describe(directory: str, manifest: BackupManifest | None) -> dict[str, obje
         "cluster_id": manifest and manifest.cluster_id,
         "files": manifest and len(manifest.files),
         "size_bytes": manifest and manifest.size_bytes,
+        "findings": [{"path": one.path, "problem": one.problem} for one in findings],
     }
 
 

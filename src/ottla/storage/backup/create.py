@@ -1,39 +1,43 @@
-"""Writes a backup of a running or stopped broker. Raises `BackupError`, `DirectoryError` or `OSError`."""
+"""Writes a backup of a running or stopped broker. Raises `BackupError`, `DirectoryError` or `OSError`.
+
+What is wrong with the destination fails the backup. What is wrong with a part of the source does not: the rest is
+copied, and the result names the part. Otherwise one bad partition would leave all the others without a backup.
+"""
 
 from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack, closing, suppress
-from typing import Final
+from typing import NamedTuple
 
 from ottla._version import __version__
 from ottla.clock import Clock
 from ottla.model import METADATA_PARTITION, TopicId, TopicPartition, format_uuid
-from ottla.storage.backup.cut import DirectoryCut, LogCut, directory_key, growing_files, is_copied_whole
+from ottla.storage.backup.copier import Copier
+from ottla.storage.backup.cut import directory_key, growing_files, is_copied_whole
+from ottla.storage.backup.damage import DamageCheck
 from ottla.storage.backup.files import (
-    CHUNK_BYTES,
     DIRECTORY_FILES,
     BackupError,
     BackupFiles,
-    ShortFile,
+    StartProgress,
     check_space,
+    check_stored,
     filling,
-    is_inside,
-    is_partition_file,
-    read_chunks,
+    is_kept_after_stop,
     sync_all,
-    write_chunks,
 )
 from ottla.storage.backup.manifest import BackupManifest, StoredFile, prefixes, write_manifest
+from ottla.storage.backup.messages import LAST_BACKUP_FILE, Cut, LogCut
 from ottla.storage.backup.request import HoldRequest, Pausing, post
-from ottla.storage.backup.responder import LAST_BACKUP_FILE
-from ottla.storage.backup.state import RETENTION_FILE, STATE_FILE, CopyState, check_usable, write_state
+from ottla.storage.backup.sources import Sources, find_sources
+from ottla.storage.backup.state import RETENTION_FILE, STATE_FILE, CopyState, write_state
+from ottla.storage.fs.file_names import PARTITION_METADATA, FileRole, role_of
 from ottla.storage.journal.file import unapplied_names
-from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA, format_partition_metadata, read_topic_id
+from ottla.storage.logdir.checkpoint_files import format_partition_metadata, read_topic_id
 from ottla.storage.logdir.directory import (
-    CLUSTER_CACHE_MARKER,
     DELETE_SUFFIX,
     FUTURE_SUFFIX,
     LOCK_FILE,
@@ -41,85 +45,82 @@ from ottla.storage.logdir.directory import (
     STRAY_SUFFIX,
     LocalLogDirectory,
 )
+from ottla.storage.tools.finding import Finding
 
-INSIDE_NAME: Final = ".backup"
-"""The only place for a backup inside a log directory. A broker would take another subdirectory for misplaced data."""
-IN_CLUSTER: Final = "a cluster's data is in PostgreSQL and its object store; see docs/cluster-backup.md"
 
-StartProgress = Callable[[int], Callable[[int], None]]
-"""Takes a total in bytes, and returns the function that advances towards it."""
+class _Measured(NamedTuple):
+    """A file of a stopped broker."""
+
+    path: str
+    size_bytes: int
 
 
 class BackupWriter:
     """One backup. After `run`, the attributes tell more about it."""
 
     manifest: BackupManifest
+    _sources: Sources
 
     def __init__(self, files: BackupFiles, clock: Clock, backup: str, start_progress: StartProgress) -> None:
-        self.was_running = False
         self.shared_bytes = 0
         """The size of the segments that are hard links to the broker's."""
         self.offline: list[str] = []
+        """The partitions that the broker could not serve."""
+        self.damage: list[Finding] = []
+        """What is corrupt or missing in the backup."""
         self._files = files
         self._clock = clock
         self._backup = backup
         self._start_progress = start_progress
-        self._advance: Callable[[int], None] = lambda _: None
         self._request: HoldRequest | None = None
-        self._entries: dict[str, StoredFile] = {}
-        """A linked file has no hash until the hold has ended."""
+        self._copier = Copier(files, clock, backup, self._keep_hold)
+
+    @property
+    def is_whole(self) -> bool:
+        """True if the backup can bring back all that the broker should have."""
+        return not self.offline and not self.damage
 
     def run(
-        self, paths: Sequence[str], find_registered: Callable[[str], Iterable[bytes]], retention: str = ""
+        self, paths: Sequence[str], find_registered: Callable[[str], Collection[bytes]], retention: str = ""
     ) -> Pausing[None]:
         """Back up the log directories `paths`.
 
         Only for a stopped broker, `find_registered` reads the ids of its directories from the metadata in one of them,
         and `retention` stands in for an `.ottla-retention` that an earlier release did not write.
         """
-        files = self._files
-        directories, home = self._find_directories(paths)
-        sources = dict(zip(prefixes(len(paths)), directories, strict=True))
+        files, copier = self._files, self._copier
+        sources = self._sources = find_sources(files, paths, self._backup)
         with filling(files, [self._backup], CopyState.INCOMPLETE_BACKUP):
-            with suppress(PermissionError):  # a mounted volume; the metadata's directory is private anyway
-                files.make_private(self._backup)
-            for prefix in filter(None, sources):
-                files.make_directory(self._path(prefix))
-                write_state(files, self._path(prefix), CopyState.INCOMPLETE_BACKUP)
+            files.make_private(self._backup)
+            for prefix in filter(None, prefixes(len(paths))):
+                files.make_directory(copier.path(prefix))
+                write_state(files, copier.path(prefix), CopyState.INCOMPLETE_BACKUP)
+            copier.omitted |= {prefix.removesuffix("/"): loss for prefix, loss in sources.lost.items()}
             with ExitStack() as locks:
-                self.was_running = not all(self._keep_brokers_out(path, locks) for path in paths)
-                if self.was_running:
-                    locks.close()
-                    time_ms = yield from self._copy_running(sources, home)
+                is_stopped = all(self._keep_brokers_out(one.path, locks) for one in sources.intact.values())
+                if is_stopped:
+                    time_ms = yield from self._copy_stopped(find_registered, retention)
                 else:
-                    _check_complete(directories, set(map(format_uuid, find_registered(home.path))), is_exact=False)
-                    time_ms = yield from self._copy_stopped(sources, home, retention)
-            assert home.meta is not None
-            self.manifest = BackupManifest(__version__, time_ms, home.meta.cluster_id, len(paths), self._entries)
-            yield from self._seal(self.manifest)
-        if self.was_running and not self.offline:
-            with suppress(OSError):  # the backup is complete, and the metric errs on the safe side
-                post(files, f"{home.path}/{LAST_BACKUP_FILE}", "\n")
-
-    def _find_directories(self, paths: Sequence[str]) -> tuple[list[LocalLogDirectory], LocalLogDirectory]:
-        """Return the directories, and the one with the metadata log."""
-        directories = [LocalLogDirectory(self._files, path) for path in paths]
-        check_usable(self._files, paths)
-        for directory in directories:
-            path, directory.meta = directory.path, directory.read_meta()
-            if self._files.exists(f"{path}/{CLUSTER_CACHE_MARKER}"):
-                raise BackupError(f"{path} is only a cache: {IN_CLUSTER}")
-            if directory.meta is None:
-                raise BackupError(f"{path} has no {META_PROPERTIES}; specify the broker's data directory with --data")
-            if is_inside(self._backup, path) and not is_inside(self._backup, f"{path}/{INSIDE_NAME}"):
-                raise BackupError(f"{self._backup} is inside {path}; choose another place, or {path}/{INSIDE_NAME}")
-        homes = [one for one in directories if self._files.exists(one.partition_path(METADATA_PARTITION))]
-        if len(homes) != 1 or len({one.meta[:2] for one in directories if one.meta}) != 1:
-            raise BackupError(
-                f"expected all log directories of one broker, exactly one of them with {METADATA_PARTITION}, but got "
-                f"{', '.join(paths)}; list each once, as in --data DIR,DIR, including a separate metadata.log.dir"
+                    locks.close()
+                    time_ms = yield from self._copy_running()
+            self.manifest = BackupManifest(
+                release=__version__,
+                time_ms=time_ms,
+                cluster_id=sources.cluster_id,
+                directories=len(paths),
+                files=copier.entries,
+                is_online=not is_stopped,
+                omitted=copier.omitted,
             )
-        return directories, homes[0]
+            yield from self._check()
+            self._seal()
+
+    def record_success(self) -> None:
+        """Renew the time that the broker reports as that of its last backup."""
+        assert self.is_whole
+        assert self._sources.home is not None
+        with suppress(OSError):  # the metric then errs on the safe side
+            post(self._files, f"{self._sources.home.path}/{LAST_BACKUP_FILE}", b"\n")
 
     def _keep_brokers_out(self, path: str, locks: ExitStack) -> bool:
         """Lock a directory as a reader. Returns False if a broker uses it."""
@@ -130,170 +131,166 @@ class BackupWriter:
             locks.callback(lock.release)
         return True
 
-    def _copy_stopped(
-        self, sources: dict[str, LocalLogDirectory], home: LocalLogDirectory, retention: str
-    ) -> Pausing[int]:
-        planned = self._list_stopped(sources)
-        total_bytes = sum(size_bytes for _, size_bytes in planned.values())
+    # ---- a stopped broker
+
+    def _copy_stopped(self, find_registered: Callable[[str], Collection[bytes]], retention: str) -> Pausing[int]:
+        """Returns the time of the backup."""
+        sources, copier = self._sources, self._copier
+        if sources.home is not None and (registered := find_registered(sources.home.path)):
+            sources.check_complete([format_uuid(one) for one in registered], is_exact=False)
+        planned = self._list_stopped()
+        total_bytes = sum(file.size_bytes for file in planned.values())
         check_space(self._files, self._backup, total_bytes)
-        self._advance = self._start_progress(total_bytes)
-        for name, (path, size_bytes) in planned.items():
-            yield from self._copy(path, name, size_bytes)
-        if self._list_stopped(sources) != planned:
-            raise BackupError(f"{home.path} changed during the backup, but no broker holds its {LOCK_FILE}; stop it")
-        for name in [prefix + RETENTION_FILE for prefix, directory in sources.items() if directory is home]:
-            if retention and name not in planned:
-                self._write(name, retention.encode())
+        copier.advance = self._start_progress(total_bytes)
+        for name, file in planned.items():
+            with copier.omitting(file.path, name):
+                yield from copier.copy(file.path, name, file.size_bytes)
+        if self._list_stopped() != planned:
+            paths = ", ".join(directory.path for directory in sources.intact.values())
+            raise BackupError(f"{paths} changed during the backup, but no broker holds its {LOCK_FILE}; stop it")
+        for prefix, directory in sources.intact.items():
+            if directory is sources.home and retention and prefix + RETENTION_FILE not in planned:
+                copier.write(prefix + RETENTION_FILE, retention.encode())
         return self._clock.wall_ms()
 
-    def _list_stopped(self, sources: dict[str, LocalLogDirectory]) -> dict[str, tuple[str, int]]:
-        """Return the path and size of all that a broker would read, including what it needs after a crash."""
-        paths: dict[str, str] = {}
-        for prefix, directory in sources.items():
+    def _list_stopped(self) -> dict[str, _Measured]:
+        """Return, by name in the backup, all that a broker would read, including what it needs after a crash."""
+        found: dict[str, _Measured] = {}
+        for prefix, directory in self._sources.intact.items():
             names = [*DIRECTORY_FILES, *unapplied_names(self._files, directory.path)]
-            logs = [directory.partition_path(one) for one in (METADATA_PARTITION, *directory.partitions())]
-            logs += [path for one in (DELETE_SUFFIX, FUTURE_SUFFIX, STRAY_SUFFIX) for path in directory.discarded(one)]
-            for path in filter(self._files.is_directory, logs):
-                needed = filter(is_partition_file, self._files.list(path))
-                names += [f"{os.path.basename(path)}/{name}" for name in needed]
-            paths |= {prefix + name: f"{directory.path}/{name}" for name in names}
-        return {name: (path, self._files.size(path)) for name, path in paths.items() if self._files.exists(path)}
+            for log_path in self._log_paths(directory):
+                log_name = os.path.basename(log_path)
+                needed = filter(is_kept_after_stop, self._list_log(log_path, prefix + log_name))
+                names += [f"{log_name}/{name}" for name in needed]
+            for name in names:
+                path = f"{directory.path}/{name}"
+                with self._copier.omitting(path, prefix + name), suppress(FileNotFoundError):
+                    found[prefix + name] = _Measured(path, self._files.size(path))
+        return found
 
-    def _copy_running(self, sources: dict[str, LocalLogDirectory], home: LocalLogDirectory) -> Pausing[int]:
-        with closing(HoldRequest(self._files, self._clock, home.path)) as request:
-            cuts, time_ms = yield from request.begin()
-            _check_complete(sources.values(), set(cuts), is_exact=True)
-            logs = [log for cut in cuts.values() for log in cut.logs]
-            self.offline = [f"{log.topic}-{log.partition}" for log in logs if log.is_offline]
-            self._advance = self._start_progress(sum(size for log in logs for _, size, _ in growing_files(log)))
+    def _log_paths(self, directory: LocalLogDirectory) -> list[str]:
+        paths = [directory.partition_path(partition) for partition in (METADATA_PARTITION, *directory.partitions())]
+        for suffix in (DELETE_SUFFIX, FUTURE_SUFFIX, STRAY_SUFFIX):
+            paths += directory.discarded(suffix)
+        return [path for path in paths if self._files.is_directory(path)]
+
+    def _list_log(self, path: str, target: str) -> list[str]:
+        try:
+            return self._files.list(path)
+        except OSError as error:
+            self._copier.omitted[target] = f"cannot list {path}: {error.strerror}"
+            return []
+
+    # ---- a running broker
+
+    def _copy_running(self) -> Pausing[int]:
+        """Returns the time of the backup."""
+        sources = self._sources
+        if sources.home is None:
+            raise BackupError(f"{'; '.join(sources.lost.values())}, and the others lack the metadata; correct --data")
+        with closing(HoldRequest(self._files, self._clock, sources.home.path)) as request:
+            cut = yield from request.begin()
+            sources.check_complete(cut.directories, is_exact=True)
+            logs = [log for one in sources.intact.values() for log in cut.directories[directory_key(one)].logs]
+            self.offline = [log.name for log in logs if log.is_offline]
+            total_bytes = sum(file.size_bytes for log in logs for file in growing_files(log))
+            self._copier.advance = self._start_progress(total_bytes)
             self._request = request
-            try:
-                for prefix, directory in sources.items():
-                    yield from self._copy_directory(directory, cuts[directory_key(directory)], prefix)
-            except FileNotFoundError as error:
-                yield from request.end()  # raises if the hold has ended, which says more
-                raise BackupError(f"{error.filename} has vanished during the backup; try again") from error
+            for prefix, directory in sources.intact.items():
+                yield from self._copy_directory(directory, cut, prefix)
             self._request = None
             yield from request.end()
-        return time_ms
+        return cut.time_ms
 
-    def _copy_directory(self, directory: LocalLogDirectory, cut: DirectoryCut, prefix: str) -> Pausing[None]:
+    def _copy_directory(self, directory: LocalLogDirectory, cut: Cut, prefix: str) -> Pausing[None]:
+        copier, directory_cut = self._copier, cut.directories[directory_key(directory)]
         for name in (META_PROPERTIES, *unapplied_names(self._files, directory.path)):
-            yield from self._copy_whole(f"{directory.path}/{name}", prefix + name)
-        for name, text in cut.texts.items():
-            self._write(prefix + name, text.encode())
-        for log in cut.logs:
-            partition, topic_id = TopicPartition(log.topic, log.partition), TopicId(bytes.fromhex(log.topic_id))
-            if not log.is_created:
-                self._write(f"{prefix}{partition}/{PARTITION_METADATA}", format_partition_metadata(topic_id).encode())
-                continue
-            # If the topic is deleted meanwhile, its directory is renamed, and a new topic may take the name.
-            path, target, missing = directory.partition_path(partition), f"{prefix}{partition}", None
-            try:
-                yield from self._copy_log(log, path, target)
-            except (FileNotFoundError, ShortFile) as error:
-                missing = error
-            is_there = self._files.exists(path) and read_topic_id(self._files, path) == topic_id
-            if not is_there and partition != METADATA_PARTITION:
-                self._forget(target)
-                if not log.is_stray:  # that one was set aside for a new topic, like others that a backup leaves out
-                    yield from self._copy_log(log, directory.discarded_path(partition, topic_id, DELETE_SUFFIX), target)
-            elif missing is not None:
-                raise missing
+            yield from copier.copy_whole(f"{directory.path}/{name}", prefix + name)
+        for name, text in directory_cut.texts.items():
+            copier.write(prefix + name, text.encode())
+        for log in directory_cut.logs:
+            if log.name in cut.unlisted:
+                copier.omitted[prefix + log.name] = cut.unlisted[log.name]
+            else:
+                yield from self._copy_partition(directory, log, prefix + log.name)
+
+    def _copy_partition(self, directory: LocalLogDirectory, log: LogCut, target: str) -> Pausing[None]:
+        """Copy a log from wherever it is. The hold keeps its files, but deleting its topic renames its directory."""
+        partition, topic_id = TopicPartition(log.topic, log.partition), TopicId(bytes.fromhex(log.topic_id))
+        if not log.is_created:
+            self._copier.write(f"{target}/{PARTITION_METADATA}", format_partition_metadata(topic_id).encode())
+            return
+        path = directory.partition_path(partition)
+        yield from self._copy_log(log, path, target)
+        if partition == METADATA_PARTITION or not self._has_left(path, topic_id):
+            return
+        self._copier.forget(target)  # it may have files of a new topic that has taken the name
+        if log.is_stray:  # a stray log is renamed when a new topic takes its name, and backups omit such directories
+            return
+        deleted_path = directory.discarded_path(partition, topic_id, DELETE_SUFFIX)
+        if self._files.exists(deleted_path):
+            yield from self._copy_log(log, deleted_path, target)
+        else:
+            self._copier.omitted[target] = f"{path} is gone, or belongs to another topic"
+
+    def _has_left(self, path: str, topic_id: TopicId) -> bool:
+        """True if `path` is no longer the directory of a log of this topic."""
+        try:
+            return not self._files.exists(path) or read_topic_id(self._files, path) != topic_id
+        except OSError:  # copying the file has failed too, and named it
+            return False
 
     def _copy_log(self, log: LogCut, path: str, target: str) -> Pausing[None]:
-        self._files.make_directory(self._path(target))
-        for name, size_bytes, is_inactive in growing_files(log):
-            if not (is_inactive and self._link(f"{path}/{name}", f"{target}/{name}", size_bytes)):
-                yield from self._copy(f"{path}/{name}", f"{target}/{name}", size_bytes)
-        for name in self._files.list(path):
-            if is_copied_whole(log, name):
-                try:
-                    yield from self._copy_whole(f"{path}/{name}", f"{target}/{name}")
-                except FileNotFoundError:
-                    if not name.endswith(".snapshot"):  # opening a log removes those that it does not need
-                        raise
+        copier = self._copier
+        self._files.make_directory(copier.path(target))
+        for file in growing_files(log):
+            source, name = f"{path}/{file.name}", f"{target}/{file.name}"
+            if file.is_final and copier.link(source, name, file.size_bytes):
+                continue
+            with copier.omitting(source, name):
+                yield from copier.copy(source, name, file.size_bytes)
+        for file_name in self._list_log(path, target):
+            if is_copied_whole(log, file_name):
+                source, name = f"{path}/{file_name}", f"{target}/{file_name}"
+                with copier.omitting(source, name):
+                    yield from self._copy_side_file(source, name)
 
-    def _forget(self, target: str) -> None:
-        self._files.remove_tree(self._path(target))
-        for name in [name for name in self._entries if name.startswith(f"{target}/")]:
-            del self._entries[name]
-
-    def _link(self, source: str, name: str, size_bytes: int) -> bool:
-        """Returns False if the file must be copied, for example to another file system."""
-        self._keep_hold()
+    def _copy_side_file(self, source: str, name: str) -> Pausing[None]:
         try:
-            if self._files.size(source) != size_bytes:
-                return False
-            self._files.link(source, self._path(name))
-        except OSError:
-            return False
-        self._entries[name] = StoredFile(size_bytes, self._files.modified_ms(self._path(name)), "")
-        return True
-
-    def _copy(self, source: str, name: str, size_bytes: int) -> Pausing[None]:
-        check_space(self._files, self._backup, size_bytes)
-        modified_ms = self._files.modified_ms(source)
-        chunks = write_chunks(self._files, self._path(name), read_chunks(self._files, source, size_bytes))
-        self._entries[name] = StoredFile(size_bytes, modified_ms, (yield from self._hash(chunks)))
-        self._files.set_modified_ms(self._path(name), modified_ms)
-
-    def _copy_whole(self, source: str, name: str) -> Pausing[None]:
-        """Copy a file that the cut does not measure. A small one is read at once, as the broker may replace it."""
-        if (size_bytes := self._files.size(source)) > CHUNK_BYTES:
-            yield from self._copy(source, name, size_bytes)
-            return
-        self._keep_hold()
-        modified_ms = self._files.modified_ms(source)
-        self._write(name, self._files.read(source), modified_ms)
-        yield 0
-
-    def _write(self, name: str, data: bytes, modified_ms: int | None = None) -> None:
-        path, modified_ms = self._path(name), self._clock.wall_ms() if modified_ms is None else modified_ms
-        self._files.make_directory(os.path.dirname(path))
-        self._files.write(path, data)
-        self._files.set_modified_ms(path, modified_ms)
-        self._entries[name] = StoredFile(len(data), modified_ms, hashlib.sha256(data).hexdigest())
-
-    def _hash(self, chunks: Iterator[bytes]) -> Pausing[str]:
-        digest = hashlib.sha256()
-        for chunk in chunks:
-            digest.update(chunk)
-            self._advance(len(chunk))
-            self._keep_hold()
-            yield 0
-        return digest.hexdigest()
+            yield from self._copier.copy_whole(source, name)
+        except FileNotFoundError:
+            # Opening a log removes the producer snapshots that it does not need.
+            if role_of(os.path.basename(source)) is not FileRole.PRODUCER_SNAPSHOT:
+                raise
 
     def _keep_hold(self) -> None:
         if self._request is not None:
             self._request.note_progress()
 
-    def _seal(self, manifest: BackupManifest) -> Pausing[None]:
-        """The state of the top directory changes last, and makes this a backup."""
-        for name, entry in self._entries.items():
+    # ---- after the hold
+
+    def _check(self) -> Pausing[None]:
+        """Hash the linked files, and look for damage in all."""
+        copier = self._copier
+        check_stored(self._files, {copier.path(name): entry.size_bytes for name, entry in copier.entries.items()})
+        damage = DamageCheck(self._files.read_only_view(), self._backup, self.manifest)
+        for name, entry in list(copier.entries.items()):
             if not entry.sha256:
-                sha256 = yield from self._hash(read_chunks(self._files, self._path(name), entry.size_bytes))
-                self._entries[name] = entry._replace(sha256=sha256)
-                self.shared_bytes += entry.size_bytes
-        sync_all(self._files, [self._path(name) for name in self._entries])
-        marked, state = list(dict.fromkeys([*prefixes(manifest.directories), ""])), f"{CopyState.BACKUP}\n".encode()
-        for prefix in marked:
-            self._entries[prefix + STATE_FILE] = StoredFile(
-                len(state), manifest.time_ms, hashlib.sha256(state).hexdigest()
-            )
+                with copier.omitting(copier.path(name), name):
+                    yield from copier.hash_linked(name)
+                    self.shared_bytes += entry.size_bytes
+            if name in copier.entries:
+                damage.check_file(name)
+        self.damage = damage.finish(copier.omitted)
+
+    def _seal(self) -> None:
+        """Make all durable. The state of the top directory changes last, and makes this a backup."""
+        manifest, copier = self.manifest, self._copier
+        sync_all(self._files, [copier.path(name) for name in manifest.files])
+        marked = [*filter(None, prefixes(manifest.directories)), ""]
+        state = f"{CopyState.BACKUP}\n".encode()
+        state_entry = StoredFile(len(state), manifest.time_ms, hashlib.sha256(state).hexdigest())
+        manifest.files.update({prefix + STATE_FILE: state_entry for prefix in marked})
         write_manifest(self._files, self._backup, manifest)
         for prefix in marked:
-            write_state(self._files, self._path(prefix), CopyState.BACKUP)
-
-    def _path(self, name: str) -> str:
-        return f"{self._backup}/{name}".removesuffix("/")
-
-
-def _check_complete(directories: Iterable[LocalLogDirectory], expected: set[str], *, is_exact: bool) -> None:
-    """A stopped broker's metadata does not list a separate `metadata.log.dir`, so that check is not exact."""
-    keys = sorted(map(directory_key, directories))
-    if not expected <= set(keys) or len(set(keys)) < len(keys) or (is_exact and len(keys) != len(expected)):
-        raise BackupError(
-            f"the broker's log directories have the ids {', '.join(sorted(expected))}, but those given have "
-            f"{', '.join(keys)} (see {META_PROPERTIES}); list each once, as in --data DIR,DIR"
-        )
+            write_state(self._files, copier.path(prefix), CopyState.BACKUP)

@@ -6,57 +6,37 @@ are described from memory. The others cannot change until they are opened, so a 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from ottla.model import METADATA_PARTITION, METADATA_TOPIC_ID, ZERO_TOPIC_ID, TopicId, TopicPartition, format_uuid
-from ottla.storage.fs.file_names import OFFSET_DIGITS, POSITIONS_NAME, file_offsets, is_log_file
+from ottla.storage.backup.messages import Cut, DirectoryCut, LogCut, LogFiles, SegmentSize
+from ottla.storage.fs.file_names import (
+    JAFKA_SUFFIX,
+    LOG_SUFFIX,
+    OFFSET_DIGITS,
+    POSITIONS_NAME,
+    SWAP_SUFFIX,
+    FileRole,
+    file_offsets,
+    role_of,
+)
 from ottla.storage.fs.files import FileSystem
-from ottla.storage.log.corruption import REMOVED_SUFFIX
-from ottla.storage.log.segment import LOG_SUFFIX, SNAPSHOT_SUFFIX, SWAP_SUFFIX, format_offset
+from ottla.storage.log.segment import format_offset
 from ottla.storage.logdir.checkpoint_files import format_offsets
-from ottla.storage.logdir.directory import FUTURE_SUFFIX, JAFKA_SUFFIX, LocalLogDirectory
-from ottla.storage.logdir.metadata_progress import CUT_MARKER
+from ottla.storage.logdir.directory import FUTURE_SUFFIX, LocalLogDirectory
 from ottla.storage.manager import LogManager
 from ottla.storage.partitions.location import Ownership, PartitionLocation, collect_checkpoints
 
-_LEFT_OUT: Final = (".deleted", ".cleaned", ".tmp", "resume-points", "recovery-point", "flush-failed")
-"""Obsolete and unfinished files, and those that describe the broker's own disk."""
-
-
-class LogFiles(NamedTuple):
-    """The sizes of a directory's growing files. Segments are given as base offset or position, and size."""
-
-    segments: list[tuple[int, int]]
-    jafka_segments: list[tuple[int, int]]
-    positions_bytes: int | None
-
-
-class LogCut(NamedTuple):
-    """One log. It is sent as a JSON array."""
-
-    topic: str
-    partition: int
-    topic_id: str
-    """In hexadecimal, as in `partition.metadata`; zeros without that file."""
-    end_offset: int
-    """-1 if the log is not open."""
-    is_offline: bool
-    files: LogFiles
-    is_created: bool = True
-    is_stray: bool = False
-    """True if the metadata has no such partition."""
-
-
-class DirectoryCut(NamedTuple):
-    logs: list[LogCut]
-    texts: dict[str, str]
-    """The content of the files that are written from memory, by name."""
-
-
-Scans = dict[PartitionLocation, LogFiles]
 _NO_FILES: Final = LogFiles([], [], None)
+
+
+class GrowingFile(NamedTuple):
+    name: str
+    size_bytes: int
+    """At the cut."""
+    is_final: bool
+    """True for an inactive segment, which the broker will not write to again."""
 
 
 def directory_key(directory: LocalLogDirectory) -> str:
@@ -71,90 +51,115 @@ def find_unsettled(manager: LogManager) -> str | None:
             return f"compaction or a move is still renaming the files of {partition}"
     offline = manager.health.offline_partitions()
     for partition, location in manager.loader.registry.by_partition.items():
-        if not location.is_clean and location.removal is None and partition not in offline:
+        will_be_recovered = location.removal is None and location.directory.loss is None and partition not in offline
+        if will_be_recovered and not location.is_clean:
             return f"{partition} is still waiting for its recovery"
     return None
 
 
-def plan_scan(manager: LogManager, filesystem: FileSystem, scans: Scans) -> Callable[[], None]:
-    """Return the work for a thread, which fills `scans` and raises `OSError`."""
-    loader, offline = manager.loader, manager.health.offline_partitions()
-    logs = [
-        (partition, location, partition in loader.opened)
-        for partition, location in loader.registry.by_partition.items()
-    ]
+class Survey:
+    """The sizes of the logs' files. Create it on the event loop, run `scan_all` on a thread, and then `take_cut`."""
 
-    def scan_all() -> None:
-        for partition, location, is_open in logs:
-            with suppress(FileNotFoundError):  # not created yet, or deleted meanwhile
-                path = location.directory.partition_path(partition)
-                is_served = partition not in offline and location.ownership is Ownership.TOPIC
-                if is_served and not is_open and file_offsets(filesystem.list(path), LOG_SUFFIX + SWAP_SUFFIX):
-                    raise OSError(f"{partition} has an unfinished compaction; read the partition to finish that")
-                scans[location] = _scan(filesystem, path, is_open)
+    def __init__(self, manager: LogManager, filesystem: FileSystem) -> None:
+        self._manager = manager
+        self._filesystem = filesystem
+        self._locations = dict(manager.loader.registry.by_partition)
+        self._opened = set(manager.loader.opened)
+        self._offline = manager.health.offline_partitions()
+        self._files: dict[PartitionLocation, LogFiles] = {}
+        self._failures: dict[PartitionLocation, str] = {}
+        """A log that cannot be listed must not keep the others from being backed up."""
 
-    return scan_all
+    def scan_all(self) -> None:
+        for partition, location in self._locations.items():
+            self._scan(partition, location, is_open=partition in self._opened)
 
+    def take_cut(self, home: LocalLogDirectory, time_ms: int) -> Cut:
+        """`home` has the metadata log."""
+        manager, opened = self._manager, self._manager.loader.opened
+        self._offline = manager.health.offline_partitions()
+        in_jafka = {log.partition for log_format in manager.formats.loaded() for log in log_format.opened()}
+        locations = manager.loader.registry.by_partition
+        served = {partition: location for partition, location in locations.items() if location.removal is None}
+        cuts = {directory: DirectoryCut([], {}) for directory in manager.all_directories}
+        cuts[home].logs.append(self._describe(METADATA_PARTITION, METADATA_TOPIC_ID, _NO_FILES))
+        for partition, location in served.items():
+            if partition in in_jafka:  # these files have grown since the thread saw them
+                self._scan(partition, location, is_open=partition in opened)
+            topic_id = location.topic_id if location.is_id_stored else ZERO_TOPIC_ID
+            log = self._describe(partition, topic_id, self._files.get(location, _NO_FILES))
+            log = log._replace(is_created=location.is_created, is_stray=location.ownership is Ownership.STRAY)
+            if location in self._failures:
+                log = log._replace(is_offline=True)
+            cuts[location.directory].logs.append(log)
+        for checkpoint in collect_checkpoints(manager.directories, served, opened, lambda _: None):
+            cuts[checkpoint.directory].texts[checkpoint.name] = format_offsets(checkpoint.offsets)
+        unlisted = {str(partition): self._failures[one] for partition, one in served.items() if one in self._failures}
+        return Cut({directory_key(directory): cut for directory, cut in cuts.items()}, unlisted, time_ms)
 
-def _scan(filesystem: FileSystem, path: str, is_open: bool) -> LogFiles:
-    """The segments of an open log are left out, because retention may still be renaming some."""
+    def _scan(self, partition: TopicPartition, location: PartitionLocation, *, is_open: bool) -> None:
+        path = location.directory.partition_path(partition)
+        is_served = partition not in self._offline and location.ownership is Ownership.TOPIC
+        try:
+            names = self._filesystem.list(path)
+            if is_served and not is_open and file_offsets(names, LOG_SUFFIX + SWAP_SUFFIX):
+                self._failures[location] = "it has an unfinished compaction; read the partition to finish that"
+            else:
+                self._files[location] = self._measure(path, names, is_open=is_open)
+        except FileNotFoundError:  # not created yet, or deleted meanwhile
+            pass
+        except OSError as error:
+            self._failures[location] = f"the broker cannot list its files: {error}"
 
-    def sizes(suffix: str) -> list[tuple[int, int]]:
-        return [(one, filesystem.size(f"{path}/{format_offset(one)}{suffix}")) for one in file_offsets(names, suffix)]
+    def _measure(self, path: str, names: list[str], *, is_open: bool) -> LogFiles:
+        """The segments of an open log are left out, because retention may still be renaming some."""
 
-    names = filesystem.list(path)
-    # The index first: it must not reach beyond the segments.
-    positions_bytes = filesystem.size(f"{path}/{POSITIONS_NAME}") if POSITIONS_NAME in names else None
-    return LogFiles([] if is_open else sizes(LOG_SUFFIX), sizes(JAFKA_SUFFIX), positions_bytes)
+        def sizes(suffix: str) -> list[SegmentSize]:
+            return [
+                SegmentSize(base, self._filesystem.size(f"{path}/{format_offset(base)}{suffix}"))
+                for base in file_offsets(names, suffix)
+            ]
 
+        # The index first: it must not reach beyond the segments.
+        positions_bytes = self._filesystem.size(f"{path}/{POSITIONS_NAME}") if POSITIONS_NAME in names else None
+        return LogFiles([] if is_open else sizes(LOG_SUFFIX), sizes(JAFKA_SUFFIX), positions_bytes)
 
-def take_cut(
-    manager: LogManager, filesystem: FileSystem, home: LocalLogDirectory, scans: Scans
-) -> dict[str, DirectoryCut]:
-    """Return the cut by `directory_key`. `home` has the metadata log. Raises `OSError`."""
-    locations, opened = manager.loader.registry.by_partition, manager.loader.opened
-    offline = manager.health.offline_partitions()
-    in_jafka = {log.partition for log_format in manager.formats.loaded() for log in log_format.opened()}
-    cuts = {directory: DirectoryCut([], {}) for directory in manager.all_directories}
-
-    def describe(partition: TopicPartition, topic_id: TopicId, files: LogFiles) -> LogCut:
-        if (log := opened.get(partition)) is None:
-            return LogCut(*partition, topic_id.hex(), -1, partition in offline, files)
-        files = files._replace(segments=[(segment.base_offset, segment.size_bytes) for segment in log.segments])
+    def _describe(self, partition: TopicPartition, topic_id: TopicId, files: LogFiles) -> LogCut:
+        log = self._manager.loader.opened.get(partition)
+        if log is None:
+            return LogCut(*partition, topic_id.hex(), -1, partition in self._offline, files)
+        files = files._replace(segments=[SegmentSize(one.base_offset, one.size_bytes) for one in log.segments])
         return LogCut(*partition, topic_id.hex(), log.log_end_offset, log.failure is not None, files)
 
-    cuts[home].logs.append(describe(METADATA_PARTITION, METADATA_TOPIC_ID, _NO_FILES))
-    served = {partition: location for partition, location in locations.items() if location.removal is None}
-    for partition, location in served.items():
-        files = scans.get(location, _NO_FILES)
-        if partition in in_jafka:
-            files = _scan(filesystem, location.directory.partition_path(partition), partition in opened)
-        cut = describe(partition, location.topic_id if location.is_id_stored else ZERO_TOPIC_ID, files)
-        is_stray = location.ownership is Ownership.STRAY
-        cuts[location.directory].logs.append(cut._replace(is_created=location.is_created, is_stray=is_stray))
-    for checkpoint in collect_checkpoints(manager.directories, served, opened, lambda _: None):
-        cuts[checkpoint.directory].texts[checkpoint.name] = format_offsets(checkpoint.offsets)
-    return {directory_key(directory): cut for directory, cut in cuts.items()}
 
-
-def growing_files(log: LogCut) -> Iterator[tuple[str, int, bool]]:
-    """Yield the name and size of each file that the cut measures, and whether it is an inactive segment."""
+def growing_files(log: LogCut) -> Iterator[GrowingFile]:
+    """Yield the files that are copied only up to their size at the cut."""
     for suffix, segments in ((LOG_SUFFIX, log.files.segments), (JAFKA_SUFFIX, log.files.jafka_segments)):
-        for base, size_bytes in segments:
-            yield f"{format_offset(base)}{suffix}", size_bytes, base != segments[-1][0] and not log.is_offline
+        for segment in segments:
+            is_final = segment != segments[-1] and not log.is_offline  # a repair rewrites any segment
+            yield GrowingFile(f"{format_offset(segment.base)}{suffix}", segment.size_bytes, is_final)
     if log.files.positions_bytes is not None:
-        yield POSITIONS_NAME, log.files.positions_bytes, False
+        yield GrowingFile(POSITIONS_NAME, log.files.positions_bytes, is_final=False)
 
 
 def is_copied_whole(log: LogCut, name: str) -> bool:
-    """True for the other files of a log that belong to the cut. Recovery rebuilds the active segment's indexes."""
-    if name == CUT_MARKER or name.endswith(REMOVED_SUFFIX):
+    """True for the other files that belong to a log at its cut. The broker may have written later ones since."""
+    role = role_of(name)
+    if role in (FileRole.LOG_STATE, FileRole.REPAIR):
         return True
-    if not is_log_file(name) or name.endswith((*_LEFT_OUT, LOG_SUFFIX, JAFKA_SUFFIX, POSITIONS_NAME)):
+    if role not in (FileRole.INDEX, FileRole.SWAP, FileRole.PRODUCER_SNAPSHOT, FileRole.METADATA_SNAPSHOT):
         return False
-    if not name[0].isdigit() or (log.is_offline and log.end_offset < 0):
+    cannot_be_opened = log.is_offline and log.end_offset < 0
+    if cannot_be_opened or not name[0].isdigit():  # nothing was written since, or the name has no offset to judge by
         return True
-    offset, segments = int(name[:OFFSET_DIGITS]), log.files.segments
-    if name.endswith(".checkpoint"):  # a snapshot of the metadata
+    offset = int(name[:OFFSET_DIGITS])
+    if role is FileRole.METADATA_SNAPSHOT:
         return offset <= log.end_offset
-    return bool(segments) and segments[0][0] <= offset < segments[-1][0] + name.endswith(SNAPSHOT_SUFFIX)
+    if not log.files.segments:
+        return False
+    first, active = log.files.segments[0].base, log.files.segments[-1].base
+    if role is FileRole.PRODUCER_SNAPSHOT:
+        # The one at the active segment's base offset describes the records before it. Once retention has deleted
+        # those, nothing else tells which producers and transactions the log has.
+        return first <= offset <= active
+    return first <= offset < active  # recovery rebuilds the active segment's indexes

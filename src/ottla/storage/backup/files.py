@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import Final, Protocol
 
 from ottla.storage.backup.responder import spare_bytes
 from ottla.storage.backup.state import RETENTION_FILE, STATE_FILE, CopyState, read_state, write_state
-from ottla.storage.fs.file_names import is_log_file
+from ottla.storage.fs.file_names import FileRole, role_of
 from ottla.storage.fs.files import File, FileSystem, LocalFileSystem, Lock
+from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.fs.volumes import sync_crowded_volumes
 from ottla.storage.journal.layout import FILE_NAME as JOURNAL
-from ottla.storage.log.corruption import REMOVED_SUFFIX
 from ottla.storage.logdir import checkpoint_files, metadata_progress
 from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, LOCK_FILE, META_PROPERTIES, is_system_name
 
@@ -31,18 +32,24 @@ _SYNC_BYTES: Final = 64 << 20
 _MANY_FILES: Final = 256
 _LEFTOVER: Final = rf"\.lock|\.ottla-.*|\.(?:kafka|jafka)_cleanshutdown|{STATE_FILE}\.tmp"
 """What `rm -r DIR/*`, or an interruption at the very start, leaves in a directory."""
+_NO_MODES: Final = frozenset({errno.EPERM, errno.EACCES, errno.ENOSYS, errno.ENOTSUP})
+"""How `chmod` fails on the top of someone else's volume, and on file systems without modes."""
+
+Advance = Callable[[int], None]
+"""Adds bytes to a progress bar."""
+StartProgress = Callable[[int], Advance]
+"""Starts a progress bar for a total in bytes."""
 
 
 class BackupError(Exception):
     """The message says what failed and what to do."""
 
 
-class ShortFile(BackupError):
-    """A file has become shorter since it was measured."""
-
-
 class BackupFiles(FileSystem, Protocol):
     """What the commands need beyond a broker's calls."""
+
+    def read_only_view(self) -> FileSystem:
+        """Return the same files for the broker's own code, which would otherwise open them for writing."""
 
     def open_read_only(self, path: str) -> File: ...
 
@@ -53,43 +60,85 @@ class BackupFiles(FileSystem, Protocol):
     def set_modified_ms(self, path: str, modified_ms: int) -> None: ...
 
     def make_private(self, path: str) -> None:
-        """Give a directory the mode 0700."""
+        """Give a directory the mode 0700, if its volume allows that."""
 
     def create_public(self, path: str, data: bytes) -> None:
         """Create a file that a broker of another user can read and lock. Raises `FileExistsError`, also for a link."""
 
 
 class LocalBackupFiles(LocalFileSystem):
+    """Every `OSError` has a `filename`, which tells whether the broker's disk or the backup's is at fault."""
+
+    def read(self, path: str) -> bytes:
+        with naming(path):
+            return super().read(path)
+
+    def write(self, path: str, data: bytes | bytearray | memoryview) -> None:
+        with naming(path):
+            super().write(path, data)
+
+    def replace(self, path: str, data: bytes, *, durable: bool = True) -> None:
+        with naming(path):
+            super().replace(path, data, durable=durable)
+
+    def sync_file(self, path: str) -> None:
+        with naming(path):
+            super().sync_file(path)
+
+    def sync_directory(self, path: str) -> None:
+        with naming(path):
+            super().sync_directory(path)
+
+    def read_only_view(self) -> FileSystem:
+        return read_only_filesystem()
+
     def link(self, source: str, target: str) -> None:
         os.link(os.path.realpath(source), target)
 
     def set_modified_ms(self, path: str, modified_ms: int) -> None:
-        os.utime(path, ns=(modified_ms * 1_000_000,) * 2)
+        with naming(path):
+            os.utime(path, ns=(modified_ms * 1_000_000,) * 2)
 
     def make_private(self, path: str) -> None:
-        os.chmod(path, 0o700)
+        try:
+            os.chmod(path, 0o700)
+        except OSError as error:
+            if error.errno not in _NO_MODES:
+                raise
 
     def create_public(self, path: str, data: bytes) -> None:
-        with open(path, "xb") as file:
-            os.chmod(file.fileno() if os.chmod in os.supports_fd else path, 0o644 if data else 0o666)
+        mode = 0o644 if data else 0o666  # an empty one is a lock, which the broker opens for writing
+        with naming(path), open(path, "xb") as file:
+            os.chmod(file.fileno() if os.chmod in os.supports_fd else path, mode)
             file.write(data)
 
 
+@contextmanager
+def naming(path: str) -> Iterator[None]:
+    """Add `path` to an `OSError` that has none, as those of calls on an open file."""
+    try:
+        yield
+    except OSError as error:
+        if error.filename is None:
+            error.filename = path
+        raise
+
+
 def read_chunks(files: BackupFiles, path: str, size_bytes: int) -> Iterator[bytes]:
-    """Yield the first `size_bytes` of a file. Raises `ShortFile`."""
-    with closing(files.open_read_only(path)) as file:
+    """Yield the first `size_bytes` of a file. Raises `OSError`, also if it is shorter."""
+    with naming(path), closing(files.open_read_only(path)) as file:
         for position in range(0, size_bytes, CHUNK_BYTES):
             wanted = min(CHUNK_BYTES, size_bytes - position)
             chunk = file.pread(wanted, position)
             if len(chunk) < wanted:
-                raise ShortFile(f"{path} has only {position + len(chunk)} bytes (expected {size_bytes}); try again")
+                raise OSError(errno.EIO, f"it has only {position + len(chunk)} bytes (expected {size_bytes})")
             yield chunk
 
 
 def write_chunks(files: BackupFiles, path: str, chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Write a new file, and yield each chunk once it is written."""
     files.make_directory(os.path.dirname(path))
-    with closing(files.open(path, create=True)) as file:
+    with naming(path), closing(files.open(path, create=True)) as file:
         for count, chunk in enumerate(chunks, 1):
             file.append(chunk)
             if count * CHUNK_BYTES % _SYNC_BYTES == 0:
@@ -106,14 +155,45 @@ def check_space(files: BackupFiles, directory: str, size_bytes: int) -> None:
         )
 
 
+def check_stored(files: BackupFiles, sizes: Mapping[str, int]) -> None:
+    """Raise `BackupError` unless each file has arrived under its exact name, and with its size.
+
+    exFAT, SMB shares and the usual volumes of macOS ignore case. They would merge the topics `Orders` and `orders`.
+    """
+    directories = dict.fromkeys(map(os.path.dirname, sizes))
+    listed = {f"{directory}/{name}" for directory in directories for name in files.list(directory)}
+    for path in (*directories, *sizes):
+        if os.path.dirname(path) in directories and path not in listed:
+            raise BackupError(
+                f"the volume did not store {path} under that name; if it ignores case, and the names of two topics "
+                "differ only in that, choose another volume"
+            )
+    for path, size_bytes in sizes.items():
+        if (stored_bytes := files.size(path)) != size_bytes:
+            raise BackupError(f"{path} has {stored_bytes} bytes (expected {size_bytes}); choose another volume")
+
+
 def sync_all(files: BackupFiles, paths: Sequence[str]) -> None:
-    """Make files durable, with their names and those of their directories."""
-    synced = sync_crowded_volumes(files, paths, _MANY_FILES)
-    unsynced = [path for path in paths if path not in synced]
-    for path in unsynced:
+    """Make files durable, with their names and those of their directories.
+
+    A sync of the whole volume only makes the single syncs cheap. It cannot replace them, because Linux does not pass
+    it on to every file system, and reports success anyway.
+    """
+    sync_crowded_volumes(files, paths, _MANY_FILES)
+    for path in paths:
         files.sync_file(path)
-    for directory in dict.fromkeys(map(os.path.dirname, unsynced)):
+    for directory in dict.fromkeys(map(os.path.dirname, paths)):
         files.sync_directory(directory)
+
+
+def _make_durable_directory(files: BackupFiles, path: str) -> None:
+    """Create a directory and its parents, and sync their names."""
+    parent = os.path.dirname(path) or os.curdir
+    if parent != path and not files.exists(parent):
+        _make_durable_directory(files, parent)
+    files.make_directory(path)
+    with suppress(PermissionError):  # the parent of a mount point may be unreadable
+        files.sync_directory(parent)
 
 
 def own_names(files: BackupFiles, directory: str) -> list[str]:
@@ -131,7 +211,8 @@ def is_inside(path: str, directory: str) -> bool:
 
 
 def lock_directory(files: BackupFiles, directory: str) -> Lock:
-    lock = files.lock(f"{directory}/{LOCK_FILE}")
+    with naming(directory):
+        lock = files.lock(f"{directory}/{LOCK_FILE}")
     if lock is None:
         raise BackupError(f"{directory} is in use by a broker or another backup command; stop that first")
     return lock
@@ -141,19 +222,13 @@ def lock_directory(files: BackupFiles, directory: str) -> Lock:
 def filling(files: BackupFiles, directories: Sequence[str], state: CopyState) -> Iterator[None]:
     """Lock empty directories and mark them as incomplete. What an earlier attempt, or this one, leaves is removed."""
     for path in directories:
-        names = own_names(files, path) if files.exists(path) else []
-        is_repeat = bool(names) and read_state(files, path) == state
-        for name in names:
-            if not (re.fullmatch(_LEFTOVER, name) or (is_repeat and _is_unfinished(files, path, name))):
-                raise BackupError(f"{path} is not empty (it has {name}); choose a new directory, or empty this one")
+        _check_empty(files, path, state)
     with ExitStack() as locks:
         for path in directories:
-            files.make_directory(path)
+            _make_durable_directory(files, path)
             locks.callback(lock_directory(files, path).release)
             write_state(files, path, state)
             _empty(files, path)
-            with suppress(PermissionError):  # the parent of a mount point may be unreadable
-                files.sync_directory(os.path.dirname(os.path.abspath(path)))
         try:
             yield
         except BaseException:
@@ -161,6 +236,15 @@ def filling(files: BackupFiles, directories: Sequence[str], state: CopyState) ->
                 for path in [one for one in directories if read_state(files, one) == state]:
                     _empty(files, path)
             raise
+
+
+def _check_empty(files: BackupFiles, directory: str, state: CopyState) -> None:
+    names = own_names(files, directory) if files.exists(directory) else []
+    is_repeat = bool(names) and read_state(files, directory) == state
+    for name in names:
+        is_from_last_attempt = is_repeat and _is_unfinished(files, directory, name)
+        if not is_from_last_attempt and not re.fullmatch(_LEFTOVER, name):
+            raise BackupError(f"{directory} is not empty (it has {name}); choose a new directory, or empty this one")
 
 
 def _is_unfinished(files: BackupFiles, directory: str, name: str) -> bool:
@@ -172,13 +256,12 @@ def _is_unfinished(files: BackupFiles, directory: str, name: str) -> bool:
     if name.isdecimal():  # one of several log directories, unless it is a backup or data of its own
         is_part = MANIFEST_FILE not in names and (META_PROPERTIES not in names or STATE_FILE in names)
         return is_part and all(_is_unfinished(files, path, one) for one in names)
-    return all(map(is_partition_file, names))
+    return all(map(is_kept_after_stop, names))
 
 
-def is_partition_file(name: str) -> bool:
-    """True for a file in a partition directory that recovery or an operator may need."""
-    is_needed = is_log_file(name) or name.endswith(REMOVED_SUFFIX) or name == metadata_progress.CUT_MARKER
-    return is_needed and not name.endswith((".deleted", ".cleaned"))
+def is_kept_after_stop(name: str) -> bool:
+    """True for the files of a log that the backup of a stopped broker has. Recovery or an operator may need them."""
+    return role_of(name) not in (None, FileRole.OBSOLETE)
 
 
 def _empty(files: BackupFiles, directory: str) -> None:

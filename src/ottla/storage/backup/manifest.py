@@ -10,13 +10,17 @@ import hashlib
 import json
 import re
 from collections.abc import Mapping
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ottla.storage.backup.files import MANIFEST_FILE, BackupError
 from ottla.storage.backup.state import CopyState, read_state
 from ottla.storage.fs.files import FileSystem
 
 VERSION: Final = 1
+_ADDED_FIELDS: Final[Mapping[str, object]] = {"is_online": False, "omitted": {}}
+"""What a manifest of release 0.7.0 lacks, with the values that stand in. That release ignores these fields."""
+_UNSAFE_PATH: Final = r"(?:^|/)\.{0,2}(?:/|$)|[\\:\0]"
+"""Matches a path that could lead out of the backup: one with an empty part, `.` or `..`, or with a drive."""
 
 
 class StoredFile(NamedTuple):
@@ -34,10 +38,19 @@ class BackupManifest(NamedTuple):
     """How many log directories it has. Several are in the subdirectories `0`, `1` and so on."""
     files: dict[str, StoredFile]
     """By relative path."""
+    is_online: bool
+    """True if the broker was running. No crash then explains an incomplete batch."""
+    omitted: dict[str, str]
+    """By relative path, why a file or directory of the broker is not in the backup."""
 
     @property
     def size_bytes(self) -> int:
         return sum(entry.size_bytes for entry in self.files.values())
+
+
+def directories_in(backup: str, manifest: BackupManifest) -> list[str]:
+    """Return the paths of a backup's log directories."""
+    return [f"{backup}/{prefix}".removesuffix("/") for prefix in prefixes(manifest.directories)]
 
 
 def prefixes(directories: int) -> list[str]:
@@ -65,14 +78,19 @@ def read_manifest(filesystem: FileSystem, backup: str) -> BackupManifest:
             raise ValueError("its checksum does not match")
         if fields["version"] != VERSION:
             raise BackupError(f"{path} has version {fields['version']} (expected {VERSION}); upgrade Ottla to read it")
-        entries = {name: StoredFile(*(one[key] for key in StoredFile._fields)) for name, one in fields["files"].items()}
-        manifest = BackupManifest(*(fields[key] for key in BackupManifest._fields))._replace(files=entries)
-        for name, entry in entries.items():
-            if re.search(r"(?:^|/)\.{0,2}(?:/|$)|[\\:\0]", name) or list(map(type, entry)) != [int, int, str]:
-                raise ValueError(f"its entry {name!r} is invalid")
+        fields = {**_ADDED_FIELDS, **fields}
+        fields["files"] = {name: _parse_entry(name, entry) for name, entry in fields["files"].items()}
+        fields["omitted"] = {name: str(reason) for name, reason in fields["omitted"].items()}
+        return BackupManifest(*(fields[key] for key in BackupManifest._fields))
     except (ValueError, TypeError, LookupError, AttributeError, RecursionError) as error:
         raise BackupError(f"{path} is corrupt ({error}); fetch it again, or use another backup") from error
-    return manifest
+
+
+def _parse_entry(name: str, fields: Mapping[str, Any]) -> StoredFile:
+    entry = StoredFile(*(fields[key] for key in StoredFile._fields))
+    if re.search(_UNSAFE_PATH, name) or list(map(type, entry)) != [int, int, str]:
+        raise ValueError(f"its entry {name!r} is invalid")
+    return entry
 
 
 def _checksum(fields: Mapping[str, object]) -> str:

@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Generator
 from contextlib import suppress
-from itertools import count
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 from ottla.clock import Clock
 from ottla.random_ids import random_uuid
-from ottla.storage.backup.cut import DirectoryCut, LogCut, LogFiles
 from ottla.storage.backup.files import BackupError, BackupFiles
-from ottla.storage.backup.responder import ANSWER_FILE, LOCK_FILE, PROTOCOL_VERSION, REQUEST_FILE
+from ottla.storage.backup.messages import (
+    ANSWER_FILE,
+    LOCK_FILE,
+    PROTOCOL_VERSION,
+    REQUEST_FILE,
+    Answer,
+    Cut,
+    Request,
+    Step,
+)
 from ottla.storage.fs.files import Lock
 from ottla.storage.logdir.directory import LOCK_FILE as BROKER_LOCK_FILE
 
@@ -27,10 +33,10 @@ _LOCK_ATTEMPTS: Final = 10
 """The broker takes the lock for a moment, to see whether an earlier command is dead."""
 
 
-def post(files: BackupFiles, path: str, text: str) -> None:
+def post(files: BackupFiles, path: str, data: bytes) -> None:
     """Replace a file in the broker's directory."""
     files.remove(f"{path}.tmp")
-    files.create_public(f"{path}.tmp", text.encode())
+    files.create_public(f"{path}.tmp", data)
     files.rename(f"{path}.tmp", path)
 
 
@@ -44,11 +50,11 @@ class HoldRequest:
         self._token = random_uuid().hex()
         self._lock: Lock | None = None
         self._run_id: str | None = None
-        self._steps = count(1)
+        self._progress = 0
         self._posted_at = 0.0
 
-    def begin(self) -> Pausing[tuple[dict[str, DirectoryCut], int]]:
-        """Make the broker hold its files. Returns the cut and its time."""
+    def begin(self) -> Pausing[Cut]:
+        """Make the broker hold its files, and return the cut."""
         with suppress(FileExistsError):
             self._files.create_public(f"{self._home}/{LOCK_FILE}", b"")
         for _ in range(_LOCK_ATTEMPTS):
@@ -58,21 +64,20 @@ class HoldRequest:
             yield _PAUSE_SECONDS
         else:
             raise BackupError(f"another backup of {self._home} is running; wait for it, or stop it")
-        answer = yield from self._ask("begin")
-        return {
-            key: DirectoryCut([log._replace(files=LogFiles(*log.files)) for log in map(LogCut._make, logs)], texts)
-            for key, (logs, texts) in answer["cut"].items()
-        }, answer["time_ms"]
+        answer = yield from self._ask(Step.BEGIN)
+        assert answer.cut is not None, "a hold that ends before the cut has an error"
+        return answer.cut
 
     def note_progress(self) -> None:
         """Keep the hold, and stop early if it has ended."""
         if self._clock.monotonic() - self._posted_at >= 1:
             self._take_answer()
-            self._post(f"copy {next(self._steps)}")
+            self._progress += 1
+            self._post(Step.COPY)
 
     def end(self) -> Pausing[None]:
         """End the hold, and check that it has lasted since the cut."""
-        yield from self._ask("end")
+        yield from self._ask(Step.END)
 
     def close(self) -> None:
         if self._lock is not None:
@@ -82,39 +87,47 @@ class HoldRequest:
             self._lock.release()
             self._lock = None
 
-    def _post(self, step: str) -> None:
-        post(self._files, f"{self._home}/{REQUEST_FILE}", f"{self._token} {step}")
+    def _post(self, step: Step) -> None:
+        post(self._files, f"{self._home}/{REQUEST_FILE}", Request(self._token, step, self._progress).encode())
         self._posted_at = self._clock.monotonic()
 
-    def _ask(self, step: str) -> Pausing[dict[str, Any]]:
+    def _ask(self, step: Step) -> Pausing[Answer]:
         self._post(step)
         for pauses in range(1, ANSWER_SECONDS * _PAUSES_PER_SECOND):
             yield _PAUSE_SECONDS
-            if (answer := self._take_answer()) is not None:
+            answer = self._take_answer()
+            is_repeated_cut = answer is not None and answer.cut is not None and step is not Step.BEGIN
+            if answer is not None and not is_repeated_cut:
                 return answer
-            if pauses % _PAUSES_PER_SECOND == 0 and (
-                lock := self._files.lock_shared(f"{self._home}/{BROKER_LOCK_FILE}")
-            ):
-                lock.release()
-                raise BackupError("the broker stopped during the backup; try again")
+            if pauses % _PAUSES_PER_SECOND == 0:
+                self._check_running()
         raise BackupError(
             f"the process that uses {self._home} has not answered for {ANSWER_SECONDS} s; if it is a broker that is "
             "starting, try again later, and if it is Kafka, a test broker or an earlier release, stop it first"
         )
 
-    def _take_answer(self) -> dict[str, Any] | None:
+    def _check_running(self) -> None:
+        lock = self._files.lock_shared(f"{self._home}/{BROKER_LOCK_FILE}")
+        if lock is not None:
+            lock.release()
+            raise BackupError("the broker stopped during the backup; try again")
+
+    def _take_answer(self) -> Answer | None:
+        """Return the answer to this command if there is one, and raise `BackupError` if it reports a failure."""
         try:
-            answer: dict[str, Any] = json.loads(self._files.read(f"{self._home}/{ANSWER_FILE}"))
+            answer = Answer.decode(self._files.read(f"{self._home}/{ANSWER_FILE}"))
         except (FileNotFoundError, ValueError):  # a power cut may have torn an earlier one
             return None
-        if answer.get("token") != self._token:
+        if answer.token != self._token:
             return None
-        self._files.remove(f"{self._home}/{ANSWER_FILE}")  # if that was a newer one, the next step gets it again
-        if answer["version"] != PROTOCOL_VERSION:
+        # The broker may have replaced the answer since it was read. It repeats a final answer at our next step, so
+        # removing it is safe.
+        self._files.remove(f"{self._home}/{ANSWER_FILE}")
+        if answer.version != PROTOCOL_VERSION:
             raise BackupError("the broker runs another release of Ottla; use the `ottla` command of that release")
-        if self._run_id not in (None, answer["run"]):
+        if self._run_id not in (None, answer.run_id):
             raise BackupError("the broker was restarted during the backup; try again")
-        if answer.get("error"):
-            raise BackupError(f"the broker abandoned the backup, because {answer['error']}; try again")
-        is_known, self._run_id = "cut" in answer and self._run_id is not None, answer["run"]
-        return None if is_known else answer
+        if answer.error:
+            raise BackupError(f"the broker abandoned the backup, because {answer.error}; try again")
+        self._run_id = answer.run_id
+        return answer

@@ -1,24 +1,25 @@
 """The broker's side of `ottla backup create`: holds the logs' files and reports the cut.
 
-The two talk through files in the log directory that has the metadata. The command keeps `LOCK_FILE` locked, and writes
-a token and a step into `REQUEST_FILE`:
+`messages.py` has what the two say. Each run of the command is a session, which passes through these states:
 
-| Step | The broker |
-| --- | --- |
-| `begin` | Begins the hold, waits for running renames, and answers with the cut |
-| `copy N` | Keeps the hold for as long as N keeps changing |
-| `end` | Ends the hold, and confirms that it has lasted |
+| State | Entered when | The hold | The answer |
+| --- | --- | --- | --- |
+| `SETTLING` | A new token asks to `begin` | Lasts | None, until running renames and recoveries have ended |
+| `COPYING` | The cut is taken | Lasts while the command's request keeps changing | The cut |
+| `OVER` | The hold has ended | Has ended | A confirmation after `end`, and otherwise an error |
 
-The hold also ends if the command dies, stands still, or makes the disk fill up. The answer is then an error.
+The hold ends early if the command dies or stands still, if the disk fills up, or if work cannot wait. A timer or other
+code can end it at any time, and the session follows in the next `_advance`. A session that begins with another step is
+`OVER` at once: its cut came from an earlier process.
 """
 
 from __future__ import annotations
 
-import json
 import logging
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from enum import Enum, auto
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -26,18 +27,22 @@ from ottla.clock import Clock, Timer, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Offload
 from ottla.random_ids import random_uuid
-from ottla.storage.backup.cut import Scans, directory_key, find_unsettled, plan_scan, take_cut
+from ottla.storage.backup.cut import Survey, directory_key, find_unsettled
+from ottla.storage.backup.messages import (
+    ANSWER_FILE,
+    FAILED_BACKUP_FILE,
+    LAST_BACKUP_FILE,
+    LOCK_FILE,
+    REQUEST_FILE,
+    Answer,
+    Cut,
+    Request,
+    Step,
+)
 from ottla.storage.backup.state import RETENTION_FILE, format_retention
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.storage.manager import LogManager
-
-LOCK_FILE: Final = ".ottla-backup-lock"
-REQUEST_FILE: Final = ".ottla-backup-request"
-ANSWER_FILE: Final = ".ottla-backup-answer"
-LAST_BACKUP_FILE: Final = ".ottla-last-backup"
-"""Empty. The command replaces it after a complete backup."""
-PROTOCOL_VERSION: Final = 1
 
 POLL_SECONDS = 1.0  # not `Final`: the simulation changes it
 HELD_POLL_SECONDS: Final = 0.05
@@ -54,6 +59,8 @@ class BackupStatus(NamedTuple):
 
     last_backup_ms: int
     """0 if there was none."""
+    last_failure_ms: int
+    """0 if there was none."""
     held_seconds: float
 
 
@@ -63,17 +70,34 @@ def spare_bytes(filesystem: FileSystem, path: str) -> float:
     return float("inf") if free_bytes < 0 else free_bytes - min(MIN_FREE_BYTES, total_bytes // _VOLUME_DIVISOR)
 
 
+class _State(Enum):
+    SETTLING = auto()
+    COPYING = auto()
+    OVER = auto()
+
+
 @dataclass
 class _Session:
     """One run of the command."""
 
-    token: str
+    request: Request
+    """The latest one."""
     began: float
     heard_at: float
-    step: str = ""
-    is_over: bool = False
-    answer: dict[str, object] | None = None
+    """When the request last changed."""
+    state: _State = _State.SETTLING
+    answer: Answer | None = None
     is_sent: bool = False
+
+
+@dataclass
+class _Look:
+    """What a thread has found on the disk."""
+
+    request: Request | None = None
+    """That of a living command."""
+    full_path: str | None = None
+    """A log directory whose volume is nearly full."""
 
 
 class BackupResponder:
@@ -100,20 +124,22 @@ class BackupResponder:
         self._timers = timers
         self._clock = clock
         self._run_id: str | None = None
-        """Tells the command that the cut and the confirmation come from the same process."""
         self._timer: Timer | None = None
         self._session: _Session | None = None
         self._is_busy = False
+        """True while a thread works for this class. There is one at a time."""
         self._is_stopped = False
-        self._request: list[str] = []
-        self._full_path: str | None = None
 
     def status(self) -> BackupStatus:
-        last_backup_ms = 0
+        held_seconds = 0.0
+        if self._session is not None and self._hold.is_active:
+            held_seconds = self._clock.monotonic() - self._session.began
+        return BackupStatus(self._time_of(LAST_BACKUP_FILE), self._time_of(FAILED_BACKUP_FILE), held_seconds)
+
+    def _time_of(self, name: str) -> int:
         with suppress(OSError):
-            last_backup_ms = self._filesystem.modified_ms(f"{self._home.path}/{LAST_BACKUP_FILE}")
-        began = self._session.began if self._session is not None and self._hold.is_active else None
-        return BackupStatus(last_backup_ms, 0 if began is None else self._clock.monotonic() - began)
+            return self._filesystem.modified_ms(f"{self._home.path}/{name}")
+        return 0
 
     def start(self) -> None:
         self._schedule(POLL_SECONDS)
@@ -131,7 +157,9 @@ class BackupResponder:
             self._hold.end(f"its command made no progress for {STALL_SECONDS} s")
         self._schedule(HELD_POLL_SECONDS if self._hold.is_active else POLL_SECONDS)
         if not self._is_busy:
-            self._submit(partial(self._look, is_deferring=bool(self._hold.deferred)), self._on_looked)
+            look = _Look()
+            work = partial(self._look, look, is_deferring=bool(self._hold.deferred))
+            self._submit(work, partial(self._on_looked, look))
 
     def _schedule(self, seconds: float) -> None:
         if self._timer is not None:
@@ -144,13 +172,13 @@ class BackupResponder:
             if not self._is_stopped:
                 then(error)
 
+        assert not self._is_busy
         self._is_busy = True
         self._offload.submit(work, done)
 
-    def _look(self, *, is_deferring: bool) -> None:
+    def _look(self, look: _Look, *, is_deferring: bool) -> None:
         """On a thread, read the request. That of a dead command is removed."""
         filesystem, home = self._filesystem, self._home.path
-        self._request, self._full_path = [], None
         if not filesystem.exists(f"{home}/{REQUEST_FILE}"):
             return
         if (lock := filesystem.lock(f"{home}/{LOCK_FILE}")) is not None:
@@ -160,77 +188,89 @@ class BackupResponder:
             finally:
                 lock.release()
             return
-        self._request = filesystem.read(f"{home}/{REQUEST_FILE}").decode("ascii", "replace").split(maxsplit=1)
-        paths = [directory.path for directory in self._manager.all_directories] if is_deferring else []
-        self._full_path = next((path for path in paths if spare_bytes(filesystem, path) < 0), None)
+        look.request = Request.decode(filesystem.read(f"{home}/{REQUEST_FILE}"))
+        if is_deferring:
+            paths = [directory.path for directory in self._manager.all_directories]
+            look.full_path = next((path for path in paths if spare_bytes(filesystem, path) < 0), None)
 
-    def _on_looked(self, error: BaseException | None) -> None:
+    def _on_looked(self, look: _Look, error: BaseException | None) -> None:
         if error is not None:  # repeated; the deadlines on both sides end the wait
             _log.debug("cannot look for a backup request: %s", error)
             return
-        token, step = [*self._request, "", ""][:2]
-        if self._session is not None and self._session.token != token:
+        request = look.request
+        if self._session is not None and (request is None or request.token != self._session.request.token):
             self._hold.end("its command has ended")
             self._session = None
-        if not token:
+        if request is None:
             return
-        now = self._clock.monotonic()
         if self._session is None:
-            self._session = _Session(token, now, now)
-            if step == "begin":
-                self._hold.begin()
-                self._schedule(HELD_POLL_SECONDS)
-            else:
-                self._finish(self._session, "the broker was restarted")
-        if self._session.step != step:
-            self._session.step, self._session.heard_at = step, now
-            self._session.is_sent &= not self._session.is_over  # the command may have missed the outcome
-        if self._full_path is not None:
-            self._hold.end(f"the volume of {self._full_path} is nearly full, and files wait for their deletion")
+            self._session = self._begin(request)
+        elif request != self._session.request:
+            self._note_step(self._session, request)
+        if look.full_path is not None:
+            self._hold.end(f"the volume of {look.full_path} is nearly full, and files wait for their deletion")
         self._advance(self._session)
 
+    def _begin(self, request: Request) -> _Session:
+        now = self._clock.monotonic()
+        session = _Session(request, began=now, heard_at=now)
+        if request.step is Step.BEGIN:
+            self._hold.begin()
+            self._schedule(HELD_POLL_SECONDS)
+        else:
+            self._finish(session, "the broker was restarted")
+        return session
+
+    def _note_step(self, session: _Session, request: Request) -> None:
+        session.request = request
+        session.heard_at = self._clock.monotonic()
+        if session.state is _State.OVER:  # the command may have removed the final answer unread
+            session.is_sent = False
+        elif request.step is Step.END:
+            self._hold.end(None if session.state is _State.COPYING else "its command has ended before the cut")
+
     def _advance(self, session: _Session) -> None:
-        if session.step == "end":
-            self._hold.end(None if session.answer is not None else "the broker was restarted")
-        if not self._hold.is_active and not session.is_over:
+        if session.state is not _State.OVER and not self._hold.is_active:
             self._finish(session, self._hold.failure)
-        elif session.answer is None:
+        assert self._hold.is_active == (session.state is not _State.OVER)
+        assert (session.answer is None) == (session.state is _State.SETTLING)
+        if session.answer is None:
             self._prepare_cut(session)
-        if session.answer is not None and not session.is_sent:
+        elif not session.is_sent:
             self._submit(partial(self._send, session.answer), partial(self._on_sent, session))
 
     def _prepare_cut(self, session: _Session) -> None:
         unsettled = find_unsettled(self._manager)
         if unsettled is None:
-            scans: Scans = {}
-            self._submit(plan_scan(self._manager, self._filesystem, scans), partial(self._cut, session, scans))
+            survey = Survey(self._manager, self._filesystem)
+            self._submit(survey.scan_all, partial(self._cut, session, survey))
         elif self._clock.monotonic() - session.began > SETTLE_SECONDS:
             self._hold.end(f"after {SETTLE_SECONDS} s, {unsettled}")
 
-    def _cut(self, session: _Session, scans: Scans, error: BaseException | None) -> None:
-        try:
-            if error is not None:
-                raise error
-            cut = take_cut(self._manager, self._filesystem, self._home, scans)
-        except OSError as failure:
-            self._hold.end(f"the broker cannot list its files: {failure}")
+    def _cut(self, session: _Session, survey: Survey, error: BaseException | None) -> None:
+        assert session.state is _State.SETTLING
+        if error is not None:
+            self._hold.end(f"the broker cannot list its files: {error}")
         else:
-            cut[directory_key(self._home)].texts[RETENTION_FILE] = format_retention(self._config)
-            self._answer(session, cut=cut, time_ms=self._clock.wall_ms())
+            cut = survey.take_cut(self._home, self._clock.wall_ms())
+            cut.directories[directory_key(self._home)].texts[RETENTION_FILE] = format_retention(self._config)
+            session.state = _State.COPYING
+            self._answer(session, cut=cut)
         self._advance(session)
 
     def _finish(self, session: _Session, error: str | None) -> None:
-        session.is_over = True
+        assert error is not None or session.state is _State.COPYING, "only a cut can be confirmed"
+        session.state = _State.OVER
         self._answer(session, error=error)
 
-    def _answer(self, session: _Session, **fields: object) -> None:
+    def _answer(self, session: _Session, *, cut: Cut | None = None, error: str | None = None) -> None:
         self._run_id = self._run_id or random_uuid().hex()
-        session.answer = {"version": PROTOCOL_VERSION, "token": session.token, "run": self._run_id, **fields}
+        session.answer = Answer(session.request.token, self._run_id, cut, error)
         session.is_sent = False
 
-    def _send(self, answer: dict[str, object]) -> None:
+    def _send(self, answer: Answer) -> None:
         """Runs on a thread."""
-        self._filesystem.replace(f"{self._home.path}/{ANSWER_FILE}", json.dumps(answer).encode(), durable=False)
+        self._filesystem.replace(f"{self._home.path}/{ANSWER_FILE}", answer.encode(), durable=False)
 
     def _on_sent(self, session: _Session, error: BaseException | None) -> None:
         if error is None:

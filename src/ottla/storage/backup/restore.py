@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
 
 from ottla.model import METADATA_PARTITION
+from ottla.storage.backup.damage import DamageCheck
 from ottla.storage.backup.files import (
     MANIFEST_FILE,
+    Advance,
     BackupError,
     BackupFiles,
+    check_stored,
     filling,
     is_inside,
     lock_directory,
@@ -19,12 +22,10 @@ from ottla.storage.backup.files import (
     sync_all,
     write_chunks,
 )
-from ottla.storage.backup.manifest import BackupManifest, StoredFile, prefixes
+from ottla.storage.backup.manifest import BackupManifest, StoredFile, directories_in, prefixes
 from ottla.storage.backup.state import STATE_FILE, CopyState, check_usable, write_state
 from ottla.storage.logdir.directory import BOOT_ID, CLUSTER_CACHE_MARKER, META_PROPERTIES
 from ottla.storage.tools.finding import Finding
-
-Advance = Callable[[int], None]
 
 
 class Damaged(BackupError):
@@ -41,17 +42,24 @@ def verify(
     manifest: BackupManifest,
     advance: Advance,
     targets: Mapping[str, str] | None = None,
-) -> None:
-    """Raise `Damaged` with every changed, missing and extra file. Until the first, those in `targets` are copied."""
+) -> list[Finding]:
+    """Raise `Damaged` with every changed, missing and extra file. Until the first, those in `targets` are copied.
+
+    Returns the records that were already corrupt or missing when the backup was created.
+    """
     directories = {name[:at] for name in manifest.files for at, letter in enumerate(name) if letter == "/"}
     extra = [name for name in _walk(files, backup, "", directories) if name not in manifest.files]
     findings = [Finding(f"{backup}/{name}", "is not in the manifest") for name in extra if name != MANIFEST_FILE]
+    damage = DamageCheck(files.read_only_view(), backup, manifest)
     for name, entry in manifest.files.items():
         target = None if findings or targets is None else targets.get(name)
         if problem := _check_file(files, f"{backup}/{name}", entry, target, advance):
             findings.append(Finding(f"{backup}/{name}", problem))
+        elif not findings:
+            damage.check_file(name)
     if findings:
         raise Damaged(backup, manifest, sorted(findings))
+    return damage.finish(manifest.omitted)
 
 
 def _walk(files: BackupFiles, backup: str, prefix: str, directories: set[str]) -> Iterator[str]:
@@ -74,7 +82,7 @@ def _check_file(files: BackupFiles, path: str, entry: StoredFile, target: str | 
             digest.update(chunk)
             advance(len(chunk))
     except OSError as error:
-        if target is not None:  # it may be the copy that failed
+        if error.filename != path:  # the copy has failed
             raise
         return f"cannot be read: {error.strerror}"
     return None if digest.hexdigest() == entry.sha256 else "has changed: its SHA-256 differs"
@@ -82,8 +90,8 @@ def _check_file(files: BackupFiles, path: str, entry: StoredFile, target: str | 
 
 def restore(
     files: BackupFiles, backup: str, manifest: BackupManifest, directories: Sequence[str], advance: Advance
-) -> None:
-    """Copy a backup into empty log directories, which a broker refuses until they are complete."""
+) -> list[Finding]:
+    """Copy a backup into empty log directories, which a broker refuses until they are complete. Returns as `verify`."""
     if len(directories) != manifest.directories:
         raise BackupError(
             f"{backup} has {manifest.directories} log directories, but {len(directories)} were given; "
@@ -94,22 +102,24 @@ def restore(
             raise BackupError(f"{path} is inside the backup or another log directory; choose another place")
     targets = _targets(manifest, directories)
     with filling(files, directories, CopyState.INCOMPLETE_RESTORE):
-        verify(files, backup, manifest, advance, targets)
+        damage = verify(files, backup, manifest, advance, targets)
+        check_stored(files, {path: manifest.files[name].size_bytes for name, path in targets.items()})
         _finish(files, manifest, targets, directories)
+    return damage
 
 
-def restore_in_place(files: BackupFiles, backup: str, manifest: BackupManifest, advance: Advance) -> list[str]:
-    """Turn a backup itself into log directories, and return their paths."""
-    directories = [f"{backup}/{prefix}".removesuffix("/") for prefix in prefixes(manifest.directories)]
+def restore_in_place(files: BackupFiles, backup: str, manifest: BackupManifest, advance: Advance) -> list[Finding]:
+    """Turn a backup itself into log directories. Returns as `verify`."""
+    directories = directories_in(backup, manifest)
     with ExitStack() as locks:
         for path in dict.fromkeys([backup, *filter(files.is_directory, directories)]):
             locks.callback(lock_directory(files, path).release)
-        verify(files, backup, manifest, advance)
+        damage = verify(files, backup, manifest, advance)
         _finish(files, manifest, _targets(manifest, directories), directories)
         files.remove(f"{backup}/{MANIFEST_FILE}")
         if backup not in directories:
             files.remove(f"{backup}/{STATE_FILE}")
-    return directories
+    return damage
 
 
 def adopt_snapshot(files: BackupFiles, directory: str) -> None:

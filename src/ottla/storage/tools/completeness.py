@@ -5,7 +5,7 @@ The remaining files can be perfectly valid, so they are compared with the checkp
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -31,8 +31,16 @@ class ExpectedLogs(NamedTuple):
     directory_ids: Collection[bytes] = ()
 
 
-def find_missing(filesystem: FileSystem, path: str, expected: ExpectedLogs | None) -> Iterator[Finding]:
-    """Yield the data that a log directory lacks. `expected` is None without metadata. Raises `OSError`."""
+def find_missing(
+    filesystem: FileSystem,
+    path: str,
+    expected: ExpectedLogs | None,
+    known_end: Callable[[str], int | None] | None = None,
+) -> Iterator[Finding]:
+    """Yield the data that a log directory lacks. `expected` is None without metadata. Raises `OSError`.
+
+    A caller that has just read the logs passes `known_end`, which replaces `end_of_log` and saves a second reading.
+    """
     directory = LocalLogDirectory(filesystem, path)
     directory.read_clean_shutdown()
     if not filesystem.exists(f"{path}/{META_PROPERTIES}") and filesystem.exists(f"{path}/{RECOVERY_POINTS}"):
@@ -47,7 +55,8 @@ def find_missing(filesystem: FileSystem, path: str, expected: ExpectedLogs | Non
     for partition in sorted(present):
         log_path = directory.partition_path(partition)
         yield from _missing_segments(filesystem, log_path, directory.was_clean, partition in contiguous)
-        yield from _missing_end(filesystem, log_path, recovery_points.get(partition, 0))
+        end = end_of_log(filesystem, log_path) if known_end is None else known_end(log_path)
+        yield from _missing_end(log_path, end, recovery_points.get(partition, 0))
 
 
 def _required(
@@ -92,7 +101,6 @@ def _missing_segments(filesystem: FileSystem, path: str, was_clean: bool, is_con
         yield Finding(f"{path}/{format_offset(offset)}{LOG_SUFFIX}", f"records from offset {offset} are missing")
 
 
-def _missing_end(filesystem: FileSystem, path: str, recovery_point: int) -> Iterator[Finding]:
-    end = end_of_log(filesystem, path)
+def _missing_end(path: str, end: int | None, recovery_point: int) -> Iterator[Finding]:
     if end is not None and end < recovery_point:
         yield Finding(path, f"records are missing: the log ends at offset {end} (expected at least {recovery_point})")
