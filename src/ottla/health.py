@@ -36,7 +36,8 @@ class ProblemKind(StrEnum):
     OPEN = "open"
     """Outage: a partition cannot be opened."""
     READ = "read"
-    """Outage: a partition cannot be read."""
+    """Outage: a partition cannot be read. In a cluster, a warning: old records that a consumer requested cannot be
+    downloaded, for example because their object was archived. Ends a minute after the last attempt."""
     DISK_READ = "disk-read"
     """Warning: a read failed while a response was being sent. Ends five minutes later, unless it recurs."""
     FLUSH = "flush"

@@ -10,13 +10,16 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections import deque
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Sequence
 from time import perf_counter
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from ottla.cluster.database import Connection, Database
 from ottla.cluster.errors import CorruptData, DatabaseError, DatabaseFull, MissingObject, StoreError, StoreFull
 from ottla.cluster.store import Store, StoredObject
+from ottla.cluster.transfers import Lane
+
+T = TypeVar("T")
 
 DATABASE_STORE: Final = "database"
 """The value of `ottla.cluster.store` that selects this store."""
@@ -70,16 +73,20 @@ class DatabaseStore(Store):
         """Sessions with the keys of their locks. The last is used first, so that an idle broker opens only one."""
         self._turns = asyncio.Semaphore(CONNECTIONS)
 
-    async def probe(self, key: str, size_bytes: int, seconds: float) -> None:
-        await self.within(self._run("transfer", "select $1::bytea", bytes(size_bytes)), seconds)
+    async def within(self, request: Awaitable[T], seconds: float | None) -> T:
+        """The sessions have their own limit, and can see whether a statement makes progress."""
+        return await request
 
-    async def put(self, key: str, data: bytes | AsyncIterator[bytes]) -> None:
+    async def probe(self, key: str, size_bytes: int, seconds: float) -> None:
+        await self._run("transfer", "select $1::bytea", bytes(size_bytes))
+
+    async def put(self, key: str, data: bytes | AsyncIterator[bytes], *, is_awaited: bool = False) -> None:
         started_at = perf_counter()
-        await self._write(key, data)
+        await self._write(key, data, self._awaited_uploads if is_awaited else self._other_uploads)
         self.on_upload(perf_counter() - started_at)
 
     async def replace(self, key: str, data: bytes) -> None:
-        await self._write(key, data)
+        await self._write(key, data, self._other_uploads)
 
     async def put_if_absent(self, key: str, data: bytes) -> None:
         assert len(data) <= CHUNK_BYTES
@@ -100,7 +107,9 @@ class DatabaseStore(Store):
             return memoryview(b"")
         self.requests["get"] += 1
         end, step = position + size_bytes, READ_CHUNKS * CHUNK_BYTES
-        data = b"".join([await self._read(key, start, min(start + step, end)) for start in range(position, end, step)])
+        async with self.downloads.turn(size_bytes):
+            parts = [await self._read(key, start, min(start + step, end)) for start in range(position, end, step)]
+        data = b"".join(parts)
         if len(data) != size_bytes:
             raise CorruptData(f"{self.name}/{key} has {await self._size(key)} bytes (expected {end})")
         return memoryview(data)
@@ -118,18 +127,20 @@ class DatabaseStore(Store):
             while len(await self._run("delete", _DELETE, keys[start : start + DELETE_KEYS])) == DELETE_CHUNKS:
                 pass
 
-    async def _write(self, key: str, data: bytes | AsyncIterator[bytes]) -> None:
+    async def _write(self, key: str, data: bytes | AsyncIterator[bytes], lane: Lane) -> None:
         """Any statement may safely arrive again or late, because a repeated upload has the same content."""
         self.requests["put"] += 1
         number, rest = 0, memoryview(data if isinstance(data, bytes) else b"")
         while True:
             while len(rest) > CHUNK_BYTES:
-                await self._run("put", _PUT, key, number, rest[:CHUNK_BYTES])
+                async with lane.turn(CHUNK_BYTES):
+                    await self._run("put", _PUT, key, number, rest[:CHUNK_BYTES])
                 number, rest = number + 1, rest[CHUNK_BYTES:]
             if isinstance(data, bytes) or (part := await anext(data, None)) is None:
                 break
             rest = memoryview(b"".join((rest, part)))
-        ((earlier_chunks,),) = await self._run("put", _PUT_LAST, key, number, rest)
+        async with lane.turn(len(rest)):
+            ((earlier_chunks,),) = await self._run("put", _PUT_LAST, key, number, rest)
         if earlier_chunks != number:  # the promotion of an asynchronous standby took some back
             self.failure_count += 1
             raise StoreError(f"{self.name}/{key} lost {number - earlier_chunks} chunk(s) during its upload")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import logging
+from contextlib import suppress
 from typing import Final, NamedTuple
 from uuid import UUID, uuid4
 
@@ -23,6 +24,8 @@ from ottla.model import format_uuid
 from ottla.random_ids import random_uuid
 
 MARKER_KEY: Final = "ottla-cluster.json"
+CLAIM_KEY: Final = "ottla-owner.json"
+"""See `store_owner.py`."""
 
 _log = logging.getLogger(__name__)
 
@@ -47,7 +50,12 @@ class Services(NamedTuple):
 
 
 async def open_services(
-    database_url: str, store_url: str, *, cluster_id: str | None = None, create_as: str | None = ACTIVE
+    database_url: str,
+    store_url: str,
+    *,
+    cluster_id: str | None = None,
+    create_as: str | None = ACTIVE,
+    lease_ms: int = 0,
 ) -> Services:
     """Connect to a cluster and migrate its tables. The caller checks its `state` and finally calls `database.close`.
 
@@ -56,13 +64,16 @@ async def open_services(
         store_url: The value of `ottla.cluster.store`.
         cluster_id: The id that the cluster must have; by default any, and a random one for a new cluster.
         create_as: The state in which to create a missing cluster. With None it must exist.
+        lease_ms: A broker's `ottla.cluster.lease.ms`, from which its time limits follow.
 
     Raises:
         ClusterError: A service is unusable, belongs to another cluster or has a newer format, or the URLs of a new
             cluster are ambiguous.
     """
-    database = Database(database_url, format_version(is_in_database=store_url == DATABASE_STORE))
+    database = Database(database_url, format_version(is_in_database=store_url == DATABASE_STORE), lease_ms)
     store = open_store(database, store_url)
+    if lease_ms and isinstance(store, ObjectStore):
+        store.follow_lease(database.stretch)
     session, ambiguities = database.session(), _describe_ambiguities(database, store)
     try:
         await database.find_primary()
@@ -115,6 +126,31 @@ async def check_marker(services: Services) -> None:
         raise StoreError(f"{services.store.name} has lost this cluster's {MARKER_KEY}; was it emptied or replaced?")
 
 
+async def restore_marker(services: Services, session: DatabaseSession) -> bool:
+    """Write the marker again if it is missing from a store that is the cluster's. Returns whether the store has one.
+
+    The marker is the oldest object, so a lifecycle rule expires it first. The store's claim then still proves whose
+    store this is, because its writer is a random id that only this cluster's database has. Raises `ServiceError`.
+    """
+    store, writer = services.store, None
+    if await _read_marker(store) is not None:
+        return True
+    with suppress(MissingObject, ValueError, KeyError, TypeError):
+        writer = str(json.loads(await store.get(CLAIM_KEY))["writer"])
+    if writer is None:
+        return False
+    async with session.use() as connection:
+        if not await connection.fetchval("select true from claim where writer = $1", writer):
+            return False
+    await store.put_if_absent(MARKER_KEY, _marker(services))
+    _log.warning(
+        "%s had lost %s, which was written again. Remove any lifecycle rule that expires current objects, because it "
+        "also deletes records, and run `ottla cluster check`",
+        *(store.name, MARKER_KEY),
+    )
+    return True
+
+
 def _describe_ambiguities(database: Database, store: Store) -> str:
     found = [f"ottla.cluster.database is ambiguous: {one}" for one in database.url.ambiguities]
     if store.ambiguity:
@@ -140,12 +176,13 @@ async def _find(session: DatabaseSession, database: Database, store: Store) -> S
     async with session.use() as connection:
         services = await _read_cluster(connection, database, store)
     if marker is None and services is not None and services.state != CREATING:
-        marker = await _read_marker(store)
-        if marker is None:
+        if not await restore_marker(services, session):
             raise ClusterError(
                 f"{store.name} is not the store of cluster {services.cluster_id}: it has no {MARKER_KEY}; check "
-                "ottla.cluster.store"
+                f"ottla.cluster.store or, if a lifecycle rule expired that object, put it back with the content "
+                f"{_marker(services).decode()}"
             )
+        marker = await _read_marker(store)
     if marker is not None and (services is None or marker != _marker(services)):
         raise _foreign_store(database, store)
     return services
@@ -223,7 +260,7 @@ def _require_marker(services: Services) -> None:
 
 async def _read_marker(store: Store) -> bytes | None:
     try:
-        return await store.get(MARKER_KEY)
+        return (await store.get(MARKER_KEY)).strip()  # one that was put back by hand may end with a newline
     except MissingObject:
         return None
 

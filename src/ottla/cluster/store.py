@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import random
 import re
 import socket
 from abc import ABC, abstractmethod
@@ -11,15 +12,17 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from time import perf_counter
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, Literal, NamedTuple, TypeVar
 from urllib.parse import parse_qsl, unquote
 
 from obstore.exceptions import AlreadyExistsError, BaseError
 from obstore.store import LocalStore, S3Store
 
 from ottla.cluster.errors import ClusterError, CorruptData, MissingObject, StoreError
+from ottla.cluster.transfers import MAX_LIMIT_SECONDS, Lane, Patience
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.waits import OutsideWait, Waits
 
@@ -27,6 +30,13 @@ T = TypeVar("T")
 
 PART_BYTES: Final = 8 << 20
 """The part size of multipart uploads."""
+CONCURRENT_PARTS: Final = 2
+REQUEST_SECONDS: Final = 20.0
+"""The limit of a request to a bucket. A broker's transfers get longer if the link is slow."""
+KEY_WRITE_SECONDS: Final = 1.0
+"""Cloudflare R2 refuses a write that follows another to the same key within this time."""
+KEY_WRITE_ATTEMPTS: Final = 20
+"""Each starting broker writes a claim, so about this many can start at once."""
 
 _S3_URL: Final = r"(?P<name>s3://(?P<bucket>[A-Za-z0-9._-]+)(?P<prefix>/[^?#@\s]*)?)(?:\?(?P<query>[^#@]*))?"
 _ENDPOINT: Final = r"https?://(?:\[[0-9a-fA-F:]+\]|[A-Za-z0-9._-]+)(?::(?P<port>[0-9]{1,5}))?(?:/[A-Za-z0-9._/-]*)?"
@@ -47,12 +57,19 @@ _REASONS: Final = {
     "TimedOut": "timed out",
 }
 """Fragments of obstore's messages. These are never shown whole, because S3 echoes keys and tokens in its errors."""
+_NO_TIMEOUT: Final = timedelta(days=1)
+"""obstore has one limit for all requests, whatever their size."""
 _BEYOND_END: Final = re.compile(r"status code: 416|InvalidRange|StartTooLarge|NotPartial")
+_TOO_FREQUENT: Final = re.compile(r"status code: 429")
 
 
 class StoredObject(NamedTuple):
     key: str
     size_bytes: int
+
+
+class _TooFrequent(StoreError):
+    """The store asks for fewer requests."""
 
 
 class Store(ABC):
@@ -71,24 +88,35 @@ class Store(ABC):
         self.requests: Counter[str] = Counter()
         """The number of operations so far: `put`, `get`, `list` and `delete`."""
         self.failure_count = 0
+        self.downloads = Lane()
+        self._awaited_uploads = Lane()
+        self._other_uploads = Lane()
         self.waits = Waits()
         """A broker replaces this with its own."""
 
+    @property
+    def is_slow(self) -> bool:
+        """Whether a transfer has been running for some seconds."""
+        return any(lane.is_slow for lane in self._lanes)
+
+    @property
+    def _lanes(self) -> tuple[Lane, ...]:
+        return self.downloads, self._awaited_uploads, self._other_uploads
+
+    @abstractmethod
     async def within(self, request: Awaitable[T], seconds: float | None) -> T:
-        """Raise `StoreError` if a request takes longer than this."""
-        try:
-            async with asyncio.timeout(seconds):
-                return await request
-        except TimeoutError:
-            raise StoreError(f"{self.name} did not respond within {seconds:g} s") from None
+        """Raise `StoreError` if a small request shows no progress for this long."""
 
     @abstractmethod
     async def probe(self, key: str, size_bytes: int, seconds: float) -> None:
         """Send this much and receive it back, within `seconds` for each request. No other process may use the key."""
 
     @abstractmethod
-    async def put(self, key: str, data: bytes | AsyncIterator[bytes]) -> None:
-        """Store an object durably. An iterator is uploaded in parts, which bounds memory."""
+    async def put(self, key: str, data: bytes | AsyncIterator[bytes], *, is_awaited: bool = False) -> None:
+        """Store an object durably. An iterator is uploaded in parts, which bounds memory.
+
+        An upload that `is_awaited` by clients does not queue behind those of background work.
+        """
 
     @abstractmethod
     async def replace(self, key: str, data: bytes) -> None:
@@ -100,7 +128,7 @@ class Store(ABC):
 
     @abstractmethod
     async def get(self, key: str) -> bytes:
-        """Return a whole object. Raises `MissingObject`."""
+        """Return a whole small object. Raises `MissingObject`."""
 
     @abstractmethod
     async def get_range(self, key: str, position: int, size_bytes: int) -> memoryview:
@@ -123,12 +151,14 @@ class ObjectStore(Store):
         self._marker: tuple[Path, bytes] | None = None
         self._folder: Path | None = None
         self._store: LocalStore | S3Store
+        self._request_seconds: float | None = REQUEST_SECONDS
         if url.startswith("file:///"):
             super().__init__(url, f"{url} on {socket.gethostname()}")
             self._folder = Path(unquote(url.removeprefix("file://")))
             if not self._folder.is_dir():  # not created here: a share that is not mounted must be noticed
                 raise ClusterError(f"ottla.cluster.store: the folder {str(self._folder)!r} does not exist")
             self._store = LocalStore(self._folder)
+            self._request_seconds = None  # a call that hangs would keep its thread, and a retry would take another
         elif match := re.fullmatch(_S3_URL, url):
             options = dict(parse_qsl(match["query"] or ""))
             super().__init__(match["name"], f"{match['name']} at {_endpoint(options) or 'AWS'}")
@@ -140,6 +170,25 @@ class ObjectStore(Store):
                 "ottla.cluster.store is not a valid URL; expected database, file:///PATH, or s3://BUCKET/PREFIX with "
                 "credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
             )
+        limit_seconds = MAX_LIMIT_SECONDS if self._folder is None else None
+        self._patience = {lane: Patience(limit_seconds) for lane in self._lanes}
+
+    def follow_lease(self, stretch: float) -> None:
+        """Use a broker's limits. It repeats a transfer that times out, whereas a command fails, and so waits longer."""
+        if self._request_seconds is not None:
+            self._request_seconds = REQUEST_SECONDS * stretch
+            for patience in self._patience.values():
+                patience.min_seconds = self._request_seconds
+
+    async def within(self, request: Awaitable[T], seconds: float | None) -> T:
+        try:
+            async with asyncio.timeout(seconds):
+                return await request
+        except TimeoutError:
+            self.failure_count += 1
+            for patience in self._patience.values():
+                patience.note_outage()
+            raise StoreError(f"{self.name} did not respond within {seconds:g} s") from None
 
     def require_marker(self, key: str, content: bytes) -> None:
         """Fail a folder's requests while it lacks this object: a bare mount point accepts files and then hides them."""
@@ -147,39 +196,47 @@ class ObjectStore(Store):
             self._marker = self._folder / key, content
 
     async def probe(self, key: str, size_bytes: int, seconds: float) -> None:
-        await self.within(self.replace(key, bytes(size_bytes)), seconds)
-        with suppress(MissingObject):
-            await self.within(self.get(key), seconds)
-        with suppress(StoreError):  # no client waits for deletions
-            await self.within(self.delete([key]), seconds)
+        async def send() -> None:
+            async with self._request("put", key):
+                await self._write(key, bytes(size_bytes))
 
-    async def put(self, key: str, data: bytes | AsyncIterator[bytes]) -> None:
+        await self.within(send(), seconds)
+        with suppress(MissingObject):
+            await self.within(self._read(key), seconds)
+        with suppress(StoreError, TimeoutError):  # no client waits for deletions
+            async with asyncio.timeout(seconds):
+                await self.delete([key])
+
+    async def put(self, key: str, data: bytes | AsyncIterator[bytes], *, is_awaited: bool = False) -> None:
         started_at = perf_counter()
-        async with self._request("put", key):
-            is_stream = not isinstance(data, bytes)
-            await self._store.put_async(key, data, use_multipart=is_stream, chunk_size=PART_BYTES, max_concurrency=2)
+        lane = self._awaited_uploads if is_awaited else self._other_uploads
+        size_bytes = len(data) if isinstance(data, bytes) else CONCURRENT_PARTS * PART_BYTES
+        async with self._request("put", key) as wait, self._transfer(lane, size_bytes) as advance:
+            wait.note_progress()
+            source = data if isinstance(data, bytes) else _noting_progress(data, advance)
+            await self._store.put_async(
+                key, source, use_multipart=source is not data, chunk_size=PART_BYTES, max_concurrency=CONCURRENT_PARTS
+            )
             await self._sync(key)
         self.on_upload(perf_counter() - started_at)
 
     async def replace(self, key: str, data: bytes) -> None:
-        async with self._request("put", key):
-            await self._store.put_async(key, data)
-            await self._sync(key)
+        await self._change("put", key, partial(self._write, key, data))
 
     async def put_if_absent(self, key: str, data: bytes) -> None:
-        async with self._request("put", key):
+        async def create() -> None:
             with suppress(AlreadyExistsError):
-                await self._store.put_async(key, data, mode="create")
-                await self._sync(key)
+                await self._write(key, data, "create")
+
+        await self._change("put", key, create)
 
     async def get(self, key: str) -> bytes:
-        async with self._request("get", key):
-            return bytes(await (await self._store.get_async(key)).bytes_async())
+        return await self.within(self._read(key), self._request_seconds)
 
     async def get_range(self, key: str, position: int, size_bytes: int) -> memoryview:
         if not size_bytes:
             return memoryview(b"")
-        async with self._request("get", key):
+        async with self._request("get", key), self._transfer(self.downloads, size_bytes):
             data = memoryview(await self._store.get_range_async(key, start=position, length=size_bytes))
         if len(data) != size_bytes:
             raise CorruptData(f"{self.name}/{key} has {position + len(data)} bytes (expected {position + size_bytes})")
@@ -187,7 +244,8 @@ class ObjectStore(Store):
 
     async def list(self, prefix: str) -> AsyncIterator[Sequence[StoredObject]]:
         async with self._request("list", prefix) as wait:
-            async for page in self._store.list(prefix, chunk_size=1000):
+            pages = aiter(self._store.list(prefix, chunk_size=1000))
+            while page := await self.within(anext(pages, None), self._request_seconds):
                 wait.note_progress()
                 yield [StoredObject(found["path"], found["size"]) for found in page]
 
@@ -195,8 +253,33 @@ class ObjectStore(Store):
         # A folder stops at the first missing file.
         for batch in [keys] if self._folder is None and keys else [[key] for key in keys]:
             with suppress(MissingObject):
-                async with self._request("delete", batch[0]):
-                    await self._store.delete_async(batch)
+                await self._change("delete", batch[0], partial(self._store.delete_async, batch))
+
+    async def _change(self, operation: str, key: str, request: Callable[[], Awaitable[object]]) -> None:
+        """Make a small change. Other brokers may write the same key, so wait for a turn if the store says so."""
+
+        async def attempt() -> None:
+            async with self._request(operation, key):
+                await request()
+
+        for _ in range(KEY_WRITE_ATTEMPTS - 1):
+            with suppress(_TooFrequent):
+                return await self.within(attempt(), self._request_seconds)
+            await asyncio.sleep(KEY_WRITE_SECONDS * (1 + random.random()))
+        await self.within(attempt(), self._request_seconds)
+
+    async def _write(self, key: str, data: bytes, mode: Literal["create", "overwrite"] = "overwrite") -> None:
+        await self._store.put_async(key, data, mode=mode)
+        await self._sync(key)
+
+    async def _read(self, key: str) -> bytes:
+        async with self._request("get", key):
+            return bytes(await (await self._store.get_async(key)).bytes_async())
+
+    @asynccontextmanager
+    async def _transfer(self, lane: Lane, size_bytes: int) -> AsyncIterator[Callable[[], None]]:
+        async with lane.turn(size_bytes), self._patience[lane].limit(size_bytes) as advance:
+            yield advance
 
     async def _sync(self, key: str) -> None:
         if self._folder is not None:  # obstore does not sync the files that it writes
@@ -225,10 +308,22 @@ class ObjectStore(Store):
             if operation == "get" and _BEYOND_END.search(text):
                 raise CorruptData(f"{self.name}/{key} is empty or truncated") from None
             self.failure_count += 1
-            reason = _describe(text) if self._folder is None else text.partition("\n")[0]
-            raise StoreError(f"cannot {operation} objects in {self.name}: {reason}") from None
+            if isinstance(error, TimeoutError):
+                reason = "timed out"
+            else:
+                reason = _describe(text) if self._folder is None else text.partition("\n")[0]
+            kind = _TooFrequent if _TOO_FREQUENT.search(text) else StoreError
+            raise kind(f"cannot {operation} objects in {self.name}: {reason}") from None
         finally:
             wait.end()
+
+
+async def _noting_progress(parts: AsyncIterator[bytes], advance: Callable[[], None]) -> AsyncIterator[bytes]:
+    """obstore asks for more only while fewer than `CONCURRENT_PARTS` are on their way."""
+    async for part in parts:
+        advance()
+        yield part
+    advance()
 
 
 def _open_bucket(bucket: str, prefix: str, options: dict[str, Any]) -> S3Store:
@@ -246,7 +341,7 @@ def _open_bucket(bucket: str, prefix: str, options: dict[str, Any]) -> S3Store:
         return S3Store(
             bucket,
             prefix=prefix.strip("/") or None,
-            client_options={"allow_http": endpoint.startswith("http://"), "timeout": timedelta(seconds=20)},
+            client_options={"allow_http": endpoint.startswith("http://"), "timeout": _NO_TIMEOUT},
             retry_config={"max_retries": 2, "retry_timeout": timedelta(seconds=5)},  # callers retry for longer
             **options,
         )
@@ -272,7 +367,7 @@ def _describe(message: str) -> str:
 
 def _check_marker(path: Path, content: bytes) -> None:
     with suppress(FileNotFoundError):
-        if path.read_bytes() == content:
+        if path.read_bytes().strip() == content:
             return
     raise OSError(f"the folder lacks this cluster's {path.name}; is the share mounted?")
 

@@ -15,12 +15,11 @@ from ottla.cluster.database import Connection, Database, DatabaseSession
 from ottla.cluster.database_store import DatabaseStore
 from ottla.cluster.errors import ClusterError, DatabaseError, MissingObject, NotOwner, ServiceError
 from ottla.cluster.failover import find_missing_standby
-from ottla.cluster.services import Services, check_marker
+from ottla.cluster.services import CLAIM_KEY, Services, check_marker
 
-CLAIM_KEY: Final = "ottla-owner.json"
 CLAIM_VERSION: Final = 1
 QUERY_SECONDS: Final = 3.0
-"""A broker makes these queries on the connection that renews its lease."""
+"""Without progress, and for the default lease."""
 
 
 class Origin(NamedTuple):

@@ -63,6 +63,7 @@ class ClusterEngine:
                 config.text("ottla.cluster.database") or "",
                 config.text("ottla.cluster.store") or "",
                 cluster_id=config.text("ottla.cluster.id"),
+                lease_ms=config.integer("ottla.cluster.lease.ms"),
             )
             self._cleanup.callback(services.database.close)
             services.database.waits = services.store.waits = self.health.waits

@@ -3,12 +3,13 @@
 import asyncio
 import errno
 from concurrent.futures import Future
+from unittest.mock import AsyncMock
 
 import pytest
 
 from ottla.cli.commands.ready import why_not_ready
 from ottla.cluster.control.monitor import Monitor
-from ottla.cluster.errors import ClusterError, StoreError
+from ottla.cluster.errors import ClusterError, DatabaseError, StoreError
 from ottla.cluster.store import ObjectStore
 from ottla.cluster.tools.removal import remove_broker
 from ottla.model import TopicPartition
@@ -61,6 +62,33 @@ async def test_a_broker_with_a_full_cache_disk_stays_out(nodes):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(faulty.control._monitor, "_probe_cache", full)
         await gives_up_and_returns(nodes, faulty, healthy, "No space left", patch.undo)
+
+
+@clustered
+async def test_failed_tests_move_nothing_while_a_slow_one_may_still_pass(nodes, database_store, monkeypatch):
+    unlucky, _ = await nodes.start_all(2)
+    monitor, lease_id, slow_test = unlucky.control._monitor, unlucky.lease.incarnation_id, asyncio.Future()
+    results = ["refused", "refused"]
+
+    async def test_store():
+        return results.pop() if results else await slow_test
+
+    await until(lambda: monitor._has_successor)
+    monkeypatch.setattr(monitor, "_store_fault", test_store)
+    await until(lambda: not results and monitor._is_outdone())
+    await monitor.report()
+    await monitor.report()
+    assert unlucky.lease.incarnation_id == lease_id
+    slow_test.set_result("refused")
+    await until(lambda: not unlucky.control.is_member)
+
+
+@clustered
+async def test_the_only_broker_returns_although_its_large_probes_fail(nodes, database_store, monkeypatch):
+    node = await nodes.start(1)
+    monkeypatch.setattr(node.control._services.store, "probe", AsyncMock(side_effect=DatabaseError("too slow")))
+    node.control.on_storage_failure("an upload failed")
+    await until(lambda: node.control.is_member)
 
 
 @clustered
@@ -119,7 +147,7 @@ def test_a_probe_of_the_cache_never_swallows_a_cancellation(turns):
         finished.set_result(None)
         asyncio.get_running_loop().run_in_executor = lambda *_: asyncio.wrap_future(finished)
         monitor = Monitor.__new__(Monitor)
-        monitor._probe_cache = None
+        monitor._probe_cache, monitor._stretch = None, 1
         probing = asyncio.create_task(monitor._cache_fault())
         for _ in range(turns):
             await asyncio.sleep(0)

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from aiokafka import AIOKafkaProducer
@@ -12,15 +13,11 @@ from ottla.cluster.database import AWAITED_SECONDS
 from ottla.cluster.database_store import DatabaseStore
 from ottla.cluster.errors import StoreError
 from ottla.cluster.tools.health import read_health
-from ottla.errors import NotLeaderOrFollower
 from ottla.health import ProblemKind
 from ottla.model import TopicPartition
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
 from tests.cluster.control.harness import LARGE, clustered, until_reported
 from tests.cluster.proxy import Proxy
-from tests.support.batches import batch
 from tests.support.polling import until
-from tests.support.wire import produce_request
 
 STORE = "ottla.cluster.store"
 
@@ -30,45 +27,6 @@ def hangs(node, seconds=AWAITED_SECONDS):
     for _ in range(seconds + 1):
         node.broker.health.waits.tick()
     return "; ".join(one.message for one in node.broker.health.problems() if one.kind == ProblemKind.HANG)
-
-
-@clustered
-async def test_clients_are_sent_away_when_the_lease_lapses(nodes, database_store, monkeypatch):
-    monkeypatch.setattr("ottla.cluster.control.plane.GRACE_SECONDS", 0)
-    node = await nodes.start(1)
-    await node.wire.create("t")
-    await node.wire.append("t", b"first")
-    request, pending, lease_id = produce_request({"t": {0: batch(b"v")}}), node.wire.peer, node.lease.incarnation_id
-    request.timeout_ms = 600_000
-    node.proxy.requests.clear()
-    pending.send(request, 12)
-    await until(lambda: node.broker.partition("t", 0).offsets().log_end_offset == 2)
-
-    node.control.on_renewed(0)
-    assert await pending.is_ended()
-    monkeypatch.setattr("ottla.dialects.kafka.cluster_gate.MAX_PRODUCE_WAIT_SECONDS", 600)
-    response = await (await node.wire.connect()).request(request, 12)
-    assert response.responses[0].partition_responses[0].error_code == NotLeaderOrFollower.code
-
-    node.proxy.restore()
-    node.control.on_renewed(time.monotonic() + 60)
-    response = await (await node.wire.connect()).request(request, 12)
-    assert response.responses[0].partition_responses[0].base_offset == 2
-    assert node.lease.incarnation_id == lease_id, "an outage of the database moved the partitions"
-
-
-@clustered
-async def test_a_broker_that_has_given_up_its_partitions_sends_its_clients_away_too(nodes, database_store, monkeypatch):
-    """librdkafka would go on asking it for a producer id, which it may be unable to allocate."""
-    monkeypatch.setattr("ottla.cluster.control.plane.GRACE_SECONDS", 0)
-    node = await nodes.start(1)
-    monkeypatch.setattr(node.control._monitor, "wait_until_fit", asyncio.Future)
-    node.control.on_storage_failure("an upload failed")
-    await until(lambda: node.control._keeper._lease_id is None)
-    node.control.on_renewed(0)
-    assert await node.wire.peer.is_ended()
-    with pytest.raises((EOFError, ConnectionError)):
-        await (await node.wire.connect()).request(InitProducerIdRequest(transactional_id=None), 4)
 
 
 @clustered
@@ -108,9 +66,9 @@ async def test_a_write_that_hangs_is_an_outage_although_the_probes_pass(nodes, d
     node, released, put = await nodes.start(1), asyncio.Event(), DatabaseStore.put
     await node.wire.create("t")
 
-    async def hang(*arguments):
+    async def hang(*arguments, **options):
         await released.wait()
-        await put(*arguments)
+        await put(*arguments, **options)
 
     monkeypatch.setattr(DatabaseStore, "put", hang)
     writing = asyncio.create_task(node.wire.append("t", LARGE))
@@ -124,24 +82,36 @@ async def test_a_write_that_hangs_is_an_outage_although_the_probes_pass(nodes, d
 
 
 @clustered
-async def test_downloads_that_keep_failing_are_an_outage_until_nobody_retries(nodes, database_store, monkeypatch):
-    async def refuse(*_):
-        raise StoreError("refused")
+async def test_an_archived_object_is_a_problem_of_its_partition_and_causes_few_probes(
+    nodes, database_store, frequent_checks, monkeypatch
+):
+    async def refuse(store, *_):
+        store.failure_count += 1
+        raise StoreError("the server responded with InvalidObjectState")
 
     node = await nodes.start(1)
     await node.wire.create("t")
     await node.wire.append("t", b"old")
-    led = node.control.leadership.log.led(TopicPartition("t", 0))
+    led, monitor = node.control.leadership.log.led(TopicPartition("t", 0)), node.control._monitor
     led.log.roll()
     await until(lambda: led.sealed_end == 1)
     led.evict(1)
-    monkeypatch.setattr(DatabaseStore, "get_range", refuse)
-    assert (await node.wire.fetch("t", 0, max_wait_ms=60_000)).error_code
-    assert "a download of old records has not finished" in hangs(node)
-
-    monkeypatch.setattr("ottla.cluster.repeated_wait.RETRY_SECONDS", 0)
-    await node.wire.fetch("t", 0, max_wait_ms=60_000)
-    await until(lambda: not node.server.readiness_problems())
+    store, probe = node.control._services.store, AsyncMock()
+    with monkeypatch.context() as patch:
+        patch.setattr(DatabaseStore, "get_range", refuse)
+        patch.setattr(store, "probe", probe)
+        assert (await node.wire.fetch("t", 0, max_wait_ms=60_000)).error_code
+        assert not hangs(node) and not node.server.readiness_problems()
+        (problem,) = node.broker.health.problems()
+        assert problem.subject == TopicPartition("t", 0)
+        assert all(text in problem.message for text in ("t-0", led.sealed[0].object_key, "InvalidObjectState"))
+        for _ in range(100):
+            store.failure_count += 1
+            assert await monitor._store_fault() is None
+        assert 0 < probe.await_count < 30
+        assert all(call.args[1] <= 16 << 10 for call in probe.await_args_list)
+    assert not (await node.wire.fetch("t", 0, max_wait_ms=60_000)).error_code
+    assert not node.broker.health.problems()
 
 
 async def stays_out_until_repaired(nodes, faulty, healthy, proxy, reason, short_limits):
@@ -179,8 +149,8 @@ async def test_a_broker_that_loses_large_packets_of_the_store_yields(nodes, seaw
     store, limits = faulty.control._services.store, nodes.cleanup.enter_context(pytest.MonkeyPatch.context())
     probe = store.probe
     limits.setattr(store, "probe", lambda key, size, _: probe(key, size, 0.5))
+    limits.setattr("ottla.cluster.transfers.SLOW_SECONDS", 0)
     writing = asyncio.create_task(faulty.wire.append("t", LARGE, partition=partition))
-    await until(lambda: "an upload to the store" in hangs(faulty))
     await stays_out_until_repaired(nodes, faulty, healthy, proxy, "did not respond", limits)
     await asyncio.gather(writing, return_exceptions=True)
 
@@ -189,7 +159,7 @@ async def test_a_broker_that_loses_large_packets_of_the_store_yields(nodes, seaw
 async def test_deletions_that_hang_do_not_keep_a_broker_out(nodes, seaweedfs, monkeypatch):
     node = await nodes.start(1)
     monkeypatch.setattr(node.control._services.store, "delete", lambda _: asyncio.Future())
-    monkeypatch.setattr("ottla.cluster.control.monitor.PROBE_SECONDS", 0.5)
+    monkeypatch.setattr("ottla.cluster.control.monitor.FULL_PROBE_SECONDS", 0.5)
     await until(node.control._monitor._can_work)
 
 

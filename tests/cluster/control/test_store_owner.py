@@ -227,6 +227,27 @@ async def test_an_emptied_bucket_is_an_outage(nodes, monkeypatch):
 
 
 @clustered
+async def test_an_expired_marker_is_written_again_by_a_running_or_a_starting_broker(nodes, monkeypatch, caplog):
+    node = await start_production(nodes, monkeypatch, claims_every=0.1)
+    store = node.control._services.store
+    marker = await store.get(MARKER_KEY)
+    await store.delete([MARKER_KEY])
+    await until(lambda: "lifecycle rule" in caplog.text)
+    assert await store.get(MARKER_KEY) == marker
+
+    await nodes.stop(node)
+    await store.delete([MARKER_KEY])
+    await nodes.stop(await nodes.start(1))
+    assert await store.get(MARKER_KEY) == marker
+
+    await store.delete([MARKER_KEY])
+    await nodes.sql("delete from ottla.claim")  # now nothing shows whose store this is
+    with pytest.raises(StartError, match="is not the store of cluster") as refusal:
+        await nodes.start(1)
+    assert str(refusal.value).endswith(marker.decode())
+
+
+@clustered
 async def test_garbage_whose_row_was_restored_is_kept(nodes, monkeypatch):
     node = await start_production(nodes, monkeypatch, claims_every=600)
     key = await nodes.sql(

@@ -4,13 +4,11 @@ import asyncio
 
 import pytest
 
-from ottla.cluster.data import uploader
 from tests.cluster.data.harness import Cluster
 
 
 @pytest.fixture
-def cluster(tmp_path, database_url, store_url, monkeypatch):
-    monkeypatch.setattr(uploader, "MAX_HEDGES", 0)  # tests hold and count uploads
+def cluster(tmp_path, database_url, store_url):
     with asyncio.Runner() as runner:
         cluster = Cluster(runner, tmp_path, database_url, store_url)
         yield cluster

@@ -147,9 +147,9 @@ class Node:
         """Delay the response to the next PUT. Returns an event for its arrival in the store and one to release it."""
         stored, release, put = asyncio.Event(), asyncio.Event(), self.store.put
 
-        async def held(key, data):
+        async def held(key, data, **options):
             self.store.put = put
-            await put(key, data)
+            await put(key, data, **options)
             stored.set()
             await release.wait()
 

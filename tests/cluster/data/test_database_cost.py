@@ -107,10 +107,10 @@ async def test_a_direct_seal_waits_for_a_periodic_one_of_its_partition(cluster):
 
 @on_loop
 async def test_a_flush_goes_to_the_wal_if_the_second_of_its_segments_cannot_be_sealed(cluster):
-    async def fail_the_second(key, data):
+    async def fail_the_second(key, data, **options):
         if key.endswith("/1"):
             raise StoreError("refused")
-        await put(key, data)
+        await put(key, data, **options)
 
     cluster.config = LogConfig(segment_bytes=1 << 20)
     node = await cluster.start(TP)

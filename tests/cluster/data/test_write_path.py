@@ -1,10 +1,10 @@
-"""The inline budget, hedged uploads, and what commits and collection cost the database."""
+"""The inline budget and what commits and collection cost the database."""
 
 import asyncio
 
 import pytest
 
-from ottla.cluster.data import committer, inline_budget, uploader, writer
+from ottla.cluster.data import committer, inline_budget, writer
 from ottla.cluster.data.inline_budget import InlineBudget
 from ottla.config.broker_config import BrokerConfig
 from ottla.testing.clock import ManualClock
@@ -101,28 +101,6 @@ async def test_tiny_objects_are_packed(cluster):
     await node.jobs.pack()
     assert (await cluster.count("wal"), await cluster.count("garbage")) == (1, 3)
     assert await (await cluster.fail_over(node)).values() == [b"0", b"1", b"2"]
-
-
-@on_loop
-async def test_a_stuck_upload_is_overtaken_and_collected(cluster, seaweedfs, monkeypatch):
-    monkeypatch.setattr(uploader, "MAX_HEDGES", 1)
-    node = await cluster.start(TP)
-    put, stored = node.store.put, []
-
-    async def first_response_is_lost(key, data):
-        await put(key, data)
-        stored.append(key)
-        if len(stored) == 1:
-            await asyncio.Event().wait()
-
-    node.store.put = first_response_is_lost
-    await node.write(LARGE)
-    node = await cluster.fail_over(node)
-    assert len(await cluster.objects()) == 2
-    await node.jobs.collector.find_orphans()
-    await node.jobs.collector.collect()
-    assert len(await cluster.objects()) == 1
-    assert await (await cluster.fail_over(node)).values() == [LARGE]
 
 
 @on_loop

@@ -90,7 +90,7 @@ BACKGROUND = (
     "select $1::bytea",
     "select node_id, content from report",
 )
-REPEATED = ("set search_path", "select where", "SELECT", "WITH RECURSIVE")
+REPEATED = ("set search_path", "select where", "SELECT", "WITH RECURSIVE", "select pg_backend_pid()")
 """How each connection is set up, and how the driver looks up each type."""
 
 

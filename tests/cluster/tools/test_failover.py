@@ -34,7 +34,6 @@ def test_the_old_primary_returns(servers, tmp_path, tool, cluster_settings, seaw
         assert not (await asyncio.to_thread(tool, "health"))["problems"]
         return await contents(broker)
 
-    monkeypatch.setattr("ottla.cluster.data.uploader.MAX_HEDGES", 0)  # a raced upload leaves a second object
     old, new = servers
     serve(tmp_path / "cache", fill, cluster_settings)
     old.stop()

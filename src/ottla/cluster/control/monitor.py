@@ -2,8 +2,10 @@
 
 A fault that all brokers share is only reported: giving up partitions would stop the requests that still work.
 
-Probes are larger than a packet, because a link with the wrong MTU passes lease renewals and loses records. Those of the
-store are small while all is well, since its requests cost money.
+Probes are larger than a packet, because a link with the wrong MTU passes lease renewals and loses records. The store is
+probed only while real work fails or is slow, since its requests cost money.
+
+Times are those for the default lease, and are multiplied by `Database.stretch`.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ import asyncio
 import logging
 import math
 import time
+from collections import Counter
 from collections.abc import Callable
 from contextlib import AsyncExitStack, closing, suppress
 from typing import Final, Protocol
@@ -21,27 +24,33 @@ from ottla.cluster.control.leases import QUERY_SECONDS
 from ottla.cluster.control.reports import Report, publish_report, read_reports, withdraw_report
 from ottla.cluster.database import DatabaseSession
 from ottla.cluster.errors import ClusterError, DatabaseError, DatabaseFull, ServiceError, StoreError, StoreFull
-from ottla.cluster.services import Services
+from ottla.cluster.services import Services, restore_marker
 from ottla.cluster.store_owner import Claimant, StoreClaim, verify_owner
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.replication import REPLICATION_FACTORS
 from ottla.health import MAX_LISTED, Health, Problem, ProblemKind
 
 MAX_INTERVAL_SECONDS: Final = 2.5
-PROBE_SECONDS: Final = 8.0
+PROBE_SECONDS: Final = 10.0
+"""For each request of a test."""
+FULL_PROBE_SECONDS: Final = 60.0
 PACKETS_PROBE_BYTES: Final = 16 << 10
 FULL_PROBE_BYTES: Final = 1 << 20
-"""The size of real work, which must pass before a fault counts as ended."""
+"""The size of real work, which must pass before a broker takes partitions back from one that can lead."""
+MAX_PAUSE_ROUNDS: Final = 24
+"""The most intervals between two probes of the store that have the same result."""
+MARKER_ROUNDS: Final = 12
 MAX_CLOCK_SKEW_SECONDS: Final = 5.0
 ROUNDS: Final = 4
 """The intervals per lease timeout, for which a claim is valid, and for which a fault is tolerated."""
+MIN_FAILURES: Final = 3
+"""In a row, before partitions move. Two are common in a store that refuses some requests of every broker."""
 REPORT_ROUNDS: Final = 4
 """The intervals after which the report of a crashed broker expires."""
 DATA_CONNECTIONS: Final = 3
 """For commits, loads and maintenance."""
 ABSENCE_FACTOR: Final = 4
 MAX_ABSENCE_ROUNDS: Final = 120
-_OVERDUE: Final = (ProblemKind.HANG, ProblemKind.LOAD)
 
 _log = logging.getLogger(__name__)
 
@@ -60,11 +69,29 @@ class MonitoredBroker(Protocol):
     async def find_unreachable_peers(self) -> list[str]: ...
 
 
+class _Pause:
+    """Spaces out a probe that keeps being called for: the rounds between two of them double."""
+
+    def __init__(self) -> None:
+        self._rounds = 0
+        self._remaining = 0
+
+    def is_over(self) -> bool:
+        """Count one round."""
+        self._remaining -= 1
+        return self._remaining < 0
+
+    def extend(self) -> None:
+        self._remaining = self._rounds = min(2 * self._rounds + 1, MAX_PAUSE_ROUNDS)
+
+    def shorten(self) -> None:
+        self._rounds = max(self._rounds - 1, 0)
+
+
 class Monitor:
     """Keep `run_probes`, `run_peer_probes` and `run_reports` running.
 
-    `session` is the one that renews the lease, so that a broker can report whenever it can hold partitions.
-    `other_session` takes the probes of the database, which must not delay a renewal.
+    `session` takes reports and claims. `other_session` takes the probes of the database, which must not delay them.
     `probe_cache` runs on a thread and raises `OSError`.
     """
 
@@ -89,13 +116,21 @@ class Monitor:
         self._member = member
         self._probe_cache = probe_cache
         self._interval = min(config.integer("ottla.cluster.lease.ms") / 1000 / ROUNDS, MAX_INTERVAL_SECONDS)
+        self._stretch = services.database.stretch
         self._claimant = Claimant(services, session, round(self._interval * ROUNDS * 1000))
         self._claim: StoreClaim | None = None
         self._store_failures = 0
-        self._passes_small_requests = True
-        self._faults: dict[tuple[ProblemKind, str], str] = {}
+        self._probe_pause = _Pause()
+        self._marker_rounds = 0
+        self._faults: Counter[tuple[ProblemKind, str]] = Counter()
+        """What is failing, and how often it has failed in a row."""
         self._has_successor = False
-        self._is_database_full = False
+        self._rounds_alone = 0
+        """The number of reports in a row that found no other broker that can lead."""
+        self._outdone_since: float | None = None
+        """Since when this broker has had a fault while another can lead."""
+        self._database_failure: ServiceError | None = None
+        self._report_seconds = 0.0
         self._has_reported = False
         self._clock_warning: str | None = None
         self._absence_rounds = 0
@@ -154,61 +189,92 @@ class Monitor:
         return None
 
     async def _store_fault(self) -> str | None:
-        """Read the claim, and write one if no other broker has. Test more if real work has failed or is overdue."""
-        failures, has_claim = self._services.store.failure_count, False
+        """Read the claim, and write one if no other broker has. Probe too if real work has failed or is slow."""
+        store, seconds = self._services.store, PROBE_SECONDS * self._stretch
+        failures, should_probe = store.failure_count, self._should_probe_store()
         try:
-            previous, self._claim = self._claim, await verify_owner(self._services, self._session, PROBE_SECONDS)
-            is_suspect = failures != self._store_failures or (ProblemKind.STORE, "broker") in self._faults
-            if self._claim in (None, previous) or is_suspect:
-                self._claim = await self._claimant.claim(PROBE_SECONDS)
-            has_claim = True
-            if is_suspect or any(problem.kind in _OVERDUE for problem in self._health.problems()):
-                await self._probe_store()
+            previous, self._claim = self._claim, await verify_owner(self._services, self._session, seconds)
+            if self._claim in (None, previous) or should_probe:
+                self._claim = await self._claimant.claim(seconds)
+            if should_probe:
+                await store.probe(f"probe-{self._node_id}", PACKETS_PROBE_BYTES, seconds)
+                self._store_failures = failures
+                self._probe_pause.extend()
+            await self._check_marker()
         except StoreError as error:
             return str(error)
-        finally:
-            self._passes_small_requests = has_claim
-        self._store_failures = failures
         return None
 
-    async def _probe_store(self) -> None:
-        await self._services.store.probe(f"probe-{self._node_id}", FULL_PROBE_BYTES, PROBE_SECONDS)
+    def _should_probe_store(self) -> bool:
+        """Work can fail for ever although the probes pass, as it does for an archived object."""
+        store = self._services.store
+        if (ProblemKind.STORE, "broker") in self._faults:
+            return True
+        if not self._probe_pause.is_over():
+            return False
+        is_suspect = store.failure_count != self._store_failures or store.is_slow
+        if not is_suspect:
+            self._probe_pause.shorten()
+        return is_suspect
+
+    async def _check_marker(self) -> None:
+        """A running broker does not need the marker, but no other could start without it."""
+        self._marker_rounds += 1
+        if self._marker_rounds >= MARKER_ROUNDS and not self._services.store.is_in_database:
+            await restore_marker(self._services, self._session)
+            self._marker_rounds = 0
 
     async def _cache_fault(self) -> str | None:
         try:
-            async with asyncio.timeout(PROBE_SECONDS):
+            async with asyncio.timeout(PROBE_SECONDS * self._stretch):
                 await asyncio.to_thread(self._probe_cache)
         except OSError as error:
             return f"cannot write to the cache: {str(error) or 'timed out'}"
         return None
 
     def _note(self, kind: ProblemKind, fault: str | None, subject: str = "broker") -> None:
-        """Record a probe's result. The second failure in a row is an outage."""
+        """Record a test's result. The second failure in a row is an outage.
+
+        Only a failure can make the broker step aside. Time alone cannot, because a slow test may be about to pass.
+        """
         if fault is None:
             self._faults.pop((kind, subject), None)
             self._health.resolve(kind, subject)
+            self._update_outdone()
             return
         if (kind, subject) in self._faults:
             self._health.report(Problem(kind, subject, fault, is_outage=True), _log)
-        self._faults[kind, subject] = fault
+        self._faults[kind, subject] += 1
+        self._update_outdone()
+        if self._faults[kind, subject] >= MIN_FAILURES and self._is_outdone():
+            self._outdone_since = None
+            self._member.on_storage_failure(fault)
+
+    def _update_outdone(self) -> None:
+        is_full = isinstance(self._database_failure, DatabaseFull | StoreFull)  # peers notice only when they write
+        if not (self._faults and self._has_successor and self._member.is_member) or is_full:
+            self._outdone_since = None
+        elif self._outdone_since is None:
+            self._outdone_since = time.monotonic()
+
+    def _is_outdone(self) -> bool:
+        """Whether another broker has stayed healthy for so long that it would have noticed if it shared the fault."""
+        tolerated_seconds = ROUNDS * self._interval * self._stretch
+        return self._outdone_since is not None and time.monotonic() - self._outdone_since >= tolerated_seconds
 
     # -- reports --
 
     async def run_reports(self) -> None:
-        rounds = 0
         while True:
             await asyncio.sleep(self._interval)
             await self.report()
-            may_yield = self._has_successor and self._member.is_member and not self._is_database_full
-            rounds = rounds + 1 if self._faults and may_yield else 0
-            if rounds >= ROUNDS:
-                self._member.on_storage_failure(next(iter(self._faults.values())))
 
     async def report(self) -> None:
         """Publish this broker's state and read that of its peers, if the database is available."""
-        failure = self._services.database.lasting_failure()
-        self._is_database_full = isinstance(failure, DatabaseFull | StoreFull)  # peers notice only when they write
-        self._note(ProblemKind.DATABASE, None if failure is None else str(failure))
+        previous, failure = self._database_failure, self._services.database.lasting_failure()
+        self._database_failure = failure
+        if failure is None or failure is not previous:  # otherwise a slow retry is still running
+            self._note(ProblemKind.DATABASE, None if failure is None else str(failure))
         warnings = [
             one.message for one in self._health.problems() if not one.is_outage and one.kind != ProblemKind.CLOCK
         ]
@@ -225,16 +291,22 @@ class Monitor:
             self._clock_warning,
         )
         self._has_reported = True
+        # A report shows only when it has committed, and must last until the next one has.
+        valid_seconds = self._interval * REPORT_ROUNDS + 2 * self._report_seconds
+        started_at = time.monotonic()
         try:
             async with self._session.use(QUERY_SECONDS) as connection:
                 sent_at = time.time()
-                published_at = await publish_report(connection, self._node_id, report, self._interval * REPORT_ROUNDS)
+                published_at = await publish_report(connection, self._node_id, report, valid_seconds)
+            self._report_seconds = time.monotonic() - started_at
             self._check_clock(sent_at - published_at, time.time() - published_at)
             peers = await self.read_peers()
         except DatabaseError:
-            self._has_successor = False
+            self._has_successor, self._outdone_since = False, None
             return
         self._has_successor = any(peer.can_lead for peer in peers.values())
+        self._rounds_alone = 0 if self._has_successor else self._rounds_alone + 1
+        self._update_outdone()
         if differences := "; ".join(disagreements(self._access_settings, peers)):
             self._health.report(Problem(ProblemKind.ACCESS, "broker", differences), _log)
         else:
@@ -271,26 +343,34 @@ class Monitor:
             if self._faults or not self._has_successor:
                 break
             await asyncio.sleep(self._interval)
-        while not self._is_last_resort() and (self._faults or not await self._can_work()):
+        pause = _Pause()
+        while not self._is_last_resort():
+            if not self._faults and pause.is_over():
+                if await self._can_work():
+                    break
+                pause.extend()
             await asyncio.sleep(self._interval)
         self._returned_at = time.monotonic()
 
     def _is_last_resort(self) -> bool:
-        """Whether no other broker can lead, and this one fails only the large probe of the store.
+        """Whether no other broker can lead, so that staying out helps nobody.
 
-        The store may be nearly full, and only a member deletes old records. The broker stays not ready meanwhile.
+        This one can still serve reads and small writes, or delete old records from a store that is nearly full. Only
+        without a cache can it do nothing. It stays not ready while it has a fault.
         """
-        has_only_store_fault = self._faults.keys() == {(ProblemKind.STORE, "broker")}
-        return has_only_store_fault and self._passes_small_requests and not self._has_successor
+        return self._rounds_alone >= ROUNDS and (ProblemKind.CACHE, "broker") not in self._faults
 
     async def _can_work(self) -> bool:
         try:
-            await self._other_session.probe(FULL_PROBE_BYTES)
-            await self._probe_store()
+            await self._other_session.probe(PACKETS_PROBE_BYTES)
+            await self._services.store.probe(
+                f"probe-{self._node_id}", FULL_PROBE_BYTES, FULL_PROBE_SECONDS * self._stretch
+            )
             async with AsyncExitStack() as stack:
                 for _ in range(DATA_CONNECTIONS):
                     session = stack.enter_context(closing(self._services.database.session()))
                     await stack.enter_async_context(session.use())
-        except ServiceError:
+        except ServiceError as error:
+            _log.warning("not joining the cluster yet: %s", error)
             return False
         return True

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import os
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -16,13 +16,12 @@ from ottla.clock import Clock
 from ottla.cluster.data.cache_directory import CacheDirectory
 from ottla.cluster.data.segments import BLOCK_BYTES, download_block, read_exactly
 from ottla.cluster.data.tasks import Tasks, new_ticket
-from ottla.cluster.database import AWAITED_SECONDS
-from ottla.cluster.errors import ClusterError, CorruptData, StoreError
-from ottla.cluster.repeated_wait import RepeatedWait
+from ottla.cluster.errors import ClusterError, CorruptData
 from ottla.cluster.store import Store
 from ottla.engine import Offload, Pending, Ticket
 from ottla.errors import KafkaStorageError
 from ottla.health import Problem, ProblemKind
+from ottla.model import TopicPartition
 from ottla.storage.remote import SealedSegment
 
 MAX_DOWNLOADS: Final = 12
@@ -32,7 +31,9 @@ UNREAD_SECONDS: Final = 30
 """After this long, the consumer for which a block was read ahead is assumed to be gone."""
 CORRUPTION_SECONDS: Final = 3600
 """How long a corrupt block is reported after the last attempt to read it. It may have been deleted since."""
-MAX_CORRUPT_BLOCKS: Final = 100
+FAILURE_SECONDS: Final = 60
+"""The same for any other failure. A consumer that still needs the block asks again sooner."""
+MAX_FAILED_BLOCKS: Final = 100
 MAX_BLOCKS: Final = 20_000
 """Bounds the memory and inodes that the blocks of tiny segments take."""
 
@@ -61,15 +62,14 @@ class BlockCache:
         self._unread: OrderedDict[_BlockKey, tuple[float, int]] = OrderedDict()
         """The request time and size of blocks that were read ahead, oldest first."""
         self._unread_bytes = 0
-        self._corrupt: OrderedDict[_BlockKey, tuple[float, str]] = OrderedDict()
-        self._last_failure = ""
-        self._wait = RepeatedWait(lambda: store.waits.begin("a download of old records", True, AWAITED_SECONDS))
+        self._failures: OrderedDict[_BlockKey, tuple[float, Problem]] = OrderedDict()
+        """The blocks that could not be downloaded, each with the time until which it is reported."""
 
-    def read(self, sealed: SealedSegment, position: int, size_bytes: int) -> bytes:
+    def read(self, partition: TopicPartition, sealed: SealedSegment, position: int, size_bytes: int) -> bytes:
         """Return part of a segment's object. Raises `Pending` after starting the downloads, or `OSError`."""
         end = position + size_bytes
         numbers = range(position // BLOCK_BYTES, (end - 1) // BLOCK_BYTES + 1) if size_bytes > 0 else range(0)
-        tickets = [ticket for number in numbers if (ticket := self._request(sealed, number)) is not None]
+        tickets = [ticket for number in numbers if (ticket := self._request(partition, sealed, number)) is not None]
         if tickets:
             raise Pending(tickets[0])
         parts = []
@@ -83,11 +83,18 @@ class BlockCache:
                 raise
         return b"".join(parts)
 
-    def read_ahead(self, sealed: SealedSegment, number: int, upcoming: Iterable[tuple[SealedSegment, int]]) -> None:
+    def read_ahead(
+        self,
+        partition: TopicPartition,
+        sealed: SealedSegment,
+        number: int,
+        upcoming: Iterable[tuple[SealedSegment, int]],
+    ) -> None:
         """Start downloading what follows a block that was just read.
 
         That is one block at first, and more once the consumer has reached a block that was read ahead. Unread blocks
-        take at most a quarter of the cache, or many consumers would evict each other's.
+        take at most a quarter of the cache, or many consumers would evict each other's. Nothing is read ahead that
+        would have to queue for a slow link, because other consumers would wait behind it.
         """
         now = self._clock.monotonic()
         is_sequential = self._forget_unread((sealed.object_key, number))
@@ -97,7 +104,9 @@ class BlockCache:
             key, size_bytes = (segment.object_key, block), min(segment.object_bytes, BLOCK_BYTES)
             if len(self._downloads) >= READ_AHEAD_BLOCKS or self._unread_bytes + size_bytes > self.capacity_bytes // 4:
                 return
-            if key not in self._unread and self._request(segment, block) is not None:
+            if len(self._downloads) * size_bytes > self._store.downloads.window_bytes:
+                return
+            if key not in self._unread and self._request(partition, segment, block) is not None:
                 self._unread[key] = now, size_bytes
                 self._unread_bytes += size_bytes
 
@@ -106,18 +115,15 @@ class BlockCache:
         self._unread_bytes -= size_bytes
         return size_bytes > 0
 
-    def problems(self) -> Iterator[Problem]:
-        for (object_key, _), (failed_at, error) in self._corrupt.items():
-            if self._clock.monotonic() - failed_at < CORRUPTION_SECONDS:
-                yield Problem(
-                    ProblemKind.CORRUPTION, object_key, f"cannot read old records: {error}; run `ottla cluster check`"
-                )
+    def problems(self) -> Iterable[Problem]:
+        now = self._clock.monotonic()
+        return dict.fromkeys(problem for reported_until, problem in self._failures.values() if now < reported_until)
 
     async def close(self) -> None:
         self._tasks.cancel()
         await self._tasks.wait()
 
-    def _request(self, sealed: SealedSegment, number: int) -> Ticket | None:
+    def _request(self, partition: TopicPartition, sealed: SealedSegment, number: int) -> Ticket | None:
         key = sealed.object_key, number
         if key in self._blocks:
             self._blocks.move_to_end(key)
@@ -127,13 +133,12 @@ class BlockCache:
                 self._free_slot = self._free_slot or new_ticket(self._offload)
                 return self._free_slot
             self._downloads[key] = new_ticket(self._offload)
-            self._tasks.spawn(self._download(sealed, number))
+            self._tasks.spawn(self._download(partition, sealed, number))
         return self._downloads[key]
 
-    async def _download(self, sealed: SealedSegment, number: int) -> None:
+    async def _download(self, partition: TopicPartition, sealed: SealedSegment, number: int) -> None:
         key, path = (sealed.object_key, number), self._directory.new_path("block")
         failure = None
-        self._wait.begin_request()
         try:
             block = await download_block(self._store, sealed, number)
             await asyncio.to_thread(Path(path).write_bytes, block)
@@ -141,17 +146,9 @@ class BlockCache:
             with suppress(OSError):
                 os.remove(path)
             failure = KafkaStorageError(str(error))
-            self._wait.end_request(has_response=not isinstance(error, StoreError))
-            if isinstance(error, CorruptData):
-                self._corrupt[key] = self._clock.monotonic(), str(error)
-                if len(self._corrupt) > MAX_CORRUPT_BLOCKS:
-                    self._corrupt.popitem(last=False)
-            if str(error) != self._last_failure:  # consumers retry at once
-                self._last_failure = str(error)
-                _log.error("cannot read old records: %s", error)
+            self._note_failure(partition, key, error)
         else:
-            self._wait.end_request(has_response=True)
-            self._corrupt.pop(key, None)
+            self._failures.pop(key, None)
             self._blocks[key] = path, len(block)
             self.size_bytes += len(block)
             while self.size_bytes > self.capacity_bytes or len(self._blocks) > MAX_BLOCKS:
@@ -160,6 +157,20 @@ class BlockCache:
             self._offload.call_soon(self._free_slot.settle)
             self._free_slot = None
         self._downloads.pop(key).settle(failure)
+
+    def _note_failure(self, partition: TopicPartition, key: _BlockKey, error: Exception) -> None:
+        """This is no outage: the rest is served, and the monitor finds out whether the store as a whole is failing."""
+        now, message = self._clock.monotonic(), f"cannot read old records of {partition}: {error}"
+        if isinstance(error, CorruptData):
+            problem = Problem(ProblemKind.CORRUPTION, key[0], f"{message}; run `ottla cluster check`")
+            reported_until = now + CORRUPTION_SECONDS
+        else:
+            problem, reported_until = Problem(ProblemKind.READ, partition, message), now + FAILURE_SECONDS
+        if problem not in self.problems():  # consumers retry at once
+            _log.error("%s", message)
+        self._failures[key] = reported_until, problem
+        if len(self._failures) > MAX_FAILED_BLOCKS:
+            self._failures.popitem(last=False)
 
     def _evict(self, key: _BlockKey) -> None:
         path, size_bytes = self._blocks.pop(key)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from ottla.cluster.data.block_cache import BlockCache
@@ -40,16 +41,18 @@ class ColdReader:
         if not limit.max_bytes and not limit.at_least_one_batch:
             return ReadResult((), 0, is_behind=True)
         for sealed in self._pager.remote_segments(partition, offset):
-            segment = self._open(sealed)
+            segment = self._open(partition, sealed)
             found = segment.locate(offset, short)
             if found is None:
                 continue
             if found.is_first_batch_partial or not found.size_bytes:
                 return ReadResult((), 0, None if found.is_first_batch_partial else (), found.available_bytes)
-            data = self._blocks.read(sealed, found.position, found.size_bytes)
+            data = self._blocks.read(partition.log.partition, sealed, found.position, found.size_bytes)
             end = found.position + found.size_bytes
             number = (end - 1) // BLOCK_BYTES
-            self._blocks.read_ahead(sealed, number, self._blocks_after(partition, sealed, number))
+            self._blocks.read_ahead(
+                partition.log.partition, sealed, number, self._blocks_after(partition, sealed, number)
+            )
             aborted = self.aborted_transactions(partition, offset, segment.offset_after(end))
             is_behind = sealed.end_offset < limit.up_to_offset or found.size_bytes < found.available_bytes
             return ReadResult((data,), len(data), aborted, found.available_bytes, is_behind)
@@ -80,7 +83,7 @@ class ColdReader:
         remote = self._pager.remote_segments(partition, start, lambda page: page.max_timestamp_ms >= timestamp_ms)
         for sealed in remote if timestamp_ms >= 0 else ():
             if sealed.max_timestamp_ms >= timestamp_ms:
-                found = self._open(sealed).find_timestamp(timestamp_ms, start)
+                found = self._open(partition, sealed).find_timestamp(timestamp_ms, start)
                 if found is not None:
                     return found
         return offset_for_timestamp(partition.log, timestamp_ms)
@@ -101,19 +104,19 @@ class ColdReader:
                 if isinstance(one, Page):
                     search(self._pager.rows(partition, one))
                 elif one.base_offset < partition.local_start:
-                    found = self._open(one).find_max_timestamp(start)
+                    found = self._open(partition, one).find_max_timestamp(start)
                     if found is not None and is_better(found.timestamp_ms, found.offset):
                         best = found
 
         search([*self._pager.remote_pages(partition, start), *partition.sealed])
         return best
 
-    def _open(self, sealed: SealedSegment) -> RemoteSegment:
+    def _open(self, partition: LedPartition, sealed: SealedSegment) -> RemoteSegment:
         segment = self._opened.get(sealed)
         if segment is not None:
             self._opened.move_to_end(sealed)
             return segment
-        segment = RemoteSegment(sealed, self._blocks.read)
+        segment = RemoteSegment(sealed, partial(self._blocks.read, partition.log.partition))
         while self._memory_bytes > INDEX_MEMORY_BYTES:
             evicted, closed = self._opened.popitem(last=False)
             closed.close()

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Iterable
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from typing import Final
 
 from ottla.cluster.data.inline_budget import InlineBudget
@@ -20,10 +20,9 @@ from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.resources import Resources
 from ottla.cluster.data.sealer import Sealer
 from ottla.cluster.data.tasks import Tasks, new_ticket
-from ottla.cluster.data.uploader import UPLOAD, Uploader
+from ottla.cluster.data.uploader import UPLOAD, upload
 from ottla.cluster.data.wal import Run, encode_directory
 from ottla.cluster.data.writer import LeaseWriter
-from ottla.cluster.database import AWAITED_SECONDS
 from ottla.cluster.errors import StoreError
 from ottla.cluster.store import StoredObject
 from ottla.engine import Ticket
@@ -90,8 +89,7 @@ class Committer:
         self.budget = InlineBudget(resources.inline_bytes_per_second, self._loop.time)
         self.sealer = sealer
         self._writer = writer
-        self._uploader = Uploader(resources.services)
-        self._store = resources.services.store
+        self._services = resources.services
         self._tasks = tasks
         self._offload = resources.context.offload
         # A partition is in at most one of these queues.
@@ -267,7 +265,7 @@ class Committer:
 
     async def _flush_segment(self, flush: _Flush, committed: asyncio.Event) -> None:
         ((partition, end_offset),) = flush.ends.items()
-        with suppress(StoreError), self._store.waits.begin(UPLOAD, True, AWAITED_SECONDS):
+        with suppress(StoreError), self._services.database.retrying(UPLOAD):
             await self.sealer.seal_up_to(partition, end_offset)
         if partition.sealed_end < end_offset:  # the ordinary path retries, and continues during a handover
             await self._flush_object(flush, (), committed)
@@ -277,8 +275,8 @@ class Committer:
             self._complete_upload(flush, committed)
 
     async def _flush_object(self, flush: _Flush, earlier: Iterable[asyncio.Event], committed: asyncio.Event) -> None:
-        with ExitStack() as keys:
-            key = await self._uploader.upload(flush.payload, lambda: keys.enter_context(self._writer.new_object()))
+        with self._writer.new_object() as key:
+            await upload(self._services, key, flush.payload)
             flush.payload = b""
             self._end_upload()
             for commit in earlier:

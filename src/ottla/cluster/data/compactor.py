@@ -19,7 +19,7 @@ from ottla.cluster.data.segments import (
 )
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database import Connection
-from ottla.cluster.errors import CorruptData
+from ottla.cluster.errors import CorruptData, StoreError
 from ottla.cluster.store import Store, StoredObject
 from ottla.config.broker_config import BrokerConfig
 from ottla.errors import KafkaError
@@ -38,6 +38,8 @@ MAX_DIRTY_SEGMENTS: Final = 256
 """Per pass, because a pass keeps its input files open."""
 SCAN_POLL_SECONDS: Final = 0.1
 RETRY_SECONDS: Final = 600
+STORE_RETRY_SECONDS: Final = 30
+"""After a first failure that the store caused. Each pass downloads all its segments again."""
 RECHECK_SECONDS_PER_ROW: Final = 1
 MAX_RECHECK_SECONDS: Final = 3600
 """Assessing a partition reads all rows of its history, so a long one is assessed less often."""
@@ -86,10 +88,12 @@ class Compactor:
         try:
             await self._run_pass(partition, eligible, directory, settings)
             partition.compaction_failure = None
-        except (CorruptData, KafkaError, OSError) as error:
+        except (CorruptData, KafkaError, OSError, StoreError) as error:
+            may_be_brief = isinstance(error, StoreError) and partition.compaction_failure is None
+            seconds = STORE_RETRY_SECONDS if may_be_brief else RETRY_SECONDS
             partition.compaction_failure = f"{partition.log.partition} cannot be compacted: {error}"
-            partition.next_compaction_at = self._context.clock.monotonic() + RETRY_SECONDS
-            _log.error("%s; retrying in %d s", partition.compaction_failure, RETRY_SECONDS)
+            partition.next_compaction_at = self._context.clock.monotonic() + seconds
+            _log.error("%s; retrying in %d s", partition.compaction_failure, seconds)
         finally:
             self._cache.remove_later(directory)
 

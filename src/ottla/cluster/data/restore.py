@@ -10,6 +10,7 @@ from operator import attrgetter
 from typing import Final
 
 from ottla.cluster.data.manifest import Manifest, StoredRun, WalRow
+from ottla.cluster.data.segments import download_range
 from ottla.cluster.data.tasks import for_each
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.database import DatabaseSession
@@ -115,7 +116,7 @@ class _Download:
         if all(stored.run.key in self.failures for stored in runs):
             return
         try:
-            data = await self._store.get_range(key, start, runs[-1].position + runs[-1].run.size_bytes - start)
+            data = await download_range(self._store, key, start, runs[-1].position + runs[-1].run.size_bytes - start)
         except (MissingObject, StoreError) as error:
             self.failures.update((stored.run.key, error) for stored in runs)
         except CorruptData as error:  # truncated, so the earlier runs may be intact

@@ -6,12 +6,12 @@ import asyncio
 import errno
 import os
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Final
 
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.database import Connection
-from ottla.cluster.errors import CorruptData
+from ottla.cluster.errors import CorruptData, StoreError
 from ottla.cluster.store import PART_BYTES, Store
 from ottla.records.crc32c import crc32c
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
@@ -22,6 +22,9 @@ BLOCK_BYTES: Final = 4 << 20
 COLUMNS: Final = """base_offset, end_offset, object_key, log_bytes, index_bytes, time_index_bytes, first_timestamp,
     max_timestamp, modified_ms, aborted, checksums"""
 """The columns that correspond to the fields of `SealedSegment`."""
+DOWNLOAD_ATTEMPTS: Final = 3
+"""Work that needs many downloads would otherwise start over whenever one of them fails."""
+RETRY_SECONDS: Final = 0.25
 _CHECKSUM_BYTES: Final = 4
 _LOCAL_FILES: Final = LocalFileSystem()
 
@@ -75,10 +78,22 @@ def _read_blocks(filesystem: FileSystem, files: dict[str, int]) -> Iterator[byte
     yield block
 
 
+async def download_range(store: Store, key: str, position: int, size_bytes: int) -> memoryview:
+    """Like `Store.get_range`, with retries. Its `StoreError` names the object."""
+    for _ in range(DOWNLOAD_ATTEMPTS - 1):
+        with suppress(StoreError):
+            return await store.get_range(key, position, size_bytes)
+        await asyncio.sleep(RETRY_SECONDS)
+    try:
+        return await store.get_range(key, position, size_bytes)
+    except StoreError as error:
+        raise StoreError(f"{error} (object {key})") from None
+
+
 async def download_block(store: Store, sealed: SealedSegment, number: int) -> memoryview:
     """Return one verified block. Raises `StoreError`, `CorruptData`."""
     position = number * BLOCK_BYTES
-    block = await store.get_range(sealed.object_key, position, min(BLOCK_BYTES, sealed.object_bytes - position))
+    block = await download_range(store, sealed.object_key, position, min(BLOCK_BYTES, sealed.object_bytes - position))
     if not sealed.checksums.startswith(_checksum(block), number * _CHECKSUM_BYTES):
         raise CorruptData(f"{store.name}/{sealed.object_key} fails its checksum after byte {position}")
     return block

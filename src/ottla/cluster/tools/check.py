@@ -182,9 +182,9 @@ class _ObjectCheck:
             ]
         self._advance(self._used_bytes(row))
 
-    async def _payload(self, row: WalRow) -> bytes:
+    async def _payload(self, row: WalRow) -> bytes | memoryview:
         if row.object_key is not None:
-            return await self._store.get(row.object_key)
+            return await self._store.get_range(row.object_key, 0, self._used_bytes(row))
         inline = await self._query("select inline_bytes from wal where lease = $1 and seq = $2", row.lease, row.seq)
         return inline if isinstance(inline, bytes) else b""
 

@@ -1,0 +1,201 @@
+"""Transfers that share a link, in simulated time, and a bucket that limits the writes to a key."""
+
+import asyncio
+import selectors
+import threading
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+
+from ottla.cluster.errors import StoreError
+from ottla.cluster.store import PART_BYTES, REQUEST_SECONDS, ObjectStore
+from ottla.cluster.transfers import Lane
+
+MIB = 1 << 20
+PACKET_BYTES = 16 << 10
+
+
+class HurriedLoop(asyncio.SelectorEventLoop):
+    """Moves its clock to the next timer instead of waiting."""
+
+    def __init__(self):
+        self._now, selector = 0.0, selectors.SelectSelector()
+        selector.select = self._advance
+        super().__init__(selector)
+
+    def time(self):
+        return self._now
+
+    def _advance(self, seconds):
+        assert seconds is not None and self._now < 100_000, "the transfers never complete"
+        self._now += seconds
+        return []
+
+
+def simulated(scenario):
+    with asyncio.Runner(loop_factory=HurriedLoop) as runner:
+        return runner.run(scenario())
+
+
+def now():
+    return asyncio.get_running_loop().time()
+
+
+class Link:
+    """Stands in for obstore. Transfers share the bandwidth equally; while `is_dead`, new ones are lost for good."""
+
+    def __init__(self, bytes_per_second, latency_seconds=0.02):
+        self.bytes_per_second, self.latency_seconds = bytes_per_second, latency_seconds
+        self.is_dead, self.carried_bytes = False, 0
+        self._wire = asyncio.Lock()
+        self.store = ObjectStore("s3://bucket?endpoint=http://127.0.0.1:1")
+        self.store.follow_lease(1)
+        self.store._store = self
+
+    async def get_range_async(self, key, start, length):
+        await self._carry(length)
+        return bytes(length)
+
+    async def put_async(self, key, data, **options):
+        if isinstance(data, bytes):
+            return await self._carry(len(data))
+        async for part in data:
+            await self._carry(len(part))
+
+    async def _carry(self, size_bytes):
+        await (asyncio.Future() if self.is_dead else asyncio.sleep(self.latency_seconds))
+        for _ in range(0, size_bytes, PACKET_BYTES):
+            async with self._wire:
+                await asyncio.sleep(PACKET_BYTES / self.bytes_per_second)
+                self.carried_bytes += PACKET_BYTES
+
+    async def transfer(self, direction, size_bytes):
+        """Repeat a transfer until it completes, and return when that was."""
+        while True:
+            with suppress(StoreError):
+                if direction == "get":
+                    await self.store.get_range("key", 0, size_bytes)
+                else:
+                    await self.store.put("key", bytes(size_bytes), is_awaited=direction == "put")
+                return now()
+
+
+@pytest.mark.parametrize("direction", ["get", "put"])
+@pytest.mark.parametrize("bytes_per_second", [20_000, 200_000, 2_000_000])
+@pytest.mark.parametrize("was_fast", [False, True])
+def test_transfers_on_a_slow_link_complete_in_turn_and_waste_little(direction, bytes_per_second, was_fast):
+    async def scenario():
+        link = Link(10**9)
+        if was_fast:
+            await link.transfer(direction, 4 * MIB)
+        link.bytes_per_second, link.carried_bytes = bytes_per_second, 0
+        ends = await asyncio.gather(*(link.transfer(direction, 4 * MIB) for _ in range(12)))
+        assert link.carried_bytes < (1.9 if bytes_per_second == 2_000_000 else 1.2) * 12 * 4 * MIB
+        assert min(ends) < 2 * 4 * MIB / bytes_per_second + REQUEST_SECONDS
+
+    simulated(scenario)
+
+
+@pytest.mark.parametrize("latency_seconds", [0.02, 2, 8])
+def test_latency_alone_does_not_keep_transfers_from_overlapping(latency_seconds):
+    async def scenario():
+        link = Link(10**10, latency_seconds)
+        ends = await asyncio.gather(*(link.transfer("get", MIB) for _ in range(40)))
+        assert max(ends) < 40 * latency_seconds / 3
+
+    simulated(scenario)
+
+
+def test_a_producers_upload_does_not_queue_behind_a_segment():
+    async def scenario():
+        link = Link(200_000)
+        *_, produced = await asyncio.gather(*(link.transfer(*one) for one in [("seal", 8 * MIB), ("put", 900_000)]))
+        assert produced < 10
+
+    simulated(scenario)
+
+
+def test_each_part_of_a_long_upload_counts_as_progress():
+    async def parts():
+        for _ in range(8):
+            yield bytes(PART_BYTES)
+
+    async def scenario():
+        await Link(MIB).store.put("key", parts())
+        assert now() > 3 * REQUEST_SECONDS
+
+    simulated(scenario)
+
+
+@pytest.mark.parametrize("stretch", [1, 3])
+def test_a_lost_transfer_is_given_up_after_a_limit_that_follows_the_lease(stretch):
+    async def scenario():
+        link = Link(10**9)
+        link.store.follow_lease(stretch)
+        link.is_dead = True
+        with pytest.raises(StoreError, match="timed out"):
+            await link.store.put("key", bytes(MIB))
+        assert now() == pytest.approx(REQUEST_SECONDS * stretch)
+
+    simulated(scenario)
+
+
+def test_a_long_outage_does_not_pass_for_a_slow_link():
+    async def scenario():
+        link = Link(10**9)
+        link.is_dead = True
+        upload = asyncio.create_task(link.transfer("put", MIB))
+        while now() < 600:
+            with suppress(StoreError):  # as the monitor does
+                await link.store.within(link.store.replace("claim", b"1"), 10)
+        link.is_dead = False
+        assert await upload <= 610 + REQUEST_SECONDS
+
+    simulated(scenario)
+
+
+@pytest.mark.parametrize("turns", range(4))
+def test_a_cancelled_transfer_gives_up_its_place(turns):
+    async def transfer(lane):
+        async with lane.turn(4 * MIB):
+            await asyncio.sleep(0)
+
+    async def scenario():
+        lane = Lane()
+        first, cancelled, last = (asyncio.create_task(transfer(lane)) for _ in range(3))
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        cancelled.cancel()
+        await asyncio.wait([first, cancelled, last])
+        assert lane._running_bytes == 0
+
+    simulated(scenario)
+
+
+class BusyKey(BaseHTTPRequestHandler):
+    """Refuses writes as Cloudflare R2 does while others are writing the same key."""
+
+    def do_PUT(self):
+        self.rfile.read(int(self.headers["content-length"]))
+        self.server.refusals -= 1
+        self.send_response_only(429 if self.server.refusals >= 0 else 200)
+        self.send_header("etag", '"1"')
+        self.send_header("content-length", "0")
+        self.end_headers()
+
+
+@pytest.mark.parametrize("write", [ObjectStore.replace, ObjectStore.put_if_absent])
+def test_a_write_waits_for_its_turn_at_a_busy_key(monkeypatch, write):
+    monkeypatch.setattr("ottla.cluster.store.KEY_WRITE_SECONDS", 0)
+    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+        monkeypatch.setenv(name, "test")
+    with ThreadingHTTPServer(("127.0.0.1", 0), BusyKey) as server:
+        server.refusals = 4  # obstore itself makes three attempts
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        store = ObjectStore(f"s3://bucket?endpoint=http://127.0.0.1:{server.server_port}")
+        try:
+            asyncio.run(write(store, "claim", b"1"))
+        finally:
+            server.shutdown()
+    assert server.refusals == -1
