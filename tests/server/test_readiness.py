@@ -13,24 +13,26 @@ import pytest
 
 from ottla.config.replication import REPLICATION_FACTORS, replication_problems
 from tests.support.polling import wait_until
-from tests.support.process import SECONDS, command, refused, serving
+from tests.support.process import OTTLA, SECONDS, command, refused, serving
 
 
 @contextmanager
-def supervised(directory, *settings, is_abstract=False):
+def supervised(directory, *settings, is_abstract=False, program=OTTLA):
     """Run a broker as systemd does. `log` is set once it has stopped."""
     with tempfile.TemporaryDirectory() as sockets, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind("\0" * is_abstract + f"{sockets}/notify")
         systemd.settimeout(SECONDS)
-        arguments = [*command(directory, *settings), "--health-socket", f"{sockets}/health"]
+        arguments = [*command(directory, *settings, program=program), "--health-socket", f"{sockets}/health"]
         environment = {**os.environ, "NOTIFY_SOCKET": "@" * is_abstract + f"{sockets}/notify"}
         with serving(arguments, env=environment) as process:
             notification = systemd.recv(4096).decode()
             broker = SimpleNamespace(health=f"{sockets}/health", notification=notification, address=process.address)
+            broker.receive = lambda: systemd.recv(4096).decode()
             yield broker
             process.stop()
             broker.log = process.printed
         assert systemd.recv(4096) == b"STOPPING=1"
+        assert systemd.recv(4096) == b"STATUS=shutdown requested"
 
 
 def ottla(*words):
@@ -89,3 +91,45 @@ def test_a_changed_node_id_fails_readiness_until_it_is_restored(tmp_path):
     meta.write_text(original)
     with supervised(tmp_path) as broker:
         assert ottla("ready", "-b", broker.address)[0] == 0
+
+
+def test_the_status_for_systemd_follows_an_outage_and_its_end(tmp_path):
+    flag = tmp_path / "outage"
+    code = f"""
+import os
+from ottla import server
+from ottla.cli import main, supervisor
+supervisor.STATUS_SECONDS = 0.01
+server.Server.readiness_problems = lambda _: ["a\\nMAINPID=1", "é" * 5000] if os.path.exists({str(flag)!r}) else []
+main.main()
+"""
+    with supervised(tmp_path / "data", program=(sys.executable, "-c", code)) as broker:
+        flag.touch()
+        status = broker.receive()
+        assert status.startswith("STATUS=not ready: a\\nMAINPID=1. éé")
+        assert len(status.encode()) < 4000
+        flag.unlink()
+        assert broker.receive() == "STATUS=ready"
+
+
+def test_the_status_for_systemd_tells_of_a_blocked_event_loop(tmp_path):
+    os.mkfifo(pipe := tmp_path / "pipe")
+    code = f"""
+import asyncio, os
+from ottla.cli import main, supervisor, watchdog
+report_started = supervisor.Systemd.report_started
+def report_and_block(self, problems):
+    report_started(self, problems)
+    watchdog.TICK_SECONDS = 0.01
+    asyncio.get_running_loop().call_soon(block)
+def block():
+    os.open({str(pipe)!r}, os.O_RDONLY)
+    watchdog.TICK_SECONDS = 1
+supervisor.STATUS_SECONDS = 0.01
+supervisor.Systemd.report_started = report_and_block
+main.main()
+"""
+    with supervised(tmp_path / "data", program=(sys.executable, "-c", code)) as broker:
+        assert broker.receive().startswith("STATUS=not ready: a system call blocks")
+        pipe.write_text("")
+        assert broker.receive() == "STATUS=ready"

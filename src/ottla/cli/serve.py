@@ -21,11 +21,11 @@ from typing import TYPE_CHECKING, Final, NoReturn, TextIO, cast
 
 from ottla._build import build_kind
 from ottla.cli.common.escaping import escape
-from ottla.cli.common.log_format import JsonLogLines, LogLines
+from ottla.cli.common.log_format import JsonLogLines, StandardErrorLog, with_priority
 from ottla.cli.common.queued_output import QueuedOutput
 from ottla.cli.common.signals import StopSignals
 from ottla.cli.serve_config import read_config
-from ottla.cli.supervisor import notify_systemd, open_health_socket, status_line
+from ottla.cli.supervisor import Systemd, open_health_socket
 from ottla.cli.watchdog import LoopWatchdog, WatchedExecutor
 from ottla.config.broker_config import BrokerConfig, ConfigError
 from ottla.config.redaction import hide_private_keys
@@ -56,6 +56,7 @@ Examples:
   ottla serve
   ottla serve --topic orders:3 --topic prices:1:1:compact --topic audit:retention.ms=-1
   ottla serve server.properties --data /var/lib/ottla --listen 0.0.0.0:9092
+  ottla serve --check server.properties
   ottla serve --read-only /backup/kafka-logs
   ottla serve --listen 127.0.0.1:0 -o log.retention.hours=24 -o ottla.flush.policy=os
 """
@@ -65,14 +66,15 @@ _log = logging.getLogger("ottla")
 
 def main(arguments: Sequence[str]) -> int:
     """Run the broker and return the exit code."""
-    handler = logging.StreamHandler()
-    handler.setFormatter(LogLines())
+    handler = StandardErrorLog()
     logging.basicConfig(level=logging.INFO, handlers=[handler])
     try:
         options = serve_parser().parse_args(arguments)
         if options.log_format == "json":
             handler.setFormatter(JsonLogLines())
         config = read_config(options)
+        if options.check:
+            return _check(config, options)
     except OSError as error:
         return _fail(f"cannot read {error.filename or options.properties}: {error.strerror}", EXIT_USAGE)
     except ConfigError as error:
@@ -84,6 +86,14 @@ def main(arguments: Sequence[str]) -> int:
         _log.warning(warning)
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         return runner.run(_serve(config, options, errors))
+
+
+def _check(config: BrokerConfig, options: argparse.Namespace) -> int:
+    from ottla.cli.serve_check import check_settings
+
+    check_settings(config, options)
+    _log.info("the settings are valid")
+    return 0
 
 
 def _describe_drop(handler: logging.Handler, count: int) -> str:
@@ -108,6 +118,9 @@ def serve_parser() -> argparse.ArgumentParser:
         formatter_class=partial(argparse.RawDescriptionHelpFormatter, width=HELP_WIDTH),
     )
     parser.add_argument("properties", nargs="?", metavar="server.properties", help="Kafka broker properties")
+    parser.add_argument(
+        "--check", action="store_true", help="check the settings and exit; safe beside a running broker"
+    )
     parser.add_argument("--data", metavar="DIR", help="data directory (log.dirs); ./ottla-data by default")
     parser.add_argument(
         "--read-only", metavar="DIR", help="serve this data directory without modifying it (several: DIR,DIR)"
@@ -170,8 +183,9 @@ async def _serve(config: BrokerConfig, options: argparse.Namespace, errors: Queu
             loads_in_background=True,
         )
         errors.waits = server.waits
-        LoopWatchdog(server.waits, stopped.is_set, partial(_abandon, errors))
-        return await _serve_until(stopped, server, options)
+        systemd = Systemd()
+        LoopWatchdog(server.waits, stopped.is_set, partial(_abandon, errors), systemd.report_outage)
+        return await _serve_until(stopped, server, options, systemd)
 
 
 def _abandon(errors: QueuedOutput, reason: str) -> None:
@@ -180,7 +194,7 @@ def _abandon(errors: QueuedOutput, reason: str) -> None:
     os._exit(EXIT_FAILED)
 
 
-async def _serve_until(stopped: asyncio.Event, server: Server, options: argparse.Namespace) -> int:
+async def _serve_until(stopped: asyncio.Event, server: Server, options: argparse.Namespace, systemd: Systemd) -> int:
     from ottla.server import StartError
 
     installation = Installation()  # before a recovery, which can take minutes
@@ -194,7 +208,7 @@ async def _serve_until(stopped: asyncio.Event, server: Server, options: argparse
                 server.broker.health.add_check(port.health.problems)
             if server.failure is not None:
                 server.failure.add_done_callback(lambda _: stopped.set())
-            await _report_ready_until(stopped, server, options, ports)
+            await _report_ready_until(stopped, server, options, ports, systemd)
     except (ConfigError, StartError) as error:
         return _fail(str(error), EXIT_USAGE if isinstance(error, ConfigError) else EXIT_FAILED)
     await server.stop()
@@ -217,7 +231,7 @@ async def _open_ports(stack: AsyncExitStack, server: Server, options: argparse.N
 
 
 async def _report_ready_until(
-    stopped: asyncio.Event, server: Server, options: argparse.Namespace, ports: Sequence[ChildPort]
+    stopped: asyncio.Event, server: Server, options: argparse.Namespace, ports: Sequence[ChildPort], systemd: Systemd
 ) -> None:
     gc.freeze()  # startup objects live as long as the process, so exclude them from collection
     # By default, one request for many partitions triggers several futile collections. The middle generation is kept
@@ -234,17 +248,17 @@ async def _report_ready_until(
     health = (
         await open_health_socket(options.health_socket, server.readiness_problems) if options.health_socket else None
     )
-    # READY=1 despite readiness problems: they need an operator, so `systemctl start` would wait forever.
-    notify_systemd("READY=1", f"STATUS={status_line(server.readiness_problems())}")
+    systemd.report_started(server.readiness_problems)
     lines = [f"ottla ready on {server.address}", *(line for port in ports for line in port.announce())]
     sys.stdout.write("\n".join([*lines, ""]))
     await stopped.wait()
     _log.info("stopping")
-    notify_systemd("STOPPING=1")
+    systemd.report_stopping()
     if health is not None:
         health.close()
 
 
 def _fail(message: str, code: int) -> int:
-    sys.stderr.write(f"ottla: {escape(hide_private_keys(message))}\n")
+    line = f"ottla: {escape(hide_private_keys(message))}"
+    sys.stderr.write(with_priority(line, logging.ERROR) + "\n")
     return code

@@ -6,13 +6,14 @@ import argparse
 import logging
 from collections.abc import Awaitable, Callable
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.loop import run_steps
 from ottla.broker.runtime.time_slices import Steps
 from ottla.cli.serve_listeners import current_certificate
 from ottla.cli.serve_port import ChildPort
+from ottla.config.broker_config import BrokerConfig
 from ottla.config.values import ConfigError
 from ottla.registry.storage.broker_topic import BrokerTopic
 from ottla.registry.storage.linked_topic import serve_call
@@ -25,23 +26,35 @@ if TYPE_CHECKING:
     from ottla.security.tls.server import ServerTls
 
 
+class RegistryOptions(NamedTuple):
+    """What the options `--registry-client-config` and `--registry-tls` have loaded."""
+
+    client: dict[str, str] | None
+    key_store: dict[str, str] | None = None
+    tls: ServerTls | None = None
+
+
+def read_registry_options(config: BrokerConfig, options: argparse.Namespace) -> RegistryOptions:
+    """Raises `ConfigError`, also if the registry's extra is not installed."""
+    try:
+        require_extra()
+    except MissingExtra as error:
+        raise ConfigError(f"--registry: {error}") from None
+    client = _read_client_config(options.registry_client_config)
+    if not options.registry_tls:
+        return RegistryOptions(client)
+    from ottla.web.tls import server_tls, tls_properties
+
+    key_store = tls_properties(config.for_listener("registry").raw)
+    return RegistryOptions(client, key_store, server_tls("--registry-tls", key_store))
+
+
 class RegistryPort(ChildPort):
     """Serves a broker's schema registry."""
 
     def __init__(self, server: Server, options: argparse.Namespace) -> None:
-        try:
-            require_extra()
-        except MissingExtra as error:
-            raise ConfigError(f"--registry: {error}") from None
         self._options = options
-        self._client = _read_client_config(options.registry_client_config)
-        self._key_store: dict[str, str] | None = None
-        self._tls: ServerTls | None = None
-        if options.registry_tls:
-            from ottla.web.tls import server_tls, tls_properties
-
-            self._key_store = tls_properties(server.config.for_listener("registry").raw)
-            self._tls = server_tls("--registry-tls", self._key_store)
+        self._client, self._key_store, self._tls = read_registry_options(server.config, options)
         log = logging.getLogger("ottla.registry")
         super().__init__(server, "--registry", options.registry, "ottla.registry.worker", log)
 

@@ -14,24 +14,65 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from ottla.cli.common.escaping import escape
+
 READY: Final = "ready"
 NOTIFY_TIMEOUT_SECONDS: Final = 5.0
+STATUS_SECONDS: Final = 5.0
+"""How often the status for systemd is brought up to date."""
+MAX_STATUS_CHARACTERS: Final = 1000
+"""systemd drops a notification of more than 4,096 bytes, even if it has `READY=1`."""
 
 _NO_UNIX_SOCKETS: Final = "Python has no Unix sockets on Windows; use --http and /readyz"
 _log = logging.getLogger("ottla")
 
 
-def notify_systemd(*assignments: str) -> None:
-    """Send assignments such as `READY=1` to `NOTIFY_SOCKET`, if it is set (sd_notify(3)). Failures are logged."""
-    address = os.environ.get("NOTIFY_SOCKET")
-    if sys.platform == "win32" or not address:
-        return
-    try:
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
-            channel.settimeout(NOTIFY_TIMEOUT_SECONDS)
-            channel.sendto("\n".join(assignments).encode(), "\0" + address[1:] if address[0] == "@" else address)
-    except OSError as error:
-        _log.warning("cannot notify systemd; check NOTIFY_SOCKET", extra={"socket": address, "error": str(error)})
+class Systemd:
+    """Tells systemd the state of the service, if `NOTIFY_SOCKET` is set (sd_notify(3)). Failures are logged."""
+
+    def __init__(self) -> None:
+        self._address = os.environ.get("NOTIFY_SOCKET")
+        self._status = ""
+        self._next_update: asyncio.TimerHandle | None = None
+
+    def report_started(self, problems: Callable[[], Sequence[str]]) -> None:
+        """End the startup, and keep the status up to date from now on.
+
+        Problems do not delay this: they need an operator, so `systemctl start` would wait forever.
+        """
+        if self._address:
+            self._follow(problems, "READY=1")
+
+    def report_stopping(self) -> None:
+        if self._next_update is not None:
+            self._next_update.cancel()
+        self._notify("STOPPING=1")
+        self._set_status("shutdown requested")  # systemd shows the last status even after the exit
+
+    def report_outage(self, cause: str) -> None:
+        """Show `cause` until the next update. It is for a thread that finds the event loop blocked."""
+        self._set_status(f"not ready: {cause}")
+
+    def _follow(self, problems: Callable[[], Sequence[str]], *assignments: str) -> None:
+        self._next_update = asyncio.get_running_loop().call_later(STATUS_SECONDS, self._follow, problems)
+        found = problems()
+        self._set_status(f"not ready: {status_line(found)}" if found else READY, *assignments)
+
+    def _set_status(self, status: str, *assignments: str) -> None:
+        if status != self._status or assignments:
+            self._status = status
+            self._notify(*assignments, f"STATUS={escape(status)[:MAX_STATUS_CHARACTERS]}")
+
+    def _notify(self, *assignments: str) -> None:
+        address = self._address
+        if sys.platform == "win32" or not address:
+            return
+        try:
+            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
+                channel.settimeout(NOTIFY_TIMEOUT_SECONDS)
+                channel.sendto("\n".join(assignments).encode(), "\0" + address[1:] if address[0] == "@" else address)
+        except OSError as error:
+            _log.warning("cannot notify systemd; check NOTIFY_SOCKET", extra={"socket": address, "error": str(error)})
 
 
 def status_line(problems: Sequence[str]) -> str:

@@ -32,11 +32,18 @@ _log = logging.getLogger("ottla")
 class LoopWatchdog:
     """A thread that runs until the event loop is closed. Create it on that loop."""
 
-    def __init__(self, waits: Waits, is_stopping: Callable[[], bool], give_up: Callable[[str], object]) -> None:
-        """`waits` are the broker's. `give_up` must end the process, for the reason that it gets."""
+    def __init__(
+        self,
+        waits: Waits,
+        is_stopping: Callable[[], bool],
+        give_up: Callable[[str], object],
+        on_blocked: Callable[[str], object] = lambda _: None,
+    ) -> None:
+        """`waits` are the broker's. `give_up` must end the process. It and `on_blocked` get the reason."""
         self._waits = waits
         self._is_stopping = is_stopping
         self._give_up = give_up
+        self._on_blocked = on_blocked
         self._loop = asyncio.get_running_loop()
         self._loop_thread = get_ident()
         self._health = Health()  # the broker's is for its loop only
@@ -49,13 +56,14 @@ class LoopWatchdog:
 
     def _note_progress(self) -> None:
         self._loop_wait.note_progress()
-        self._loop_wait.on_overdue = self._log_position
+        self._loop_wait.on_overdue = self._report_block
         self._loop.call_later(TICK_SECONDS, self._note_progress)
 
-    def _log_position(self) -> None:
+    def _report_block(self) -> None:
         frame = sys._current_frames()[self._loop_thread]
         where = f"{frame.f_code.co_filename}:{frame.f_lineno}"
         _log.error("no request or probe is served until that call returns; check the disks", extra={"in": where})
+        self._on_blocked("a system call blocks the event loop; check the disks")
 
     def _run(self) -> None:
         while not self._loop.is_closed():

@@ -14,15 +14,21 @@ class CannotListen(Exception):
     """The HTTP address cannot be bound."""
 
 
-def listen(flag: str, address: str) -> socket.socket:
-    """Listen at HOST:PORT. `flag` names the option in errors. Raises `ConfigError` or `CannotListen`."""
+def parse_address(flag: str, address: str) -> tuple[str, int]:
+    """Split HOST:PORT. `flag` names the option in errors. Raises `ConfigError`."""
     try:
         (parsed,) = parse_listeners(flag, [f"HTTP://{address}"], {"HTTP": "PLAINTEXT"})
     except ConfigError:
         raise ConfigError(f"{flag}: expected HOST:PORT, such as 127.0.0.1:9080, got {address!r}") from None
+    return parsed.host, parsed.port
+
+
+def listen(flag: str, address: str) -> socket.socket:
+    """Listen at HOST:PORT. `flag` names the option in errors. Raises `ConfigError` or `CannotListen`."""
+    host, port = parse_address(flag, address)
     try:
-        family = socket.AF_INET6 if ":" in parsed.host else socket.AF_INET
-        return socket.create_server((parsed.host, parsed.port), family=family)
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        return socket.create_server((host, port), family=family)
     except OSError as error:
         is_taken = error.errno == errno.EADDRINUSE
         reason = f"the port is in use; {flag} HOST:PORT selects another" if is_taken else error.strerror

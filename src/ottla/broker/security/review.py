@@ -29,7 +29,7 @@ def review_security(metadata: MetadataController) -> None:
     """Log the findings at startup, and new ones after each change of the broker's dynamic settings."""
     view, settings = metadata.view, metadata.settings.values
     for finding in (
-        *_configured_findings(settings),
+        *configured_findings(settings),
         *_authorizer_findings(view, settings),
         *_user_findings(view, settings),
     ):
@@ -46,7 +46,8 @@ def review_security(metadata: MetadataController) -> None:
     metadata.settings.watch(review)
 
 
-def _configured_findings(config: BrokerConfig) -> Iterator[str]:
+def configured_findings(config: BrokerConfig) -> Iterator[str]:
+    """Yield the findings that need no metadata."""
     for listener in config.listeners:
         if listener.name in SECURITY_PROTOCOLS and listener.name not in ("PLAINTEXT", listener.security_protocol):
             yield f"listener.security.protocol.map: listener {listener.name} uses {listener.security_protocol}"

@@ -13,7 +13,7 @@ from pathlib import Path
 import click
 
 from ottla.cli.common.client_config import client_properties
-from ottla.cli.common.log_format import LogLines
+from ottla.cli.common.log_format import StandardErrorLog
 from ottla.cli.common.options import bootstrap_option, examples
 from ottla.cli.common.output import DONE, Refused, run
 from ottla.client.admin.admin import Admin
@@ -74,8 +74,7 @@ def registry(
                 await admin.close()
         return DONE
 
-    logger, handler = logging.getLogger("ottla.registry"), logging.StreamHandler()
-    handler.setFormatter(LogLines())
+    logger, handler = logging.getLogger("ottla.registry"), StandardErrorLog()
     logger.addHandler(handler)
     click.get_current_context().call_on_close(lambda: logger.removeHandler(handler))
     run(work())

@@ -15,7 +15,7 @@ from typing import Final
 import click
 from click.core import ParameterSource
 
-from ottla.cli.common.log_format import LogLines
+from ottla.cli.common.log_format import StandardErrorLog
 from ottla.cli.common.output import describe_os_error, warn
 from ottla.client.metadata import parse_bootstrap
 from ottla.client.profiles import read_profile
@@ -115,8 +115,7 @@ def warn_ignored(properties: ClientProperties, typed: Iterable[str] = ()) -> Non
 def client_logging(*, is_verbose: bool) -> Iterator[None]:
     """Write the client's warnings to stderr, and its request trace if `is_verbose`."""
     logger = logging.getLogger("ottla.client")
-    handler = logging.StreamHandler()
-    handler.setFormatter(LogLines())
+    handler = StandardErrorLog()
     handler.addFilter(lambda record: record.name not in _REPORTED_BY_COMMANDS)
     level = logger.level
     logger.addHandler(handler)

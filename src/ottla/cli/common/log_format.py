@@ -10,15 +10,49 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 import re
 import time
-from typing import Any, Final
+from typing import Any, Final, TextIO
 
 from ottla.cli.common.escaping import escape, escape_json
 
 _FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 _STANDARD_ATTRIBUTES: Final = frozenset({*vars(logging.makeLogRecord({})), "asctime", "message"})
 _PLAIN: Final = re.compile(r"[^\s\"'=]+")
+_SYSLOG_PRIORITIES: Final = {logging.CRITICAL: 2, logging.ERROR: 3, logging.WARNING: 4, logging.INFO: 6}
+_SYSLOG_DEBUG: Final = 7
+
+
+class StandardErrorLog(logging.StreamHandler[TextIO]):
+    """Writes log lines to standard error, with their priority if that is systemd's journal."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.setFormatter(LogLines())
+
+    def format(self, record: logging.LogRecord) -> str:
+        return with_priority(super().format(record), record.levelno)
+
+
+def with_priority(text: str, level: int) -> str:
+    """Prepare text for standard error. The journal takes a line for information, unless it begins with `<PRIORITY>`."""
+    if not _is_journal_attached():
+        return text
+    priority = next((number for lowest, number in _SYSLOG_PRIORITIES.items() if level >= lowest), _SYSLOG_DEBUG)
+    return "\n".join(f"<{priority}>{line}" for line in text.split("\n"))
+
+
+def _is_journal_attached() -> bool:
+    """The variable alone proves nothing: a program inherits it even if its parent has redirected standard error."""
+    journal = os.environ.get("JOURNAL_STREAM")
+    if not journal:
+        return False
+    try:
+        status = os.fstat(2)
+    except OSError:
+        return False
+    return journal == f"{status.st_dev}:{status.st_ino}"
 
 
 class LogLines(logging.Formatter):
