@@ -2,33 +2,52 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Callable
 from typing import Final
 
 from ottla.cluster.connector import UNAVAILABLE_FUNCTION
 from ottla.cluster.database import Connection
 
 HIDDEN_HOLDERS: Final = "a long transaction, a standby or a replication slot"
-"""What may hold a snapshot if `describe_oldest_snapshot` finds no session."""
+"""What may hold a snapshot if `SnapshotHolders` finds no session."""
+HOLDER_SECONDS: Final = 5.0
+"""A younger transaction is not named. While any database has an old one, even a new query's snapshot looks old."""
 
 _PUBLICATIONS: Final = "select distinct pubname from pg_publication_tables where schemaname = 'ottla' order by 1"
-_OLDEST_SNAPSHOT: Final = """select pid, application_name, host(client_addr), wait_event = 'ClientWrite'
-    from pg_stat_activity
-    where datname = current_database() and pid <> pg_backend_pid() and usesysid is not null
+_SNAPSHOTS: Final = """select virtualxid, coalesce(extract(epoch from now() - xact_start)::float, 0) as seconds,
+        session.pid, application_name, host(client_addr), wait_event = 'ClientWrite'
+    from pg_stat_activity as session join pg_locks as own on own.pid = session.pid and virtualxid = virtualtransaction
+    where datname = current_database() and session.pid <> pg_backend_pid() and usesysid is not null
     and greatest(age(backend_xmin), age(backend_xid)) >= $1
-    and coalesce(xact_start < now() - $2::float * interval '1 second', true)
-    order by greatest(age(backend_xmin), age(backend_xid)) desc limit 1"""
+    order by greatest(age(backend_xmin), age(backend_xid)) desc, backend_xid is null"""
 """The times and the address of another role's session are hidden. Autovacuum's sessions have no user."""
 
 
-async def describe_oldest_snapshot(connection: Connection, *, transactions: int = 1, seconds: float = 0) -> str | None:
-    """Name the session that keeps rows from being vacuumed, if its snapshot is at least that old."""
-    with suppress(*UNAVAILABLE_FUNCTION):  # the server may hide its sessions
-        for process_id, program, host, is_blocked in await connection.fetch(_OLDEST_SNAPSHOT, transactions, seconds):
-            details = (program and ascii(program), host and f"from {host}", is_blocked and "not reading its result")
-            known = ", ".join(filter(None, details))
-            return f"database session {process_id}{f' ({known})' if known else ''}"
-    return None
+class SnapshotHolders:
+    """Finds the session that keeps rows from being vacuumed.
+
+    An ordinary role cannot see when another's transaction began, so that is timed from the first look that found it.
+    """
+
+    def __init__(self, monotonic: Callable[[], float]) -> None:
+        self.first_seen_at: dict[str, float] = {}
+        """The transactions that the latest look found."""
+        self._monotonic = monotonic
+
+    async def describe_oldest(self, connection: Connection, *, transactions: int = 1) -> str | None:
+        """Name a session whose snapshot is this many transactions old, once that has lasted `HOLDER_SECONDS`."""
+        try:
+            rows = await connection.fetch(_SNAPSHOTS, transactions)
+        except UNAVAILABLE_FUNCTION:  # the server may hide its sessions
+            return None
+        now = self._monotonic()
+        self.first_seen_at = {row["virtualxid"]: self.first_seen_at.get(row["virtualxid"], now) for row in rows}
+        for transaction, seconds, process_id, program, host, is_blocked in rows:
+            if max(seconds, now - self.first_seen_at[transaction]) >= HOLDER_SECONDS:
+                details = (program and ascii(program), host and f"from {host}", is_blocked and "not reading its result")
+                known = ", ".join(filter(None, details))
+                return f"database session {process_id}{f' ({known})' if known else ''}"
+        return None
 
 
 async def describe_publications(connection: Connection) -> list[str]:

@@ -3,10 +3,12 @@
 import asyncio
 import subprocess
 
+import asyncpg
 import pytest
 
 from ottla.cli.commands.ready import why_not_ready
 from ottla.client.admin.configs import ConfigResource
+from ottla.cluster.neighbours import HOLDER_SECONDS, SnapshotHolders
 from ottla.cluster.tools.health import read_health
 from ottla.engines.base import StartError
 from tests.cluster.control.harness import SHORT_LEASE, clustered
@@ -54,6 +56,21 @@ async def test_health_works_without_seeing_other_sessions(nodes, role, database_
     await asyncio.to_thread(nodes.postgres.sql, "revoke select on pg_stat_activity from public", database_url)
     await nodes.start(1)
     assert (await nodes.tool(read_health)).problems == []
+
+
+@clustered
+async def test_an_ordinary_role_names_only_a_transaction_that_it_has_seen_last(nodes, role, database_url):
+    own = await asyncpg.connect(nodes.services["ottla.cluster.database"])
+    neighbour = await asyncpg.connect(database_url)
+    for connection in (own, neighbour):
+        nodes.cleanup.callback(connection.terminate)
+    looked_at = iter([0, HOLDER_SECONDS, 2 * HOLDER_SECONDS])
+    holders = SnapshotHolders(lambda: next(looked_at))
+    for ending in ("commit", "select"):
+        await neighbour.execute("begin isolation level repeatable read; select 1")
+        assert await holders.describe_oldest(own, transactions=0) is None
+        await neighbour.execute(ending)
+    assert await holders.describe_oldest(own, transactions=0) == f"database session {neighbour.get_server_pid()}"
 
 
 @clustered

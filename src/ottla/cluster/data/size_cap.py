@@ -24,7 +24,7 @@ from ottla.cluster.data.usage import CAP_SETTING, LogUsage, Usage, read_oldest, 
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database import DatabaseSession
-from ottla.cluster.neighbours import HIDDEN_HOLDERS, describe_oldest_snapshot
+from ottla.cluster.neighbours import HIDDEN_HOLDERS, SnapshotHolders
 from ottla.health import Health, Problem, ProblemKind
 from ottla.model import NO_TIMESTAMP_MS, TopicPartition
 from ottla.storage.remote import (
@@ -47,8 +47,6 @@ PAUSE_FACTOR: Final = 10
 """Between two checks, at least this many times as long as the measurement took, unless producers are waiting."""
 QUERY_SECONDS: Final = 60.0
 REPORT_AFTER_SECONDS: Final = 15.0
-HOLDER_SECONDS: Final = 5.0
-"""A younger transaction is not named as the cause of such a wait."""
 
 _log = logging.getLogger(__name__)
 
@@ -90,6 +88,7 @@ class ClusterCap:
         self._share = range(0)
         """The part of `Committer.accepted_bytes` that the last check allotted."""
         self._full_since = math.inf
+        self._holders = SnapshotHolders(self._clock.monotonic)
 
     def hold_until_checked(self) -> None:
         """Call this when the checks begin. Producers that have been waiting for a leader could overrun a full cap."""
@@ -147,10 +146,10 @@ class ClusterCap:
 
     async def _find_snapshot_holder(self) -> str | None:
         """Name the session that may be the reason why producers have been waiting."""
-        if self._clock.monotonic() - self._full_since < REPORT_AFTER_SECONDS:
+        if self._full_since == math.inf:
             return None
         async with self._session.use() as connection:
-            return await describe_oldest_snapshot(connection, seconds=HOLDER_SECONDS)
+            return await self._holders.describe_oldest(connection)
 
     def _admit(self, usage: Usage, kept_bytes: int, committed_bytes: int, holder: str | None) -> None:
         """Allot room to producers. `committed_bytes` is the part of their bytes that `usage` includes."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import Counter
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -18,7 +19,7 @@ from ottla.cluster.data.usage import CAP_SETTING, read_usage
 from ottla.cluster.database import Connection
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.failover import explain_silent_leases, find_missing_standby
-from ottla.cluster.neighbours import HIDDEN_HOLDERS, describe_oldest_snapshot, describe_publications
+from ottla.cluster.neighbours import HIDDEN_HOLDERS, HOLDER_SECONDS, SnapshotHolders, describe_publications
 from ottla.cluster.schema import ACTIVE
 from ottla.cluster.services import Services
 from ottla.cluster.store_owner import is_known, not_owner, read_claim
@@ -115,11 +116,20 @@ def _describe(broker: BrokerImage, live: set[UUID], partitions: int) -> BrokerHe
 async def _describe_old_snapshot(connection: Connection, versions: int) -> list[str]:
     with suppress(*UNAVAILABLE_FUNCTION):  # the server may hide its statistics
         if await connection.fetchval("select pg_stat_get_dead_tuples('lease'::regclass) >= $1", versions):
-            holder = await describe_oldest_snapshot(connection, transactions=versions) or HIDDEN_HOLDERS
+            holder = await _find_snapshot_holder(connection, versions) or HIDDEN_HOLDERS
             return [
                 f"{holder} keeps old rows from being vacuumed, which slows every commit; end it, unless it is a backup"
             ]
     return []
+
+
+async def _find_snapshot_holder(connection: Connection, transactions: int) -> str | None:
+    holders = SnapshotHolders(time.monotonic)
+    holder = await holders.describe_oldest(connection, transactions=transactions)
+    if holder is None and holders.first_seen_at:
+        await asyncio.sleep(HOLDER_SECONDS)
+        holder = await holders.describe_oldest(connection, transactions=transactions)
+    return holder
 
 
 def _find_problems(state: str, brokers: list[BrokerHealth], partitions: int) -> list[str]:
