@@ -125,9 +125,13 @@ def test_a_newer_schema_is_refused(postgres, database_url, store_url):
 
 @pytest.mark.parametrize(
     ("statement", "timeout", "expected"),
-    [("select pg_sleep(5)", 0.05, "no response"), ("do $$ begin raise warning 'unsure'; end $$", 10, "unsure")],
+    [("select pg_sleep(60)", 0.05, "no response"), ("do $$ begin raise warning 'unsure'; end $$", 10, "unsure")],
 )
-def test_a_session_fails_on_timeouts_and_warnings_and_reconnects(database_url, statement, timeout, expected):
+def test_a_session_fails_on_timeouts_and_warnings_and_reconnects(
+    database_url, statement, timeout, expected, monkeypatch
+):
+    monkeypatch.setattr("ottla.cluster.progress.MAX_WORK_SECONDS", 0.2)
+
     async def scenario():
         session = Database(database_url).session()
         with pytest.raises(DatabaseError, match=expected):

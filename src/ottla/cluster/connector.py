@@ -31,21 +31,22 @@ _SETTINGS: Final = {
     "synchronous_commit": "on",
     "client_min_messages": "warning",
     "default_transaction_isolation": "read committed",
-    # A paused broker must release its lease row, or it could not be fenced.
-    "idle_in_transaction_session_timeout": f"{STALL_SECONDS}s",
-    # Abandoned statements must not pile up behind a commit that waits for a standby.
-    "lock_timeout": "8s",
     # Sessions have their own timeouts.
     "statement_timeout": "0",
     # Connections that were abandoned in a network failure must not use up the server's slots for hours.
     "tcp_keepalives_idle": "30",
     "tcp_keepalives_interval": "10",
     "tcp_keepalives_count": "3",
-    # Keepalives do not apply while a result is unsent, and its snapshot would stop all vacuuming for 15 minutes.
-    "tcp_user_timeout": "30s",
 }
-_SET_UP: Final = "".join(f"set {name} = '{value}';" for name, value in _SETTINGS.items())
-"""Statements, because a pooler rejects or silently drops startup parameters."""
+_LIMIT_SECONDS: Final = {
+    # A paused broker must release its lease row, or it could not be fenced.
+    "idle_in_transaction_session_timeout": STALL_SECONDS,
+    # Abandoned statements must not pile up behind a commit that waits for a standby. Two slow commits fit in this.
+    "lock_timeout": 20,
+    # Keepalives do not apply while a result is unsent, and its snapshot would stop all vacuuming for 15 minutes.
+    "tcp_user_timeout": 30,
+}
+_MAX_LIMIT_SECONDS: Final = 2**31 // 1000
 UNAVAILABLE_FUNCTION: Final = (
     asyncpg.FeatureNotSupportedError,
     asyncpg.SyntaxOrAccessError,
@@ -72,13 +73,14 @@ class _Primary(NamedTuple):
 class Connector:
     """Opens connections, starting with the host that last gave one."""
 
-    def __init__(self, url: DatabaseUrl, format_version: int) -> None:
+    def __init__(self, url: DatabaseUrl, format_version: int, stretch: float) -> None:
         self.current_host = 0
         self.former_primaries: list[str] = []
         """The URLs of the hosts that also acted as primaries when all were asked."""
         self._url = url
+        self._step_seconds = url.connect_seconds * stretch
         self._set_up_statements = (
-            f"{_SET_UP} set ottla.format_version = {format_version}; "
+            f"{_set_statements(stretch)} set ottla.format_version = {format_version}; "
             f"select pg_advisory_lock_shared({SESSION_MARK}), pg_advisory_lock_shared({LIMIT_MARK}, {TIMEOUT_SECONDS})"
         )
         self._hosts_with_own_sessions: set[int] = set()
@@ -144,14 +146,14 @@ class Connector:
 
     async def _connect_to(self, host: int) -> _Primary:
         try:
-            async with asyncio.timeout(self._url.connect_seconds):
-                connection = await self._open(host)
-                try:
-                    await self._check_pooling(host, connection)
+            connection = await self._open(host)
+            try:
+                await self._check_pooling(host, connection)
+                async with asyncio.timeout(self._step_seconds):
                     return await self._set_up(connection)
-                except BaseException:
-                    connection.terminate()
-                    raise
+            except BaseException:
+                connection.terminate()
+                raise
         except DRIVER_ERRORS as error:
             raise DatabaseError(describe_error(error)) from None
         except (ValueError, OverflowError, IndexError):  # their messages quote parts of the URL
@@ -160,7 +162,8 @@ class Connector:
             raise DatabaseError("the connection was closed") from None
 
     async def _open(self, host: int) -> Connection:
-        return await asyncpg.connect(self._url.host_urls[host], timeout=None, target_session_attrs="any")
+        async with asyncio.timeout(self._step_seconds):
+            return await asyncpg.connect(self._url.host_urls[host], timeout=None, target_session_attrs="any")
 
     async def _check_pooling(self, host: int, connection: Connection) -> None:
         """Refuse a pooler that shares server sessions, before any setting can reach its other clients."""
@@ -168,7 +171,7 @@ class Connector:
             return
         other = await self._open(host)
         try:
-            if not await _have_own_sessions(connection, other):
+            if not await _have_own_sessions(connection, other, self._step_seconds):
                 raise ClusterError(
                     f"{self._url.host_names[host]} is a pooler in transaction or statement mode, which loses the "
                     "settings that make commits durable; use pool_mode=session, or connect to PostgreSQL directly"
@@ -196,6 +199,12 @@ class Connector:
         return _Primary(connection, system_id, timeline, await is_standby_missing(connection))
 
 
+def _set_statements(stretch: float) -> str:
+    """Return the settings as statements, because a pooler rejects or silently drops startup parameters."""
+    limits = {name: f"{min(round(seconds * stretch), _MAX_LIMIT_SECONDS)}s" for name, seconds in _LIMIT_SECONDS.items()}
+    return "".join(f"set {name} = '{value}';" for name, value in (_SETTINGS | limits).items())
+
+
 async def is_standby_missing(connection: Connection) -> bool:
     """Return whether commits wait for a synchronous standby that is not connected or does not respond."""
     with suppress(*UNAVAILABLE_FUNCTION):
@@ -203,13 +212,15 @@ async def is_standby_missing(connection: Connection) -> bool:
     return False
 
 
-async def _have_own_sessions(first: Connection, second: Connection) -> bool:
+async def _have_own_sessions(first: Connection, second: Connection, step_seconds: float) -> bool:
     """Return False if a pooler shares server sessions between connections, or moves a connection between them."""
-    unnamed = await first.prepare("select pg_backend_pid()", name="")  # a named one would stay in the server session
-    is_first = f"pg_backend_pid() = {await unnamed.fetchval():d}"
+    async with asyncio.timeout(step_seconds):
+        unnamed = await first.prepare("select pg_backend_pid()", name="")  # a named one would stay in the session
+        is_first = f"pg_backend_pid() = {await unnamed.fetchval():d}"
     for _ in range(_POOLING_ROUNDS):
-        if not await _holds(first, is_first) or await _holds(second, is_first):
-            return False
+        async with asyncio.timeout(step_seconds):
+            if not await _holds(first, is_first) or await _holds(second, is_first):
+                return False
     return True
 
 

@@ -7,6 +7,7 @@ import math
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 import asyncpg
@@ -14,6 +15,7 @@ import asyncpg
 from ottla.cluster.connector import DRIVER_ERRORS, LIMIT_MARK, TIMEOUT_SECONDS, Connection, Connector, describe_error
 from ottla.cluster.database_url import parse_database_url
 from ottla.cluster.errors import ClusterError, DatabaseError, DatabaseFull, ServiceError
+from ottla.cluster.progress import Progress, find_working_processes
 from ottla.cluster.schema import FORMAT_VERSION
 from ottla.waits import Waits
 
@@ -26,6 +28,7 @@ AWAITED_SECONDS: Final = 10
 """A broker is not ready while clients have waited this long for the database or the store, including retries."""
 DEFAULT_LEASE_MS: Final = 10_000
 _RETRIED_WITHIN_SECONDS: Final = 5.0
+_SLOWNESS_KEPT_SECONDS: Final = 600.0
 
 
 class _Failure(NamedTuple):
@@ -40,10 +43,15 @@ class Database:
     """The cluster's database. If the URL lists several hosts, connections go to the primary."""
 
     def __init__(self, url: str, format_version: int = FORMAT_VERSION, lease_ms: int = 0) -> None:
-        """Leases are granted only while the cluster has this version. Raises `ClusterError` for a malformed URL."""
+        """Leases are granted only while the cluster has this version. Only a broker gives its `lease_ms`.
+
+        Raises `ClusterError` for a malformed URL.
+        """
+        self.lease_ms = lease_ms
         self.url = parsed = parse_database_url(url)
         self.stretch = max(lease_ms / DEFAULT_LEASE_MS, 1.0)
         """The factor for all time limits, which are written for the default lease. Sessions apply it themselves."""
+        self.awaited_seconds = round(AWAITED_SECONDS * self.stretch)
         self.on_commit: Callable[[float], None] = lambda seconds: None
         """Receives the duration of each fenced commit."""
         self.waits = Waits()
@@ -52,9 +60,12 @@ class Database:
         """The URL without credentials and parameters."""
         self.sessions: set[DatabaseSession] = set()
         """Those that have been used and not closed."""
-        self.connector = Connector(parsed, format_version)
+        self.connector = Connector(parsed, format_version, self.stretch)
         self._retried: dict[object, ServiceError] = {}
         self._host = self.connector.current_host
+        self._inquiry: asyncio.Task[None] | None = None
+        self._slowest_seconds = 0.0
+        self._slow_at = -math.inf
 
     def session(self, *, is_background: bool = False) -> DatabaseSession:
         """Return a new session, which connects on first use. No client waits for one that `is_background`."""
@@ -83,7 +94,7 @@ class Database:
         """
         write = object()
         try:
-            with self.waits.begin(what, True, AWAITED_SECONDS):
+            with self.waits.begin(what, True, self.awaited_seconds):
                 yield lambda error: self._retried.update({write: error})
         finally:
             self._retried.pop(write, None)
@@ -93,8 +104,37 @@ class Database:
         of_sessions = (one.lasting_failure for one in self.sessions if not one.is_background)
         return next(filter(None, (*self._retried.values(), *of_sessions)), None)
 
+    def note_slow_use(self, limit_seconds: float, seconds: float) -> None:
+        """Ask the server which statements it is working on, because a session has waited this long."""
+        if seconds >= limit_seconds:
+            self.connector.suspect_host()
+            self._slowest_seconds, self._slow_at = max(seconds, self.slowest_seconds), time.monotonic()
+        if self._inquiry is None or self._inquiry.done():
+            self._inquiry = asyncio.create_task(self._inquire())
+
+    @property
+    def slowest_seconds(self) -> float:
+        """How long the slowest recent use of a session lasted, if progress took any beyond its limit."""
+        return self._slowest_seconds if time.monotonic() - self._slow_at < _SLOWNESS_KEPT_SECONDS else 0.0
+
+    async def _inquire(self) -> None:
+        """Use a new connection, which also finds a new primary. Without an answer, the sessions time out."""
+        with suppress(ClusterError, *DRIVER_ERRORS):
+            connection = await self.connect()
+            try:
+                asked_at = time.monotonic()
+                async with asyncio.timeout(PING_SECONDS * self.stretch):
+                    working = await find_working_processes(connection)
+            finally:
+                connection.terminate()
+            for session in self.sessions:
+                if session.process_id in working and session.progress is not None:
+                    session.progress.working_at = asked_at
+
     def close(self) -> None:
         """Close the connections of all sessions."""
+        if self._inquiry is not None:
+            self._inquiry.cancel()
         for session in list(self.sessions):
             session.close()
 
@@ -109,6 +149,10 @@ class DatabaseSession:
     def __init__(self, database: Database, *, is_background: bool) -> None:
         self.is_background = is_background
         self.database = database
+        self.process_id: int | None = None
+        """Of the server's process. A pooler announces another one to the driver."""
+        self.progress: Progress | None = None
+        """Of the current or latest use."""
         self._connection: Connection | None = None
         self._lock = asyncio.Lock()
         self._problem: str | None = None
@@ -129,14 +173,14 @@ class DatabaseSession:
         """Lend the connection, on which each statement commits by itself. Any exception closes it.
 
         Raises:
-            DatabaseError: A statement failed, the block exceeded `timeout` seconds, or the server sent a warning, as
-                it does for a commit that was not replicated. The outcome of writes is then unknown.
+            DatabaseError: A statement failed, the block made no progress for `timeout` seconds times `stretch`, or the
+                server sent a warning, as for a commit that was not replicated. The outcome of writes is then unknown.
         """
         async with self._lock:
             try:
                 connection = await self._live_connection()
                 with self._guard(connection, timeout):
-                    await self._state_limit(connection, max(math.ceil(timeout), TIMEOUT_SECONDS))
+                    await self._state_limit(connection, self._expected_seconds(timeout))
                     yield connection
             except DatabaseError as error:
                 self._failure = _Failure(error, self._failure is not None, time.monotonic())
@@ -175,9 +219,17 @@ class DatabaseSession:
         if self._connection is None or self._connection.is_closed():
             self.database.sessions.add(self)
             self._connection, self._stated_seconds = await self.database.connect(), TIMEOUT_SECONDS
-            with self._guard(self._connection, PING_SECONDS):  # the server may have closed it already
+            with self._guard(
+                self._connection, self.database.url.connect_seconds
+            ):  # the server may have closed it already
                 self._connection.add_log_listener(self._on_warning)
+                self.process_id = await self._connection.fetchval("select pg_backend_pid()")
         return self._connection
+
+    def _expected_seconds(self, timeout: float) -> int:
+        """Other processes cannot see progress. If they end a slow transfer, its retry gets twice the time."""
+        database = self.database
+        return math.ceil(max(max(timeout, TIMEOUT_SECONDS) * database.stretch, 2 * database.slowest_seconds))
 
     async def _state_limit(self, connection: Connection, seconds: int) -> None:
         """Tell other processes how long this one waits for a result. See `stalled_sessions.py`."""
@@ -191,7 +243,10 @@ class DatabaseSession:
     @contextmanager
     def _guard(self, connection: Connection, timeout: float) -> Iterator[None]:
         self._problem = None
-        timer = asyncio.get_running_loop().call_later(timeout, self._on_timeout, timeout)
+        database = self.database
+        limit = timeout * database.stretch
+        on_slow, on_timeout = partial(database.note_slow_use, limit), partial(self._on_timeout, limit)
+        self.progress = progress = Progress(connection, limit, database.stretch, on_slow, on_timeout)
         try:
             yield
             self._raise_problem()
@@ -207,7 +262,7 @@ class DatabaseSession:
                 self._raise_problem("the connection was closed")
             raise
         finally:
-            timer.cancel()
+            progress.stop()
 
     def _disconnect(self) -> None:
         connection, self._connection = self._connection, None

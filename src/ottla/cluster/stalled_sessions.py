@@ -45,10 +45,10 @@ _IS_LOCK_AWAITED: Final = """select true from pg_stat_activity
 _log = logging.getLogger(__name__)
 
 
-async def end_stalled_sessions(connection: Connection) -> None:
+async def end_stalled_sessions(connection: Connection, stretch: float = 1.0) -> None:
     """Roll back the transactions that have waited for their process too long. Other programs' are left alone."""
     try:
-        for _, process_id, _ in await connection.fetch(_END, STALL_SECONDS, UNSTATED_SECONDS):
+        for _, process_id, _ in await connection.fetch(_END, STALL_SECONDS * stretch, UNSTATED_SECONDS):
             _log.warning("ended database session %d, which waited for a paused or unreachable process", process_id)
     except asyncpg.InsufficientPrivilegeError as error:
         _log.debug("cannot end stalled sessions: %s", error)
@@ -71,7 +71,7 @@ async def ending_stalled_sessions(database: Database) -> AsyncIterator[None]:
                 with suppress(ClusterError):  # the block reports the outage
                     async with session.use() as connection:
                         if await connection.fetchval(_IS_LOCK_AWAITED):
-                            await end_stalled_sessions(connection)
+                            await end_stalled_sessions(connection, database.stretch)
 
     watching = asyncio.create_task(watch())
     try:

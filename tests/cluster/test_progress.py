@@ -1,0 +1,67 @@
+"""A session's time limit counts only the time without progress."""
+
+import asyncio
+import sys
+from contextlib import closing
+
+import pytest
+
+from ottla.cluster.database import Database
+from ottla.cluster.errors import DatabaseError
+from tests.cluster.degraded.services import SlowLink
+from tests.cluster.proxy import Proxy
+
+LIMIT_SECONDS = 4
+"""A check then has more than two seconds to find progress."""
+
+
+async def run(url, statement, *arguments, timeout=LIMIT_SECONDS, before=lambda: None, **options):
+    with closing(Database(url, **options)) as database:
+        async with database.session().use(timeout) as connection:
+            before()
+            return await connection.fetchval(statement, *arguments)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux counts a connection's bytes")
+def test_slow_statements_and_transfers_outlast_the_limit_but_a_silent_connection_does_not(postgres, database_url):
+    """They run together, because each takes longer than the limit."""
+    size_bytes = 100_000 * (LIMIT_SECONDS + 1)
+
+    async def scenario():
+        return await asyncio.gather(
+            run(database_url, "select true from pg_sleep($1)", LIMIT_SECONDS + 1),
+            run(slow.route(database_url), "select length($1::bytea)", bytes(size_bytes)),
+            run(slow.route(database_url), "select repeat('x', $1)", size_bytes),
+            run(silent.route(database_url), "select", before=silent.silence_connections),
+            return_exceptions=True,
+        )
+
+    with SlowLink(postgres.port) as slow, Proxy(postgres.port) as silent:
+        slow.bytes_per_second = 100_000
+        *results, error = asyncio.run(scenario())
+    assert results == [True, size_bytes, "x" * size_bytes]
+    assert isinstance(error, DatabaseError) and f"no response within {LIMIT_SECONDS} s" in str(error)
+
+
+@pytest.mark.parametrize(("lease_ms", "expected"), [(500, "5s/20s"), (10_000, "5s/20s"), (25_000, "12s/50s")])
+def test_a_longer_lease_stretches_the_servers_limits(database_url, lease_ms, expected):
+    limits = "select current_setting('idle_in_transaction_session_timeout') || '/' || current_setting('lock_timeout')"
+    assert asyncio.run(run(database_url, limits, lease_ms=lease_ms)) == expected
+
+
+def test_a_longer_lease_stretches_a_sessions_limit(postgres, database_url):
+    with Proxy(postgres.port) as proxy, pytest.raises(DatabaseError, match=r"no response within 0\.6 s"):
+        asyncio.run(
+            run(proxy.route(database_url), "select", timeout=0.2, before=proxy.responses.clear, lease_ms=30_000)
+        )
+
+
+def test_after_a_slow_use_sessions_ask_other_processes_for_more_time(database_url):
+    async def scenario():
+        with closing(Database(database_url)) as database:
+            database.note_slow_use(limit_seconds=10, seconds=12)
+            async with database.session().use() as connection:
+                stated = "select objid::integer from pg_locks where pid = pg_backend_pid() and objsubid = 2"
+                return await connection.fetchval(stated)
+
+    assert asyncio.run(scenario()) == 24
