@@ -146,7 +146,7 @@ async def test_a_broker_that_is_fenced_after_its_commits_were_lost_halts_the_clu
     node = await nodes.start(1)
     await node.wire.create("t")
     await node.wire.append("t", b"lost")
-    async with node.control._session.use():
+    async with node.control._keeper._session.use():
         await nodes.sql("delete from ottla.wal; update ottla.lease set seq = 0, fenced = true")
         node.control.on_fenced()
     await until(lambda: node.control.failure.done() or node.control.is_member)

@@ -120,7 +120,6 @@ async def test_a_node_id_is_refused_while_its_broker_runs_and_reused_after_a_cra
 @pytest.mark.parametrize("partitions", [1, 2], ids=["fast path", "general path"])
 @clustered
 async def test_a_database_outage_gives_retriable_errors_and_fences_nobody(nodes, partitions, monkeypatch):
-    monkeypatch.setattr("ottla.cluster.control.plane.GRACE_SECONDS", 600)  # its end would close the connections
     first, _ = both = await nodes.start_all(2, SHORT_LEASE)
     await first.wire.create("t", partitions=4)
     await spread(nodes, 2, 2)

@@ -51,6 +51,7 @@ def hurry(patch):
     patch.setattr("ottla.cluster.control.monitor.MAX_INTERVAL_SECONDS", 0.4)
     patch.setattr("ottla.cluster.control.plane.RETRY_SECONDS", 0.1)
     patch.setattr("ottla.cluster.stalled_sessions.STALL_SECONDS", STALL_SECONDS)
+    patch.setattr("ottla.cluster.database.DEFAULT_LEASE_MS", LEASE_SECONDS * 1000)
     patch.setattr(Maintenance, "start", lambda *_: None)
 
 

@@ -70,12 +70,12 @@ def test_the_cluster_survives_a_fault_at_a_critical_message(sweep, operation, fa
 
 
 def commit_although_fenced(patch):
-    for name in ("_APPEND", "_ADVANCE"):
+    for name in ("_APPEND", "_RENEW_AND_APPEND", "_ADVANCE"):
         patch.setattr(writer, name, getattr(writer, name).replace("and not fenced", ""))
 
 
 def keep_stalled_sessions(patch):
-    patch.setattr(leases, "end_stalled_sessions", lambda _: asyncio.sleep(0))
+    patch.setattr(leases, "end_stalled_sessions", lambda *_: asyncio.sleep(0))
 
 
 def fence_late(patch):

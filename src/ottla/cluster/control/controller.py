@@ -26,7 +26,7 @@ from ottla.cluster.control.announcements import Announcements
 from ottla.cluster.control.halt import check_active
 from ottla.cluster.control.leases import QUERY_SECONDS
 from ottla.cluster.control.metadata_log import Batch, Proposal, read_batches, read_log, write_snapshot
-from ottla.cluster.database import AWAITED_SECONDS, Connection, DatabaseSession
+from ottla.cluster.database import Connection, DatabaseSession
 from ottla.cluster.errors import CommitsLost, DatabaseError, LeaseLost
 from ottla.config.broker_config import BrokerConfig
 from ottla.errors import InvalidConfig, RequestTimedOut
@@ -120,7 +120,7 @@ class SharedController(MetadataController):
 
     def _submit(self, decide: Decide[ResultT], *, needs_space: bool) -> Steps[Committed[ResultT]]:
         future = asyncio.create_task(self._await_peers(self.propose(decide), self._announced_end))
-        timer = future.get_loop().call_later(CHANGE_TIMEOUT_SECONDS, future.cancel)
+        timer = future.get_loop().call_later(CHANGE_TIMEOUT_SECONDS * self._session.database.stretch, future.cancel)
         ended: Promise[object] = Promise()
         future.add_done_callback(ended.resolve)
         yield from ended.wait()
@@ -212,7 +212,8 @@ class SharedController(MetadataController):
     async def _catch_up(self) -> Sequence[Batch]:
         """Replay and return the new batches, retrying while the database is unavailable."""
         call_soon = asyncio.get_running_loop().call_soon
-        with self._session.database.waits.begin("reading the metadata", True, AWAITED_SECONDS):
+        database = self._session.database
+        with database.waits.begin("reading the metadata", True, database.awaited_seconds):
             while True:
                 waiters, self._refreshes = self._refreshes, []
                 is_current = False
@@ -252,7 +253,8 @@ class SharedController(MetadataController):
 
     async def _confirm(self, connection: Connection) -> None:
         """Commit a write, which proves that the standby has everything read so far."""
-        if not await connection.fetchval("update lease set beat = beat where id = $1 returning true", self.lease_id):
+        renew = "update lease set beat = beat + 1 where id = $1 returning true"  # the keeper skips a locked row
+        if not await connection.fetchval(renew, self.lease_id):
             await connection.execute("update cluster set metadata_end = metadata_end")
 
     def _replay(self, batches: Sequence[Batch]) -> None:

@@ -72,7 +72,7 @@ class ClusterLeadership:
         self.log = log
         self.lease = lease
         self.has_lapsed = False
-        """Whether the lease has expired and is not about to be renewed. Requests then do not wait for it."""
+        """Whether the lease has expired and is known to be fenced or given up. Requests then do not wait for it."""
         self._offload = offload
         self._refresh = refresh
         self._on_failure = on_failure

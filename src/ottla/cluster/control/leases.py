@@ -1,8 +1,8 @@
 """Renewing this broker's lease, and fencing the leases of brokers that have stopped renewing theirs.
 
-No clocks are compared. A broker serves for 80% of its timeout after *sending* a successful renewal. A peer fences it
-after watching its `beat` stand still for the whole timeout, counting only time in which the peer itself could commit.
-So an outage of the database fences nobody.
+No clocks are compared. A peer fences a broker after watching its `beat` stand still for the whole timeout, counting
+only time in which the peer itself could commit. So an outage of the database fences nobody. A broker serves for 80% of
+its timeout, from the last moment at which it knows that peers could not yet see its latest beat.
 """
 
 from __future__ import annotations
@@ -21,16 +21,22 @@ from ottla.broker.metadata.image import MetadataView
 from ottla.cluster.control.peer_identity import PeerIdentity
 from ottla.cluster.database import Connection, DatabaseSession
 from ottla.cluster.errors import DatabaseError
+from ottla.cluster.ownership import RENEW_EVERY
 from ottla.cluster.stalled_sessions import end_stalled_sessions
 
 # Fractions of the lease timeout.
 WATCH_EVERY: Final = 0.05
-RENEW_EVERY: Final = 0.2
+COUNT_FOR: Final = 0.3
+"""How long after its own beat a broker counts the silence of others."""
 SERVE_FOR: Final = 0.8
 
 QUERY_SECONDS: Final = 3.0
 """Short enough to replace a dead connection before a default lease expires."""
 _POLL_SECONDS: Final = 0.1
+
+_RENEW: Final = """update lease set beat = beat + 1
+    where id = (select id from lease where id = $1 for no key update skip locked) returning beat, fenced, seq"""
+"""A commit that holds the row renews the lease itself. See `data/writer.py`."""
 
 _log = logging.getLogger(__name__)
 
@@ -63,7 +69,7 @@ class WatchedLease:
 
 
 class LeaseKeeper:
-    """Holds one lease at a time. Keep `run` running."""
+    """Holds one lease at a time. Keep `run` running. Nothing else may use `session`, or renewals would wait for it."""
 
     def __init__(self, session: DatabaseSession, view: MetadataView, holder: LeaseHolder, timeout_ms: int) -> None:
         self.watched: dict[UUID, WatchedLease] = {}
@@ -76,7 +82,12 @@ class LeaseKeeper:
         self._timeout = timeout_ms / 1000
         self._lease_id: UUID | None = None
         self._released_id: UUID | None = None
-        self._renewed_at = -math.inf
+        self._beat = 0
+        self._beat_seen_at = -math.inf
+        self._serves_until = -math.inf
+        self._renew_at = -math.inf
+        self._asked_at = -math.inf
+        """When the latest successful look at the leases began."""
         self._watched_at = -math.inf
         self._is_due = asyncio.Event()
 
@@ -89,7 +100,7 @@ class LeaseKeeper:
                 *(lease_id, self._view.node_id, self._timeout_ms, peer.to_json()),
             )
         self._lease_id = lease_id
-        self._note_renewal(sent_at)
+        self._note_own_renewal(0, sent_at)
         self.watch_now()
 
     async def release(self) -> None:
@@ -118,19 +129,26 @@ class LeaseKeeper:
             else:  # a stalled session may keep this broker from releasing its lease or acquiring the next
                 with suppress(DatabaseError):
                     async with self._session.use(QUERY_SECONDS) as connection:
-                        await end_stalled_sessions(connection)
+                        await end_stalled_sessions(connection, self._session.database.stretch)
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(self._timeout * WATCH_EVERY, 1)):
                     await self._is_due.wait()
 
     async def _keep(self, lease_id: UUID) -> None:
         try:
-            if time.monotonic() - self._renewed_at >= self._timeout * RENEW_EVERY:
-                await self._renew(lease_id)
             # Before the query, so that a broker that registers meanwhile is not mistaken for a fenced one.
             registered = {UUID(bytes=one.incarnation_id) for one in self._view.brokers() if not one.is_fenced}
             async with self._session.use(QUERY_SECONDS) as connection:
-                await self._watch(connection)
+                await self._watch(connection, lease_id)
+            if lease_id != self._lease_id:
+                return
+            if lease_id not in self.watched:  # its release checks for lost commits
+                self._holder.on_fenced()
+                return
+            if fenced := registered - self.watched.keys():
+                self._holder.on_peers_fenced(fenced)
+            if time.monotonic() >= self._renew_at:
+                await self._renew(lease_id)
         except DatabaseError as error:
             if self.failure is None:
                 _log.warning("the database is unavailable, retrying: %s", error)
@@ -141,39 +159,51 @@ class LeaseKeeper:
         if self.failure is not None:
             _log.info("the database is available again")
         self.failure = None
-        if fenced := registered - self.watched.keys() - {lease_id}:
-            self._holder.on_peers_fenced(fenced)
 
     async def _renew(self, lease_id: UUID) -> None:
         sent_at, confirmed = time.monotonic(), self._holder.confirmed_seq
         async with self._session.use(QUERY_SECONDS) as connection:
-            await end_stalled_sessions(connection)  # first, because one of this broker's own may lock its lease
-            renew = "update lease set beat = beat + 1 where id = $1 returning fenced, seq"
-            row = await connection.fetchrow(renew, lease_id)
-        if lease_id != self._lease_id:
+            # First, because one of this broker's own may lock its lease.
+            await end_stalled_sessions(connection, self._session.database.stretch)
+            row = await connection.fetchrow(_RENEW, lease_id)
+        if row is None or lease_id != self._lease_id:
             return
-        if row is not None and row["seq"] < confirmed:
+        if row["seq"] < confirmed:
             self._report_regression(row["seq"], confirmed)
-        elif row is None or row["fenced"]:  # the collector deletes fenced leases
+        elif row["fenced"]:
             self._holder.on_fenced()
         else:
-            self._note_renewal(sent_at)
+            self._note_own_renewal(row["beat"], sent_at)
 
     def _report_regression(self, seq: int, confirmed: int) -> None:
         self._holder.on_regression(f"the database has {seq} of this broker's {confirmed} commits")
 
-    def _note_renewal(self, sent_at: float) -> None:
-        self._renewed_at = sent_at
-        self._holder.on_renewed(sent_at + self._timeout * SERVE_FOR)
+    def _note_own_renewal(self, beat: int, sent_at: float) -> None:
+        assert self._session.progress is not None
+        self._renew_at = sent_at + self._timeout * RENEW_EVERY
+        self._note_beat(beat, unseen_at=max(sent_at, self._session.progress.working_at))
 
-    async def _watch(self, connection: Connection) -> None:
+    def _note_beat(self, beat: int, unseen_at: float) -> None:
+        """No peer had seen this beat at `unseen_at`, so none can fence the lease for its timeout from then."""
+        self._beat, self._beat_seen_at = beat, time.monotonic()
+        self._serves_until = max(self._serves_until, unseen_at + self._timeout * SERVE_FOR)
+        self._holder.on_renewed(self._serves_until)
+
+    async def _watch(self, connection: Connection, own_id: UUID) -> None:
+        asked_at = time.monotonic()
         rows = await connection.fetch(
             "select id, beat, timeout_ms, case when id <> all($1::uuid[]) then peer end from lease where not fenced",
             list(self.watched),
         )
         now = time.monotonic()
-        # A longer gap means that this broker or the database stalled, and so may have the others.
-        elapsed, self._watched_at = min(now - self._watched_at, self._timeout * RENEW_EVERY), now
+        own_beat = next((row["beat"] for row in rows if row["id"] == own_id), 0)
+        if own_beat > self._beat and own_id == self._lease_id:  # a commit has renewed it since the previous look
+            self._renew_at = now + self._timeout * RENEW_EVERY
+            self._note_beat(own_beat, unseen_at=self._asked_at)
+        # After a longer gap, or without a recent beat, this broker or the database stalled, and so may have the others.
+        can_commit = now - self._beat_seen_at <= self._timeout * COUNT_FOR
+        elapsed = min(now - self._watched_at, self._timeout * RENEW_EVERY) if can_commit else 0.0
+        self._asked_at, self._watched_at = asked_at, now
         watched = {}
         for lease_id, beat, timeout_ms, peer in rows:
             lease = self.watched.get(lease_id)

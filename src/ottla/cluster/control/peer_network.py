@@ -18,7 +18,7 @@ from ottla.client.connection import Connection, ConnectionSettings, open_connect
 from ottla.client.security.sasl import SaslScram
 from ottla.cluster.control.leases import LeaseKeeper
 from ottla.cluster.control.peer_identity import MECHANISM, PeerIdentity, PeerSecrets
-from ottla.errors import KafkaError
+from ottla.errors import KafkaError, SaslAuthenticationFailed
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
 from ottla.protocol.messages.list_offsets import ListOffsetsRequest, ListOffsetsTopic
@@ -79,6 +79,28 @@ class PeerNetwork:
         """Send a request without partitions to each live peer, and describe those that do not respond."""
         others = [one for one in self._view.brokers() if not one.is_fenced and one.node_id != self._view.node_id]
         return [peer for peer in await asyncio.gather(*map(self._probe, others)) if peer is not None]
+
+    async def is_disowned(self) -> bool:
+        """Return whether a peer refuses this broker's login, as it does once it has seen the lease fenced."""
+        if (own_id := self._lease.incarnation_id) is None:
+            return False
+        peers = [one.peer for lease_id, one in self._keeper.watched.items() if one.peer and lease_id.bytes != own_id]
+        logins = [asyncio.create_task(self._is_refused_by(peer, own_id)) for peer in peers]
+        try:
+            for login in asyncio.as_completed(logins):
+                if await login:
+                    return True
+        finally:
+            for task in logins:
+                task.cancel()
+        return False
+
+    async def _is_refused_by(self, peer: PeerIdentity, own_id: bytes) -> bool:
+        try:
+            (await open_connection(peer.host, peer.port, self._settings(peer, own_id))).abandon()
+        except KafkaError as error:
+            return isinstance(error, SaslAuthenticationFailed)
+        return False
 
     async def _probe(self, broker: BrokerImage) -> str | None:
         key, response = (broker.incarnation_id, ApiKey.LIST_OFFSETS), asyncio.get_running_loop().create_future()

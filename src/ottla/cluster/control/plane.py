@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
@@ -54,8 +55,8 @@ HANDOVER_SECONDS: Final = 10.0
 LEAVE_SECONDS: Final = 2.0
 HALT_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 1.0
-GRACE_SECONDS: Final = 1.0
-"""How long requests still wait after the broker has noticed that its lease expired, as it does after a short pause."""
+ASK_PEERS_SECONDS: Final = 0.5
+"""How often a broker whose lease has expired asks whether it was replaced."""
 _DRAIN_POLL_SECONDS: Final = 0.01
 
 _log = logging.getLogger(__name__)
@@ -105,7 +106,7 @@ class ControlPlane:
         health.add_check(self.leadership.problems)
         timeout_ms = config.integer("ottla.cluster.lease.ms")
         self._session = services.database.session()
-        self._keeper = LeaseKeeper(self._session, self._view, self, timeout_ms)
+        self._keeper = LeaseKeeper(services.database.session(), self._view, self, timeout_ms)
         self.network = PeerNetwork(self._view, self._lease, self._keeper)
         self._monitor = Monitor(
             config, services, self._session, polling, health=health, member=self, probe_cache=probe_cache
@@ -117,7 +118,6 @@ class ControlPlane:
         self._joining: asyncio.Task[None] | None = None
         self._failover: asyncio.Task[None] | None = None
         self._leaving: asyncio.Task[None] | None = None
-        self._expiry: asyncio.TimerHandle | None = None
         self._is_stopping = False
         self._absence = "it is starting"
 
@@ -167,6 +167,7 @@ class ControlPlane:
         self._identity = self._identity._replace(listeners=listeners)
         self._tasks.spawn(self.metadata.run())
         self._tasks.spawn(self._keeper.run())
+        self._tasks.spawn(self._send_clients_away_when_replaced())
         self._joining = asyncio.create_task(self._join(is_startup=True))
         while not self._joining.done():  # `_rejoin` may replace it
             await asyncio.wait([self._joining])
@@ -209,8 +210,6 @@ class ControlPlane:
             await asyncio.wait([self._leaving], timeout=LEAVE_SECONDS)
         self._tasks.cancel_running()
         await self._tasks.wait()
-        if self._expiry is not None:
-            self._expiry.cancel()
         with suppress(TimeoutError):
             async with asyncio.timeout(LEAVE_SECONDS):
                 await self._monitor.sign_off(trusts_database=not self.failure.done())
@@ -311,20 +310,25 @@ class ControlPlane:
 
     def on_renewed(self, expires_at: float) -> None:
         self._lease.expires_at, self.leadership.has_lapsed = expires_at, False
-        self._set_expiry(expires_at - time.monotonic(), partial(self._set_expiry, GRACE_SECONDS, self._lapse))
         self.leadership.notify()
 
-    def _set_expiry(self, seconds: float, then: Callable[[], None]) -> None:
-        if self._expiry is not None:
-            self._expiry.cancel()
-        self._expiry = asyncio.get_running_loop().call_later(seconds, then)
+    async def _send_clients_away_when_replaced(self) -> None:
+        """An expired lease alone is no reason: the database may be stalled for all brokers, and then none is fenced.
 
-    def _lapse(self) -> None:
-        """Keep the partitions and their pending commits: if the database is down for all brokers, none is fenced."""
-        _log.warning("no valid lease; disconnecting all clients, so that they look for another leader")
-        self.on_lapse()
-        self.leadership.has_lapsed = True
-        self.leadership.notify()
+        The pending writes would still commit, and their disconnected producers would send them again.
+        """
+        while True:
+            await asyncio.sleep(ASK_PEERS_SECONDS)
+            is_replaced = self._has_just_expired() and (not self.is_member or await self.network.is_disowned())
+            if is_replaced and self._has_just_expired():  # it may have joined again meanwhile
+                _log.warning("the lease has ended; disconnecting all clients, so that they find the next leader")
+                self.on_lapse()
+                self.leadership.has_lapsed = True
+                self.leadership.notify()
+
+    def _has_just_expired(self) -> bool:
+        """Whether the broker has had a lease, has none now, and has not sent its clients away yet."""
+        return -math.inf < self._lease.expires_at < time.monotonic() and not self.leadership.has_lapsed
 
     def on_fenced(self) -> None:
         self._rejoin("this broker was fenced", is_faulty=False)

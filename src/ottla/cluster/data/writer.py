@@ -5,11 +5,15 @@ lock orders it with a concurrent fence, and the number makes it safe to send aga
 
 A WAL row carries its number itself. Updating the lease row instead would leave a row version per commit, all of which
 every later commit must visit while a backup holds its snapshot. A trigger brings `lease.seq` up to date on any update.
+
+A renewal and a commit lock the same row, so with a slow database each would take twice as long if they took turns.
+Commits therefore renew the lease themselves: a WAL row whenever that is due, and the others always.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from time import perf_counter
@@ -21,6 +25,7 @@ from ottla.cluster.data.wal import RUN_BYTES
 from ottla.cluster.database import Connection
 from ottla.cluster.database_store import has_object
 from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, DatabaseFull, LeaseLost
+from ottla.cluster.ownership import RENEW_EVERY
 from ottla.cluster.services import Services
 from ottla.cluster.store import StoredObject
 
@@ -29,9 +34,10 @@ PAUSE_FACTOR: Final = 3
 MAX_PAUSE_SECONDS: Final = 2.0
 
 _IS_NEXT: Final = "id = $1 and not fenced and last_commit(id, seq) = $2::bigint - 1"
-_ADVANCE: Final = f"update lease set seq = $2, object_floor = $3 where {_IS_NEXT} returning id"
-_APPEND: Final = f"""with held as (select id from lease where {_IS_NEXT} for no key update)
-    insert into wal select id, $2, $3, $4, $5 from held on conflict do nothing returning seq"""
+_ADVANCE: Final = f"update lease set seq = $2, object_floor = $3, beat = beat + 1 where {_IS_NEXT} returning id"
+_INSERT: Final = "insert into wal select id, $2, $3, $4, $5 from held on conflict do nothing returning seq"
+_APPEND: Final = f"with held as (select id from lease where {_IS_NEXT} for no key update) {_INSERT}"
+_RENEW_AND_APPEND: Final = f"with held as (update lease set beat = beat + 1 where {_IS_NEXT} returning id) {_INSERT}"
 _CONFIRM: Final = "select id from lease where id = $1 and not fenced and last_commit(id, seq) >= $2 for no key update"
 """A row lock is logged and replicated like any other write."""
 _TOUCH: Final = "update lease set seq = seq where id = $1 returning seq, fenced"
@@ -59,6 +65,8 @@ class LeaseWriter:
         self._append_order = asyncio.Lock()
         self._next_object = 0
         self._open_objects: set[int] = set()
+        self._renewal_seconds = services.database.lease_ms / 1000 * RENEW_EVERY or math.inf
+        self._renewed_at = perf_counter()
 
     @contextmanager
     def new_object(self) -> Iterator[str]:
@@ -83,7 +91,7 @@ class LeaseWriter:
             async with self._session.use() as connection:
                 await self._check_upload(connection, upload)
                 key = None if upload is None else upload.key
-                return bool(await connection.fetch(_APPEND, self.lease, seq, directory, key, inline))
+                return bool(await connection.fetch(self._next_append(), self.lease, seq, directory, key, inline))
 
         async with self._append_order:
             await self._commit_in_turn(attempt, lambda: True)
@@ -131,6 +139,12 @@ class LeaseWriter:
 
     def close(self) -> None:
         self._session.close()
+
+    def _next_append(self) -> str:
+        if perf_counter() - self._renewed_at < self._renewal_seconds:
+            return _APPEND
+        self._renewed_at = perf_counter()
+        return _RENEW_AND_APPEND
 
     async def _check_upload(self, connection: Connection, upload: StoredObject | None) -> None:
         """An upload into the database is no numbered commit, so only this check reveals that a failover lost it."""

@@ -5,7 +5,7 @@ the frequent ones only if they name a partition that is not served here.
 
 Produce also waits for loads, handovers, the lease and backpressure. A log accepts any sequence from a producer that it
 does not know, so rejecting one batch and accepting the next would lose the first. For the same reason, a wait that
-expires closes the connection. Nothing waits for a lease that has lapsed, because another broker may be leading by then.
+expires closes the connection. Nothing waits for a lease that has lapsed, because the next leader is another broker.
 """
 
 from __future__ import annotations
@@ -34,7 +34,8 @@ from ottla.protocol.codec import Message
 from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla.protocol.messages.produce import ProduceRequest
 
-MAX_PRODUCE_WAIT_SECONDS: Final = 10.0
+MAX_PRODUCE_WAIT_SECONDS: Final = 20.0
+"""Leaves time for the commit before a client's default timeout of 30 s."""
 
 
 class ClusterGate(Interceptor):

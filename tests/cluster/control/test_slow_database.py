@@ -1,0 +1,131 @@
+"""A broker keeps its lease and its clients while the database is slow, and sends them away once it is replaced."""
+
+import asyncio
+import math
+import time
+
+import pytest
+
+from ottla.errors import NotLeaderOrFollower
+from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
+from ottla.protocol.messages.produce import ProduceResponse
+from tests.cluster.control.harness import SHORT_LEASE, clustered
+from tests.support.batches import batch
+from tests.support.polling import until
+from tests.support.wire import produce_request
+
+pytestmark = pytest.mark.usefixtures("database_store")
+
+
+@pytest.fixture(autouse=True)
+def frequent_questions(monkeypatch):
+    monkeypatch.setattr("ottla.cluster.control.plane.ASK_PEERS_SECONDS", 0.05)
+
+
+def patient_request():
+    request = produce_request({"t": {0: batch(b"v")}})
+    request.timeout_ms = 600_000
+    return request
+
+
+async def stall_with_a_pending_write(nodes, monkeypatch):
+    """Return two brokers and the write's correlation id. The leader's lease has expired, and it has asked its peer."""
+    leader = await nodes.start(1)
+    await leader.wire.create("t")
+    await leader.wire.append("t", b"first")
+    peer = await nodes.start(2, {"auto.leader.rebalance.enable": "false"})
+    await until(lambda: all(len(node.control._keeper.watched) == 2 for node in nodes.running))
+    answers, ask = [], leader.control.network.is_disowned
+
+    async def record_answer():
+        answers.append(await ask())
+        return answers[-1]
+
+    monkeypatch.setattr(leader.control.network, "is_disowned", record_answer)
+    async with leader.control._keeper._session.use():  # or a renewal that is on its way would end the expiry
+        leader.proxy.requests.clear()
+    sent = leader.wire.peer.send(patient_request(), 12)
+    await until(lambda: leader.broker.partition("t", 0).offsets().log_end_offset == 2)
+    leader.control.on_renewed(0)
+    await until(lambda: len(answers) >= 2)
+    return leader, peer, sent
+
+
+@clustered
+async def test_a_broker_that_is_not_replaced_keeps_the_clients_whose_writes_may_still_commit(nodes, monkeypatch):
+    leader, _, sent = await stall_with_a_pending_write(nodes, monkeypatch)
+    leader.proxy.restore()
+    response = await leader.wire.peer.receive_response(ProduceResponse, 12, sent)
+    assert response.responses[0].partition_responses[0].base_offset == 1
+
+
+@clustered
+async def test_a_broker_without_the_database_learns_from_a_peer_that_it_was_replaced(nodes, monkeypatch):
+    leader, _, _ = await stall_with_a_pending_write(nodes, monkeypatch)
+    await nodes.expire(leader)
+    assert await leader.wire.peer.is_ended()
+    monkeypatch.setattr("ottla.dialects.kafka.cluster_gate.MAX_PRODUCE_WAIT_SECONDS", 600)
+    response = await (await leader.wire.connect()).request(patient_request(), 12)
+    assert response.responses[0].partition_responses[0].error_code == NotLeaderOrFollower.code
+    leader.proxy.restore()
+    await until(lambda: leader.lease.is_valid() and not leader.control.leadership.has_lapsed)
+
+
+@clustered
+async def test_a_broker_that_has_given_up_its_partitions_sends_its_clients_away_too(nodes, monkeypatch):
+    """librdkafka would go on asking it for a producer id, which it may be unable to allocate."""
+    node = await nodes.start(1)
+    monkeypatch.setattr(node.control._monitor, "wait_until_fit", asyncio.Future)
+    node.control.on_storage_failure("an upload failed")
+    await until(lambda: node.control._keeper._lease_id is None)
+    node.control.on_renewed(0)
+    assert await node.wire.peer.is_ended()
+    with pytest.raises((EOFError, ConnectionError)):
+        await (await node.wire.connect()).request(InitProducerIdRequest(transactional_id=None), 4)
+
+
+@clustered
+async def test_a_commit_of_records_renews_the_lease(nodes):
+    node = await nodes.start(1)
+    await node.wire.create("t")
+    await node.wire.append("t", b"first")
+    keeper, writer = node.control._keeper, node.control.leadership.log.leadership.writer
+    keeper._renew = lambda _: asyncio.sleep(0)
+    async with keeper._session.use():
+        expires_at, started_at = node.lease.expires_at, time.monotonic()
+    keeper.watch_now()
+    await until(lambda: keeper._asked_at > started_at)
+    writer._renewed_at = -math.inf
+    await node.wire.append("t", b"second")
+    await until(lambda: node.lease.expires_at > expires_at)
+
+
+@clustered
+async def test_renewals_do_not_wait_for_reports(nodes):
+    node = await nodes.start(1, SHORT_LEASE)
+    async with node.control._monitor._session.use(600):
+        for _ in range(2):
+            expires_at = node.lease.expires_at
+            await until(lambda before=expires_at: node.lease.expires_at > before)
+
+
+@clustered
+async def test_a_broker_that_cannot_commit_counts_no_silence_of_its_peers(nodes):
+    """It can still read, and would otherwise fence them all when a stall of the database ends."""
+    watcher, silent = await nodes.start_all(2)
+    keeper, lease_id = watcher.control._keeper, silent.control.metadata.lease_id
+    await until(lambda: lease_id in keeper.watched)
+    await nodes.crash(silent)
+    keeper._renew = lambda _: asyncio.sleep(0)
+
+    async def look():
+        started_at = time.monotonic()
+        keeper.watch_now()
+        await until(lambda: keeper._asked_at > started_at)
+        return keeper.watched[lease_id].silent_seconds
+
+    await look()
+    keeper._beat, keeper._beat_seen_at = math.inf, -math.inf
+    assert await look() == await look()
+    keeper._beat_seen_at = time.monotonic()
+    assert await look() < await look()
