@@ -172,7 +172,7 @@ async def test_a_member_that_polls_gets_every_record_and_voids_the_list_by_movin
     assert await handled_by(member()) == ([3, 4, 5] if polls else [1, 3])
 
 
-@pytest.mark.parametrize(("offset", "keeps_text"), [(1, False), (0, True), (2, True)])
+@pytest.mark.parametrize(("offset", "keeps_text"), [(1, False), (0, True), (1, True), (2, True)])
 @staged
 async def test_a_reset_voids_the_list(script, offset, keeps_text):
     await fill(script, distinct(6))

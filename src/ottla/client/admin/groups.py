@@ -13,6 +13,7 @@ from ottla.client.admin.lag import GroupLag, PartitionLag, measure_group, measur
 from ottla.client.admin.streams_tasks import TaskInputs, task_ids
 from ottla.client.chunks import chunks
 from ottla.client.cluster import Cluster
+from ottla.client.consumer.handover import without_list
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import CommitResults, OffsetAndMetadata, commit_offsets, fetch_committed, with_metadata
@@ -292,7 +293,9 @@ class Groups:
         )
 
     async def commit(self, group_id: str, offsets: Mapping[TopicPartition, int | OffsetAndMetadata]) -> CommitResults:
-        """Set the offsets of an empty group.
+        """Set the offsets of an empty group. It then reads every record from there on.
+
+        Metadata in which `Consumer.process` has listed finished records is therefore dropped.
 
         Args:
             group_id: The group.
@@ -301,7 +304,11 @@ class Groups:
         Returns:
             Each partition's error, or None.
         """
-        return await commit_offsets(CoordinatorLink(self._cluster, group_id), with_metadata(offsets))
+        wanted = {
+            partition: one._replace(metadata=without_list(one.metadata))
+            for partition, one in with_metadata(offsets).items()
+        }
+        return await commit_offsets(CoordinatorLink(self._cluster, group_id), wanted)
 
     async def delete_offsets(self, group_id: str, partitions: Iterable[TopicPartition]) -> CommitResults:
         """Delete committed offsets of topics to which no member subscribes.
