@@ -18,8 +18,10 @@ if TYPE_CHECKING:
     from ottla.client.cluster import ClusterSettings
     from ottla.client.connection import ConnectionSettings
     from ottla.client.consumer.consumer import Consumer
+    from ottla.client.consumer.dead_letters import DeadLetters
     from ottla.client.consumer.failures import FailedRecord, Retry, Skip
     from ottla.client.consumer.fetcher import FetchSettings
+    from ottla.client.consumer.metrics import ConsumerCollector
     from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
     from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
     from ottla.client.group.membership import GroupSettings, RebalanceListener
@@ -42,9 +44,11 @@ __all__ = [
     "ConnectionSettings",
     "Consumer",
     "ConsumerBatch",
+    "ConsumerCollector",
     "ConsumerPartitionStatus",
     "ConsumerRecord",
     "ConsumerStatus",
+    "DeadLetters",
     "Delivery",
     "Deserializer",
     "FailedRecord",
@@ -79,9 +83,11 @@ _MODULES: Final = {
     "ConnectionSettings": "connection",
     "Consumer": "consumer.consumer",
     "ConsumerBatch": "consumer.records",
+    "ConsumerCollector": "consumer.metrics",
     "ConsumerPartitionStatus": "consumer.status",
     "ConsumerRecord": "consumer.records",
     "ConsumerStatus": "consumer.status",
+    "DeadLetters": "consumer.dead_letters",
     "Delivery": "producer.delivery",
     "Deserializer": "serializers",
     "FailedRecord": "consumer.failures",

@@ -13,8 +13,13 @@ class LoopGuard:
     """Remembers one event loop."""
 
     def __init__(self) -> None:
-        self._loop: object = None
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._hook: object = None
+
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop | None:
+        """The loop, or None before the first use and after a reset."""
+        return self._loop
 
     def reset(self) -> None:
         """Let the next loop take over."""

@@ -8,7 +8,7 @@ from collections import defaultdict
 
 import pytest
 
-from ottla.client import GroupSettings, RebalanceListener, Retry, Skip, TopicPartition, sync
+from ottla.client import DeadLetters, GroupSettings, RebalanceListener, Retry, Skip, TopicPartition, sync
 from ottla.testing.cluster import broker_in_thread
 from tests.support.polling import wait_until
 
@@ -89,6 +89,15 @@ def test_on_error_may_block_and_use_a_client(address, topic, consumer, committed
     assert committed() == COUNT
     with sync.Consumer(address, auto_offset_reset="earliest") as dead:
         dead.assign_topics(f"{topic}.dead")
+        assert [record.value for record in dead.records(until_end=True)] == [b"0", b"1000"]
+
+
+def test_dead_letters_are_stored_from_the_handlers_threads(address, topic, consumer, committed):
+    policy = DeadLetters(f"{topic}.dead", bad=ZeroDivisionError)
+    consumer.process(lambda it: 1 / (it.value % 1000), concurrency=4, on_error=policy, until_end=True)
+    assert (committed(), consumer.status().dead_letters) == (COUNT, 2)
+    with sync.Consumer(address, auto_offset_reset="earliest") as dead:
+        dead.assign_topics(policy.topic)
         assert [record.value for record in dead.records(until_end=True)] == [b"0", b"1000"]
 
 

@@ -48,7 +48,7 @@ PLANTED_IN_CLIENT = {
     "commit_omits_unchanged_positions": Planted(COMMITS, "elif not only_changed:", "elif False:", 6),
     # `process`
     "process_commits_its_position": Planted(
-        PROCESSING, "position if unfinished is None else", "position if True else", 9
+        PROCESSING, "if lowest_unfinished is None:", "if True:", 9
     ),
     "process_keeps_its_read_ahead": Planted(PROCESSING, "state.rewind(offset)", "state.rewind(state.position)", 29),
     "process_ignores_its_lease": Planted("client/group/lease.py", "not self.is_needed or", "True or", 37),

@@ -2,6 +2,9 @@
 
 Auto-commit runs when the application polls, which implies that it has processed the earlier records: periodically,
 before a revocation, and on close. Commits are sent one at a time, so that a retried one never overwrites a later one.
+
+While `process` runs, an offset that the application passes is *held back* to the first unfinished record. Handlers end
+in any order, so one that commits the offset after its own record would otherwise pass a slower one.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ import asyncio
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
+from weakref import WeakSet
 
 from ottla.client.consumer import handover
 from ottla.client.consumer.subscription import PartitionState, Subscription
@@ -26,6 +30,7 @@ from ottla.client.group.offsets import (
     topic_id_of,
 )
 from ottla.client.logs import client_logger
+from ottla.client.outage import Outage, outage_from
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import (
     IllegalGeneration,
@@ -40,7 +45,7 @@ from ottla.errors import (
     UnknownTopicId,
     UnknownTopicOrPartition,
 )
-from ottla.model import EARLIEST_TIMESTAMP, ZERO_TOPIC_ID, TopicPartition
+from ottla.model import EARLIEST_TIMESTAMP, NO_OFFSET, ZERO_TOPIC_ID, TopicPartition
 
 _log = client_logger(__name__)
 
@@ -52,6 +57,8 @@ PROCESS_COMMIT_SECONDS = 15.0
 """The wait for the commit at the end of `process`. The whole stop must fit in the 30 seconds that Kubernetes allows."""
 SECOND_TRY_SECONDS = 2.0
 """If that commit has failed, closing waits only this long."""
+REBALANCE_ERRORS = (*REMOVALS, RebalanceInProgress, StaleMemberEpoch)
+"""A commit fails with these when the group has moved on, which is no fault."""
 
 
 class Commit(NamedTuple):
@@ -68,8 +75,20 @@ class Commit(NamedTuple):
 class HandlerProgress(Protocol):
     """`Consumer.process` as the group sees it. Its positions run ahead of the finished records."""
 
+    given_up: dict[TopicPartition, int]
+
+    @property
+    def is_in_handler(self) -> bool:
+        """Whether the caller is one of its handlers."""
+
     def to_commit(self, state: PartitionState) -> tuple[int, str]:
         """Return the offset and the metadata to commit for a partition that has a position."""
+
+    def finished_offset(self, state: PartitionState) -> int:
+        """Return only that offset."""
+
+    def is_finishing(self, state: PartitionState, offset: int) -> bool:
+        """Return whether only the running handler of the record just before `offset` keeps it from being committed."""
 
     async def drain(self, partitions: Sequence[TopicPartition], max_seconds: float) -> None:
         """End the work on partitions that are being revoked."""
@@ -81,6 +100,8 @@ class CommittingMember(Protocol):
     identity: MemberIdentity
     membership: GroupMembership | None
     """None unless the consumer has subscribed."""
+    notifying: dict[TopicPartition, str]
+    """While the listener runs, whether each of its partitions is "assigned", "revoked" or "lost"."""
 
 
 class Commits:
@@ -115,11 +136,16 @@ class Commits:
         self._last_commit_seconds = LAST_COMMIT_SECONDS
         self._refused_length = math.inf
         """The length of the shortest list of finished records that the broker has refused."""
+        self._sending: tuple[Commit, float] | None = None
+        """The commit that is under way, and the loop time at which it began."""
+        self._has_warned_of_transaction = False
         self.committed_at: float | None = None
         """The loop time of the last commit that succeeded."""
         self.is_due = False
         """Whether the next poll must call `commit_in_background`."""
         self.progress: HandlerProgress | None = None
+        self._ended: WeakSet[HandlerProgress] = WeakSet()
+        """Earlier calls of `process`. One lives on while a thread still runs a handler that it has abandoned."""
 
     # ---- what is committed automatically
 
@@ -142,7 +168,11 @@ class Commits:
 
     def follow(self, progress: HandlerProgress | None) -> None:
         """Commit automatically what `progress` has finished, or with None return to the positions and the settings."""
+        if self.progress is not None:
+            self._ended.add(self.progress)
         self.progress = progress
+        for state in self._subscription.states.values():
+            state.held_commit = None
         if not self._settings.enable_auto_commit:
             if self._timer is not None:
                 self._timer.cancel()
@@ -150,7 +180,7 @@ class Commits:
             self.set_timer()
 
     def finished_offset(self, state: PartitionState) -> int:
-        return self._to_commit(state)[0]
+        return state.position if self.progress is None else self.progress.finished_offset(state)
 
     def _to_commit(self, state: PartitionState) -> tuple[int, str]:
         if self.progress is None:
@@ -196,28 +226,106 @@ class Commits:
                 self._settings.group_id,
             )
 
+    def leave_to_transactions(self) -> None:
+        """Stop auto-committing assigned partitions. Raises `ValueError` for a member that auto-commits."""
+        if self._is_subscribed and self._settings.enable_auto_commit:
+            raise ValueError("committing offsets in a transaction requires GroupSettings(enable_auto_commit=False)")
+        self._keeps_own_offsets = True
+
     def metadata(self) -> GroupMetadata:
         """Return the identity under which the partitions are owned.
 
         It stays the same after the member is removed, so that the coordinator rejects a late commit.
         """
-        if self._is_subscribed and self._settings.enable_auto_commit:
-            raise ValueError("committing offsets in a transaction requires GroupSettings(enable_auto_commit=False)")
-        self._keeps_own_offsets = True
         metadata = GroupMetadataWithEpochs(self._settings.group_id, self._committer)
+        metadata.hold_back = self._hold_back_in_transaction
         metadata.with_epoch, metadata.cluster_id = self._with_epoch, self._cluster.cluster_id
         return metadata
+
+    # ---- holding back the application's offsets
+
+    def _limit(self, partition: TopicPartition) -> int | None:
+        """Return the highest offset that the application may commit, or None if `process` sets no limit."""
+        state, event = self._subscription.states.get(partition), self._member.notifying.get(partition)
+        abandoned_by = next((ended for ended in self._ended if ended.is_in_handler), None)
+        if abandoned_by is not None:
+            limit = abandoned_by.given_up.get(partition, NO_OFFSET)
+        elif event == "assigned":  # no record has been read yet, and the listener may choose where to start
+            limit = NO_OFFSET
+        elif self.progress is not None and state is not None:
+            limit = self.progress.finished_offset(state)
+        elif self.progress is not None:
+            limit = self.progress.given_up.get(partition, NO_OFFSET)
+        elif event == "revoked" and state is not None and state.position == state.processed_to:
+            limit = state.position  # closing ends `process` first, and calls the listener only then
+        else:
+            limit = NO_OFFSET
+        return None if limit == NO_OFFSET else limit
+
+    def _hold_back(self, partition: TopicPartition, wanted: OffsetAndMetadata) -> OffsetAndMetadata:
+        """Return what to commit now for an offset of the application. A later automatic commit makes up the rest."""
+        state, limit = self._subscription.states.get(partition), self._limit(partition)
+        if limit is None:
+            return wanted
+        is_too_far = wanted.offset > limit
+        if state is None:
+            return OffsetAndMetadata(limit) if is_too_far else wanted
+        would_erase_list = wanted.offset == limit and not wanted.metadata
+        allowed = wanted
+        if is_too_far or would_erase_list:
+            allowed = self._positions([partition], only_changed=False).get(partition, OffsetAndMetadata(limit))
+        state.held_commit = wanted if is_too_far and self.progress is not None else None
+        return allowed
+
+    def _hold_back_in_transaction(self, offsets: Committed) -> Committed:
+        """Lower the offsets that would pass an unfinished record.
+
+        A handler's transaction may include its own record, if all earlier ones are finished. The record's output is
+        then committed together with its offset, and holding that back would write the output twice after a crash.
+        """
+        allowed = dict(offsets)
+        for partition, wanted in offsets.items():
+            state, limit = self._subscription.states.get(partition), self._limit(partition)
+            if limit is None or wanted.offset <= limit:
+                continue
+            if state is not None and self.progress is not None and self.progress.is_finishing(state, wanted.offset):
+                continue
+            allowed[partition] = OffsetAndMetadata(limit)
+            if not self._has_warned_of_transaction:
+                self._has_warned_of_transaction = True
+                _log.warning(
+                    "a transaction commits offset %d of %s instead of %d, because `process` has not finished that "
+                    'record, so a crash may repeat its output; use order="partition" to write each output once',
+                    limit,
+                    partition,
+                    wanted.offset,
+                )
+        return allowed
+
+    def _automatic(self, partitions: Sequence[TopicPartition]) -> Committed:
+        """Return what an automatic commit sends: the changed positions, or with auto-commit off the held offsets."""
+        if self.auto_commits:
+            return self._positions(partitions)
+        states = [self._subscription.states[partition] for partition in partitions]
+        held = {state.partition: state.held_commit for state in states if state.held_commit is not None}
+        return self._allowed(held)
+
+    def _allowed(self, offsets: Committed) -> Committed:
+        return {key: self._with_epoch(key, self._hold_back(key, wanted)) for key, wanted in offsets.items()}
 
     # ---- committing
 
     async def commit(self, offsets: Mapping[TopicPartition, OffsetAndMetadata] | None = None) -> None:
         """Commit these offsets, or all positions. Raises the first partition error."""
         if offsets is None:
-            offsets = self._positions(list(self._subscription.states), only_changed=False)
-        wanted = {partition: self._with_epoch(partition, offset) for partition, offset in offsets.items()}
+            await self._commit_now(self._positions(list(self._subscription.states), only_changed=False))
+        else:
+            await self._commit_now(self._allowed(offsets))
+
+    async def _commit_now(self, offsets: Committed) -> None:
         self._cluster.check_open()
         self._calls += 1
-        await self._commit(self._prepare(wanted))
+        await self._commit(self._prepare(offsets))
 
     async def commit_finished(self) -> None:
         """Auto-commit all partitions at the end of `process`."""
@@ -234,11 +342,11 @@ class Commits:
         """Commit these partitions. Raises an error that may pass, and only logs one that will not."""
         seek_counts = {state: state.seek_count for state in states}
         try:
-            await self.commit(self._positions([state.partition for state in states]))
+            await self._commit_now(self._positions([state.partition for state in states]))
         except KafkaError as error:
             if error.retriable and not isinstance(error, UnknownTopicOrPartition | UnknownTopicId):
                 raise
-            if self._is_subscribed and isinstance(error, (*REMOVALS, RebalanceInProgress, StaleMemberEpoch)):
+            if self._is_subscribed and isinstance(error, REBALANCE_ERRORS):
                 await asyncio.sleep(self._cluster.retry_delay_seconds(1))
                 return  # they stay unsaved until the rebalance has ended
             self._warn_uncommitted(error)
@@ -252,9 +360,10 @@ class Commits:
     async def _auto_commit(self, partitions: Sequence[TopicPartition], seconds: float | None) -> bool:
         """Return False after a failure."""
         try:
-            if self.auto_commits:
+            offsets = self._automatic(partitions)
+            if offsets or self.auto_commits:  # an empty commit still waits for the one that is under way
                 async with asyncio.timeout(seconds):
-                    await self.commit(self._positions(partitions))
+                    await self._commit_now(offsets)
         except TimeoutError:
             self._warn_uncommitted(RequestTimedOut(f"not confirmed within {seconds:.0f} s"))
         except KafkaError as error:
@@ -275,21 +384,50 @@ class Commits:
         return Commit(offsets, states if self._is_subscribed else {}, topic_ids)
 
     async def _commit(self, commit: Commit) -> None:
-        async with self._cluster.time_limit(progress=self._cluster.progress), self._commit_lock:
-            attempt = 0
-            while errors := await self._commit_once(commit):
-                commit = commit._replace(offsets={key: one for key, one in commit.offsets.items() if key in errors})
-                if shorter := self._without_refused(commit.offsets, errors):
-                    commit = commit._replace(offsets={**commit.offsets, **shorter})
-                    continue
-                attempt += 1
-                error = next(iter(errors.values()))
-                is_overtaken = isinstance(error, StaleMemberEpoch) or (
-                    isinstance(error, RebalanceInProgress | IllegalGeneration) and errors.keys() <= commit.states.keys()
-                )
-                if not is_overtaken or attempt == STALE_EPOCH_ATTEMPTS:
-                    raise error
-                await asyncio.sleep(self._cluster.retry_delay_seconds(attempt))
+        began_at = asyncio.get_running_loop().time()
+        try:
+            async with self._cluster.time_limit(progress=self._cluster.progress), self._commit_lock:
+                self._sending = commit, asyncio.get_running_loop().time()
+                try:
+                    await self._commit_until_accepted(commit)
+                finally:
+                    self._sending = None
+        except KafkaError as error:
+            if not (self._is_subscribed and isinstance(error, REBALANCE_ERRORS)):
+                self._note_failure(commit.offsets, outage_from(error)._replace(began_at=began_at))
+            raise
+
+    async def _commit_until_accepted(self, commit: Commit) -> None:
+        attempt = 0
+        while errors := await self._commit_once(commit):
+            commit = commit._replace(offsets={key: one for key, one in commit.offsets.items() if key in errors})
+            if shorter := self._without_refused(commit.offsets, errors):
+                commit = commit._replace(offsets={**commit.offsets, **shorter})
+                continue
+            attempt += 1
+            error = next(iter(errors.values()))
+            is_overtaken = isinstance(error, StaleMemberEpoch) or (
+                isinstance(error, RebalanceInProgress | IllegalGeneration) and errors.keys() <= commit.states.keys()
+            )
+            if not is_overtaken or attempt == STALE_EPOCH_ATTEMPTS:
+                raise error
+            await asyncio.sleep(self._cluster.retry_delay_seconds(attempt))
+
+    def _note_failure(self, offsets: Committed, failure: Outage) -> None:
+        for partition, offset in offsets.items():
+            state = self._subscription.states.get(partition)
+            is_accepted = self._stored.get(partition) == offset  # the error was another partition's
+            if state is not None and not is_accepted:
+                state.commit_outage = failure.after(state.commit_outage)
+
+    def outage_of(self, state: PartitionState) -> Outage | None:
+        """Return a partition's failures since its last commit, including those of a commit that is being retried."""
+        failure = self._link.last_failure
+        if self._sending is not None and failure is not None:
+            commit, began_at = self._sending
+            if state.partition in commit.offsets and failure.failed_at >= began_at:
+                return failure._replace(began_at=began_at).after(state.commit_outage)
+        return state.commit_outage
 
     def _without_refused(self, offsets: Committed, errors: Mapping[TopicPartition, KafkaError]) -> Committed:
         """Return the offsets whose lists of finished records were too long for the broker, without those lists.
@@ -331,6 +469,8 @@ class Commits:
         for partition, error in results.items():
             if error is None and partition in offsets:
                 self._stored[partition] = offsets[partition]
+                if (state := self._subscription.states.get(partition)) is not None:
+                    state.commit_outage = None
                 self.committed_at, self._last_commit_seconds = asyncio.get_running_loop().time(), LAST_COMMIT_SECONDS
             is_still_owned = partition in states and states[partition] is self._subscription.states.get(partition)
             if isinstance(error, UnknownMemberId) and is_still_owned and membership is not None:
@@ -350,7 +490,12 @@ class Commits:
                 continue
             offset, metadata = self._to_commit(state)
             leader_epoch = state.epochs.before(offset) if offset != state.bare_offset else -1
-            position = OffsetAndMetadata(offset, leader_epoch, metadata if len(metadata) < self._refused_length else "")
+            held = state.held_commit
+            if held is not None and held.offset == offset and held.metadata:
+                metadata = held.metadata
+            elif len(metadata) >= self._refused_length:
+                metadata = ""
+            position = OffsetAndMetadata(offset, leader_epoch, metadata)
             if not self._is_stored(state, position):
                 positions[partition] = self._with_epoch(partition, position)
             elif not only_changed:
@@ -406,9 +551,9 @@ class Commits:
 
     def commit_in_background(self) -> None:
         self.set_timer()
-        positions = self._positions(list(self._subscription.states))
-        if positions and self.auto_commits and (self._committing is None or self._committing.done()):
-            commit = self._commit_quietly(self._prepare(positions), self._calls)
+        is_free = self._committing is None or self._committing.done()
+        if is_free and (offsets := self._automatic(list(self._subscription.states))):
+            commit = self._commit_quietly(self._prepare(offsets), self._calls)
             self._committing = asyncio.get_running_loop().create_task(commit)
 
     async def _commit_quietly(self, commit: Commit, calls: int) -> None:

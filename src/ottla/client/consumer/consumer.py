@@ -13,6 +13,7 @@ import asyncio
 import sys
 from asyncio import current_task
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
@@ -27,10 +28,12 @@ from ottla.client.arguments import (
     warn_of_doubtful_time,
 )
 from ottla.client.cluster import Cluster, ClusterSettings
+from ottla.client.consumer.dead_letters import DeadLetters
 from ottla.client.consumer.failures import FailedRecord
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetcher import Fetcher, FetchSettings
+from ottla.client.consumer.health import find_problems, is_unreadable
 from ottla.client.consumer.poller import Poller, check_position
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
 from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
@@ -50,6 +53,7 @@ from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ZERO_TOPIC_ID, Iso
 from ottla.records.reading import NO_LIMIT
 
 if TYPE_CHECKING:
+    from ottla.client.consumer.dead_letter_writer import DeadLetterWriter
     from ottla.client.consumer.group_consumer import GroupConsumer
     from ottla.client.consumer.processing import Processing, ProcessOptions
 
@@ -93,6 +97,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
     ) -> None:
         fetching = _with_overrides(settings or FetchSettings(), auto_offset_reset, isolation_level)
         self._settings = fetching
+        self._bootstrap = bootstrap
+        self._clock = clock
         self._cluster = Cluster(bootstrap, cluster)
         self._subscription = Subscription()
         self._reset = OffsetReset(fetching.auto_offset_reset, (clock or SystemClock()).wall_ms)
@@ -115,6 +121,9 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             needs_positions=fetching.auto_offset_reset == NO_RESET,
         )
         self._processing: Processing | None = None
+        self._process_error: tuple[str, object] | None = None
+        """The type of the error that has ended `process`, and the last reader then. A later poll sets another."""
+        self._dead_letter_count = 0
         self._deferred_close: asyncio.Task[None] | None = None
 
     # ---- lifecycle
@@ -143,18 +152,25 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         await self._close()
 
     async def _close(self) -> None:
-        processing = self._processing
-        if processing is None:
-            self._poller.close()
-        else:
-            processing.request_stop()
-        is_in_handler = processing is not None and processing.is_in_handler
+        is_in_handler = self._processing is not None and self._processing.is_in_handler
         if is_in_handler or (self._group is not None and self._group.is_in_listener):  # closing waits for the caller
-            self._deferred_close = self._deferred_close or asyncio.create_task(self._shut_down())
+            self._close_soon()
             return
+        self._stop_reading()
         await self._shut_down()
         if self._deferred_close is not None:
             await asyncio.wait([self._deferred_close])
+
+    def _close_soon(self) -> None:
+        """Close in the background. `process` waits for that before it returns."""
+        self._stop_reading()
+        self._deferred_close = self._deferred_close or asyncio.create_task(self._shut_down())
+
+    def _stop_reading(self) -> None:
+        if self._processing is None:
+            self._poller.close()
+        else:
+            self._processing.request_stop()
 
     async def _shut_down(self) -> None:
         try:
@@ -232,13 +248,13 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
     def _set_assignment(self, wanted: Sequence[TopicPartition]) -> Sequence[PartitionState]:
         """Replace the assignment and return the new partitions, which have no position yet."""
         self._collector.recall()
-        before = dict(self._subscription.states)
-        new = self._subscription.assign(wanted)
-        removed = [state for partition, state in before.items() if partition not in self._subscription.states]
-        for state in removed:
-            self._collector.forget(state)
+        kept = set(wanted)
+        removed = [state for partition, state in self._subscription.states.items() if partition not in kept]
         if self._processing is not None:
             self._processing.drop(removed)
+        new = self._subscription.assign(wanted)
+        for state in removed:
+            self._collector.forget(state)
         self._buffer.wake()
         return new
 
@@ -312,8 +328,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         """Commit offsets for the group.
 
         Args:
-            offsets: The next offset to read for each partition; by default the current positions, or during
-                `process` the first unfinished records.
+            offsets: The next offset to read for each partition; by default the current positions. During `process`,
+                an offset that would pass an unfinished record is held back until that record is finished.
 
         Raises:
             KafkaError: The coordinator rejected an offset.
@@ -336,7 +352,9 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             ValueError: The consumer has no group, or auto-commit is enabled.
         """
-        return self._require_group().commits.metadata()
+        commits = self._require_group().commits
+        commits.leave_to_transactions()
+        return commits.metadata()
 
     async def seek_to_committed(self) -> None:
         """Rewind all assigned partitions to their committed offsets, for example after an aborted transaction.
@@ -438,6 +456,9 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
     def seek_to_end(self, *partitions: Partitions) -> None:
         """Seek past the last record.
 
+        The end is looked up after this call has returned, so a record that is written meanwhile may be skipped. To read
+        all later records, such as the reply to a request, first wait for each partition's `position`.
+
         Args:
             *partitions: Partitions, or lists of them; all if there is no argument.
 
@@ -448,6 +469,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
 
     def seek_to_time(self, timestamp_ms: int, *partitions: Partitions) -> None:
         """Seek to the first record at or after a time, or to the end if there is none.
+
+        As with `seek_to_end`, the offset is looked up later, and `position` waits for it.
 
         Args:
             timestamp_ms: Milliseconds since the Unix epoch.
@@ -485,7 +508,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             partition: An assigned partition.
 
         Returns:
-            The next offset to read.
+            The next offset to read. During `process`, that of the first unfinished record.
 
         Raises:
             NotAssigned: The partition is not assigned.
@@ -498,7 +521,11 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             self._fetcher.kick_soon()
             self._buffer.raise_error_of(partition)
             await self._buffer.wait_until(None)
-        return state.position
+        return self._reported_position(state)
+
+    def _reported_position(self, state: PartitionState) -> int:
+        """Programs store the position to resume from it, so it must not include what `process` has only read ahead."""
+        return state.position if self._processing is None else self._processing.finished_offset(state)
 
     @hot_path
     def known_position(self, partition: TopicPartition) -> int | None:
@@ -508,14 +535,14 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             partition: An assigned partition.
 
         Returns:
-            The next offset to read, or None if not known yet.
+            As `position`, or None if not known yet.
 
         Raises:
             NotAssigned: The partition is not assigned.
         """
         self._collector.recall()
         state = self._subscription.state(partition)
-        return state.position if state.has_position else None
+        return self._reported_position(state) if state.has_position else None
 
     async def beginning_offsets(self, partitions: Iterable[TopicPartition]) -> Mapping[TopicPartition, int]:
         """Look up log start offsets.
@@ -649,7 +676,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         """Describe the consumer for a health check or for metrics, without sending a request.
 
         Returns:
-            Its membership, the times since its last contact and commit, and the progress in each partition.
+            Whether it can do its job and why not, its membership, the times since its last contact and commit, and the
+            progress in each partition.
         """
         self._cluster.check_loop()
         group, now = self._group, asyncio.get_running_loop().time()
@@ -660,11 +688,21 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         partitions = {}
         for partition, state in self._subscription.states.items():
             pending = (0, 0.0) if self._processing is None else self._processing.pending(state)
-            partitions[partition] = ConsumerPartitionStatus(self.lag(partition), *pending)
+            lag = None if is_unreadable(state) else self.lag(partition)
+            partitions[partition] = ConsumerPartitionStatus(lag, *pending)
         committed = None if group is None else since(group.commits.committed_at)
         if group is None or not group.is_subscribed:
-            return ConsumerStatus("none", since(self._fetcher.responded_at), committed, partitions)
-        return ConsumerStatus(group.standing, group.lease.seconds_since_renewal, committed, partitions)
+            membership, contact = "none", since(self._fetcher.responded_at)
+        else:
+            membership, contact = group.standing, group.lease.seconds_since_renewal
+        return ConsumerStatus(membership, contact, committed, partitions, self._problems(now), self._dead_letter_count)
+
+    def _problems(self, now: float) -> dict[str, str]:
+        if self._process_error is not None and self._process_error[1] is self._poller.reader:
+            return {"stopped": f"`process` has ended with {self._process_error[0]}"}
+        if self._poller.is_closed:
+            return {"stopped": "the consumer is closed"}
+        return find_problems(self._subscription, self._group, self._processing, now)
 
     # ---- records
 
@@ -675,9 +713,10 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         concurrency: int = 1,
         order: str = "key",
         until_end: bool = False,
-        on_error: Callable[[FailedRecord], Any] | None = None,
+        on_error: Callable[[FailedRecord], Any] | DeadLetters | None = None,
         max_pending_records: int = 10_000,
         drain_timeout_ms: float = 30_000,
+        stop_on_signal: bool = False,
     ) -> None:
         """Call a handler for each record, until the consumer is closed.
 
@@ -694,12 +733,14 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             order: Which records of a partition run one after another: those with the same "key", all of the
                 "partition", or "none". A record without a key waits for no other under "key".
             until_end: As for `records`.
-            on_error: Called, and awaited if necessary, when the handler or a deserializer raises an `Exception`. It
-                returns `Retry(delay_ms)` or `Skip()`. If it returns None, the error is raised.
+            on_error: What happens when the handler or a deserializer raises an `Exception`: `DeadLetters`, or a
+                function that is awaited if necessary. It returns `Retry(delay_ms)`, `Skip()`, or None to raise.
             max_pending_records: How far a partition is read past its oldest unfinished record. `max_buffered_bytes`
                 also limits the size of those records.
             drain_timeout_ms: How long a revocation, an error or `close` waits for running handlers before it cancels
                 them. A revocation waits at most half of `max_poll_interval_ms`.
+            stop_on_signal: SIGTERM and SIGINT close the consumer, and this call returns. The earlier signal handlers
+                are then restored. A second SIGINT goes to the earlier handler.
 
         Raises:
             Exception: The first error of a handler, a deserializer, `on_error` or the listener. No record starts after
@@ -707,14 +748,27 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             KafkaError: Reading failed permanently.
             NotAssigned: There is no assignment or subscription.
             RuntimeError: `process` is already running, or something else has cancelled a handler.
+            ValueError: `stop_on_signal` is used outside the main thread.
         """
         from ottla.client.consumer.processing import ProcessOptions  # imported lazily, to keep startup fast
 
         options = ProcessOptions(
             handler, concurrency, order, until_end, on_error, max_pending_records, drain_timeout_ms
         )
-        if (error := await run_process(self, options)) is not None:
+        with closing_on_signal(self, asyncio.get_running_loop()) if stop_on_signal else nullcontext():
+            error = await run_process(self, options)
+        if error is not None:
             raise error
+
+    def _open_dead_letters(self, policy: DeadLetters) -> DeadLetterWriter:
+        from ottla.client.consumer.dead_letter_writer import DeadLetterWriter  # imported lazily, with the producer
+        from ottla.client.producer.producer import Producer
+
+        def count() -> None:
+            self._dead_letter_count += 1
+
+        new_producer = partial(Producer, self._bootstrap, cluster=self._cluster.settings, clock=self._clock)
+        return DeadLetterWriter(policy, new_producer, None if self._group is None else self._group.group_id, count)
 
     @hot_path
     async def next_batch(
@@ -849,12 +903,16 @@ async def run_process(consumer: Consumer, options: ProcessOptions) -> BaseExcept
         consumer._fetcher,
         deserializers=consumer._deserializers,
         max_bytes=consumer._settings.max_buffered_bytes,
+        open_dead_letters=consumer._open_dead_letters,
     )
+    consumer._process_error = None
     try:
         error = await consumer._processing.run(consumer)
     finally:
         consumer._processing = None
-    if consumer._deferred_close is not None:  # a handler or the listener has closed the consumer
+    if error is not None:
+        consumer._process_error = type(error).__name__, consumer._poller.reader
+    if consumer._deferred_close is not None:  # a handler, the listener or a signal has closed the consumer
         await asyncio.shield(consumer._deferred_close)
     return error
 
@@ -863,6 +921,18 @@ async def stop_process(consumer: Consumer) -> None:
     """Stop `process` gracefully, if it is running."""
     if consumer._processing is not None:
         await consumer._processing.stop()
+
+
+def closing_on_signal(consumer: Consumer, loop: asyncio.AbstractEventLoop) -> AbstractContextManager[None]:
+    """Return a block in which a stop signal closes a consumer that runs on `loop`. Use it on the main thread."""
+    from ottla.client.consumer.signals import stop_signals
+
+    return stop_signals.calling(partial(loop.call_soon_threadsafe, consumer._close_soon))
+
+
+def loop_of(consumer: Consumer) -> asyncio.AbstractEventLoop | None:
+    """Return the consumer's event loop, or None before its first use and after it has closed."""
+    return consumer._cluster.loop_guard.loop
 
 
 def poller_of(consumer: Consumer) -> Poller:

@@ -11,6 +11,7 @@ from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.subscription import PartitionState
 from ottla.client.errors import silent_seconds_before
 from ottla.client.logs import client_logger
+from ottla.client.outage import outage_from
 from ottla.client.retry import Reaction, reaction_to
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import CorruptMessage, KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
@@ -70,6 +71,7 @@ class FetchErrors:
         if state.failures == 0:
             state.failing_since = now - silent_seconds_before(error)
         state.failures += 1
+        state.read_outage = outage_from(error).after(state.read_outage)
         state.retry_at = self._retry_at(state.failures)
         if now - state.failing_since >= self._retry_seconds(state, error):
             state.failing_since = now

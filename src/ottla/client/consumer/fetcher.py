@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 from typing import Any, Final
@@ -32,8 +31,10 @@ from ottla.client.consumer.fetch_session import (
 )
 from ottla.client.consumer.offset_fetcher import OffsetFetcher
 from ottla.client.consumer.subscription import PartitionState, Subscription
+from ottla.client.list_offsets import OffsetAndTimestamp
 from ottla.client.logs import client_logger
 from ottla.client.metadata import BrokerAddress
+from ottla.client.outage import outage_from
 from ottla.client.validation import NON_NEGATIVE_INT32, POSITIVE, check_settings
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import (
@@ -180,13 +181,24 @@ class Fetcher:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def follow_ends(self) -> None:
-        """Keep the lag current until cancelled. Unread records and pauses hold back the fetches that would do so."""
+        """Keep the status current until cancelled. Unread records and pauses hold back the fetches that would do so."""
         while True:
             await asyncio.sleep(END_LOOKUP_SECONDS)
             is_held_back = self._awaits_drain or any(state.is_paused for state in self._subscription.states.values())
-            with suppress(KafkaError):  # the next round tries again
-                if is_held_back and await self._offsets.look_up_ends():
-                    self.responded_at = asyncio.get_running_loop().time()
+            if is_held_back:
+                for state, end in (await self._offsets.look_up_ends()).items():
+                    self._note_end(state, end)
+
+    def _note_end(self, state: PartitionState, end: OffsetAndTimestamp | KafkaError) -> None:
+        if isinstance(end, KafkaError):
+            state.read_outage = outage_from(end).after(state.read_outage)
+            self._cluster.refresh_soon()  # the leader may have moved, and no fetch would find that out
+            return
+        self.responded_at = now = asyncio.get_running_loop().time()
+        state.looked_up_end = end.offset
+        is_fetched = state.retry_at > now or self._offsets.leader_of(state) in self._fetching
+        if state.is_paused or not is_fetched:  # otherwise the fetches decide, which may fail although lookups work
+            state.read_outage = None
 
     # ---- scheduling
 
@@ -416,6 +428,7 @@ class Fetcher:
     def _handle_no_records(self, attempt: PartitionFetch, *, is_response_empty: bool) -> None:
         """Only the end offset shows whether there is more: a broker may return nothing, as after a slow remote read."""
         state, offset = attempt.state, attempt.position.offset
+        state.read_outage = None
         if state.epochs.latest < 0 and offset == state.bare_offset:
             # No record has come since the seek, but the broker has accepted the offset in this epoch.
             state.epochs.add(offset, attempt.position.leader_epoch)
@@ -447,6 +460,7 @@ class Fetcher:
             self._attempts.pop(state, None)
             state.preferred_until = asyncio.get_running_loop().time() + age_seconds
         state.failures = 0
+        state.read_outage = None
         state.high_watermark = row.high_watermark
         state.last_stable_offset = row.last_stable_offset
         state.looked_up_end = -1

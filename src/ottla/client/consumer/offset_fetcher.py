@@ -120,15 +120,15 @@ class OffsetFetcher:
             for state in self._led_by(leader):
                 self._errors.fail(state, error)
 
-    async def look_up_ends(self) -> bool:
-        """Note the ends of the assigned partitions for their lag. Return whether any leader has responded."""
+    async def look_up_ends(self) -> dict[PartitionState, OffsetAndTimestamp | KafkaError]:
+        """Return the end of each assigned partition, or an error. Does not retry."""
         states = self._subscription.states
         timestamps = dict.fromkeys(states, LATEST_TIMESTAMP)
-        results = await list_offsets(self._cluster, timestamps, self._isolation_level, NO_RETRY)
-        ends = {partition: one.offset for partition, one in results.items() if not isinstance(one, KafkaError)}
-        for partition, end in ends.items():
-            states[partition].looked_up_end = end
-        return bool(ends)
+        try:
+            results = await list_offsets(self._cluster, timestamps, self._isolation_level, NO_RETRY)
+        except KafkaError as error:
+            return dict.fromkeys(states.values(), error)
+        return {states[partition]: result for partition, result in results.items()}
 
     async def _find_leaders(self) -> None:
         self._cluster.want(partition.topic for partition in self._subscription.states)

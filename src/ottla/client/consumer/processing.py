@@ -13,10 +13,11 @@ import asyncio
 import math
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ottla.client.consumer import handover
 from ottla.client.consumer.backlog import Backlog, BacklogReader
+from ottla.client.consumer.dead_letters import DeadLetters
 from ottla.client.consumer.failures import FailedRecord
 from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetcher import Fetcher
@@ -28,9 +29,13 @@ from ottla.client.consumer.workers import TaskWorkers, ThreadWorkers, describe
 from ottla.client.deserializing import Deserializers
 from ottla.client.errors import ClientClosed
 from ottla.client.logs import client_logger
-from ottla.client.registry.errors import RegistryUnavailable
+from ottla.client.outage import Outage
+from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.errors import CorruptMessage, KafkaError
 from ottla.model import TopicPartition
+
+if TYPE_CHECKING:
+    from ottla.client.consumer.dead_letter_writer import DeadLetterWriter
 
 _log = client_logger(__name__)
 
@@ -43,6 +48,8 @@ FULL_SECONDS: Final = 3.0
 """A record is reported after it has kept its partition at the limit for this long, while workers are idle."""
 STUCK_SECONDS: Final = 60.0
 """Any record is reported after it has held back the commit for this long. Reports also repeat at this interval."""
+FAILING_ATTEMPTS: Final = 4
+"""From this attempt on, a record that keeps failing is a problem. A handler may use a retry or two just to wait."""
 
 
 class ProcessOptions(NamedTuple):
@@ -52,7 +59,7 @@ class ProcessOptions(NamedTuple):
     concurrency: int
     order: str
     until_end: bool
-    on_error: Callable[[FailedRecord], Any] | None
+    on_error: Callable[[FailedRecord], Any] | DeadLetters | None
     max_pending_records: int
     drain_timeout_ms: float
     uses_threads: bool = False
@@ -78,6 +85,7 @@ class Processing:
         *,
         deserializers: Deserializers | None,
         max_bytes: int,
+        open_dead_letters: Callable[[DeadLetters], DeadLetterWriter],
     ) -> None:
         options.check()
         self._options = options
@@ -92,16 +100,24 @@ class Processing:
         self._schedule = Schedule(
             options.order, options.concurrency, options.max_pending_records, max_bytes, self._notify, is_owner
         )
+        on_error = options.on_error
+        self._dead_letters: DeadLetterWriter | None = None
+        if isinstance(on_error, DeadLetters):
+            self._dead_letters = writer = open_dead_letters(on_error)
+            on_error = writer.decide_on_thread if options.uses_threads else writer.decide
         workers = ThreadWorkers if options.uses_threads else TaskWorkers
-        self._workers = workers(self._schedule, options.handler, options.on_error, self._fail)
+        self._workers = workers(self._schedule, options.handler, on_error, self._fail)
         self._windows: dict[PartitionState, JobWindow] = {}
         self.held: set[PartitionState] = set()
         """The partitions that are paused because their windows are full, and not by the application."""
+        self.given_up: dict[TopicPartition, int] = {}
+        """For each partition that this call no longer works on, the offset below which its records were finished."""
         self._oldest: dict[JobWindow, tuple[Job, float]] = {}
         """Each window's oldest record, and since when it has been that."""
         self._backlog: Backlog | None = None
         self._errors: list[BaseException] = []
         self._outage_reported_at = -math.inf
+        self._registry_outage: Outage | None = None
         self._is_unconfirmed = False
         self._unsaved: list[PartitionState] = []
         """The partitions whose starting positions must be committed before further records are read."""
@@ -147,6 +163,13 @@ class Processing:
         return self._errors[0] if self._errors else None
 
     async def _wind_down(self, reader: asyncio.Task[None]) -> None:
+        try:
+            await self._finish_work(reader)
+        finally:
+            if self._dead_letters is not None:
+                await self._dead_letters.close()
+
+    async def _finish_work(self, reader: asyncio.Task[None]) -> None:
         group = self._poller.group
         self.request_stop()
         try:
@@ -175,6 +198,8 @@ class Processing:
                 else:
                     state.seek(offset)
             state.handover = offset, metadata
+        for state in self._subscription.states.values():
+            state.processed_to = self.given_up[state.partition] = state.position
         self._windows.clear()
         self._fetcher.kick_soon()
 
@@ -212,13 +237,23 @@ class Processing:
                 if await self._poller.next(self._take, None, self._backlog) is None:
                     return
                 await self._save_starts()
-            except (KafkaError, RegistryUnavailable) as error:
+            except KafkaError as error:
                 if self._backlog is not None or not _is_outage(error):
                     raise
                 self._report_outage(error)
-                if isinstance(error, RegistryUnavailable):
-                    await asyncio.sleep(CHECK_SECONDS)
+            except RegistryError as error:
+                is_outage = self._backlog is None and isinstance(error, RegistryUnavailable)
+                if not is_outage and self._dead_letters is None:  # that policy retries whatever is not a bad record
+                    raise
+                await self._wait_for_registry(error)
             await asyncio.sleep(0)  # workers start, and may make room
+
+    async def _wait_for_registry(self, error: RegistryError) -> None:
+        """The pause does not grow, because this task must also follow rebalances."""
+        now = self._loop.time()
+        self._registry_outage = Outage(now, now, str(error)).after(self._registry_outage)
+        self._report_outage(error)
+        await asyncio.sleep(CHECK_SECONDS)
 
     async def _save_starts(self) -> None:
         unsaved, self._unsaved = self._unsaved, []
@@ -242,6 +277,7 @@ class Processing:
         if self._find_unsaved(state):
             return True
         if state is None:
+            self._registry_outage = None  # the record that needed a schema has been revoked
             return None
         window = self._window_of(state)
         schedule.partitions = len(self._subscription.states)
@@ -252,6 +288,7 @@ class Processing:
                 deserializers = self._deserializers
             elif (taken := self._poller.take_prepared(self._poller.preparations)) is not None:
                 records, deserializers = [taken[0]], taken[1]
+                self._registry_outage = None
             else:
                 return None
             leader_epoch = state.epochs.before(records[0].offset + 1)  # batches are joined only within an epoch
@@ -381,16 +418,45 @@ class Processing:
                 limit if window.is_full else "",
             )
 
+    def describe_registry_outage(self) -> str | None:
+        outage = self._registry_outage
+        if outage is None or not outage.is_lasting:
+            return None
+        return f"cannot get a schema for {self._loop.time() - outage.began_at:.0f} s: {outage.reason}"
+
+    def describe_failing_record(self) -> str | None:
+        """Describe a record that keeps failing and holds back its partition's commit, if there is one."""
+        for window in self._windows.values():
+            job = self._schedule.oldest(window)
+            if job is None or job.attempts < FAILING_ATTEMPTS or window.parked is not None:
+                continue
+            if job.outage is not None and job.outage.is_lasting:
+                seconds = self._loop.time() - job.outage.began_at
+                return f"{describe(job)} has failed for {seconds:.0f} s, last with {job.outage.reason}"
+        return None
+
     # ---- called by the group
 
     def to_commit(self, state: PartitionState) -> tuple[int, str]:
         """Return the offset below which all records are finished, and the text that lists those beyond it."""
         window, position = self._windows.get(state), state.position
         unfinished, runs = (None, []) if window is None else self._schedule.progress(window, position)
-        offset = position if unfinished is None else min(unfinished, position) if state.has_position else unfinished
+        offset = _finished_offset(state, unfinished)
         if window is not None and window.discard_count == state.discard_count:
             return offset, handover.encode(self._place(state, offset), runs)
         return offset, state.handover_at(offset)  # nothing has been read from this position yet
+
+    def finished_offset(self, state: PartitionState) -> int:
+        """Return only the offset of `to_commit`."""
+        window = self._windows.get(state)
+        return _finished_offset(state, None if window is None else self._schedule.lowest_unfinished(window))
+
+    def is_finishing(self, state: PartitionState, offset: int) -> bool:
+        """Return whether only the running handler of the record just before `offset` keeps it from being committed."""
+        window = self._windows.get(state)
+        return (
+            window is not None and not window.is_abandoned and self._schedule.is_last_unfinished_below(window, offset)
+        )
 
     async def drain(self, partitions: Iterable[TopicPartition], max_seconds: float) -> None:
         """Start no further record of partitions that are being revoked, and wait for their running handlers."""
@@ -435,8 +501,9 @@ class Processing:
             return 0, 0.0
         return window.unfinished, self._loop.time() - job.intake.read_at
 
-    def drop(self, states: Iterable[PartitionState]) -> None:
-        """Forget partitions that are no longer assigned."""
+    def drop(self, states: Collection[PartitionState]) -> None:
+        """Forget partitions that are about to leave the assignment."""
+        self.given_up |= {state.partition: self.finished_offset(state) for state in states}
         windows = [self._windows.pop(state) for state in states if state in self._windows]
         self.held.intersection_update(self._windows)
         self._abandon(windows)
@@ -466,8 +533,15 @@ class Processing:
             self._workers.dispatch()
 
 
-def _is_outage(error: Exception) -> bool:
+def _finished_offset(state: PartitionState, lowest_unfinished: int | None) -> int:
+    """Return the offset below which all of a partition's records are finished."""
+    if lowest_unfinished is None:
+        return state.position
+    if not state.has_position:  # an offset reset is under way
+        return lowest_unfinished
+    return min(lowest_unfinished, state.position)  # a truncation may move the position back under running handlers
+
+
+def _is_outage(error: KafkaError) -> bool:
     """Return whether waiting may cure an error of a poll. Kafka also counts corruption as retriable."""
-    return not isinstance(error, KafkaError) or (
-        error.retriable and not isinstance(error, CorruptMessage | ClientClosed)
-    )
+    return error.retriable and not isinstance(error, CorruptMessage | ClientClosed)

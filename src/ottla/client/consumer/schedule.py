@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 from ottla.client.consumer.handover import FinishedRun, Inheritance
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.deserializing import Deserializers
+from ottla.client.outage import Outage
 from ottla.model import TopicPartition
 
 ORDERS: Final = ("key", "partition", "none")
@@ -41,7 +42,7 @@ class Intake(NamedTuple):
 class Job:
     """One record, from being read until all before it are finished too."""
 
-    __slots__ = ("attempts", "intake", "is_finished", "lane", "next", "number", "record", "size", "window")
+    __slots__ = ("attempts", "intake", "is_finished", "lane", "next", "number", "outage", "record", "size", "window")
 
     def __init__(self, window: JobWindow, number: int, record: ConsumerRecord, lane: object, intake: Intake) -> None:
         self.window = window
@@ -53,6 +54,8 @@ class Job:
         self.next: Job | None = None
         """The following record of the lane."""
         self.attempts = 0
+        self.outage: Outage | None = None
+        """The failed attempts, once one has been followed by a retry."""
         self.is_finished = False
         self.size = OVERHEAD_BYTES + len(record.key or b"") + len(record.value or b"")
         for name, value in record.headers:
@@ -205,7 +208,7 @@ class Schedule:
         """
         with self._lock:
             jobs = window.jobs
-            offset = min((job.record.offset for job in jobs if not job.is_finished), default=None)
+            offset = self._lowest_unfinished(window)
             if jobs and jobs[0].number <= window.last_before_jump:
                 return offset, []
             runs: list[FinishedRun] = []
@@ -217,6 +220,24 @@ class Schedule:
                     newest_ms = max(record.timestamp_ms for record in records)
                     runs.append(FinishedRun(records[0].offset, records[-1].offset + 1, leader_epoch, newest_ms))
             return offset, runs + window.inheritance.after(position)
+
+    def lowest_unfinished(self, window: JobWindow) -> int | None:
+        """Return the offset that `progress` returns, usually without visiting every record."""
+        with self._lock:
+            return self._lowest_unfinished(window)
+
+    @staticmethod
+    def _lowest_unfinished(window: JobWindow) -> int | None:
+        jobs = window.jobs
+        if jobs and jobs[0].number > window.last_before_jump:
+            return jobs[0].record.offset
+        return min((job.record.offset for job in jobs if not job.is_finished), default=None)
+
+    def is_last_unfinished_below(self, window: JobWindow, offset: int) -> bool:
+        """Return whether the record just before `offset` is running, and all earlier ones are finished."""
+        with self._lock:
+            is_running = any(job.window is window and job.record.offset == offset - 1 for job in self.running)
+            return is_running and self._lowest_unfinished(window) == offset - 1
 
     def oldest(self, window: JobWindow) -> Job | None:
         with self._lock:

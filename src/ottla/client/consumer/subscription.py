@@ -7,14 +7,18 @@ request from a broker, and runs ahead of the position by the records that are bu
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from ottla.client.arguments import Partitions, flatten_partitions
 from ottla.client.consumer.epochs import EpochHistory
 from ottla.client.errors import NotAssigned
 from ottla.client.logs import client_logger
+from ottla.client.outage import Outage
 from ottla.lag import partition_lag
 from ottla.model import NO_LEADER_EPOCH, NO_OFFSET, ZERO_TOPIC_ID, TopicId, TopicPartition
+
+if TYPE_CHECKING:
+    from ottla.client.group.offsets import OffsetAndMetadata
 
 _log = client_logger(__name__)
 
@@ -27,6 +31,7 @@ class PartitionState:
     __slots__ = (
         "bare_offset",
         "buffered_bytes",
+        "commit_outage",
         "discard_count",
         "drained_offset",
         "empty_fetches",
@@ -36,6 +41,7 @@ class PartitionState:
         "failures",
         "fetch_offset",
         "handover",
+        "held_commit",
         "high_watermark",
         "initial_offset",
         "is_paused",
@@ -49,6 +55,8 @@ class PartitionState:
         "position",
         "preferred_replica",
         "preferred_until",
+        "processed_to",
+        "read_outage",
         "reset_timestamp_ms",
         "retry_at",
         "saved_seek_count",
@@ -78,6 +86,10 @@ class PartitionState:
         """Equals `seek_count` while the position continues from an offset that the group has stored."""
         self.handover = NO_HANDOVER
         """An offset, and the text of `handover.py` that lists the finished records after it. A seek voids it."""
+        self.held_commit: OffsetAndMetadata | None = None
+        """What the application last asked to commit, if `process` had not finished the records below it."""
+        self.processed_to = NO_OFFSET
+        """The position at which the last call of `process` has ended."""
         self.discard_count = 0
         """Rises whenever fetched data becomes invalid. Buffered data and responses with a lower count are dropped."""
         self.is_paused = False
@@ -102,6 +114,9 @@ class PartitionState:
         self.empty_fetches = 0
         """The number of empty responses since the loop time `empty_since`, although the log has more records."""
         self.empty_since = 0.0
+        self.read_outage: Outage | None = None
+        """The failures since the leader last served the partition. Only the status uses the two outages."""
+        self.commit_outage: Outage | None = None
 
     def seek(self, offset: int, leader_epoch: int = NO_LEADER_EPOCH) -> None:
         """Set the position and discard fetched data. `leader_epoch` is that of the preceding record.
@@ -116,6 +131,7 @@ class PartitionState:
             self.initial_offset = offset
         self.bare_offset = offset if leader_epoch < 0 else NO_OFFSET
         self.reset_timestamp_ms = None
+        self.held_commit = None
         self.seek_count += 1
         self.rewind(offset)
 

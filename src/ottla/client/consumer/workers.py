@@ -21,6 +21,7 @@ from ottla.client.consumer.failures import FailedRecord, Retry, Skip
 from ottla.client.consumer.records import ConsumerRecord, deserialized
 from ottla.client.consumer.schedule import Job, Schedule
 from ottla.client.logs import client_logger
+from ottla.client.outage import Outage
 from ottla.clock import real_monotonic
 
 _log = client_logger(__name__)
@@ -110,6 +111,8 @@ class Workers(ABC):
             self._fail(error)
         self._schedule.end(job, is_finished=isinstance(decision, Skip))
         if isinstance(decision, Retry):
+            now = self._loop.time()
+            job.outage = Outage(now, now, type(error).__name__).after(job.outage)  # its text may quote the record
             self.post(self._loop.call_later, decision.delay_ms / 1000, self._retry, job)
 
     def _end_unrun(self, job: Job, result: object) -> None:

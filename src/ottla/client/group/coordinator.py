@@ -12,6 +12,7 @@ from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
 from ottla.client.errors import raise_error
 from ottla.client.logs import client_logger
+from ottla.client.outage import Outage, outage_from
 from ottla.client.retry import Reaction, reaction_to
 from ottla.errors import (
     ConcurrentTransactions,
@@ -53,6 +54,8 @@ class CoordinatorLink:
         self._key_type = key_type
         self._node_id: int | None = None
         self._warn_at = self._quiet_seconds = 0.0
+        self.last_failure: Outage | None = None
+        """The latest failed request, by which the status explains a join or commit that is still being retried."""
 
     def forget(self) -> None:
         """Rediscover the coordinator before the next request."""
@@ -71,6 +74,7 @@ class CoordinatorLink:
                 return await self.cluster.connection_to(self._node_id, channel)
             except KafkaError as error:
                 self.forget()
+                self.last_failure = outage_from(error)
                 if reaction_to(error) is Reaction.GIVE_UP:
                     raise
                 attempt += 1
@@ -134,6 +138,7 @@ class CoordinatorLink:
         Without a deadline, a group member retries indefinitely and logs warnings, as Kafka's consumer does.
         """
         self.note(error)
+        self.last_failure = outage_from(error)
         is_transient = isinstance(error, NotCoordinator | CoordinatorNotAvailable | CoordinatorLoadInProgress)
         should_warn = isinstance(error, NetworkException) or (is_transient and attempt >= LONG_ATTEMPTS)
         if deadline is None and should_warn:

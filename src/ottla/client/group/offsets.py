@@ -71,11 +71,12 @@ class GroupMetadata(NamedTuple):
 
 
 class GroupMetadataWithEpochs(GroupMetadata):
-    """Lets a transaction add the leader epochs that the consumer's own commit would add.
+    """Lets a transaction treat offsets as the consumer's own commit would: hold them back, and add leader epochs.
 
-    It is a subclass so that the tuple keeps its two fields. A copy, or a pickled one, adds no epochs.
+    It is a subclass so that the tuple keeps its two fields. A copy, or a pickled one, does neither.
     """
 
+    hold_back: Callable[[Mapping[TopicPartition, OffsetAndMetadata]], Mapping[TopicPartition, OffsetAndMetadata]]
     with_epoch: Callable[[TopicPartition, OffsetAndMetadata], OffsetAndMetadata]
     cluster_id: str | None
     """The epochs mean nothing in another cluster."""

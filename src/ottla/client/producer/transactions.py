@@ -332,8 +332,10 @@ class TransactionManager:
             raise
 
     async def _send_offsets(self, offsets: Mapping[TopicPartition, OffsetAndMetadata], group: GroupMetadata) -> None:
-        if isinstance(group, GroupMetadataWithEpochs) and group.cluster_id == self._link.cluster.cluster_id:
-            offsets = {partition: group.with_epoch(partition, offset) for partition, offset in offsets.items()}
+        if isinstance(group, GroupMetadataWithEpochs):
+            offsets = group.hold_back(offsets)
+            if group.cluster_id == self._link.cluster.cluster_id:
+                offsets = {partition: group.with_epoch(partition, offset) for partition, offset in offsets.items()}
         self._is_started = True
         try:
             if not self._uses_kip_890:

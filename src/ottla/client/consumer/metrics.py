@@ -1,0 +1,106 @@
+"""`ConsumerCollector`: serves `Consumer.status` through prometheus-client."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Iterator, Mapping
+from concurrent.futures import Future
+from typing import Any, Final
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from ottla.client.consumer.consumer import Consumer, loop_of
+from ottla.client.consumer.status import PROBLEM_KINDS, ConsumerStatus
+from ottla.client.sync.consumer import Consumer as BlockingConsumer
+from ottla.client.validation import wrong_type
+
+AnyConsumer = Consumer[Any, Any] | BlockingConsumer[Any, Any]
+
+LOOP_SECONDS: Final = 5.0
+"""How long a scrape waits for a consumer's event loop. Prometheus gives up after 10 s by default."""
+HELP: Final = {
+    "healthy": "1 if the consumer has no problem.",
+    "problem": "1 if the consumer has a problem of this kind.",
+    "in_contact": "1 unless the consumer is stopped or out of its group.",
+    "seconds_since_contact": "Time since the group confirmed the membership, or else since a leader responded.",
+    "seconds_since_commit": "Time since the last successful commit. An idle consumer does not commit.",
+    "dead_letters_total": "Records that were stored in a dead-letter topic.",
+    "lag": "Records that are not finished. Absent while the end of the partition is unknown.",
+    "pending_records": "Records that are read and not finished.",
+    "oldest_pending_seconds": "Time since the oldest unfinished record was read.",
+}
+
+
+class ConsumerCollector(Collector):
+    """Reports the status of asyncio or blocking consumers at each scrape, on whichever thread that runs.
+
+    Register it with `prometheus_client.REGISTRY.register`. The names of its metrics begin with `consumer_`.
+
+    Args:
+        consumers: A consumer, or a dict of several. Its keys become the label `consumer`.
+    """
+
+    def __init__(self, consumers: AnyConsumer | Mapping[str, AnyConsumer]) -> None:
+        self._consumers = dict(consumers) if isinstance(consumers, Mapping) else {"": consumers}
+        for consumer in self._consumers.values():
+            if not isinstance(consumer, Consumer | BlockingConsumer):
+                raise wrong_type("consumers", consumer, "a Consumer, or a dict of them")
+
+    def describe(self) -> Iterable[Metric]:
+        """Return the metrics without samples, by which a registry refuses a second collector of the same names."""
+        return _new_families().values()
+
+    def collect(self) -> Iterable[Metric]:
+        """Return the metrics with their current samples."""
+        families = _new_families()
+        for name, consumer in self._consumers.items():
+            consumer_label = {"consumer": name} if name else {}
+            for metric, labels, value in _samples(_status_of(consumer)):
+                if value is not None:
+                    families[metric].add_sample(f"consumer_{metric}", consumer_label | labels, float(value))
+        return families.values()
+
+
+def _new_families() -> dict[str, Metric]:
+    families: dict[str, Metric] = {}
+    for name, text in HELP.items():
+        family = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
+        families[name] = family(f"consumer_{name}", text)
+    return families
+
+
+def _samples(status: ConsumerStatus) -> Iterator[tuple[str, dict[str, str], float | None]]:
+    yield "healthy", {}, status.is_healthy
+    for kind in PROBLEM_KINDS:
+        yield "problem", {"kind": kind}, kind in status.problems
+    yield "in_contact", {}, status.problems.keys().isdisjoint(("stopped", "membership"))
+    yield "seconds_since_contact", {}, status.seconds_since_contact
+    yield "seconds_since_commit", {}, status.seconds_since_commit
+    yield "dead_letters_total", {}, status.dead_letters
+    for partition, progress in status.partitions.items():
+        labels = {"topic": partition.topic, "partition": str(partition.partition)}
+        yield "lag", labels, progress.lag
+        yield "pending_records", labels, progress.pending_records
+        yield "oldest_pending_seconds", labels, progress.oldest_pending_seconds
+
+
+def _status_of(consumer: AnyConsumer) -> ConsumerStatus:
+    """Get the status on the consumer's event loop. prometheus-client's own server scrapes on another thread."""
+    if isinstance(consumer, BlockingConsumer):
+        return consumer.status()
+    loop = loop_of(consumer)
+    if loop is not None and loop is asyncio._get_running_loop():
+        return consumer.status()
+    if loop is None or not loop.is_running():
+        return _stopped("the consumer is not running")
+    status: Future[ConsumerStatus] = Future()
+    loop.call_soon_threadsafe(lambda: status.set_result(consumer.status()))
+    try:
+        return status.result(LOOP_SECONDS)
+    except TimeoutError:
+        return _stopped("the consumer's event loop is blocked")
+
+
+def _stopped(reason: str) -> ConsumerStatus:
+    return ConsumerStatus("none", None, None, {}, {"stopped": reason})

@@ -1,0 +1,80 @@
+"""`stop_on_signal`: catches SIGTERM and SIGINT while any call of `process` asks for that.
+
+The calls share one handler. If each installed its own, a signal would stop only the last of two consumers, and the
+first to end would restore the default action under the other.
+
+`loop.add_signal_handler` is not used, because it cannot restore an earlier handler and Windows lacks it.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from types import FrameType
+from typing import Any, Final
+
+STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+
+
+class _StopSignals:
+    def __init__(self) -> None:
+        self._stops: list[Callable[[], object]] = []
+        self._earlier_handlers: dict[int, Any] = {}
+        self._received: set[int] = set()
+
+    @contextmanager
+    def calling(self, stop: Callable[[], object]) -> Iterator[None]:
+        """Call `stop` at a stop signal. It runs in a signal handler, so it may only schedule the work."""
+        if threading.current_thread() is not threading.main_thread():
+            raise ValueError(
+                "stop_on_signal needs the main thread, where Python handles signals; "
+                "call the consumer's `close` from your own signal handler instead"
+            )
+        self._stops.append(stop)
+        try:
+            if not self._earlier_handlers:
+                self._install()
+            if self._received:  # the other consumers are already stopping
+                stop()
+            yield
+        finally:
+            if stop in self._stops:  # a forked child has none
+                self._stops.remove(stop)
+            if not self._stops:
+                self.restore()
+
+    def _install(self) -> None:
+        for number in STOP_SIGNALS:
+            earlier = signal.getsignal(number)
+            self._earlier_handlers[number] = signal.SIG_DFL if earlier is None else earlier  # None: set by C code
+            signal.signal(number, self._handle)
+
+    def restore(self) -> None:
+        """Put the earlier handlers back, except where the application has installed another since."""
+        for number, earlier in self._earlier_handlers.items():
+            if signal.getsignal(number) == self._handle:
+                signal.signal(number, earlier)
+        self._earlier_handlers.clear()
+        self._stops.clear()
+        self._received.clear()
+
+    def _handle(self, number: int, frame: FrameType | None) -> None:
+        """A second Ctrl-C goes to the earlier handler, which ends the wait for the running handlers.
+
+        A second SIGTERM does not, since a wrapper such as `timeout` passes on a signal that the program also gets.
+        """
+        is_second_interrupt = number == signal.SIGINT and number in self._received
+        self._received.add(number)
+        for stop in self._stops:
+            stop()
+        if is_second_interrupt and callable(earlier := self._earlier_handlers.get(number)):
+            earlier(number, frame)
+
+
+stop_signals: Final = _StopSignals()
+
+if hasattr(os, "register_at_fork"):  # or the workers of a handler's process pool would ignore SIGTERM
+    os.register_at_fork(after_in_child=stop_signals.restore)

@@ -1,0 +1,225 @@
+"""`DeadLetters`, on simulated time. `test_process_threads.py` has the blocking consumer."""
+
+import asyncio
+import gzip
+import json
+from itertools import pairwise
+
+import pytest
+
+from ottla.client import Admin, ClusterSettings, ConnectionSettings, Consumer, DeadLetters, Producer, ProducerSettings
+from ottla.client.admin.configs import ConfigResource
+from ottla.client.registry import RegistryError, RegistryUnavailable
+from ottla.client.serializers import PreparedDeserializer
+from tests.client.consumer.processing import Handler, committed, distinct, fill, process, processing
+from tests.simulation.applications.network import PLAIN_ADDRESS, SASL_ADDRESS
+from tests.simulation.applications.process import Bug
+from tests.simulation.applications.scripted import staged
+
+
+class BadOrder(Exception):
+    pass
+
+
+class Unprintable(BadOrder):
+    def __str__(self):
+        raise NotImplementedError
+
+
+class Failures(ExceptionGroup):
+    """The simulation takes a built-in error in the log for a bug."""
+
+
+POLICY = DeadLetters("dead", bad=BadOrder)
+
+
+def member(**options):
+    """Dead letters get the time of the consumer's clock, which the broker checks."""
+    return Consumer(PLAIN_ADDRESS, group="g", auto_offset_reset="earliest", clock=asyncio.get_running_loop(), **options)
+
+
+async def write(script, value, **options):
+    await script.fill("t", 0)
+    settings = ProducerSettings(compression_type="gzip", max_request_size=10**8)
+    async with Producer(PLAIN_ADDRESS, settings=settings, clock=script.loop) as producer:
+        await producer.send("t", value, **options)
+
+
+async def dead_letters():
+    async with Consumer(PLAIN_ADDRESS, auto_offset_reset="earliest") as consumer:
+        await consumer.assign_topics("dead")
+        return [record async for record in consumer.records(until_end=True)]
+
+
+def caused_by(cause):
+    error = Bug("wrapped")
+    error.__context__ = cause
+    return error
+
+
+@pytest.mark.parametrize("value", [b"\xff", None])
+@staged
+async def test_a_bad_record_is_stored_with_its_key_bytes_headers_and_origin(script, value):
+    headers = [("trace", b"1"), ("trace", None), ("ottla.dead.error", b"of an earlier failure")]
+    await write(script, value, key=b"k", headers=headers, timestamp_ms=5)
+    consumer = member(key_deserializer=len)
+    await process(consumer, Handler(errors={0: BadOrder("no cents")}), on_error=POLICY)
+    (letter,) = await dead_letters()
+    assert (letter.key, letter.value, list(letter.headers[:2]), letter.timestamp_ms > 5) == (
+        b"k",
+        value,
+        headers[:2],
+        True,
+    )
+    assert list(letter.headers[2:]) == [
+        ("ottla.dead.origin", b"t-0@0"),
+        ("ottla.dead.timestamp", b"5"),
+        ("ottla.dead.group", b"g"),
+        ("ottla.dead.error", f"{__name__}.BadOrder: no cents".encode()),
+    ]
+    assert (await committed(), consumer.status().dead_letters, script.sockets) == ([1], 1, [])
+
+
+@pytest.mark.parametrize(
+    ("value", "decode"),
+    [(b"[" * 5000, json.loads), (b"x" * 3_000_000, json.loads), (b"not gzip", gzip.decompress)],
+    ids=["nested", "large", "OSError"],
+)
+@staged
+async def test_a_record_that_cannot_be_decoded_is_bad_whatever_the_error_and_size(script, value, decode):
+    await write(script, value)
+    await process(member(value_deserializer=decode), Handler(), on_error=DeadLetters("dead"))
+    assert ([letter.value == value for letter in await dead_letters()], await committed()) == ([True], [1])
+
+
+@pytest.mark.parametrize(
+    "error",
+    [BadOrder("\udcff\n" * 10**6), Unprintable(), ExceptionGroup("", [BadOrder()])],
+    ids=["long", "unprintable", "group"],
+)
+@staged
+async def test_any_text_of_an_error_fits_in_the_header_and_in_one_line_of_the_log(script, error):
+    await write(script, b"")
+    await process(member(), Handler(errors={0: error}), on_error=POLICY)
+    (letter,) = await dead_letters()
+    assert len(letter.headers[-1][1].decode()) < 6000
+    assert ["\n" in warning for warning in script.warnings] == [False]
+
+
+@pytest.mark.parametrize(
+    ("place", "error"),
+    [
+        ("handler", Bug()),
+        ("handler", Failures("", [BadOrder(), TimeoutError()])),
+        ("deserializer", RegistryUnavailable("down")),
+        ("deserializer", caused_by(ConnectionRefusedError())),
+        ("deserializer", caused_by(ModuleNotFoundError())),
+    ],
+    ids=repr,
+)
+@staged
+async def test_any_other_failure_is_retried_with_a_growing_delay(script, place, error):
+    def fail_at_first(_):
+        times.append(script.loop.now)
+        if len(times) <= 12:
+            raise error
+
+    await write(script, b"")
+    times = []
+    consumer = member(value_deserializer=fail_at_first if place == "deserializer" else None)
+    await process(consumer, fail_at_first if place == "handler" else Handler(), on_error=POLICY)
+    delays = [later - earlier for earlier, later in pairwise(times)]
+    assert delays[:9] == sorted(delays[:9])
+    assert (delays[0] < 0.2, 23 < delays[-1] < 31) == (True, True)
+    assert (consumer.status().dead_letters, await committed()) == (0, [1])
+    assert sum("is retried" in warning for warning in script.warnings) == 2  # once a minute
+
+
+@pytest.mark.parametrize("error", [RegistryUnavailable("down"), RegistryError("denied", 401)], ids=repr)
+@staged
+async def test_a_registry_that_fails_is_awaited_and_shown_in_the_status(script, error):
+    class Late(PreparedDeserializer):
+        is_up = is_ready = False
+
+        def prepared(self, data, headers, *, is_key):
+            return int if self.is_ready else None
+
+        async def prepare(self, data, headers, *, is_key):
+            if not self.is_up:
+                raise error
+            self.is_ready = True
+
+    await fill(script, distinct(2))
+    deserializer, handler = Late(), Handler()
+    consumer = member(value_deserializer=deserializer)
+    async with processing(consumer, handler, on_error=POLICY, until_end=True) as task:
+        await asyncio.sleep(100)
+        assert consumer.status().problems["registry"].endswith(str(error))
+        deserializer.is_up = True
+        await asyncio.sleep(1.5)
+        assert consumer.status().is_healthy
+        await task
+    assert (handler.finished, consumer.status().dead_letters) == ([0, 1], 0)
+
+
+@pytest.mark.parametrize("fault", ["missing", "too small"])
+@staged
+async def test_a_bad_record_is_not_skipped_until_the_topic_takes_it(script, fault):
+    await fill(script, distinct(2))
+    consumer = member(cluster=ClusterSettings(allow_auto_create_topics=False))
+    async with Admin(PLAIN_ADDRESS) as admin:
+        if fault == "too small":
+            await admin.create_topic("dead", configs={"max.message.bytes": "70"})
+        async with processing(consumer, Handler(errors={0: BadOrder()}), on_error=POLICY):
+            await asyncio.sleep(50)
+            assert (await committed(), list(consumer.status().problems)) == ([0], ["handler"])
+            (warning,) = script.warnings
+            assert warning.startswith("cannot store bad record t-0@0 in dead")
+            if fault == "missing":
+                await admin.create_topic("dead")
+            else:
+                assert "max.message.bytes" in warning
+                await admin.alter_configs({ConfigResource.topic("dead"): {"max.message.bytes": "1000"}})
+            await asyncio.sleep(50)
+            assert (await committed(), consumer.status().is_healthy, len(await dead_letters())) == ([2], True, 1)
+
+
+@staged
+async def test_a_stop_while_a_bad_record_is_on_its_way_leaves_it_uncommitted(script):
+    await fill(script, distinct(2))
+    script.stage.network.is_silent = lambda socket, api_key: api_key == 0  # Produce
+    async with processing(member(), Handler(errors={1: BadOrder()}), on_error=POLICY, drain_timeout_ms=1000):
+        await asyncio.sleep(10)
+    await asyncio.sleep(1)
+    assert (script.sockets, await committed()) == ([], [1])
+
+
+@staged
+async def test_dead_letters_are_written_with_the_consumers_login(script):
+    await fill(script, distinct(1))
+    cluster = ClusterSettings(connection=ConnectionSettings(authenticate=script.stage.network.log_in))
+    consumer = Consumer(
+        iter([SASL_ADDRESS]), group="g", auto_offset_reset="earliest", cluster=cluster, clock=script.loop
+    )
+    await process(consumer, Handler(errors={0: BadOrder()}), on_error=POLICY)
+    assert len(await dead_letters()) == 1
+
+
+@staged
+async def test_a_replay_leaves_the_records_that_are_still_bad_where_they_are(script):
+    await script.fill("dead", 3)
+    handler = Handler(errors={1: BadOrder()})
+    async with member() as consumer:
+        await consumer.subscribe("dead")
+        await consumer.process(handler, on_error=POLICY, until_end=True)
+    assert (handler.finished, len(await dead_letters()), await committed()) == ([0, 2], 3, [3])
+    assert "dead-0@1 is still bad" in script.warnings[0]
+
+
+def test_a_wrong_policy_is_refused_at_once():
+    assert DeadLetters("dead", bad=[KeyError, BadOrder]).bad == (KeyError, BadOrder)
+    for bad in (BadOrder(), "BadOrder", (BadOrder, int), KeyboardInterrupt):
+        with pytest.raises(TypeError, match="an exception class"):
+            DeadLetters("dead", bad=bad)
+    with pytest.raises(ValueError, match="not a topic name"):
+        DeadLetters("dead letters")

@@ -1,0 +1,156 @@
+"""While `Consumer.process` runs, no position that the application gets or commits passes an unfinished record."""
+
+import asyncio
+
+import pytest
+
+from ottla.client import Admin, OffsetAndMetadata, Producer, ProducerSettings, RebalanceListener
+from tests.client.consumer.processing import (
+    FOREVER,
+    PROTOCOLS,
+    T0,
+    Handler,
+    committed,
+    distinct,
+    fill,
+    member,
+    process,
+    processing,
+)
+from tests.simulation.applications.network import PLAIN_ADDRESS
+from tests.simulation.applications.scripted import staged
+
+STUCK_AT_1 = {"concurrency": 8, "drain_timeout_ms": 0}
+
+
+def stuck_at_1():
+    return Handler({1: FOREVER}, default=0)
+
+
+async def left_over():
+    handler = Handler(default=0)
+    await process(member(), handler)
+    return handler.finished
+
+
+async def stored():
+    async with Admin(PLAIN_ADDRESS) as admin:
+        return (await admin.groups.committed("g"))[T0][::2]
+
+
+def transactional(script):
+    return Producer(PLAIN_ADDRESS, settings=ProducerSettings(transactional_id="copier"), clock=script.loop)
+
+
+@staged
+async def test_the_position_is_that_of_the_first_unfinished_record(script):
+    await fill(script, distinct(6))
+    consumer = member()
+    async with processing(consumer, stuck_at_1(), **STUCK_AT_1):
+        assert (await consumer.position(T0), consumer.known_position(T0)) == (1, 1)
+
+
+@pytest.mark.parametrize(("offset", "expected"), [(0, 0), (1, 1), (2, 1), (6, 1), (50, 1)])
+@staged
+async def test_a_commit_is_held_back_to_the_first_unfinished_record(script, offset, expected):
+    await fill(script, distinct(6))
+    consumer = member()
+    async with processing(consumer, stuck_at_1(), **STUCK_AT_1):
+        await consumer.commit({T0: offset})
+        assert await committed() == [expected]
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+@pytest.mark.parametrize("cause", ["rebalance", "close"])
+@pytest.mark.parametrize("saves", ["position", "highest"])
+@staged
+async def test_a_listener_that_commits_neither_skips_nor_repeats_a_record(script, protocol, cause, saves):
+    class Listener(RebalanceListener):
+        async def on_revoked(self, partitions):
+            await consumer.commit(
+                {one: await consumer.position(one) if saves == "position" else 6 for one in partitions}
+            )
+            seen.append(await committed())
+
+    await fill(script, distinct(6), partitions=2)
+    consumer, seen = script.consumer(protocol, enable_auto_commit=False), []
+    async with processing(consumer, stuck_at_1(), Listener(), **STUCK_AT_1):
+        if cause == "rebalance":
+            async with script.consumer(protocol, enable_auto_commit=False) as other:
+                await other.subscribe("t")
+                while not seen:
+                    await other.next_record(1000)
+    assert set(seen[0]) == {1}
+    assert await left_over() == [1, 1]
+
+
+@staged
+async def test_a_commit_for_a_partition_that_was_given_up_is_held_back_too(script):
+    await fill(script, distinct(6), partitions=2)
+    async with member() as consumer:
+        await consumer.assign_topics("t")
+        task = asyncio.create_task(consumer.process(stuck_at_1(), **STUCK_AT_1))
+        await asyncio.sleep(1)
+        await consumer.assign(consumer.assignment[1:])
+        await consumer.commit({T0: 6})
+        assert (await committed())[0] == 1
+    await task
+
+
+@pytest.mark.parametrize("resume", [True, False], ids=["auto-commit", "own offsets"])
+@staged
+async def test_a_handlers_commit_follows_with_its_text_once_the_record_is_finished(script, resume):
+    async def handle(record):
+        await consumer.commit({T0: OffsetAndMetadata(record.offset + 1, metadata=f"after {record.offset}")})
+        seen.append(await stored())
+
+    await fill(script, distinct(3))
+    seen = []
+    async with member() as consumer:
+        await (consumer.subscribe("t") if resume else consumer.assign([T0], resume=False))
+        await consumer.process(handle, until_end=True)
+    assert [*seen, await stored()] == [(0, ""), (1, "after 0"), (2, "after 1"), (3, "after 2")]
+
+
+@staged
+async def test_on_assigned_may_commit_the_offset_to_start_at(script):
+    class Listener(RebalanceListener):
+        async def on_assigned(self, partitions):
+            await consumer.commit({T0: 4})
+            await consumer.seek_to_committed()
+
+    await fill(script, distinct(6))
+    async with Admin(PLAIN_ADDRESS) as admin:
+        await admin.groups.commit("g", {T0: 1})
+    consumer, handler = member(), Handler(default=0)
+    async with processing(consumer, handler, Listener()):
+        await asyncio.sleep(1)
+    assert handler.finished == [4, 5]
+
+
+@staged
+async def test_a_commit_after_process_has_ended_may_skip_the_record_that_failed(script):
+    await fill(script, distinct(3))
+    async with script.consumer("eager", enable_auto_commit=False) as consumer:
+        await consumer.subscribe("t")
+        with pytest.raises(LookupError):
+            await consumer.process(Handler(errors={1: LookupError()}))
+        await consumer.commit({T0: 2})
+    assert await left_over() == [2]
+
+
+@pytest.mark.parametrize(("order", "expected"), [("partition", [1, 2, 3]), ("none", [0, 0, 1])])
+@staged
+async def test_a_transaction_includes_its_handlers_record_but_passes_no_other(script, order, expected):
+    async def handle(record):
+        await asyncio.sleep(3 if record.offset == 0 else record.offset)
+        async with producer.transaction():
+            await producer.send_offsets_to_transaction({T0: record.offset + 1}, consumer.group_metadata())
+        seen.extend([(await consumer.committed(T0))[T0].offset])
+
+    await fill(script, distinct(3))
+    consumer, seen = script.consumer("eager", enable_auto_commit=False, auto_commit_interval_ms=FOREVER), []
+    async with transactional(script) as producer:
+        await process(consumer, handle, concurrency=3, order=order)
+    assert seen == expected
+    assert len(script.warnings) == (order == "none")
