@@ -44,7 +44,8 @@ def test_the_manuals_service_survives_outages_and_stops_cleanly(ottla_broker, tm
         try:
             wait_until(lambda: is_ok("live"), "the service starts without a broker", seconds=60)
             assert get("health").status_code == httpx.codes.SERVICE_UNAVAILABLE
-            assert metrics() == {("consumer_in_contact",): 0}
+            assert list(get("health").json()["detail"]) == ["membership"]
+            assert metrics().items() >= {("consumer_healthy",): 0, ("consumer_problem", "membership"): 1}.items()
             ottla_broker.start()
             charge(0)
             ottla_broker.restart(crash=True)
@@ -52,8 +53,8 @@ def test_the_manuals_service_survives_outages_and_stops_cleanly(ottla_broker, tm
             ottla_broker.wait_for_zero_lag("billing", timeout=60)
             wait_until(lambda: is_ok("health"), "the service is in its group")
             per_partition = ("consumer_lag", "consumer_pending_records", "consumer_oldest_pending_seconds")
-            idle = {("consumer_in_contact",): 1} | {(name, "0", "orders"): 0 for name in per_partition}
-            wait_until(lambda: metrics() == idle, "the metrics show an idle member")
+            idle = {("consumer_healthy",): 1} | {(name, "0", "orders"): 0 for name in per_partition}
+            wait_until(lambda: metrics().items() >= idle.items(), "the metrics show an idle member")
             charge(2)
             service.send_signal(signal.SIGTERM)
             service.wait(60)
