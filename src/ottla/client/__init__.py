@@ -21,13 +21,13 @@ if TYPE_CHECKING:
     from ottla.client.consumer.dead_letters import DeadLetters
     from ottla.client.consumer.failures import FailedRecord, Retry, Skip
     from ottla.client.consumer.fetcher import FetchSettings
-    from ottla.client.consumer.metrics import ConsumerCollector
     from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
     from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
     from ottla.client.group.membership import GroupSettings, RebalanceListener
     from ottla.client.group.offsets import GroupMetadata, MemberIdentity, OffsetAndMetadata
     from ottla.client.list_offsets import OffsetAndTimestamp
     from ottla.client.metadata import BrokerAddress, PartitionInfo, TopicInfo
+    from ottla.client.metrics import ConsumerCollector
     from ottla.client.partitioner import Partitioner
     from ottla.client.producer.delivery import Delivery, RecordMetadata, Written
     from ottla.client.producer.producer import Producer, ProducerSettings
@@ -83,7 +83,7 @@ _MODULES: Final = {
     "ConnectionSettings": "connection",
     "Consumer": "consumer.consumer",
     "ConsumerBatch": "consumer.records",
-    "ConsumerCollector": "consumer.metrics",
+    "ConsumerCollector": "metrics",
     "ConsumerPartitionStatus": "consumer.status",
     "ConsumerRecord": "consumer.records",
     "ConsumerStatus": "consumer.status",

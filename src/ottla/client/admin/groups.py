@@ -13,10 +13,16 @@ from ottla.client.admin.lag import GroupLag, PartitionLag, measure_group, measur
 from ottla.client.admin.streams_tasks import TaskInputs, task_ids
 from ottla.client.chunks import chunks
 from ottla.client.cluster import Cluster
-from ottla.client.consumer.handover import without_list
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
-from ottla.client.group.offsets import CommitResults, OffsetAndMetadata, commit_offsets, fetch_committed, with_metadata
+from ottla.client.group.offsets import (
+    CommitResults,
+    OffsetAndMetadata,
+    commit_offsets,
+    fetch_committed,
+    with_metadata,
+    without_lists,
+)
 from ottla.client.validation import checked_arguments
 from ottla.errors import (
     GroupIdNotFound,
@@ -304,11 +310,7 @@ class Groups:
         Returns:
             Each partition's error, or None.
         """
-        wanted = {
-            partition: one._replace(metadata=without_list(one.metadata))
-            for partition, one in with_metadata(offsets).items()
-        }
-        return await commit_offsets(CoordinatorLink(self._cluster, group_id), wanted)
+        return await commit_offsets(CoordinatorLink(self._cluster, group_id), without_lists(with_metadata(offsets)))
 
     async def delete_offsets(self, group_id: str, partitions: Iterable[TopicPartition]) -> CommitResults:
         """Delete committed offsets of topics to which no member subscribes.

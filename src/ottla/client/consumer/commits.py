@@ -510,7 +510,7 @@ class Commits:
         known = self._stored.get(state.partition) if self._is_subscribed else None
         if known is None or known.offset != position.offset:
             return False
-        has_own_text = bool(handover.without_list(known.metadata))  # no list replaces the application's text
+        has_own_text = known.metadata != "" and not known.metadata.startswith(handover.PREFIX)  # no list replaces it
         is_same_log = known.leader_epoch in (-1, state.epochs.before(known.offset))
         return is_same_log and (has_own_text or known.metadata == position.metadata)
 

@@ -24,9 +24,10 @@ from collections.abc import Iterable, Sequence
 from itertools import groupby
 from typing import Final, NamedTuple
 
+from ottla.client.group.offsets import FINISHED_LIST_PREFIX
 from ottla.model import ZERO_TOPIC_ID, TopicId
 
-PREFIX: Final = "ottla-finished-1:"
+PREFIX: Final = FINISHED_LIST_PREFIX
 MAX_LENGTH: Final = 4096
 """The default of the broker's `offset.metadata.max.bytes`."""
 
@@ -90,11 +91,6 @@ def decode(place: CommitPlace, text: str) -> list[FinishedRun]:
     except (ValueError, TypeError, zlib.error):
         return []
     return runs
-
-
-def without_list(metadata: str) -> str:
-    """Return a commit's metadata if it is the application's own text, or else an empty one."""
-    return "" if metadata.startswith(PREFIX) else metadata
 
 
 class Inheritance:

@@ -31,6 +31,8 @@ from ottla.protocol.messages.offset_fetch import (
 REQUIRE_STABLE_FROM: Final = 7
 BATCHED_GROUPS_FROM: Final = 8
 TOPIC_IDS_FROM: Final = 10
+FINISHED_LIST_PREFIX: Final = "ottla-finished-1:"
+"""Begins the metadata in which `Consumer.process` lists the records that are finished beyond the offset."""
 _UNKNOWN: Final = (UnknownTopicOrPartition, UnknownTopicId)
 """Either the topic has been deleted, or the coordinator's metadata is stale. A metadata refresh shows which."""
 
@@ -94,6 +96,14 @@ def with_metadata(offsets: Mapping[TopicPartition, int | OffsetAndMetadata]) -> 
         if one.offset < NO_OFFSET:
             raise ValueError(f"the offset of {partition} is {one.offset}; expected at least 0, or -1 for none")
     return wrapped
+
+
+def without_lists(offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> dict[TopicPartition, OffsetAndMetadata]:
+    """Return the offsets with only the application's own metadata."""
+    return {
+        partition: one._replace(metadata="") if one.metadata.startswith(FINISHED_LIST_PREFIX) else one
+        for partition, one in offsets.items()
+    }
 
 
 async def commit_offsets(
