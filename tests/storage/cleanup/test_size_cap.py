@@ -8,7 +8,7 @@ from ottla.config.log_config import LogConfig
 from ottla.model import SHARE_GROUP_STATE_TOPIC, TopicPartition
 from ottla.storage.cleanup import size_cap as module
 from ottla.storage.cleanup.retention import SegmentInfo
-from ottla.storage.cleanup.size_cap import Candidate, choose_oldest, may_delete_early
+from ottla.storage.cleanup.size_cap import Candidate, choose_oldest, choose_rolls, may_delete_early
 from tests.simulation.audit import EARLIEST
 from tests.simulation.scripted import simulated
 from tests.simulation.size_cap import segment_sizes, set_cap, size_cap, total_bytes
@@ -36,6 +36,13 @@ def test_active_segments_go_only_if_that_meets_the_cap():
     assert choose_oldest(logs, 300, 99) == {A: 1, B: 2}
     assert choose_oldest(logs, 301, 99) == {B: 1}
     assert choose_oldest(logs, 301, 99, to_roll={A}) == {A: 1, B: 1}
+
+
+def test_the_largest_active_segments_are_rolled_until_the_rest_take_half_of_the_cap():
+    assert choose_rolls({A: 101, B: 100}, 1000) == {A}
+    small = {TopicPartition("small", number): 50 for number in range(10)}
+    assert choose_rolls(small, 1000) == set()
+    assert choose_rolls({A: 60} | small, 1000) == {A}
 
 
 def test_compacted_internal_and_mirrored_data_is_never_deleted():
