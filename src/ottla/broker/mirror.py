@@ -55,8 +55,7 @@ def append_copies(
     end, ticket = expected_end, None
     _check_end(broker, partition, end)
     for count, batch in enumerate(_with_fillers(records, expected_end, fill_to), 1):
-        first_own_id = broker.image.next_producer_id >> PRODUCER_ID_RANGE_BITS << PRODUCER_ID_RANGE_BITS
-        if first_own_id <= batch.producer_id < FIRST_RESERVED_PRODUCER_ID:
+        if _first_refused_id(broker, partition) <= batch.producer_id < FIRST_RESERVED_PRODUCER_ID:
             raise InvalidProducerIdMapping(f"This cluster could issue the source's producer id {batch.producer_id}.")
         if not partition.is_epoch_written:
             broker.topics.prepare_first_append(partition)
@@ -66,6 +65,14 @@ def append_copies(
             yield
         _check_end(broker, partition, end)  # an append can also wake a fetch, whose connection then runs
     return ticket
+
+
+def _first_refused_id(broker: Broker, partition: Partition) -> int:
+    """Return the lowest producer id that could mean one producer in the source and another one here."""
+    next_id = broker.image.next_producer_id
+    if copying_state(partition).source_cluster_id == broker.cluster_id:  # a backup, whose ids this cluster has issued
+        return next_id
+    return next_id >> PRODUCER_ID_RANGE_BITS << PRODUCER_ID_RANGE_BITS
 
 
 def _check_end(broker: Broker, partition: Partition, expected_end: int) -> None:

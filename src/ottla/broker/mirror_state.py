@@ -22,12 +22,14 @@ class MirrorState:
         "metadata_problem",
         "problem",
         "reported_at",
+        "source_cluster_id",
         "source_end",
     )
 
     def __init__(self) -> None:
         self.is_copying = False
         self.is_promoting = False
+        self.source_cluster_id: str | None = None
         self.source_end = NO_OFFSET
         """The source's high watermark, or -1 before the first report."""
         self.problem: str | None = None
@@ -46,10 +48,12 @@ class MirrorState:
         from ottla.config.values import ConfigError
 
         try:
-            state = MirrorMark.parse(setting).state
+            mark = MirrorMark.parse(setting)
         except ConfigError:
-            state = ""
-        self.is_copying, self.is_promoting = state == COPYING, state == PROMOTING
+            self.is_copying = self.is_promoting = False
+            return
+        self.is_copying, self.is_promoting = mark.state == COPYING, mark.state == PROMOTING
+        self.source_cluster_id = mark.cluster_id
 
     def note_progress(self, source_end: int, high_watermark: int, now: float) -> None:
         """Record a copy that succeeded. `now` is in monotonic seconds."""

@@ -57,6 +57,8 @@ class AccessCopier:
 
     async def copy(self) -> list[str]:
         """Copy both, and describe the failures."""
+        if self._source.is_backup_of(self._target):  # it would bring back permissions that were revoked since
+            return []
         failures = []
         for name, option, copy in (("ACLs", ACLS, self._copy_acls), ("quotas", QUOTAS, self._copy_quotas)):
             try:

@@ -265,7 +265,8 @@ class Copier:
         self._topic_failures = {}
         if not originals:
             return False
-        await separate_producer_ids(self._target, await highest_id(self._source), self._messages)
+        source_id = await highest_id(self._source, self._target)
+        await separate_producer_ids(self._source, self._target, source_id, self._messages)
         for topic in (original.topic for original in originals):
             if problem := await create_mirror(self._source, self._target, topic):
                 self._topic_failures[topic.name] = f"{topic.name} {problem}"
@@ -441,7 +442,7 @@ class Copier:
         refused, self._foreign_ids = self._foreign_ids, {}
         try:
             if refused:
-                await separate_producer_ids(self._target, max(refused.values()), self._messages)
+                await separate_producer_ids(self._source, self._target, max(refused.values()), self._messages)
         except TargetInUse as error:
             for copy in refused:
                 self.on_released(copy, Stop(str(error)), None)

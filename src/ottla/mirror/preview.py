@@ -59,7 +59,7 @@ async def preview(
     check_selection(survey, selection)
     survey.check_not_promoted()
     if survey.new:
-        await check_producers(target, await highest_id(source))
+        await check_producers(source, target, await highest_id(source, target))
     if accepts_compaction:
         survey.originals = {name: one.accepting_compaction() for name, one in survey.originals.items()}
     failures, omissions = await _check_topics(source, target, survey, selection)
@@ -136,6 +136,8 @@ async def _planned_topics(source: Side, target: Side, survey: Survey) -> list[Pl
 
 async def _count_access(source: Side, target: Side, selection: Selection, omissions: list[Omission]) -> tuple[int, int]:
     acls = quotas = 0
+    if source.is_backup_of(target):
+        return acls, quotas
     try:
         if found := await read_acls(source, selection):
             await target.admin.acls.describe()

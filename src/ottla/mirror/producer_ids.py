@@ -18,14 +18,25 @@ class TargetInUse(MirrorError):
     """Producers of the target hold ids that the source uses too."""
 
 
-async def highest_id(source: Side) -> int:
-    """Return an id from the source's range. Kafka counts from 0; the target refuses a batch that shows otherwise."""
-    return await source.next_producer_id() or 0
+async def highest_id(source: Side, target: Side) -> int:
+    """Return an id from the source's range. Kafka counts from 0; the target refuses a batch that shows otherwise.
+
+    Of the target's own backup, return the highest id that it has issued.
+    """
+    next_id = await source.next_producer_id() or 0
+    return next_id - 1 if source.is_backup_of(target) else next_id
 
 
-async def check_producers(target: Side, source_id: int) -> int | None:
+async def check_producers(source: Side, target: Side, source_id: int) -> int | None:
     """Return the target's next id if it must be raised above `source_id`. Raises `TargetInUse` if that is too late."""
     next_id = await target.next_producer_id() or 0
+    if source.is_backup_of(target):  # each id means the same producer in both, if the target has issued it
+        if source_id >= next_id:
+            raise TargetInUse(
+                f"the backup has producer ids up to {source_id}, which the target has yet to issue, so it is not from "
+                "the target's past; restore the whole backup instead"
+            )
+        return None
     if next_id >> PRODUCER_ID_RANGE_BITS > source_id >> PRODUCER_ID_RANGE_BITS:
         return None
     if _has_issued_ids(next_id) and (users := await _users_of_ids(target)):
@@ -36,9 +47,9 @@ async def check_producers(target: Side, source_id: int) -> int | None:
     return next_id
 
 
-async def separate_producer_ids(target: Side, source_id: int, messages: Messages) -> None:
+async def separate_producer_ids(source: Side, target: Side, source_id: int, messages: Messages) -> None:
     """Make the target issue ids above the range of `source_id`. Raises `TargetInUse`."""
-    next_id = await check_producers(target, source_id)
+    next_id = await check_producers(source, target, source_id)
     if next_id is not None:
         await target.raise_producer_ids(source_id)
         if _has_issued_ids(next_id):  # `ottla ready` takes one too

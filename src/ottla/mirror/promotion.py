@@ -97,6 +97,11 @@ class Promotion:
         await self._wait_for_leaders(partitions, _is_settled)  # the markers of another promotion, too
         await self._remove_marks(mirrors)
         await self._wait_for_leaders(partitions, lambda one: not one.is_mirror)
+        if source is not None and source.is_backup_of(self._target):
+            self._messages.inform(
+                "restart these topics' producers and consumers before they continue, because the offsets and sequence "
+                "numbers after the backup will be used again"
+            )
         return Promoted(list(mirrors), status, aborted, list(dict.fromkeys(self._problems)))
 
     def _require_none(self, problems: list[str]) -> None:
@@ -126,7 +131,8 @@ class Promotion:
         self._checked = survey
         self._note_same_history(found)
         problems = describe(found.blocked) + describe(found.pending) + describe(found.problems())
-        self._require_none([*survey.unmatched.values(), *problems, *await _unfinished(source, found, before)])
+        unfinished = await _unfinished(source, found, before, is_backup=source.is_backup_of(self._target))
+        self._require_none([*survey.unmatched.values(), *problems, *unfinished])
         self._problems += describe(found.too_late)
         await self._check_whole_copy(source, survey, before)
         if topics := [name for name in survey.copying if name in survey.originals]:
@@ -251,7 +257,9 @@ def _is_settled(state: MirrorPartitionState) -> bool:
     return not state.is_copying and state.high_watermark == state.log_end
 
 
-async def _unfinished(source: Side, found: MirrorComparison, before: Mapping[TopicPartition, int]) -> list[str]:
+async def _unfinished(
+    source: Side, found: MirrorComparison, before: Mapping[TopicPartition, int], *, is_backup: bool
+) -> list[str]:
     """Describe the partitions that could continue, but are not at the end of a quiet source."""
     points = {key: one for key, one in found.verdicts.items() if isinstance(one, CopyPosition)}
     stable = await source.admin.list_offsets(dict.fromkeys(points, LATEST_TIMESTAMP), IsolationLevel.READ_COMMITTED)
@@ -260,16 +268,16 @@ async def _unfinished(source: Side, found: MirrorComparison, before: Mapping[Top
         last_stable = stable[key]
         if isinstance(last_stable, KafkaError):
             reasons[key] = f"the copy cannot be checked: {last_stable}"
-        elif reason := _why_incomplete(point, before.get(key), last_stable.offset):
+        elif reason := _why_incomplete(point, before.get(key), last_stable.offset, is_backup=is_backup):
             reasons[key] = reason
     return describe(reasons)
 
 
-def _why_incomplete(point: CopyPosition, end_before: int | None, stable: int) -> str:
+def _why_incomplete(point: CopyPosition, end_before: int | None, stable: int, *, is_backup: bool) -> str:
     if max(point.source_end, stable) != end_before:
         return _NOT_QUIET
     if point.end < point.source_end:
         return "the copy lacks records; let `ottla mirror run` catch up"
-    if stable < point.source_end:
+    if stable < point.source_end and not is_backup:  # in a backup it can never end, so the promotion aborts it
         return "the source has an open transaction; let it end, or abort it there"
     return ""

@@ -70,6 +70,8 @@ async def copy_settings(source: Side, target: Side, topics: Sequence[str]) -> di
             elif isinstance(copy, KafkaError):
                 results[name] = copy
             else:
+                if source.is_backup_of(target):  # it is served without the properties file, so its defaults are wrong
+                    original = {key: entry for key, entry in original.items() if entry.source is ConfigSource.TOPIC}
                 results[name] = left_out(original)
                 if MIRROR in copy and (changed := _changes(original, copy)):  # else it was promoted meanwhile
                     changes[ConfigResource.topic(name)] = changed

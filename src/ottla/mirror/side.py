@@ -92,6 +92,10 @@ class Side:
     def cluster_id(self) -> str:
         return self.cluster.cluster_id or ""
 
+    def is_backup_of(self, target: Side) -> bool:
+        """Whether this source serves a backup of the target. `take_survey` refuses any other source with that id."""
+        return self.cluster_id == target.cluster_id
+
     async def refresh(self) -> dict[str, TopicInfo]:
         """Return all topics except the coordinators'."""
         response = await self.cluster.ask_metadata(None)
@@ -139,6 +143,13 @@ class Side:
             return (await self._request(MirrorRequest())).next_producer_id
         except NoMirrorSupport:
             return None
+
+    async def is_read_only(self) -> bool:
+        """Whether this is `ottla serve --read-only`."""
+        try:
+            return (await self._request(MirrorRequest())).is_read_only
+        except NoMirrorSupport:
+            return False
 
     async def count_mirrors(self) -> int:
         """Return the number of mirrors, including those that this user cannot see."""

@@ -149,7 +149,9 @@ async def take_survey(source: Side, target: Side, selection: Selection) -> Surve
     """Read the topics of both clusters. Raises `MirrorError` if this source must not be copied into this target."""
     existing, mirrors = await read_mirrors(target)  # first, so that the source has the original of each
     topics = await reach_source(source)
-    _check_clusters(source, target, mirrors)
+    if source.is_backup_of(target):
+        await _check_backup(source, selection)
+    _check_one_source(source, mirrors)
     survey = Survey({name: mirror for name, mirror in mirrors.items() if selection.has_topic(name)})
     selected = [name for name in topics if selection.has_topic(name)]
     survey.source_topics = {name: topics[name] for name in selected}
@@ -174,12 +176,17 @@ async def take_survey(source: Side, target: Side, selection: Selection) -> Surve
     return survey
 
 
-def _check_clusters(source: Side, target: Side, mirrors: Mapping[str, Mirror]) -> None:
-    if source.cluster_id == target.cluster_id:
+async def _check_backup(source: Side, selection: Selection) -> None:
+    if not await source.is_read_only():
         raise MirrorError(
             f"source and target have the same cluster id, {source.cluster_id}. A mirror needs another cluster, which "
-            "did not start from a copy of the source's directory"
+            "did not start from a copy of the source's directory, or a backup under `ottla serve --read-only`"
         )
+    if not selection.topics:  # it would also bring back those that were deleted on purpose
+        raise MirrorError(f"{source.address} serves a backup of the target; name the topics to restore with --topic")
+
+
+def _check_one_source(source: Side, mirrors: Mapping[str, Mirror]) -> None:
     for name, mirror in mirrors.items():
         if mirror.mark.cluster_id != source.cluster_id:
             raise MirrorError(

@@ -83,6 +83,7 @@ class MirrorResponse(Message, versions="0", flexible="0+"):
     """The error is that of the whole request. Those of partitions are in the Produce response.
 
     `mirror_count` is set for a request without partitions. It includes the mirrors that ACLs hide from the client.
+    `is_read_only` tells a served backup from the cluster that it was taken of, which has the same id.
     """
 
     error_code: int = int16()
@@ -90,6 +91,7 @@ class MirrorResponse(Message, versions="0", flexible="0+"):
     next_producer_id: int = int64()
     mirror_count: int = int32()
     partitions: list[MirrorPartitionState] = array(MirrorPartitionState)
+    is_read_only: bool = boolean(tag=0)
 
 
 def as_tags(message: Message) -> Sequence[UnknownTag]:

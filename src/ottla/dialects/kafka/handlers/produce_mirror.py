@@ -70,6 +70,7 @@ def handle_copy(request: ProduceRequest, payload: bytes, context: RequestContext
         yield from pending.wait(context.broker, request.timeout_ms)
         result.partitions = [entry.state for entry in entries]
     result.next_producer_id = context.broker.image.next_producer_id
+    result.is_read_only = context.broker.metadata.is_read_only
     if not request.topic_data:
         topics = context.broker.topics.by_name.values()
         result.mirror_count = sum(topic.partitions[0].mirror is not None for topic in topics)
