@@ -35,9 +35,9 @@ class Host:
         text = text.replace("/opt/ottla/bin/ottla", str(OTTLA)).replace(":19092", ":0")
         return re.sub(r"(?:(?<=[ =,])|(?<=drill))/(?=etc/|var/)", f"{self.root}/", text)
 
-    def blocks(self, request):
+    def blocks(self, page, request):
         name = f"tests/interop/test_restic.py::{request.node.name}"
-        return [self.moved(block.text) for block in left_to(ROOT / "docs/operations/backup.md", name)]
+        return [self.moved(block.text) for block in left_to(ROOT / "docs/operations" / page, name)]
 
     def shell(self, script):
         command = ["bash", "-ec", f"systemctl() {{ :; }}\n{script}"]
@@ -70,7 +70,7 @@ def host(tmp_path):
 
 
 def test_the_nightly_job_and_the_drill_work(host, request):
-    enable, drill, serve = host.blocks(request)
+    enable, drill, serve = host.blocks("backup.md", request)
     host.shell(f"systemd-analyze verify {host.units}/*\nrestic init\n{enable}")
     (properties := host.root / "etc/ottla/server.properties").write_text("log.retention.ms=-1\n")
     for hour in ("01", "02", "03"):  # another job's snapshots, which the unit's policy would thin out
@@ -118,7 +118,7 @@ def test_only_a_whole_backup_that_has_left_the_host_succeeds_and_prunes(host):
 
 
 def test_the_job_can_keep_its_copy_on_the_disk_of_the_data(host, request):
-    (drop_in,) = host.blocks(request)
+    (drop_in,) = host.blocks("backup.md", request)
     host.shell(f"{drop_in}\nsystemd-analyze verify {host.units}/*.service\nrestic init")
     with serving([OTTLA, "serve", "--data", host.data, "--listen", "127.0.0.1:0"]):
         assert host.run_job()

@@ -325,7 +325,9 @@ SHAPES: Final[dict[str, Shape]] = {
         **BACKUP,
         "data": ["text"],
         "settings": ["text"],
+        "expired_topics": ["text"],
     },
+    "backup keep-expired": [{"topic": "text", "retention_ms": "number", "is_own_setting": "yes/no"}],
     "storage info": {
         "directory": "text",
         "cluster_id": "text?",
@@ -360,7 +362,7 @@ OFTEN_ABSENT: Final = {
     "consume": ("key_schema", "value_schema", "key_error", "value_error"),
     "topics offsets": ("offset_at_time",),
     "decode": ("error",),
-    "backup restore": ("data", "settings"),
+    "backup restore": ("data", "settings", "expired_topics"),
     "storage info": ("problem",),
 }
 """Fields that appear only when requested or applicable."""

@@ -18,7 +18,7 @@ from ottla.storage.logdir.directory import DirectoryError, LocalLogDirectory
 from ottla.storage.tools.completeness import ExpectedLogs
 
 
-def read_expected_logs(filesystem: FileSystem, path: str) -> ExpectedLogs | None:
+def read_metadata(filesystem: FileSystem, path: str) -> MetadataState | None:
     """Replay a log directory's metadata offline. Returns None if it is absent or unreadable."""
     directory = LocalLogDirectory(filesystem, path)
     try:
@@ -29,6 +29,16 @@ def read_expected_logs(filesystem: FileSystem, path: str) -> ExpectedLogs | None
         _replay(filesystem, directory.partition_path(METADATA_PARTITION), state)
     except (FileNotFoundError, DirectoryError, KafkaError, MetadataRefused, DecodeError):
         return None
+    return state
+
+
+def read_expected_logs(filesystem: FileSystem, path: str) -> ExpectedLogs | None:
+    """Returns None if the log directory's metadata is absent or unreadable."""
+    state = read_metadata(filesystem, path)
+    if state is None:
+        return None
+    meta = LocalLogDirectory(filesystem, path).read_meta()
+    assert meta is not None
     registration = state.broker(meta.node_id)
     if registration is None:
         return None

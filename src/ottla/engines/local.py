@@ -18,6 +18,7 @@ from ottla.broker.metadata.control import (
     snapshot_header_body,
     voters_body,
 )
+from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import ListenerImage, MetadataView
 from ottla.broker.metadata.local_controller import LocalController
 from ottla.broker.metadata.quorum import QuorumListener, Voter
@@ -26,6 +27,7 @@ from ottla.broker.metadata.registration import BrokerIdentity, format_records
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
+from ottla.config.resource_type import ResourceType
 from ottla.engine import Offload, StateRecord
 from ottla.engines.base import EngineParts, ObserverFactory, StartError
 from ottla.engines.host_name import local_host_name
@@ -34,7 +36,14 @@ from ottla.model import TRANSACTION_TOPIC, TopicId, TopicPartition, format_uuid
 from ottla.random_ids import random_uuid
 from ottla.records.compression import Codec
 from ottla.storage.backup.responder import BackupResponder, BackupStatus
-from ottla.storage.backup.state import check_retention, check_usable, forget_restore, read_retention, store_retention
+from ottla.storage.backup.state import (
+    check_retention,
+    check_usable,
+    forget_restore,
+    read_kept_topics,
+    read_retention,
+    store_retention,
+)
 from ottla.storage.directory_watch import DirectoryWatch
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
 from ottla.storage.kraft.log import MetadataLog, find_metadata_directory, metadata_log_config
@@ -170,6 +179,8 @@ class LocalEngine:
         self._metadata.settings.watch(self._apply_settings)
         self._metadata.register(self._identity(self._meta, listeners))
         if not self._is_read_only:
+            if self._is_restored:
+                self._keep_expired_records()
             if self._metadata_log.was_cut or loaded.is_behind(known) or self._is_restored:
                 self._skip_lost_ids(known)
             store_retention(self._filesystem, self._metadata_log.directory.path, self._config)
@@ -367,6 +378,20 @@ class LocalEngine:
         if self._metadata_log.high_watermark == self._metadata_log.next_offset:
             self._durable_progress = self._progress
         return self._durable_progress
+
+    def _keep_expired_records(self) -> None:
+        """Do what `ottla backup keep-expired` has asked for. `_skip_lost_ids` then makes it durable."""
+        from ottla.broker.metadata.create_topics import config_records  # rarely needed
+
+        for directory in self._log.all_directories:
+            for name in read_kept_topics(self._filesystem, directory.path):
+                topic = self._metadata.view.topic(name)
+                if topic is None:
+                    continue
+                before = topic.configs.get("retention.ms", "that of the broker")
+                records = config_records(ResourceType.TOPIC, name, {"retention.ms": "-1"})
+                self._metadata.commit(Decision(records, None))
+                _log.warning("%s now has retention.ms=-1, to keep its expired records; it was %s", name, before)
 
     def _skip_lost_ids(self, known: MetadataProgress) -> None:
         from ottla.broker.metadata.lost_ids import skip_lost_ids  # rarely needed

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import os
+import shlex
 import subprocess
 import sys
 import time
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -28,16 +29,28 @@ from ottla.storage.backup.restore import Damaged, adopt_snapshot, restore_in_pla
 from ottla.storage.backup.restore import restore as restore_backup
 from ottla.storage.backup.restore import verify as verify_backup
 from ottla.storage.backup.sources import IN_CLUSTER
-from ottla.storage.backup.state import format_retention, read_retention
+from ottla.storage.backup.state import (
+    CopyState,
+    format_retention,
+    original_settings,
+    read_retention,
+    read_state,
+    required_settings,
+    write_kept_topics,
+)
 from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.logdir.directory import DirectoryError
 from ottla.storage.partitions.registry import directory_paths
 from ottla.storage.tools.finding import Finding
 from ottla.storage.tools.ownership import give_to_owner
 
+if TYPE_CHECKING:
+    from ottla.engines.expired_topics import ExpiredTopic
+
 _NICENESS: Final = 10
 _LARGE_BYTES: Final = 50_000_000
 _HOURS_IN_TWO_DAYS: Final = 48
+_MS_PER_MINUTE: Final = 60_000
 _STANDARD_ERROR: Final = 2
 
 backup_argument = click.argument("directory", metavar="BACKUP", type=click.Path(exists=True, file_okay=False))
@@ -137,15 +150,16 @@ def restore(
     """Verify a backup and copy it into an empty data directory.
 
     The first start of the broker then skips the producer ids and leader epochs that clients may still hold, and refuses
-    to run without the retention settings of the original.
+    to run without the retention settings of the original. The command names the topics whose records have expired.
     """
     if in_place + snapshot + (data is not None or properties is not None) > 1:
         raise click.UsageError("--in-place, --snapshot and a data directory exclude each other")
 
     def work() -> int:
-        files, path, manifest = LocalBackupFiles(), _normalize(directory), None
-        paths = [path] if in_place or snapshot else directory_paths(_read_config(properties, data))
+        files, path = LocalBackupFiles(), _normalize(directory)
+        manifest: BackupManifest | None = None
         damage: list[Finding] = []
+        paths = [path] if in_place or snapshot else directory_paths(_read_config(properties, data))
         with _reporting(as_json), transfer_progress() as start_progress:
             if snapshot:
                 adopt_snapshot(files, path)
@@ -157,23 +171,100 @@ def restore(
                     damage = restore_in_place(files, path, manifest, advance)
                 else:
                     damage = restore_backup(files, path, manifest, list(map(_normalize, paths)), advance)
-        for one in paths:
-            give_to_owner(one)
-        settings = [line for one in paths for line in read_retention(files, one).splitlines()]
+            for one in paths:
+                give_to_owner(one)
+            config = _config_of_first_start(paths, properties)
+            expired = _find_expired(paths, config)
+        settings = required_settings(_stored_retention(paths))
         if as_json:
-            print_json({**_describe(directory, manifest, damage), "data": paths, "settings": settings})
+            details = {"data": paths, "settings": settings, "expired_topics": [one.topic for one in expired or ()]}
+            print_json({**_describe(directory, manifest, damage), **details})
         place = "in place" if paths == [path] else f"as {','.join(paths)}"
         say(f"restored {directory if manifest is None else _summarize(directory, manifest)} {place}")
         for finding in damage:
             warn(f"{finding.path}: {finding.problem}")
         if damage:
             warn("that was so when the backup was created; use an earlier backup, or run `ottla storage repair`")
+        _say_what_expires(paths, expired)
+        if manifest is not None:
+            _say_if_offsets_expire(manifest, config)
+        say("stop all clients before the first start, because later offsets and schema ids will be used again")
         say("start the broker with its properties file" + (f", which had {', '.join(settings)}" if settings else ""))
-        say("retention then deletes what has expired since; `ottla serve --read-only` keeps it")
-        say("restart all clients, because later offsets and schema ids will be used again")
         return 0
 
     run_blocking(work)
+
+
+@backup.command("keep-expired", epilog=examples("ottla backup keep-expired --data restored"))
+@properties_argument
+@data_option
+@json_option
+def keep_expired(properties: str | None, data: str | None, as_json: bool) -> None:
+    """Keep the records that have expired since a restored backup was taken.
+
+    Run it between `restore` and the first start, which then sets retention.ms=-1 on each topic that has such records.
+    """
+
+    def work() -> int:
+        files, paths = LocalBackupFiles(), directory_paths(_read_config(properties, data))
+        for path in paths:
+            if read_state(files, path) != CopyState.RESTORED:
+                raise Refused(f"{path} was not just restored; on a running broker, use `ottla configs set` instead")
+        with _reporting(as_json):
+            expired = _find_expired(paths, _config_of_first_start(paths, properties))
+        if expired is None:
+            raise Refused(f"{','.join(paths)} has no readable cluster metadata; list all log directories with --data")
+        write_kept_topics(files, paths[0], [one.topic for one in expired])
+        give_to_owner(paths[0])
+        if as_json:
+            print_json([one._asdict() for one in expired])
+        for one in expired:
+            say(f"the first start sets retention.ms=-1 on {one.topic}, which has {_describe_retention(one)}")
+        if not expired:
+            say("no topic has expired records")
+        return 0
+
+    run_blocking(work)
+
+
+def _stored_retention(paths: Sequence[str]) -> str:
+    return "".join(read_retention(LocalBackupFiles(), path) for path in paths)
+
+
+def _config_of_first_start(paths: Sequence[str], properties: str | None) -> BrokerConfig:
+    """Without a properties file, assume the retention settings of the original."""
+    if properties is not None:
+        return _read_config(properties, None)
+    return BrokerConfig.from_properties(original_settings(_stored_retention(paths)))
+
+
+def _find_expired(paths: Sequence[str], config: BrokerConfig) -> list[ExpiredTopic] | None:
+    from ottla.engines.expired_topics import find_expired_topics  # imports much of the broker
+
+    return find_expired_topics(read_only_filesystem(), list(map(_normalize, paths)), config, SystemClock().wall_ms())
+
+
+def _say_what_expires(paths: Sequence[str], expired: Sequence[ExpiredTopic] | None) -> None:
+    if expired is None:
+        warn("there is no readable cluster metadata, so it is unknown which records have expired")
+    elif expired:
+        for one in expired:
+            say(f"{one.topic} will lose records right after the first start: they are past {_describe_retention(one)}")
+        say(f"to keep them, first run: ottla backup keep-expired --data {shlex.quote(','.join(paths))}")
+
+
+def _describe_retention(expired: ExpiredTopic) -> str:
+    whose = "its own" if expired.is_own_setting else "the broker's"
+    return f"{whose} retention.ms={expired.retention_ms}"
+
+
+def _say_if_offsets_expire(manifest: BackupManifest, config: BrokerConfig) -> None:
+    minutes = config.integer("offsets.retention.minutes")
+    if SystemClock().wall_ms() - manifest.time_ms > minutes * _MS_PER_MINUTE:
+        say(
+            f"the backup is older than offsets.retention.minutes={minutes}, so groups without members will lose their "
+            "offsets; to keep them, start with a higher value"
+        )
 
 
 def _read_config(properties: str | None, data: str | None) -> BrokerConfig:

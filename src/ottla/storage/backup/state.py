@@ -1,7 +1,8 @@
-"""Two files that keep a broker from damaging a backup or a restored copy of it.
+"""The files that keep a broker from damaging a backup or a restored copy of it.
 
 `ottla-backup-state` says what a log directory is, unless it is an ordinary one. `.ottla-retention` has the static
 settings under which the broker kept more than it would by default, because the properties file is not in a backup.
+`.ottla-keep-expired` lists the topics whose retention the first start after a restore turns off.
 """
 
 from __future__ import annotations
@@ -20,6 +21,9 @@ from ottla.storage.logdir.directory import DirectoryError
 
 STATE_FILE: Final = "ottla-backup-state"
 RETENTION_FILE: Final = ".ottla-retention"
+KEEP_EXPIRED_FILE: Final = ".ottla-keep-expired"
+_SHORTER: Final = "# shorter: "
+"""Begins a line with a setting that keeps less than its default. Losing it is harmless, so no start needs it."""
 _RETENTION_SETTINGS: Final = (
     {"log.retention.ms": 1, "log.retention.minutes": 60_000, "log.retention.hours": 3_600_000},
     {"log.cleanup.policy": 1},
@@ -74,19 +78,45 @@ def check_usable(filesystem: FileSystem, directories: Iterable[str], *, is_read_
 def forget_restore(filesystem: FileSystem, directories: Sequence[str]) -> None:
     """Needs no sync, because handling a restore twice is harmless. Raises `OSError`."""
     for path in directories:
+        filesystem.remove(f"{path}/{KEEP_EXPIRED_FILE}")
         filesystem.remove(f"{path}/{STATE_FILE}")
 
 
+def write_kept_topics(filesystem: FileSystem, directory: str, topics: Iterable[str]) -> None:
+    filesystem.replace(f"{directory}/{KEEP_EXPIRED_FILE}", "".join(f"{topic}\n" for topic in topics).encode())
+
+
+def read_kept_topics(filesystem: FileSystem, directory: str) -> list[str]:
+    """Raises `OSError`."""
+    path = f"{directory}/{KEEP_EXPIRED_FILE}"
+    return filesystem.read(path).decode("ascii", "replace").split() if filesystem.exists(path) else []
+
+
 def format_retention(config: BrokerConfig) -> str:
-    """Return a `name=value` line for each setting that keeps more data than its default."""
+    """Return a `name=value` line for each setting that keeps more data than its default, and a comment if less."""
     lines = []
     for synonyms in _RETENTION_SETTINGS:
-        name, last = _find_explicit(config, synonyms), [*synonyms][-1]
-        if name is not None:
-            default = _amount(BROKER_SETTINGS[last].effective_default, synonyms[last])
-            if _amount(config.get(name), synonyms[name]) > default:
-                lines.append(f"{name}={config.raw[name].strip()}\n")
+        name = _find_explicit(config, synonyms)
+        if name is None:
+            continue
+        last = [*synonyms][-1]
+        default = _amount(BROKER_SETTINGS[last].effective_default, synonyms[last])
+        amount = _amount(config.get(name), synonyms[name])
+        if amount != default:
+            prefix = _SHORTER if amount < default else ""
+            lines.append(f"{prefix}{name}={config.raw[name].strip()}\n")
     return "".join(lines)
+
+
+def required_settings(stored: str) -> list[str]:
+    """Return the `name=value` lines without which the first start after a restore is refused."""
+    return [line for line in stored.splitlines() if not line.startswith(_SHORTER)]
+
+
+def original_settings(stored: str) -> dict[str, str]:
+    """Return all retention settings in which the original broker differed from the defaults."""
+    pairs = (line.removeprefix(_SHORTER).partition("=") for line in stored.splitlines())
+    return {name: value for name, _, value in pairs if any(name in synonyms for synonyms in _RETENTION_SETTINGS)}
 
 
 def read_retention(filesystem: FileSystem, directory: str) -> str:
@@ -98,7 +128,7 @@ def read_retention(filesystem: FileSystem, directory: str) -> str:
 def check_retention(stored: str, config: BrokerConfig, *, is_restored: bool) -> None:
     """Warn of stored settings that are gone. After a restore, raise `DirectoryError`, and warn of lower ones."""
     absent, changed = [], []
-    for line in stored.splitlines():
+    for line in required_settings(stored):
         old_name, _, text = line.partition("=")
         for synonyms in [one for one in _RETENTION_SETTINGS if old_name in one]:
             old = _amount(BROKER_SETTINGS[old_name].parse_stored(text), synonyms[old_name])

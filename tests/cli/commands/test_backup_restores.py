@@ -1,0 +1,198 @@
+"""The restores that people need, as the backup guide gives them: an old backup, one topic, and one log directory."""
+
+import json
+import shlex
+import shutil
+import time
+from pathlib import Path
+
+import pytest
+
+from ottla.acls import AclFilter
+from ottla.client import IsolationLevel, ProducerSettings, TopicPartition, sync
+from ottla.client.admin.configs import ConfigResource
+from tests.cli.harness import Ottla
+from tests.support.acls import AS_SUPER_USER
+from tests.support.pages import ROOT, left_to
+from tests.support.polling import wait_until
+from tests.support.process import OTTLA, serving, started
+
+HOUR_MS = 3_600_000
+SMALL = ("offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1")
+NO_RETENTION_YET = "log.initial.task.delay.ms=600000"
+EAGER = ("log.initial.task.delay.ms=0", "log.retention.check.interval.ms=100")
+
+
+@pytest.fixture
+def ottla(capsys, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    return Ottla(capsys, monkeypatch)
+
+
+def commands_of(page, request):
+    """Return the words of each command that a guide leaves to this test."""
+    name = f"tests/cli/commands/test_backup_restores.py::{request.node.originalname}"
+    blocks = left_to(ROOT / "docs/operations" / page, name)
+    return [shlex.split(line) for block in blocks for line in block.text.splitlines()]
+
+
+def records(address, topic, partition=0):
+    """Return the committed values by offset."""
+    key = TopicPartition(topic, partition)
+    with sync.Admin(address) as admin:
+        end = admin.list_offsets({key: -1})[key].offset
+    committed = IsolationLevel.READ_COMMITTED
+    with sync.Consumer(address, isolation_level=committed, auto_offset_reset="earliest") as consumer:
+        consumer.assign([key])
+        found = {}
+        while consumer.position(key) < end:
+            batch = consumer.next_batch(timeout_ms=100)
+            found |= {record.offset: record.value for record in batch.records} if batch else {}
+        return found
+
+
+def positions(admin, group):
+    return {str(key): one.offset for key, one in admin.groups.committed(group).items()}
+
+
+def test_the_expired_records_of_an_old_backup_are_named_and_can_be_kept(ottla, request):
+    shorter = "log.retention.hours=2"
+    topics = {
+        "inherited": {},
+        "own": {"retention.ms": str(HOUR_MS)},
+        "longer": {"retention.ms": str(9 * HOUR_MS)},
+        "compacted": {"cleanup.policy": "compact"},
+    }
+    with started("data", shorter, NO_RETENTION_YET) as broker:
+        with sync.Admin(broker.address) as admin, sync.Producer(broker.address) as producer:
+            for topic, configs in topics.items():
+                admin.create_topic(topic, configs=configs)
+                producer.send(topic, b"old", key=b"key", timestamp_ms=int(time.time() * 1000) - 3 * HOUR_MS)
+            producer.send("young", b"new")
+        assert ottla("backup", "create", "nightly", "--data", "data").code == 0
+        assert "was not just restored" in ottla("backup", "keep-expired", "--data", "data").err
+
+    restored = ottla("backup", "restore", "nightly", "--data", "restored", "--json")
+    assert json.loads(restored.out)["expired_topics"] == ["inherited", "own"]
+    assert (
+        "own will lose records right after the first start: they are past its own retention.ms=3600000" in restored.err
+    )
+    Path("forever.properties").write_text("log.retention.ms=-1\n")
+    with_properties = ottla("backup", "restore", "nightly", "forever.properties", "--data", "other", "--json")
+    assert json.loads(with_properties.out)["expired_topics"] == ["own"]
+
+    (keep_expired,) = commands_of("backup.md", request)
+    assert " ".join(keep_expired) in restored.err
+    assert ottla(*keep_expired[1:]).code == 0
+    with started("restored", shorter, *EAGER) as broker:
+        assert "own now has retention.ms=-1, to keep its expired records; it was 3600000" in broker.output
+    with started("restored", shorter, *EAGER) as broker, sync.Producer(broker.address) as producer:
+        assert "now has retention.ms" not in broker.output
+        producer.send("control", b"old", timestamp_ms=int(time.time() * 1000) - 3 * HOUR_MS)
+        wait_until(lambda: "control-0: deleting" in broker.output)
+        assert all(records(broker.address, topic) == {0: b"old"} for topic in topics)
+
+
+def test_a_restore_says_that_the_offsets_of_an_old_backup_will_expire(ottla, monkeypatch):
+    with started("data"):
+        pass
+    assert ottla("backup", "create", "nightly", "--data", "data").code == 0
+    assert "offsets.retention.minutes" not in ottla("backup", "restore", "nightly", "--data", "fresh").err
+    later_ms = int(time.time() * 1000) + 8 * 24 * HOUR_MS
+    monkeypatch.setattr("ottla.cli.commands.backup.SystemClock", lambda: type("", (), {"wall_ms": lambda: later_ms}))
+    assert "older than offsets.retention.minutes=10080" in ottla("backup", "restore", "nightly", "--data", "old").err
+
+
+def test_a_deleted_topic_comes_back_into_the_running_broker(ottla, request):
+    settings = (*SMALL, "log.retention.hours=-1", *(f"{name}={value}" for name, value in AS_SUPER_USER.items()))
+    parcels, other = TopicPartition("parcels", 0), TopicPartition("other", 0)
+    with (
+        started("data", *settings) as live,
+        sync.Admin(live.address) as admin,
+        sync.Producer(live.address) as producer,
+        sync.Producer(live.address, settings=ProducerSettings(transactional_id="packer")) as packer,
+    ):
+        admin.create_topic("parcels", partitions=2, configs={"max.message.bytes": "5000"})
+        for value in (b"trimmed", b"one", b"two"):
+            producer.send("parcels", value, partition=0)
+            producer.send("other", value)
+        admin.delete_records({parcels: 1})
+        admin.groups.commit("billing", {parcels: 2, other: 1})
+        assert ottla("acls", "add", "User:ann", "read", "--topic", "parcels", "-b", live.address).code == 0
+        with packer.transaction():
+            packer.send("parcels", b"open at the backup", partition=0)
+            assert ottla("backup", "create", "nightly", "--data", "data").code == 0
+        admin.groups.commit("billing", {parcels: 5, other: 3})
+        admin.delete_acls([AclFilter(*one) for one in admin.describe_acls()])
+        admin.delete_topic("parcels")
+
+        serve, copy, promote = commands_of("backup.md", request)
+        with serving([*OTTLA, *serve[1:-1], "127.0.0.1:0"]) as backup:
+            unnamed = ottla("mirror", "run", "--source", backup.address, "--until", "end", "-b", live.address)
+            assert "name the topics to restore with --topic" in unnamed.err
+            copied = ottla(*(word.replace(serve[-1], backup.address) for word in copy[1:]), "-b", live.address)
+            assert copied.code == 0, copied.err
+            promoted = ottla(*promote[1:], "-b", live.address, "--quiet-seconds", "0")
+            assert promoted.code == 0, promoted.err
+        assert "aborted the open transaction" in promoted.err
+        assert "restart these topics' producers and consumers" in promoted.err
+
+        with sync.Producer(live.address) as restarted:
+            restarted.send("parcels", b"three", partition=0)
+        assert records(live.address, "parcels") == {1: b"one", 2: b"two", 5: b"three"}
+        assert records(live.address, "parcels", 1) == {}
+        assert positions(admin, "billing") == {"parcels-0": 2, "other-0": 3}
+        assert admin.describe_acls() == []
+        (configs,) = admin.describe_configs([ConfigResource.topic("parcels")]).values()
+        assert (configs["max.message.bytes"].value, configs["retention.ms"].value) == ("5000", "-1")
+        assert producer.send("other", b"never stopped").offset == 3
+
+
+def test_a_backup_from_the_future_of_the_running_broker_is_refused(ottla):
+    """The broker would issue the backup's producer ids again, and drop the new producers' records as duplicates."""
+    with started("data"):
+        pass
+    shutil.copytree("data", "later")
+    with started("later") as broker, sync.Producer(broker.address) as producer:
+        producer.send("parcels", b"one")
+    with (
+        started("data") as live,
+        serving([*OTTLA, "serve", "--read-only", "later", "--listen", "127.0.0.1:0"]) as later,
+    ):
+        result = ottla(
+            "mirror", "run", "--source", later.address, "-t", "parcels", "--until", "end", "-b", live.address
+        )
+    assert result.code == 1
+    assert "it is not from the target's past" in result.err
+
+
+@pytest.mark.parametrize("directories", ["a,b", "b,a"], ids=["without the metadata", "with the metadata"])
+def test_a_lost_log_directory_is_replaced_from_the_last_backup(ottla, request, directories):
+    """A new directory's metadata is in the first of the list."""
+    with started(directories, *SMALL) as broker, sync.Admin(broker.address) as admin:
+        admin.create_topic("parcels", partitions=2)
+        keys = [TopicPartition("parcels", number) for number in range(2)]
+        with sync.Producer(broker.address) as producer:
+            for value in (b"backed up", b"later"):
+                for key in keys:
+                    producer.send("parcels", value, partition=key.partition)
+                if value == b"backed up":
+                    assert ottla("backup", "create", "nightly", "--data", "a,b").code == 0
+        admin.groups.commit("billing", dict.fromkeys(keys, 2))
+    kept, lost = sorted(keys, key=lambda key: Path("b", str(key)).exists())
+    assert Path("a/__consumer_offsets-0").exists() == (directories == "a,b")
+    shutil.rmtree("b")
+
+    create, restore, _ = commands_of("backup.md", request)
+    assert ottla(*create[1:]).code == 1
+    assert Path("rest/0", str(kept)).exists()
+    assert ottla(*restore[1:]).code == 0
+    with started(directories, *SMALL) as broker, sync.Admin(broker.address) as admin:
+        if directories == "a,b":
+            assert ottla("groups", "reset", "billing", "--to", "+0", "-b", broker.address).code == 0
+            assert positions(admin, "billing") == {str(kept): 2, str(lost): 1}
+        with sync.Producer(broker.address) as producer:
+            for key in keys:
+                producer.send("parcels", b"new", partition=key.partition)
+        assert list(records(broker.address, *kept).values()) == [b"backed up", b"later", b"new"]
+        assert list(records(broker.address, *lost).values()) == [b"backed up", b"new"]
