@@ -232,4 +232,18 @@ def _select(roots: Sequence[object], path: Sequence[str | int], flatten: bool) -
             found.append(node)
         elif isinstance(node, dict) and step in node:
             pending.append((node[step], depth + 1))
+        elif isinstance(node, dict) and depth + 1 < len(path):
+            pending += _dotted_members(node, path, depth)
     return found
+
+
+def _dotted_members(node: dict[str, object], path: Sequence[str | int], depth: int) -> list[tuple[object, int]]:
+    """Return the members whose one name spells several steps, as Zeek's `id.resp_p`, and the depth after them."""
+    prefix = f"{path[depth]}."
+    members = []
+    for name, item in node.items():
+        if name.startswith(prefix):
+            steps = name.split(".")
+            if steps == list(path[depth : depth + len(steps)]):
+                members.append((item, depth + len(steps)))
+    return members
