@@ -1,7 +1,12 @@
+import json
+from decimal import Decimal
+
 import pytest
 
 from ottla.client import sync
-from ottla.tables import read_topic
+from ottla.doubts import Doubts
+from ottla.tables import read_topic, sql
+from ottla.tables.printing import json_texts
 
 
 @pytest.fixture
@@ -26,3 +31,25 @@ def read(ottla_broker, fill):
 @pytest.fixture
 def column(read):
     return lambda name, **options: read(**options).to_arrow()[name].to_pylist()
+
+
+@pytest.fixture
+def warned():
+    """The warnings of the last query of `ask`."""
+    return []
+
+
+@pytest.fixture
+def ask(tmp_path, warned):
+    """Return the rows of a query on a `Topic`, as a strict command gets them."""
+
+    def ask(topic, text, **options):
+        warned.clear()
+        with (
+            Doubts(warned.append, way_on="strict").applied(),
+            sql.query(text, lambda _: topic.scan(widens=True, **options), (), str(tmp_path)) as (_, batches),
+        ):
+            rows = [row for columns in batches for row in zip(*map(json_texts, columns), strict=True)]
+        return [[json.loads(cell, parse_float=Decimal) for cell in row] for row in rows]
+
+    return ask

@@ -4,6 +4,7 @@ import base64
 import json
 import logging
 import random
+import re
 from collections import Counter
 from decimal import Decimal
 
@@ -11,66 +12,9 @@ import polars
 import pyarrow as pa
 import pytest
 
-from ottla.doubts import Doubt, Doubts
-from ottla.model import TopicPartition
-from ottla.records.record import Record
-from ottla.tables import RecordMismatch, TableError, TopicTable, sql
+from ottla.tables import RecordMismatch, TableError, TopicTable
 from ottla.tables.columns import JSON
-from ottla.tables.printing import json_texts
-from ottla.tables.ranges import RecordChunk
-from ottla.tables.scan import ScanOptions, TopicScan
-from ottla.tables.topic import table_of
-
-PARTITION = TopicPartition("t", 0)
-
-
-class Topic:
-    """Records in memory, in the place of a `TopicSource`. The sample has the first and the last ten."""
-
-    topic = "t"
-
-    def __init__(self, values, keys=()):
-        keys = [key.encode() for key in keys] or [None] * len(values)
-        self.records = [Record(at, 0, keys[at], text.encode("latin-1")) for at, text in enumerate(values)]
-        self.reads = 0
-
-    def resolve(self, *_):
-        return {PARTITION: range(len(self.records))}
-
-    def read(self, ranges):
-        offsets = ranges[PARTITION]
-        self.reads += offsets == range(len(self.records))
-        for start in offsets[::10]:
-            chunk = RecordChunk()
-            chunk.add(0, self.records[start : min(start + 10, offsets.stop)])
-            yield chunk
-
-    def scan(self, **options):
-        return TopicScan.sampled(self, self.resolve(), ScanOptions(sample=1, **options))
-
-    def table(self, **options):
-        return table_of(self.scan(**options))
-
-
-@pytest.fixture
-def ask(tmp_path):
-    """Return a query's rows. A doubt raises."""
-
-    def ask(topic, text, **options):
-        with (
-            Doubts(way_on="strict").applied(),
-            sql.query(text, lambda _: topic.scan(widens=True, **options), (), str(tmp_path)) as (_, batches),
-        ):
-            rows = [row for columns in batches for row in zip(*map(json_texts, columns), strict=True)]
-        return [[json.loads(cell, parse_float=Decimal) for cell in row] for row in rows]
-
-    return ask
-
-
-def hidden(texts, usual="null", shape="%s"):
-    """Put values where the sample does not reach."""
-    return Topic([shape % text for text in [*[usual] * 10, *texts, *[usual] * 10]])
-
+from tests.tables.harness import Topic, hidden
 
 NUMBERS = [
     lambda rng: str(rng.randint(-20, 120)),
@@ -92,7 +36,7 @@ PLACES = [
 
 
 @pytest.mark.parametrize("seed", [*range(10), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(10, 200))])
-def test_generated_queries_agree_with_python_or_name_the_field(ask, seed):
+def test_generated_queries_agree_with_python_or_name_the_field(ask, warned, seed):
     rng = random.Random(seed)
     makers = rng.choice([STRINGS, rng.sample(NUMBERS, 1), *[rng.sample(NUMBERS, 2)] * 2, [*STRINGS, NUMBERS[1]]])
     texts = [rng.choice(makers)(rng) for _ in range(25)]
@@ -103,9 +47,9 @@ def test_generated_queries_agree_with_python_or_name_the_field(ask, seed):
     parts = [f"{Decimal(value):f}".lstrip("-").partition(".") for value in values if not isinstance(value, str)]
     digits = sum(max((len(part[side]) for part in parts), default=0) for side in (0, 2))
     if 0 < len(parts) < len(values) or digits > 38:
-        for question in (f"max({x})", f"count(*) filter ({x} > 9)", f"list({x} order by {x})", f"sum({x})"):
-            with pytest.raises(TableError, match=r"the field '([ab.]*x|value)' of 't' is JSON.*try_cast"):
-                ask(topic, f"select {question} from {source}")
+        ask(topic, f"select max({x}) from {source}")
+        assert len(warned) == 1
+        assert re.search(r"values in '([ab.]*x|value)' of 't', so they are JSON", warned[0])
         numbers = [float(value) for value in values if not isinstance(value, str)]
         ((count, greatest),) = ask(topic, f"select count({x}), max(try_cast({x} as double)) from {source}")
         assert (count, float(greatest)) == (len(values), max(numbers))
@@ -116,138 +60,112 @@ def test_generated_queries_agree_with_python_or_name_the_field(ask, seed):
     assert ask(topic, f"select {questions} from {source} where {x} is not null") == [expected]
 
 
-MIXED = Topic([f'{{"id": 1, "x": {text}, "o": {{"": 0, "n": {text}}}}}' for text in ("9.4", "100.25", "25", '"n/a"')])
+MIXED = Topic([f'{{"id": 1, "x": {text}}}' for text in ("9.4", "100.25", "25", '"n/a"')])
+NUMERALS = Topic([f'{{"id": 1, "x": "{text}", "name": "ann"}}' for text in ("9.4", "100.25", "25")])
 
 
 @pytest.mark.parametrize(
     "text",
     [
         "from t order by x",
+        'from t order by "X" desc',
         "from t order by all",
-        "from t where x between 1 and 10",
-        "from t where x = 9",
-        "from t where x::json > 9",
+        "select id, x from t order by 2 desc",
+        "select x from (select id, x from t) order by 1",
+        "select x y from t order by y",
+        "select max(z) from (select y as z from (select t.x as y from t))",
+        "with u as (select x as y from t) select max(y) from u",
+        "with u as (from t), v as (from u where x = '25') select id from v",
         "from t where x = '25'",
-        "from t where x = true",
-        "from t where o.n = true",
-        "from t a join range(10) on x is not distinct from range",
-        "select concat_ws('-', x, id) from t",
-        "from t where x in (9, 25)",
-        "from t where x like 'n%'",
-        "from t where o.n > 9",
-        "from t where o->'n' > 9",
-        "select length(x) from t",
-        "select x + 1 from t",
-        "select greatest(x, x) from t",
-        "select arg_max(id, x) from t",
-        "select median(x) from t",
-        "select max(coalesce(x, 0)) from t",
-        "select max(case when id = 1 then x end) from t",
-        "select max({'a': x}) from t",
-        "select max({'a': x}.a) from t",
-        "select max(t) from t",
+        "from t where '25' is distinct from x",
+        "from t where '25' in (select x from t)",
+        "from t a join t b using (x)",
+        "from t a join t b on a.x < b.x",
+        "select /* é */ length(x) from t",
+        "select x from t group by x having x > '1'",
         "select max(columns(*)) from t",
         "select rank() over (order by x) from t",
-        "select max(x) over () from t",
-        "select list_sort(list(x)) from t",
-        "select list_max([x]) from t",
-        "select list_filter([x], lambda one: one > 9) from t",
         "select max(y) from t, unnest([x]) u(y)",
-        "select max(e.value) from t, json_each(o) e",
-        "select (select max(x) from t u where u.id = t.id) from t",
-        "with u as (select id, x as y from t union all select 1, null) select max(y) from u join t using (id)",
-        "from t a join t b on a.x < b.x",
-        "from t join range(10) on x = range",
-        "pivot t on id in (1) using max(x)",
+        "select id from t union all (select length(x) from t)",
         "pivot t on id using max(x)",
-        "select max(y) from (select unnest(map_values(o::map(varchar, json))) as y from t)",
         "summarize t",
     ],
 )
-def test_a_query_that_would_compare_json_as_text_stops(ask, text):
-    with pytest.raises(TableError, match=r"the field '[xo]' of 't' is JSON"):
-        ask(MIXED, text)
+def test_a_query_that_uses_a_field_as_text_is_answered_with_one_warning(ask, warned, text):
+    ask(NUMERALS, text)
+    assert [("'x' of 't'" in one, "add --infer-types" in one) for one in warned] == [(True, True)]
+
+
+@pytest.mark.parametrize("topic", [MIXED, NUMERALS], ids=["mixed", "numerals"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "from t order by id",
+        "select * exclude (x) from t",
+        "select distinct t.x as y from t limit 2",
+        "select x, count(*) from t group by x order by 2 desc",
+        "select max(id) as x from t where 'x' != '' -- x",
+        "with u as (select x, id from t) select x from u join (select id, x y from t) v using (id) group by all",
+        "summarize select id from t",
+        "describe select max(x) from t",
+        "explain select max(x) from t",
+    ],
+)
+def test_selecting_or_grouping_by_it_draws_no_warning(ask, warned, topic, text):
+    ask(topic, text)
+    assert warned == []
+
+
+@pytest.mark.parametrize("topic", [MIXED, NUMERALS], ids=["mixed", "numerals"])
+def test_a_choice_of_the_user_ends_the_warning(ask, warned, topic):
+    for options in ({"infer_types": False}, {"types": {"x": pa.string()}}, {"types": {"x": pa.float64()}}):
+        ask(topic, "select max(x) from t", **options)
+        assert warned == []
+    ask(topic, "select max(x) from t", infer_types=True)
+    assert ["--type x=double" in one for one in warned] == ([True] if topic is MIXED else [])
+
+
+def test_the_warning_names_just_the_fields_that_would_change(ask, warned):
+    row = {"before": {"n": "1"}, "after": {"n": "2"}, "zip": "01234", "deck": "", "on": "2026-05-04", "mixed": 1}
+    topic = Topic([json.dumps(row), json.dumps(row | {"deck": "C", "mixed": "a"})])
+    ask(topic, """select max(after['n']), max(zip), count(deck), min("on"), max(mixed) from t""")
+    (warning,) = warned
+    assert ("'after.n', 'deck', 'on' of 't' as text" in warning, "in 'mixed' of 't'" in warning) == (True, True)
+    ask(hidden(['"soon"'], '"1"', '{"x": %s}'), "select max(x) from t")
+    assert warned == []
 
 
 @pytest.mark.parametrize(
-    ("text", "answer"),
+    ("topic", "text", "remedy"),
     [
-        ("select max(id) from (from t order by id)", 1),
-        ("select count(x) from t where x is not null", 4),
-        ("select count(distinct x) from t", 4),
-        ("select count(*) from (select distinct * from t)", 4),
-        ("select max(t.id) from t, json_each(o)", 1),
-        ("select count(*) from t a join t b using (x)", 4),
-        ("select arg_max(x, _offset) from t", "n/a"),
-        ("select /* é */ max(try_cast(x as double)) from t", Decimal("100.25")),
-        ("select max(o.n::double) from t where json_type(o.n) != 'VARCHAR'", Decimal("100.25")),
-        ("select count(*) from t where (x->>'$') = 'n/a'", 1),
-        ("""select count(*) from t where x = '"n/a"'""", 1),
-        ("select count(*) from t where o like '%n/a%' and json_valid(x)", 1),
-        ("select max(length(x::varchar)) from t", 6),
+        (NUMERALS, "select avg(x) from t", "add --infer-types"),
+        (NUMERALS, "select name->>'$' from t", "--type name=json"),
+        (MIXED, "select sum(x) from t", "--type x=double"),
     ],
 )
-def test_other_uses_of_json_are_answered(ask, text, answer):
-    assert ask(MIXED, text) == [[answer]]
+def test_an_error_of_duckdb_about_a_type_names_the_remedy(ask, topic, text, remedy):
+    with pytest.raises(TableError, match=remedy):
+        ask(topic, text)
 
 
-def test_a_join_with_a_file_is_checked_and_a_query_without_a_plan_is_doubted(ask, tmp_path):
-    (file := tmp_path / "ids.csv").write_text("id\n1\n")
-    for source in (f"'{file}'", f"read_csv('{file}', header = (1 = 1)) ids"):
-        with pytest.raises(TableError, match="the field 'x'"):
-            ask(MIXED, f"select /* é */ max(x) from t join {source} using (id)")
-    with pytest.raises(Doubt, match=r"cannot be checked.*the field 'x'"):
-        ask(MIXED, "pivot t on id, _partition using max(x)")
-    assert ask(MIXED, f"select count(x) from t join read_csv('{file}') using (id)") == [[4]]
+def test_an_object_that_serves_as_a_map_keeps_its_own_keys(ask):
+    topic = Topic([json.dumps({"by": {f"l{number}": number}}) for number in range(150)])
+    assert ask(topic, """select count(*) filter (json_exists("by", '$.l7')), sum("by".l149) from t""") == [[1, 149]]
+    assert topic.table().to_arrow()["by"][70].as_py() == [("l70", 70)]
 
 
-@pytest.mark.parametrize("walk", [lambda plan, _: plan["renamed"], lambda *_: set()], ids=["fails", "finds nothing"])
-def test_a_plan_in_an_unknown_form_leaves_a_query_doubted_only_if_it_names_json(ask, monkeypatch, walk):
-    monkeypatch.setattr(sql, "uses_in", walk)
-    with pytest.raises(Doubt, match=r"cannot be checked.*the field 'x'"):
-        ask(MIXED, "select max(x) from t")
-    assert ask(MIXED, "select max(id) from t") == [[1]]
+def test_a_map_does_not_round_its_members():
+    topic = Topic([json.dumps({"m": {f"k{number}": 2**53 + 1 if number else 0.5}}) for number in range(15)])
+    assert topic.table().to_arrow()["m"][1]["k1"].as_py() == 2**53 + 1
 
 
-def test_integers_and_booleans_inside_json_are_compared_whatever_is_beside_them(ask):
-    topic = Topic(
-        [f'{{"o": {{"": 0.5, "a": {{"n": {n}, "on": true, "f": [{n}.4], "x.n": 9.4}}}}}}' for n in (9, 25, 100)]
-    )
-    assert ask(topic, "select count(*) from t where o.a.n > 9 and o.a.on and (o->'$.a.n') != 100") == [[1]]
-    for value in ("o.a.f[0]", 'o.a."x.n"'):
-        with pytest.raises(TableError, match="the field 'o'"):
-            ask(topic, f"select count(*) from t where {value} > 9")
-
-
-def test_a_union_is_not_ordered_by_its_branches(ask):
-    topic = Topic(['{"x": {"long": 1000}}', '{"x": {"double": 9.4}}'])
-    with pytest.raises(TableError, match=r"the field 'x' of 't' is a union.*coalesce\(x.double, x.long\)"):
-        ask(topic, "select max(x) from t")
-    assert ask(topic, "select max(coalesce(x.double, x.long)) from t") == [[1000]]
-
-
-def test_groups_of_numbers_with_two_spellings_are_doubted(ask):
-    with pytest.raises(Doubt, match=r"25 and 25\.0 would count as different: the field 'x'"):
-        ask(Topic(['{"x": 25}', '{"x": 25.0}', '{"x": "n/a"}']), "select x, count(*) from t group by x")
-
-
-@pytest.mark.parametrize(
-    ("topic", "x"),
-    [
-        (Topic(["a", "b"], keys=["9", "10"]), "_key"),
-        (Topic(["9.4", "100.25", "n/a"]), "value"),
-        (Topic(['{"a": {"x": "9.4"}}', '{"a": {"x": "100.25"}}']), "a.x"),
-        (Topic(['{"x": "20:00:00.000"}', '{"x": "100:00:00.000"}']), "x"),
-    ],
-)
-def test_an_order_of_numbers_in_strings_is_doubted(ask, topic, x):
-    with pytest.raises(Doubt, match=f"the field '{x}' of 't' holds numbers as strings"):
-        ask(topic, f"select {x} from t order by 1")
-    assert ask(topic, f"select count(distinct {x}), max({x} || '') > '1' from t") == [[len(topic.records), True]]
-
-
-def test_strings_whose_order_is_that_of_their_numbers_are_not_doubted(ask):
-    assert ask(Topic(["a", "b"], keys=["01234", "90210"]), "select max(_key) from t") == [["90210"]]
+def test_only_the_field_that_does_not_fit_is_null():
+    rows = [{"a": {"age": age, "fare": 1, "tags": [1, age]}, "n": 2, "net": age} for age in (20, "unknown", 0.125)]
+    kinds = {"a.age": pa.int64(), "a.tags": pa.int64(), "net": pa.decimal128(9, 2)}
+    table = Topic(list(map(json.dumps, rows))).table(types=kinds, keeps_errors=True).to_arrow().to_pydict()
+    assert table["a"][1:] == [{"age": None, "fare": 1, "tags": [1, None]}] * 2
+    assert (table["n"], table["net"]) == ([2, 2, 2], [20, None, None])
+    assert list(map(bool, table["_error"])) == [False, True, True]
 
 
 def test_a_quoted_key_is_a_string(ask):

@@ -95,6 +95,18 @@ def test_a_frame_without_the_headers_can_be_deduplicated_and_saved(fill, read, t
     assert pandas.read_parquet(file)["n"].tolist() == [0, 1, 0]
 
 
+def test_a_frame_with_a_mixed_field_can_be_saved_once_that_has_a_type(fill, read, tmp_path):
+    fill('{"ref": 7}', '{"ref": "a7"}')
+    read(types={"ref": "string"}).to_pandas().drop(columns="_headers").to_parquet(tmp_path / "frame.parquet")
+    assert pandas.read_parquet(tmp_path / "frame.parquet")["ref"].tolist() == ["7", "a7"]
+
+
+def test_inferred_types_also_hold_for_a_range_without_records(fill, read):
+    fill('{"n": "1"}', '{"n": ""}')
+    assert read(infer_types=True).to_pandas()["n"].tolist() == [1, pandas.NA]
+    assert read(infer_types=True, start={0: 2}).schema == read(infer_types=True).schema
+
+
 def test_it_works_inside_a_running_event_loop(fill, column):
     async def cell():
         return column("n")
@@ -232,7 +244,7 @@ def test_a_broker_that_never_returns_the_records_ends_the_read(fill, read, monke
     fill(*numbered(3))
     table = read(cluster=ClusterSettings())
     monkeypatch.setattr(fetching, "MIN_EMPTY_FETCHES", 2)
-    monkeypatch.setattr("ottla.client.cluster.Cluster.deadline", lambda _: 0.0)
+    monkeypatch.setattr("ottla.client.time_limits.TimeLimits.deadline", lambda _: 0.0)
     withhold_records(monkeypatch, fetching, math.inf)
     with pytest.raises(RequestTimedOut, match="from offset 0 to 2"):
         table.to_arrow()

@@ -1,6 +1,7 @@
 """Avro, Protobuf and JSON values that name their schemas."""
 
 import json
+import struct
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 
@@ -209,6 +210,36 @@ def test_a_message_with_an_extension_range_has_columns(register, fill, read):
 def test_keys_and_values_need_not_be_records(register, fill, read):
     fill((register(Schema('"long"'), "t-key")(7), register(Schema('"bytes"'))(b"\2a")))
     assert read().to_arrow().select(["_key", "value"]).to_pylist() == [{"_key": 7, "value": b"\2a"}]
+
+
+@pytest.mark.parametrize(
+    ("layout", "kind", "first"),
+    [(">q", "bigint", 2**24), (">q", "long", 4 * 10**8), (">i", "integer", -1), (">d", "double", 0.5)],
+)
+def test_javas_numbers_are_no_schema_ids_and_can_be_given_their_type(register, fill, read, layout, kind, first):
+    register(avro(id="int"))
+    numbers = [first, first + 1, first + 2]
+    packed = [struct.pack(layout, number) for number in numbers]
+    fill(*zip(packed, packed, strict=True))
+    assert read(columns=["_key"]).to_arrow()["_key"].to_pylist() == packed
+    table = read(types={"_key": kind, "value": kind}).to_arrow()
+    assert table["_key"].to_pylist() == table["value"].to_pylist() == numbers
+
+
+def test_debeziums_times_can_be_read_as_their_counts(register, fill, read):
+    day = {"type": "int", "connect.name": "io.debezium.time.Date"}
+    at = {"type": "long", "connect.name": "io.debezium.time.MicroTimestamp"}
+    fill(register(avro(day=day, at=at))(counts := {"day": 20_000, "at": 10**15}))
+    assert fields_of(read(schema=pa.schema({"day": pa.int32(), "at": pa.int64()}))) == [counts]
+    assert fields_of(read(types={"day": "bigint", "at": "bigint"})) == [counts]
+
+
+def test_a_string_that_does_not_fit_its_given_type_leaves_the_other_fields(register, fill, read):
+    encode = register(avro(age="string", fare="int"))
+    fill(*[encode({"age": age, "fare": 1}) for age in ("20", "", "unknown")])
+    rows = read(types={"age": "double"}, on_error="column").to_arrow().to_pydict()
+    assert (rows["age"], rows["fare"]) == ([20, None, None], [1, 1, 1])
+    assert list(map(bool, rows["_error"])) == [False, False, True]
 
 
 PROTO = """syntax = "proto3"; package shop;

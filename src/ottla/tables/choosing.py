@@ -12,7 +12,7 @@ from ottla.tables.columns import DECIMAL_DIGITS, JSON, replaced
 from ottla.tables.errors import Path
 
 _TYPES: Final = {
-    **dict.fromkeys(("bigint", "int64", "integer", "int"), pa.int64()),
+    **dict.fromkeys(("bigint", "int64", "long", "integer", "int"), pa.int64()),
     **dict.fromkeys(("double", "float64"), pa.float64()),
     **dict.fromkeys(("string", "varchar", "text"), pa.string()),
     **dict.fromkeys(("boolean", "bool"), pa.bool_()),

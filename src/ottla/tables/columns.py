@@ -6,6 +6,7 @@ fields, and a 256-bit decimal, which has just the digits that were seen.
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -15,6 +16,7 @@ from pyarrow import types
 
 from ottla.tables.errors import Path, Unfit
 from ottla.tables.printing import UNITS, json_texts
+from ottla.tables.strings import MISSING, as_inferred, nulled, parsed
 
 JSON: Final = pa.json_()
 """Text that holds any value exactly. It is the type of a field for which no other type does."""
@@ -29,6 +31,8 @@ NUMERAL: Final = pa.large_string()
 """The text of a decimal whose schema fixes no scale that a column can have. Its values decide the column's type."""
 
 _FLOATS_AND_TEXTS: Final = (pa.float32(), pa.float64(), pa.string(), NUMERAL)
+_JAVA_NUMBERS: Final = {(pa.int64(), 8): ">q", (pa.int64(), 4): ">i", (pa.float64(), 8): ">d"}
+"""What Kafka's LongSerializer, IntegerSerializer and DoubleSerializer write, by the type and the number of bytes."""
 NO_FIELDS: Final = pa.struct([])
 NO_COLUMN: Final = "the table has no such field"
 
@@ -40,16 +44,29 @@ class ReadAs(NamedTuple):
         type: Their type.
         given: The fields whose type the user has set. They convert between numbers and text, and round to a double.
         is_partial: Whether further top-level fields are left out, instead of being reported.
+        is_lenient: Whether a field that does not fit is null, and a further one is left out, at any depth.
+        inferred: The fields of strings whose type was inferred from those.
     """
 
     type: pa.DataType
     given: frozenset[Path] = frozenset()
     is_partial: bool = False
+    is_lenient: bool = False
+    inferred: frozenset[Path] = frozenset()
+
+    def inside(self, kind: pa.DataType) -> ReadAs:
+        """Return what a field or the items are read as."""
+        return self._replace(type=kind, is_partial=self.is_lenient)
 
 
 def decimal_for(whole_digits: int, scale: int) -> pa.DataType:
     """Return the open type of numbers with so many digits before and after the point."""
     return pa.decimal256(whole_digits + scale, scale) if whole_digits + scale <= DECIMAL_DIGITS else JSON
+
+
+def with_room(leaf: pa.DataType) -> pa.DataType:
+    """Return the type for a column. An open decimal gets room for more digits than were seen."""
+    return pa.decimal128(DECIMAL_DIGITS, leaf.scale) if types.is_decimal256(leaf) else leaf
 
 
 def merged(one: pa.DataType, other: pa.DataType) -> pa.DataType:
@@ -157,9 +174,11 @@ def converted(array: pa.Array, target: ReadAs, defaults: Mapping[Path, pa.Array]
     source, kind = array.type, target.type
 
     def inner(values: pa.Array, inner_kind: pa.DataType, *name: str) -> pa.Array:
-        return converted(values, ReadAs(inner_kind, target.given), defaults, (*path, *name))
+        return converted(values, target.inside(inner_kind), defaults, (*path, *name))
 
-    if source == kind:
+    if source == pa.string() and path in target.inferred:
+        return as_inferred(array, kind)
+    if source == kind and not (target.inferred and types.is_nested(kind)):
         return array
     if array.null_count == len(array):
         return pa.nulls(len(array), kind)
@@ -179,20 +198,43 @@ def converted(array: pa.Array, target: ReadAs, defaults: Mapping[Path, pa.Array]
     if types.is_list(source) and types.is_list(kind):
         return pa.ListArray.from_arrays(array.offsets, inner(array.values, kind.value_type), kind, mask=nulls)
     if types.is_map(source) and types.is_map(kind):
-        keys, items = inner(array.keys, kind.key_type), inner(array.items, kind.item_type)
-        return pa.MapArray.from_arrays(array.offsets, keys, items, kind, mask=nulls)
-    is_asked_for = path in target.given and all(map(_is_number_or_text, (source, kind)))
-    if not (is_asked_for or _is_checked_by_arrow(source, kind)):
-        raise Unfit(f"expected {kind}, got {source}", path)
+        keys = converted(array.keys, ReadAs(kind.key_type), {}, path)
+        return pa.MapArray.from_arrays(array.offsets, keys, inner(array.items, kind.item_type), kind, mask=nulls)
     try:
-        if is_asked_for:  # through the digits, since Arrow's casts between numbers may round
-            array = pa.array(json_texts(array), pa.string()) if types.is_decimal(source) else array.cast(pa.string())
-            array = pc.if_else(nulls, None, array)
-        elif types.is_integer(source) and types.is_decimal(kind):  # Arrow demands room for any integer
-            array = array.cast(pa.decimal128(DECIMAL_DIGITS))
-        return array.cast(kind)
+        return _cast(array, kind, path, is_given=path in target.given)
     except pa.ArrowInvalid as error:
-        raise Unfit(error, path) from None
+        if not target.is_lenient:
+            raise Unfit(error, path) from None
+    if len(array) == 1:
+        return pa.nulls(1, kind)
+    middle = len(array) // 2  # find the values that do not fit
+    return pa.concat_arrays([inner(array[:middle], kind), inner(array[middle:], kind)])
+
+
+def _cast(array: pa.Array, kind: pa.DataType, path: Path, *, is_given: bool) -> pa.Array:
+    """Convert the values of a leaf. Raises `ArrowInvalid`."""
+    source = array.type
+    if is_given and source == pa.string() and (types.is_primitive(kind) or types.is_decimal(kind)):
+        return parsed(nulled(array, MISSING), kind)
+    if is_given and source == pa.binary() and not path and kind in (pa.int64(), pa.float64()):
+        return pa.array([None if data is None else _java_number(data, kind) for data in array.to_pylist()], kind)
+    if is_given and _is_number_or_text(source) and _is_number_or_text(kind):
+        # Through the digits, since Arrow's casts between numbers may round.
+        digits = pa.array(json_texts(array), pa.string()) if types.is_decimal(source) else array.cast(pa.string())
+        return pc.if_else(array.is_null(), None, digits).cast(kind)
+    if (types.is_date(source) or types.is_timestamp(source)) and types.is_integer(kind):  # the count that is stored
+        return array.view(pa.int32() if source.bit_width == 32 else pa.int64()).cast(kind)
+    if not _is_checked_by_arrow(source, kind):
+        raise pa.ArrowInvalid(f"expected {kind}, got {source}")
+    if types.is_integer(source) and types.is_decimal(kind):  # Arrow demands room for any integer
+        array = array.cast(pa.decimal128(DECIMAL_DIGITS))
+    return array.cast(kind)
+
+
+def _java_number(data: bytes, kind: pa.DataType) -> Any:
+    if (layout := _JAVA_NUMBERS.get((kind, len(data)))) is None:
+        raise pa.ArrowInvalid(f"expected the 8 bytes of Java's Long or Double, or 4 of an Integer, got {len(data)}")
+    return struct.unpack(layout, data)[0]
 
 
 def _is_number_or_text(kind: pa.DataType) -> bool:

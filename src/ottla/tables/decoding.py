@@ -14,11 +14,11 @@ from ottla.client.registry.client import RegistryClient
 from ottla.records.record import Headers, Record
 from ottla.search.errors import Unexaminable
 from ottla.search.wrappers import split_envelope
-from ottla.tables.columns import DECIMAL_DIGITS, ReadAs, filled, mapped, merged
+from ottla.tables.columns import ReadAs, filled, mapped, merged, with_room
 from ottla.tables.connect import ConnectReader
 from ottla.tables.errors import TableError, Unfit
 from ottla.tables.json_values import JsonReader
-from ottla.tables.readers import FormatReader, PlainReader, TextReader
+from ottla.tables.readers import FormatReader, PlainReader
 from ottla.tables.registered import RegisteredReaders
 
 Format: TypeAlias = Literal["auto", "json", "connect", "registry", "text", "bytes"]
@@ -56,7 +56,7 @@ class PartDecoder:
             self._reader = JsonReader()
         elif source in ("text", "bytes"):
             kind = pa.string() if source == "text" else pa.binary()
-            self._reader = TextReader() if is_guess else PlainReader(kind)
+            self._reader = PlainReader(kind, is_guess=is_guess)
         self.may_be_text = self._was_guess = is_guess and source == "json"
         self._find = self._find_envelope
         self._envelope: tuple[bytes, FormatReader] | None = None
@@ -74,17 +74,15 @@ class PartDecoder:
     @property
     def type(self) -> pa.DataType:
         """The type to read the records as. Decimals get room for more digits than were seen."""
-        return mapped(
-            self.learnt_type,
-            lambda _, leaf: pa.decimal128(DECIMAL_DIGITS, leaf.scale) if pa.types.is_decimal256(leaf) else leaf,
-        )
+        return mapped(self.learnt_type, lambda _, leaf: with_room(leaf))
 
     def learn(self, records: list[Record]) -> None:
         """Find a type for these records too."""
         for reader, (_, payloads) in self._grouped(records, {}).items():
             self._types[reader] = reader.learn(payloads)
         if self.may_be_text and isinstance(self._reader, JsonReader) and self._reader.has_seen_text:
-            self.format, self._reader, self._types, self.may_be_text = "text", TextReader(), {}, False
+            self.format, self._types, self.may_be_text = "text", {}, False
+            self._reader = PlainReader(pa.string(), is_guess=True)
             self.learn(records)
 
     def take_revision(self) -> bool:
@@ -92,12 +90,15 @@ class PartDecoder:
         return any([reader.take_revision() for reader in self._types if reader is not None])
 
     def settle(self, *, only_open: bool = False) -> None:
-        """Take over what was learnt: all of it, or the types of the open leaves."""
+        """Apply the inferred types. With `only_open`, change only undecided fields, such as those that were null."""
         kind = reduce(merged, self._types.values(), pa.null())
         self.learnt_type = filled(self.learnt_type, kind) if only_open and not self._was_guess else kind
 
     def decode(self, records: list[Record], target: ReadAs, *, stops_early: bool) -> tuple[pa.Array, dict[int, str]]:
-        """Return a value for each record, and the problems by position. With `stops_early`, not all may be found."""
+        """Return a value for each record, and the problems by position.
+
+        With `stops_early`, not all problems may be found. Otherwise a record with one keeps the fields that do fit.
+        """
         problems: dict[int, str] = {}
         positions: list[int] = []
         arrays = []
@@ -112,6 +113,14 @@ class PartDecoder:
                 else:
                     positions += found
                     arrays.append(result)
+            if problems and not stops_early and pa.types.is_struct(target.type):
+                unfit = {at: payload for at, payload in zip(*group, strict=True) if at in problems}
+                again = list(unfit), list(unfit.values())
+                lenient = target._replace(is_partial=True, is_lenient=True)
+                for found, result in self._read(reader, again, lenient, is_screened=False):
+                    if not isinstance(result, str):
+                        positions += found
+                        arrays.append(result)
         order: list[int | None] = [None] * len(records)
         for index, position in enumerate(positions):
             order[position] = index

@@ -22,6 +22,9 @@ MAX_DEPTH: Final = 16
 MAX_LEAVES: Final = 1000
 """The columns of a table at all depths. Each takes about 8 bytes in every row, even where it is null."""
 
+MAP_SHARE: Final = 0.1
+"""Objects that have on average less than this share of all their names are a map, as in DuckDB's `read_json`."""
+
 EXACT_INTEGERS: Final = 2**53
 NOT_FINITE_NAMES: Final = frozenset(NOT_FINITE.values())
 """JSON has no such numbers, so Ottla, Jackson and Protobuf write them as strings."""
@@ -38,6 +41,7 @@ class Inference:
         self._kinds: set[type] = set()
         self._fields: dict[str, Inference] | None = {} if depth < MAX_DEPTH else None
         self._items: Inference | None = None
+        self._objects = self._members = 0
         self._has_text = False
         self._fit_int64 = self._fit_double = self._are_finite = True
         self._whole_digits, self._scale = 1, 0
@@ -60,6 +64,8 @@ class Inference:
             if len(self._fields.keys() | members.keys()) > MAX_FIELDS or not all(map(_is_name, members)):
                 self._fields = None
                 return
+            self._objects += sum(map(bool, by_kind[dict]))
+            self._members += sum(map(len, by_kind[dict]))
             for name, items in members.items():
                 self._fields.setdefault(name, Inference(self._depth + 1)).add(items)
 
@@ -86,8 +92,21 @@ class Inference:
         if kinds == {list} and self._items is not None:
             return pa.list_(self._items.type())
         if kinds == {dict} and self._fields is not None:
-            return pa.struct({name: field.type() for name, field in self._fields.items()})
+            return self._object_type(self._fields)
         return pa.string() if kinds == {str} else pa.bool_() if kinds == {bool} else JSON if kinds else pa.null()
+
+    def _object_type(self, fields: dict[str, Inference]) -> pa.DataType:
+        """A struct would give each row of a map the keys of all others. The top level stays columns."""
+        kind = pa.struct({name: field.type() for name, field in fields.items()})
+        is_sparse = self._depth > 0 and self._members < MAP_SHARE * self._objects * len(fields)
+        if not is_sparse or (item := _common_member(kind)) is None:
+            return kind
+        would_round = any(leaf == pa.float64() for _, leaf in leaves_of(item)) and self._has_long_number()
+        return kind if would_round else pa.map_(pa.string(), item)
+
+    def _has_long_number(self) -> bool:
+        inner = filter(None, [self._items, *(self._fields or {}).values()])
+        return not self._fit_double or any(one._has_long_number() for one in inner)
 
 
 def _is_name(name: str) -> bool:
@@ -109,12 +128,13 @@ def is_double(number: int | float) -> bool:
 
 def bounded(kind: pa.DataType, limit: int) -> pa.DataType:
     """Return a type with at most `limit` leaves. An object of similar members becomes a map, and others JSON text."""
-    if (leaves := _count(kind)) <= limit:
+    if _count(kind) <= limit:
         return kind
     if types.is_list(kind):
         return pa.list_(bounded(kind.value_type, limit))
-    item = reduce(merged, (field.type for field in kind))
-    if item != JSON and 4 * _count(item) <= leaves:
+    if types.is_map(kind):
+        return pa.map_(kind.key_type, bounded(kind.item_type, limit))
+    if (item := _common_member(kind)) is not None:
         return pa.map_(pa.string(), bounded(item, limit))
     if len(kind) > limit:
         return JSON
@@ -123,6 +143,12 @@ def bounded(kind: pa.DataType, limit: int) -> pa.DataType:
         fields[name] = bounded(fields[name], limit // (len(fields) - done))
         limit -= _count(fields[name])
     return pa.struct(fields)
+
+
+def _common_member(kind: pa.DataType) -> pa.DataType | None:
+    """Return a type for all fields of a struct, if they are similar."""
+    item = reduce(merged, (field.type for field in kind))
+    return item if item != JSON and 4 * _count(item) <= _count(kind) else None
 
 
 def _count(kind: pa.DataType) -> int:

@@ -17,11 +17,12 @@ import pyarrow.json
 from pyarrow import types
 
 from ottla.schemas.iso_times import parse_iso
-from ottla.schemas.json_text import Number, compact, exact, is_numeral, load_value, shown
+from ottla.schemas.json_text import Number, bounded_number, compact, exact, is_numeral, load_value, shown
 from ottla.tables.columns import JSON, NO_COLUMN, NUMERAL, ReadAs, array_of, replaced
 from ottla.tables.errors import Path, TableError, Unfit
 from ottla.tables.json_types import EXACT_INTEGERS, MAX_LEAVES, NOT_FINITE_NAMES, Inference, bounded, is_double
 from ottla.tables.readers import FormatReader
+from ottla.tables.strings import BOOLEANS, MISSING
 
 _LONG_NUMERAL: Final = r"[0-9.]{17}|[0-9][eE]-[0-9]{3}"
 """Occurs in every number that a double may not hold, except for some integers."""
@@ -98,7 +99,7 @@ class JsonReader(FormatReader):
 def _read_in_bulk(payloads: list[bytes], target: ReadAs) -> pa.Array | None:
     """Return None unless Arrow reads each payload as exactly one unchanged value."""
     plain = replaced(target.type, {JSON: pa.null()})  # such fields are often always null
-    if not _is_plain(plain):
+    if target.is_lenient or not _is_plain(plain):
         return None
     # Arrow cannot ignore further fields at the top level alone.
     further = "ignore" if target.is_partial and not any(types.is_nested(one.type) for one in plain) else "error"
@@ -157,16 +158,24 @@ def _converter(target: ReadAs, path: Path) -> Converter:
     accepted, convert = _conversion(target, path)
     name = "an object" if dict in accepted else "an array" if list in accepted else target.type
 
+    is_given = path in target.given and target.type not in (pa.string(), pa.binary(), JSON)
+    # `array_of` checks the range of these types, but for whole rows.
+    checks_range = target.is_lenient and (types.is_decimal(target.type) or types.is_timestamp(target.type))
+
     def checked(value: Any) -> Any:
+        if value is None or (is_given and type(value) is str and value.strip(" ").lower() in MISSING):
+            return None
         try:
             if type(value) in accepted:
+                if checks_range:
+                    pa.scalar(convert(value), target.type)
                 return convert(value)
-            if value is None:
-                return None
         except Unfit:
             raise
-        except (ValueError, OverflowError):
+        except (ValueError, OverflowError, KeyError):
             pass
+        if target.is_lenient:
+            return None
         raise Unfit(f"expected {name}, got {shown(value)}", path)
 
     return checked
@@ -177,7 +186,7 @@ def _conversion(target: ReadAs, path: Path) -> tuple[set[type], Converter]:
     kind = target.type
 
     def inner(inner_kind: pa.DataType, *name: str) -> Converter:
-        return _converter(ReadAs(inner_kind, target.given), (*path, *name))
+        return _converter(target.inside(inner_kind), (*path, *name))
 
     if kind == JSON:
         return {dict, list, str, bool, int, float, Number}, compact
@@ -191,8 +200,10 @@ def _conversion(target: ReadAs, path: Path) -> tuple[set[type], Converter]:
         return {list}, lambda value: list(map(item, value))
     if path in target.given and kind == pa.string():
         return {str, bool, int, float, Number}, lambda value: (value if type(value) is str else compact(value)).encode()
+    if path in target.given and kind == pa.bool_():
+        return {bool, str}, lambda value: BOOLEANS[str(value).strip(" ").lower()]
     if path in target.given and (types.is_integer(kind) or kind == pa.float64()):
-        convert = float if kind == pa.float64() else _converter(ReadAs(kind), path)
+        convert = float if kind == pa.float64() else _conversion(ReadAs(kind), path)[1]
         return {int, float, Number, str}, lambda value: convert(_number(value) if type(value) is str else value)
     if types.is_integer(kind):
         lowest = -(2 ** (kind.bit_width - 1)) if types.is_signed_integer(kind) else 0
@@ -223,15 +234,15 @@ def _struct(fields: dict[str, Converter], path: Path, is_partial: bool, value: d
     return {name: fields[name](item) for name, item in value.items() if item is not None and name in fields}
 
 
-def _number(text: str) -> Any:
-    if type(number := load_value(text)) not in (int, float, Number):
+def _number(text: str) -> float:
+    if not is_numeral(text):
         raise ValueError
-    return number
+    return bounded_number(text) if any(map(str.isdigit, text)) else float(text)  # NaN or Infinity
 
 
-def _integer(allowed: range, value: int | Number) -> int:
+def _integer(allowed: range, value: int | float) -> int:
     number = value if isinstance(value, int) else int(exact(value))
-    if number not in allowed or (isinstance(value, Number) and not value.is_integer()):
+    if number not in allowed or (not isinstance(value, int) and not value.is_integer()):
         raise ValueError
     return number
 

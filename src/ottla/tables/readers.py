@@ -76,27 +76,20 @@ class TypedReader(FormatReader):
 
 
 class PlainReader(TypedReader):
-    """Reads text or bytes."""
+    """Reads text or bytes. With `is_guess`, text turns to bytes if it is not UTF-8."""
 
-    def __init__(self, kind: pa.DataType) -> None:
-        self.type = kind
+    def __init__(self, kind: pa.DataType, *, is_guess: bool = False) -> None:
+        self.type, self._is_guess = kind, is_guess
+
+    def learn(self, payloads: list[bytes]) -> pa.DataType:
+        try:
+            self.decode(payloads if self._is_guess else [])
+        except Unfit:
+            self.type = pa.binary()
+        return self.type
 
     def decode(self, payloads: list[bytes]) -> pa.Array:
         try:
             return pa.array(payloads, pa.binary()).cast(self.type)
         except pa.ArrowInvalid:
             raise Unfit("it is not UTF-8 text; choose the format bytes") from None
-
-
-class TextReader(PlainReader):
-    """Reads what was taken for text, and turns to bytes if it is not."""
-
-    def __init__(self) -> None:
-        super().__init__(pa.string())
-
-    def learn(self, payloads: list[bytes]) -> pa.DataType:
-        try:
-            self.decode(payloads)
-        except Unfit:
-            self.type = pa.binary()
-        return self.type

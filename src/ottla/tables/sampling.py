@@ -6,6 +6,7 @@ import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import Final, Literal, TypeAlias
 
 from ottla.client.registry.client import RegistryClient
@@ -14,6 +15,7 @@ from ottla.search.decoding import may_name_schema
 from ottla.search.errors import Unexaminable
 from ottla.search.fetching import Ranges, count
 from ottla.search.wrappers import split_envelope
+from ottla.tables.columns import ReadAs
 from ottla.tables.decoding import Format, PartDecoder
 from ottla.tables.json_values import parse
 from ottla.tables.ranges import TopicSource
@@ -22,6 +24,8 @@ from ottla.tables.readers import FormatReader
 SAMPLE_OFFSETS: Final = 1000
 MIN_OFFSETS: Final = 10
 """At each end of a partition, however many partitions share the sample."""
+TRIED_RECORDS: Final = 20
+"""How many decide whether binary data names schemas. Each may cost a request to the registry."""
 
 _CONTROL: Final = re.compile(rb"[\x00-\x08\x0e-\x1a]")
 
@@ -36,8 +40,13 @@ def decoders_for(
     formats: Mapping[str, Format],
     registry: RegistryClient | None,
     readers: Mapping[str, FormatReader],
+    is_value_number: bool,
 ) -> dict[str, PartDecoder]:
-    """Return the decoders for "key" and "value". The sample is read again, so that it need not fit into memory."""
+    """Return the decoders for "key" and "value". The sample is read again, so that it need not fit into memory.
+
+    Java's Long 16,777,216 starts like a record of schema 1. So keys get the registry's format only if they decode, and
+    so do values that the user has declared to be numbers.
+    """
     counts: dict[str, Counter[_Look]] = {part: Counter() for part in formats}
     ends = _sampled(source, ranges, size, counts)
     is_whole = sum(map(count, ends)) == count(ranges)
@@ -48,7 +57,8 @@ def decoders_for(
     decoders = {}
     for part, name in formats.items():
         chosen = _chosen(counts[part]) if name == "auto" else name
-        if (part, name, chosen, registry) == ("key", "auto", "registry", None):  # binary keys can look like an id
+        is_doubtful = (name, chosen) == ("auto", "registry") and (part == "key" or is_value_number)
+        if is_doubtful and (registry is None or not _decodes(source, ends, part, registry)):
             chosen = "bytes"
         is_guess = name == "auto" and chosen in ("scalar", "text") and part not in readers
         reader = readers.get(part) or ("json" if chosen == "scalar" else chosen)
@@ -84,6 +94,17 @@ def _sampled(source: TopicSource, ranges: Ranges, size: int | None, counts: dict
                 counts[part] += formats
             return ends
         each *= 16  # the ends have mostly tombstones, aborted records or the gaps of compaction
+
+
+def _decodes(source: TopicSource, ends: list[Ranges], part: str, registry: RegistryClient) -> bool:
+    """Return whether at least half of the first keys or values that seem to name a schema can be read with it."""
+    records = (record for end in ends for chunk in source.read(end) for record in chunk.records)
+    tried = list(islice((record for record in records if _format_of(record, part) == "registry"), TRIED_RECORDS))
+    decoder = PartDecoder(source.topic, part, "registry", registry)
+    decoder.learn(tried)
+    decoder.settle()
+    _, problems = decoder.decode(tried, ReadAs(decoder.type), stops_early=False)
+    return 2 * len(problems) <= len(tried)
 
 
 def _format_of(record: Record, part: str) -> _Look | None:

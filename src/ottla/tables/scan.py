@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, Self, TypeVar
 
 import pyarrow as pa
@@ -12,14 +12,15 @@ import pyarrow.compute as pc
 
 from ottla.client.registry.client import RegistryClient
 from ottla.model import NO_TIMESTAMP_MS
-from ottla.search.fetching import Ranges
+from ottla.search.fetching import Ranges, count
 from ottla.tables.choosing import path_to, with_type
-from ottla.tables.columns import ReadAs, is_open, leaves_of, replaced
+from ottla.tables.columns import ReadAs, converted, is_open, leaves_of, mapped, replaced
 from ottla.tables.decoding import Format, PartDecoder
 from ottla.tables.errors import Path, RecordMismatch, TableError
 from ottla.tables.ranges import RecordChunk, TopicSource, latest_of
 from ottla.tables.readers import FormatReader
 from ottla.tables.sampling import SAMPLE_OFFSETS, decoders_for, learn
+from ottla.tables.string_types import StringInference
 
 _TIMESTAMP: Final = pa.timestamp("ms", "UTC")
 _HEADERS: Final = pa.list_(pa.struct({"key": pa.string(), "value": pa.binary()}))
@@ -37,6 +38,8 @@ class ScanOptions:
     Attributes:
         readers: Readers for "key" and "value" that replace their formats.
         widens: Whether looking further may also add fields and change the types that the sample gave.
+        infer_types: None if the user has not chosen, which is like False, except that a query may warn.
+        inferred: The types that `infer_types` has found for the fields of strings.
     """
 
     latest: bool = False
@@ -50,6 +53,8 @@ class ScanOptions:
     keeps_errors: bool = False
     readers: Mapping[str, FormatReader] = field(default_factory=dict)
     widens: bool = False
+    infer_types: bool | None = None
+    inferred: Mapping[Path, pa.DataType] = field(default_factory=dict)
 
 
 class TopicScan:
@@ -74,10 +79,45 @@ class TopicScan:
 
     @classmethod
     def sampled(cls, source: TopicSource, ranges: Ranges, options: ScanOptions) -> Self:
-        """Read the sample."""
+        """Read the sample and, with `infer_types`, the whole range. Only the latter raises `RecordMismatch`."""
         formats = {"key": options.key_format, "value": options.format}
-        decoders = decoders_for(source, ranges, options.sample, formats, options.registry, options.readers)
-        return cls(source, ranges, decoders, options)
+        is_number = options.types.get("value") in (pa.int64(), pa.float64())
+        decoders = decoders_for(source, ranges, options.sample, formats, options.registry, options.readers, is_number)
+        scan = cls(source, ranges, decoders, options)
+        if options.infer_types:
+            scan._infer_types()
+        return scan
+
+    def paths_of(self, kind: pa.DataType) -> list[Path]:
+        """Return the fields of the keys and values that have this type without the user having set it."""
+        return [
+            path
+            for path, leaf in leaves_of(pa.struct(self.schema))
+            if leaf == kind
+            and (path[0] == "_key" or (path[0] not in _RESERVED and self.options.schema is None))
+            and not self._is_given(path)
+        ]
+
+    def _is_given(self, path: Path) -> bool:
+        return any(path[: len(given)] == given for given in self.given_paths)
+
+    def _infer_types(self) -> None:
+        """Read all rows before any is used, since the last one may turn a column back into text."""
+        if self.unknown_names:
+            self.look_further(widens=True)
+        scan = self
+        if not count(self.ranges):  # a query must still find its types when no records are new
+            last = {key: offsets[-SAMPLE_OFFSETS:] for key, offsets in self.source.resolve(None, None, None).items()}
+            scan = TopicScan(self.source, last, self.decoders, replace(self.options, keeps_errors=True))
+        self.options = replace(self.options, inferred=scan.retrying(scan._string_types))
+        self._arrange()
+
+    def _string_types(self) -> dict[Path, pa.DataType]:
+        inferences = list(map(StringInference, self.paths_of(pa.string())))
+        for batch in self.batches():
+            for inference in inferences:
+                inference.add(batch)
+        return {inference.path: inference.type for inference in inferences}
 
     def require_names(self) -> None:
         """Find the fields that the options name. One that has a type but no values is added. Raises `TableError`."""
@@ -123,6 +163,11 @@ class TopicScan:
                 return result
 
     def _arrange(self) -> None:
+        """Derive the columns, and what each part is read as, from the decoders' types and the options.
+
+        With the values `{"id": 1, "note": null}` and the type double for `id`, the columns are `id`, `note` and
+        `RECORD_COLUMNS`. `id` is given, and `note` is open.
+        """
         options, key, value = self.options, self.decoders["key"], self.decoders["value"]
         kind = value.type if options.schema is None else replaced(options.schema, {})
         self.has_fields = (
@@ -146,7 +191,7 @@ class TopicScan:
             self.unknown_names += [name for name in options.columns if name not in columns | errors]
             names = [name for name in options.columns if name in columns]
             columns = {name: columns[name] for name in names or ["_offset"]}  # a table needs a column
-        self.schema: pa.Schema = pa.schema(columns | errors)
+        self.schema: pa.Schema = pa.schema(mapped(pa.struct(columns | errors), self._inferred_type))
         self.given_paths = frozenset(given)
 
         def target(name: str) -> ReadAs:
@@ -163,18 +208,30 @@ class TopicScan:
             path
             for part in learning
             for path, leaf in leaves_of(self.decoders[part].learnt_type, starts[part])
-            if (is_open(leaf) or self.decoders[part].may_be_text)
-            and path[0] in columns
-            and not any(path[: len(one)] == one for one in given)
+            if (is_open(leaf) or self.decoders[part].may_be_text) and path[0] in columns and not self._is_given(path)
         ]
 
-    def batches(self, *, with_raw_keys: bool = False) -> Iterator[pa.RecordBatch]:
-        """Yield the rows. Raises `RecordMismatch`. `with_raw_keys` fills `_raw_key` for all of them."""
+    def _inferred_type(self, path: Path, leaf: pa.DataType) -> pa.DataType:
+        return self.options.inferred.get(path, leaf) if leaf == pa.string() else leaf
+
+    def batches(self, schema: pa.Schema | None = None, raw: Collection[str] = ()) -> Iterator[pa.RecordBatch]:
+        """Yield the rows. Raises `RecordMismatch`.
+
+        Args:
+            schema: The columns, if they differ from the scan's: with JSON for fields without values, or with `raw`.
+            raw: Those of `_raw` and `_raw_key` that are filled in every row.
+        """
+        schema = self.schema if schema is None else schema
+        inferred = frozenset(self.options.inferred)
         with closing(self.source.read(self.ranges)) as chunks:
             for chunk in latest_of(chunks) if self.options.latest else chunks:
-                yield self._batch(chunk, with_raw_keys)
+                found = self._batch(chunk, raw)
+                columns = [
+                    converted(found[one.name], ReadAs(one.type, inferred=inferred), {}, (one.name,)) for one in schema
+                ]
+                yield pa.record_batch(columns, schema.names)
 
-    def _batch(self, chunk: RecordChunk, with_raw_keys: bool) -> pa.RecordBatch:
+    def _batch(self, chunk: RecordChunk, raw: Collection[str]) -> dict[str, pa.Array]:
         records, stops_early = chunk.records, not self.options.keeps_errors
         parts, problems = {}, dict[int, str]()
         for part, target in self._targets.items():
@@ -201,7 +258,6 @@ class TopicScan:
                 text = problem.encode(errors="backslashreplace")
                 errors[0][at], errors[1][at], errors[2][at] = text, records[at].value, records[at].key
             columns |= zip(ERROR_COLUMNS, map(pa.array, errors, ERROR_COLUMNS.values()), strict=True)
-        columns = {name: columns[name] for name in self.schema.names}
-        if with_raw_keys:
-            columns["_raw_key"] = pa.array([record.key for record in records], pa.binary())
-        return pa.record_batch(columns)
+        for name in raw:
+            columns[name] = pa.array([one.key if name == "_raw_key" else one.value for one in records], pa.binary())
+        return columns

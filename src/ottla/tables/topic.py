@@ -5,27 +5,25 @@ from __future__ import annotations
 import json
 import logging
 import os
-import secrets
-import shutil
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from pathlib import Path
 from typing import Any, Final, Literal, get_args
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from ottla.client.cluster import ClusterSettings
 from ottla.client.registry.client import RegistryClient
 from ottla.client.validation import conform, wrong_type
 from ottla.search.fetching import Ranges
 from ottla.tables.choosing import parse_type
-from ottla.tables.columns import JSON, NO_FIELDS, ReadAs, converted, leaves_of, mapped, values_at
-from ottla.tables.comparisons import has_scalars
+from ottla.tables.columns import JSON, NO_FIELDS, mapped, values_at
 from ottla.tables.decoding import Format, PartDecoder
 from ottla.tables.json_values import python_value
 from ottla.tables.ranges import Bound, TopicSource
 from ottla.tables.scan import ScanOptions, TopicScan
+from ottla.whole_files import replacing
 
 METADATA_KEY: Final = "ottla"
 """The entry of a Parquet file's metadata that holds the topic and the offsets."""
@@ -79,8 +77,7 @@ class TopicTable:
 
     def batches(self) -> Iterator[pa.RecordBatch]:
         """Yield the rows in batches of about 20,000, in each partition's order."""
-        self._scan.resolve()
-        yield from map(self._announced, self._batches())
+        yield from map(self._announced, self._scan.batches(self.schema))
 
     def to_arrow(self) -> pa.Table:
         """Read all rows into a `pyarrow.Table`."""
@@ -125,31 +122,36 @@ class TopicTable:
             "fields": scan.has_fields,
             "format": scan.decoders["value"].format,
         }
-        # Partitioning and compaction go by a key's bytes, which its decoded form does not give back.
-        is_plain = scan.decoders["key"].format in ("text", "bytes") and ("_key",) not in scan.given_paths
-        with_raw_keys = "_key" in schema.names and not is_plain
-        if with_raw_keys and "_raw_key" not in schema.names:
-            schema = schema.append(pa.field("_raw_key", pa.binary()))
+        raw = self._raw_columns()
+        for name in raw:
+            if name not in schema.names:
+                schema = schema.append(pa.field(name, pa.binary()))
         schema = schema.with_metadata({METADATA_KEY: json.dumps(about)})
-        target, rows = Path(os.path.realpath(path)), 0
-        temporary = target.with_name(f".{target.name[:100]}.{secrets.token_hex(4)}.tmp")
-        try:
-            with open(temporary, "xb") as file:
-                if target.exists():  # a private file must stay private
-                    shutil.copymode(target, temporary)
-                with parquet.ParquetWriter(file, schema, compression="zstd") as writer:
-                    for batch in self._batches(with_raw_keys=with_raw_keys):
-                        writer.write_batch(self._announced(batch))
-                        rows += len(batch)
-                file.flush()
-                os.fsync(file.fileno())
-            temporary.replace(target)
-        finally:
-            temporary.unlink(missing_ok=True)
+        rows = 0
+        with replacing(path) as file, parquet.ParquetWriter(file, schema, compression="zstd") as writer:
+            for batch in scan.batches(schema, raw):
+                writer.write_batch(self._announced(batch))
+                rows += len(batch)
         return rows
 
+    def _raw_columns(self) -> list[str]:
+        """Return the columns that a file needs for bytes that their decoded form does not give back.
+
+        Partitioning and compaction go by a key's bytes. A bare value such as 1.10 may be text that looks like a number.
+        """
+        scan, raw = self._scan, []
+        has_schema = scan.decoders["value"].format in ("connect", "registry", "proto")
+        is_bare = not (has_schema or pa.types.is_nested(scan.decoders["value"].type) or scan.has_fields)
+        for part, name, raw_name in (("value", "value", "_raw"), ("key", "_key", "_raw_key")):
+            is_typed = (name,) in scan.given_paths or (name,) in scan.options.inferred
+            is_as_stored = scan.decoders[part].format in ("text", "bytes") and not is_typed
+            if name in scan.schema.names and not is_as_stored and (part == "key" or is_bare):
+                raw.append(raw_name)
+        return raw
+
     def _read_all(self) -> pa.Table:
-        return self._scan.retrying(lambda: pa.Table.from_batches(self._batches(), self._present_schema()))
+        batches = self._scan.retrying(lambda: list(self._scan.batches(self._present_schema())))
+        return pa.Table.from_batches(batches, self._present_schema())
 
     def _present_schema(self) -> pa.Schema:
         """A field that never has a value is JSON, which all libraries can store."""
@@ -160,22 +162,12 @@ class TopicTable:
 
         return pa.schema(mapped(pa.struct(scan.schema), leaf_at))
 
-    def _batches(self, *, with_raw_keys: bool = False) -> Iterator[pa.RecordBatch]:
-        kinds = {field.name: field.type for field in self._present_schema()}
-        for batch in self._scan.batches(with_raw_keys=with_raw_keys):
-            columns = zip(batch.schema.names, batch.columns, strict=True)
-            yield pa.record_batch(
-                {name: converted(one, ReadAs(kinds.get(name, one.type)), {}) for name, one in columns}
-            )
-
     def _mixed_in(self, rows: pa.Table | pa.RecordBatch) -> Iterator[tuple[str, ...]]:
         """Yield the fields that hold numbers or strings as JSON text, unless the user has asked for that."""
-        scan = self._scan
-        for path, leaf in leaves_of(pa.struct(rows.schema)):
-            is_given = path in scan.given_paths or (scan.options.schema is not None and path[0] != "_key")
-            if leaf == JSON and not is_given:
+        for path in self._scan.paths_of(JSON):
+            if path[0] in rows.schema.names:
                 column = rows[path[0]]
-                if any(has_scalars(values_at(chunk, path[1:])) for chunk in getattr(column, "chunks", [column])):
+                if any(_has_scalars(values_at(chunk, path[1:])) for chunk in getattr(column, "chunks", [column])):
                     yield path
 
     def _announced(self, rows: Any) -> Any:
@@ -203,6 +195,7 @@ def read_topic(
     schema: Any = None,
     columns: Sequence[str] | None = None,
     types: Mapping[str, Any] | None = None,
+    infer_types: bool = False,
     sample: int | None = 1000,
     on_error: Literal["raise", "column"] = "raise",
     progress: bool = True,
@@ -225,18 +218,21 @@ def read_topic(
         schema: The values' fields as a `pyarrow.Schema`, or their `pyarrow.DataType`, instead of the inferred ones.
         columns: Keep only these columns, in this order. Other fields need not fit.
         types: The types of single fields, such as `{"after.price": "decimal(9,2)"}`, by name or as `pyarrow.DataType`.
+        infer_types: Give each field of strings the number, boolean, date or time type that all its values have. Empty
+            strings are then null, and in such a field so are words like "NA". This reads the range once in advance.
         sample: How many offsets at each end of the range decide the formats and columns. None reads all for that.
         on_error: Whether a record that does not fit raises, or fills the columns `_error`, `_raw` and `_raw_key`.
         progress: Show the progress of long reads, if standard error is a terminal.
         cluster: Connection, security and retry settings.
 
     Returns:
-        The table. Only the sample has been read.
+        The table. Without `infer_types`, only the sample has been read.
 
     Raises:
         KafkaError: For example `ClusterUnreachable` or `UnknownTopicOrPartition`.
         RegistryError: The registry cannot be reached, or refuses.
-        TableError: The values need a registry, or `columns` or `types` names a field that does not exist.
+        TableError: The values need a registry, or `columns` or `types` names a field that does not exist. With
+            `infer_types`, also `RecordMismatch`.
         ValueError: An argument is invalid.
     """
     for name, chosen in (("format", format), ("key_format", key_format)):
@@ -265,6 +261,7 @@ def read_topic(
         schema=pa.struct(schema) if isinstance(schema, pa.Schema) else schema,
         columns=columns,
         types={name: _checked_type(name, kind) for name, kind in given.items()},
+        infer_types=conform("infer_types", infer_types, bool),
         sample=sample,
         keeps_errors=on_error == "column",
     )
@@ -283,6 +280,11 @@ def table_of(scan: TopicScan, warn: Callable[[str], None] = _log.warning) -> Top
         options=options,
         warn=warn,
     )
+
+
+def _has_scalars(texts: pa.Array) -> bool:
+    """Return whether any of these JSON texts is a number or a string."""
+    return bool(pc.any(pc.match_substring_regex(texts, r'^["\-0-9NI]')).as_py())
 
 
 def _checked_type(name: str, kind: Any) -> pa.DataType:

@@ -106,6 +106,22 @@ def test_an_export_keeps_the_bytes_of_keys_and_the_quotes_of_strings(ottla, ottl
     assert [record[1:] for record in ottla_broker.records("copy")] == [one[1:] for one in ottla_broker.records("t")]
 
 
+@pytest.mark.parametrize(
+    ("values", "options"),
+    [
+        ([b"19.90", b"20", b"", None], ()),
+        ([b"1.10", b"NA"], ("--infer-types",)),
+        ([bytes(8)], ("--type", "value=bigint")),
+    ],
+)
+def test_an_export_keeps_the_bytes_of_bare_values(ottla, ottla_broker, values, options):
+    for value in values:
+        ottla_broker.produce("t", value, key="1.0")
+    assert ottla("export", "t", "t.parquet", *options).code == 0
+    assert ottla("produce", "copy", "t.parquet", "-i", "parquet", "-q") == (0, "", "")
+    assert [(one.key, one.value) for one in ottla_broker.records("copy")] == [(b"1.0", value) for value in values]
+
+
 def test_an_export_of_version_0_6_0_is_produced(ottla, ottla_broker):
     file = Path(__file__).parents[2] / "tables/exported-by-0.6.0.parquet"
     assert ottla("produce", "t", str(file), "-i", "parquet", "-q") == (0, "", "")

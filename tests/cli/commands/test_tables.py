@@ -198,9 +198,46 @@ def test_an_export_names_a_mixed_field_and_takes_its_type(ottla, ottla_broker):
     words = ("export", "orders", "o.parquet", "--overwrite", "-q", "--column", "id", "--column", "_offset")
     result = ottla(*words)
     assert (result.code, result.err.count("\n"), "the field 'id' of 'orders' is JSON" in result.err) == (0, 1, True)
-    assert "the field 'id' of 'o.parquet'" in ottla("sql", "select max(id) from 'o.parquet'").err
     assert ottla(*words, "--type", "id=json") == ottla(*words, "--type", "id=string") == (0, "", "")
     assert parquet.read_table("o.parquet").to_pydict() == {"id": ["0", "1", "2", "a7"], "_offset": [0, 1, 2, 3]}
+
+
+def test_the_cells_of_a_csv_file_get_their_types_on_request(ottla, tmp_path):
+    (tmp_path / "trips.csv").write_text("distance,paid\n0.0,yes\n0.4,no\n,no\n")
+    assert ottla("produce", "trips", "trips.csv", "--input", "csv", "-q").code == 0
+    words = ("sql", "select max(distance) d, count(distance) n from trips", "--csv", "--strict")
+    result = ottla(*words)
+    assert (result.code, result.err.count("\n"), "'distance' of 'trips' as text" in result.err) == (0, 1, True)
+    assert ottla(*words, "--no-infer-types") == (0, "d,n\n0.4,3\n", "")
+    assert ottla(*words, "--infer-types") == ottla(*words, "--type", "distance=double") == (0, "d,n\n0.4,2\n", "")
+    assert ottla("export", "trips", "t.parquet", "--infer-types", "-q") == (0, "", "")
+    columns = parquet.read_table("t.parquet", columns=["distance", "paid"]).to_pydict()
+    assert columns == {"distance": [0, 0.4, None], "paid": [True, False, False]}
+
+
+def test_show_tables_lists_the_topics(ottla, ottla_broker):
+    ottla_broker.create_topic("empty")
+    assert ottla("sql", "SHOW TABLES;", "--csv") == (0, "name\nempty\norders\n", "")
+
+
+def test_a_terminal_gets_the_columns_that_fit_and_the_names_of_the_others(ottla, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "40")
+    query = "select " + ", ".join(f"12345.75 c{number}" for number in range(6))
+    assert ottla("sql", query).out.count("12345.75") == 6
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    result = ottla("sql", query)
+    assert result.out.count("12345.75") == 3
+    assert result.err == "3 of 6 columns are shown; select the others, or use --json or --csv: c3, c4, c5\n"
+
+
+def test_an_export_has_the_format_of_its_name(ottla, tmp_path):
+    assert ottla("export", "orders", "o.CSV") == (0, "", "wrote 3 rows to o.CSV\n")
+    assert (tmp_path / "o.CSV").read_text().splitlines()[:2] == [
+        "id,item,_partition,_offset,_timestamp,_key,_headers,_tombstone",
+        "0,tea,0,0,1970-01-01T00:00:00.000Z,ann,[],false",
+    ]
+    result = ottla("export", "orders", "o.json", "--strict")
+    assert (result.code, "would be a Parquet file" in result.err, (tmp_path / "o.json").exists()) == (1, True, False)
 
 
 def test_a_local_proto_file_decodes_keys_and_values(ottla, ottla_broker, tmp_path):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -30,10 +30,16 @@ if TYPE_CHECKING:
     from ottla.tables.readers import FormatReader
     from ottla.tables.scan import TopicScan
 
-OpenTopic = Callable[[str], "TopicScan"]
-
 _FORMAT: Final = click.Choice(["auto", "json", "connect", "registry", "text", "bytes"])
-_ARGUMENTS: Final = ("latest", "format", "key_format", "sample")
+_ARGUMENTS: Final = ("latest", "format", "key_format", "infer_types", "sample")
+
+
+@dataclass(frozen=True)
+class Topics:
+    """The cluster's topics. `scan` opens one with the command's options, and `names` lists them."""
+
+    scan: Callable[[str], TopicScan]
+    names: Callable[[], list[str]]
 
 
 def _sample(ctx: click.Context, parameter: click.Parameter, value: str) -> int | None:
@@ -74,6 +80,11 @@ _OPTIONS: Final = (
         help="Set a field's type: bigint, double, decimal(9,2), string, boolean, date, timestamp, timestamptz or json.",
     ),
     click.option(
+        "--infer-types/--no-infer-types",
+        default=None,
+        help="Read strings as the numbers, booleans, dates or times that they all are, and empty ones as null.",
+    ),
+    click.option(
         "--sample",
         default="1000",
         show_default=True,
@@ -95,7 +106,7 @@ _OPTIONS: Final = (
 
 
 def table_options(command: F) -> F:
-    """Add the options of a table and of the client. The command receives `open_topic` and `quiet`."""
+    """Add the options of a table and of the client. The command receives `topics` and `quiet`."""
 
     @wraps(command)
     def invoke(*, bootstrap: str, **arguments: Any) -> Any:
@@ -126,7 +137,13 @@ def table_options(command: F) -> F:
             except UnknownTopicOrPartition as error:
                 raise error if "has no partition" in str(error) else no_topic(topic) from None
 
-        return command(open_topic=open_topic, **arguments)
+        def list_topics() -> list[str]:
+            from ottla.client.sync import Admin
+
+            with Admin(bootstrap, cluster=settings) as admin:
+                return [topic.name for topic in admin.list_topics()]
+
+        return command(topics=Topics(open_topic, list_topics), **arguments)
 
     return with_options(bootstrap_option(cast(F, invoke)), *_OPTIONS)
 
@@ -195,7 +212,7 @@ def table_errors() -> Iterator[None]:
     try:
         yield
     except RecordMismatch as error:
-        hint = "--on-error column keeps the records that do not fit, and --column leaves out other fields"
+        hint = "--on-error column keeps such records, with null for what does not fit, and --column leaves out fields"
         raise Refused(f"{error.topic}-{error.partition} at offset {error.offset}: {error.problem}; {hint}") from None
     except RegistryUnavailable as error:
         raise Unreachable(str(registry_outage(error))) from None  # these commands give 3 for any outage

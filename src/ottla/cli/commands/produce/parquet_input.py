@@ -101,7 +101,12 @@ class ParquetInput:
                 if wholes is not None:  # the key's columns may be dropped from the value
                     record.value = None if is_tombstone else wholes[index]
                     conversion.apply(record, decoded=["value"])
-                record.value = None if is_tombstone else values[index] if values[index] is not None else b"null"
+                if is_tombstone:
+                    record.value = None
+                elif row.get("_raw") is not None and conversion.value_encoder is None:
+                    record.value = row["_raw"]  # a bare value such as 19.90, which its column holds as 19.9
+                else:
+                    record.value = b"null" if values[index] is None else values[index]
                 record = self._for_values.apply(record, decoded=["key"] if wholes is not None else ())
             yield record
 

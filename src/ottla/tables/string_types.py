@@ -1,0 +1,102 @@
+"""Infer the type that all strings of a column have, as DuckDB's `read_csv` does, except that no value may change."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from ottla.schemas.json_text import Number
+from ottla.tables.columns import JSON, values_at, with_room
+from ottla.tables.errors import Path
+from ottla.tables.json_types import Inference
+from ottla.tables.strings import BOOLEANS, MISSING_OR_NAN, nulled, parsed
+
+_NUMBER: Final = r"-?((0|[1-9]\d{0,99})(\.\d{0,99})?|\.\d{1,99})(e[+-]?\d{1,3})?|-?inf(inity)?"
+"""No leading zero or plus sign, which postal codes and telephone numbers would lose."""
+_DATE: Final = r"\d{4}[-/]\d\d[-/]\d\d"
+_TIME: Final = r"\d?\d:\d\d(:\d\d(\.\d+)?)?"
+_TIMESTAMP: Final = rf"{_DATE}[T ]{_TIME}(Z|[+-]\d\d(:?\d\d)?)?"
+_PATTERNS: Final = {
+    pa.bool_(): "|".join(BOOLEANS),
+    pa.date32(): _DATE,
+    pa.time64("us"): _TIME,
+    pa.timestamp("us"): _TIMESTAMP,
+    pa.timestamp("us", "UTC"): _TIMESTAMP,
+    pa.timestamp("ns"): _TIMESTAMP,
+    pa.timestamp("ns", "UTC"): _TIMESTAMP,
+}
+"""The types other than numbers, in the order of preference. Arrow's parser then checks the calendar and the zone."""
+
+
+class StringInference:
+    """The types that all strings of one field have had so far. Each further string can only rule some out."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._candidates = list(_PATTERNS)
+        self._numbers: Inference | None = Inference()
+        self._has_values = self._has_empty = False
+
+    def add(self, batch: pa.RecordBatch) -> None:
+        texts = values_at(batch[self.path[0]], self.path[1:])
+        self._has_empty = self._has_empty or bool(pc.any(pc.equal(texts, "")).as_py())
+        if not self._candidates and self._numbers is None:
+            return
+        values = nulled(pc.unique(texts), MISSING_OR_NAN).drop_null()
+        if len(values) == 0:
+            return
+        self._has_values = True
+        self._candidates = [kind for kind in self._candidates if _are_all(values, kind)]
+        if self._numbers is not None and _match_all(values, _NUMBER):
+            self._numbers.add(list(map(_number, _representatives(values))))
+        else:
+            self._numbers = None
+
+    @property
+    def type(self) -> pa.DataType:
+        """The type of all values, which is string if they have no other."""
+        if not self._has_values:
+            return pa.string()
+        if self._numbers is not None and self._numbers.type() != JSON:
+            return with_room(self._numbers.type())
+        return self._candidates[0] if self._candidates else pa.string()
+
+    @property
+    def changes_values(self) -> bool:
+        """Whether any string would become another value or null."""
+        return self._has_empty or self.type != pa.string()
+
+
+def _match_all(values: pa.Array, pattern: str) -> bool:
+    return bool(pc.all(pc.match_substring_regex(values, f"^({pattern})$", ignore_case=True)).as_py())
+
+
+def _are_all(values: pa.Array, kind: pa.DataType) -> bool:
+    if not _match_all(values, _PATTERNS[kind]):
+        return False
+    try:
+        parsed(values, kind)
+    except pa.ArrowInvalid:
+        return False
+    return True
+
+
+def _representatives(numerals: pa.Array) -> list[str]:
+    """Return the numerals that decide the type, since looking at each in Python is slow.
+
+    A double holds any number of up to 15 digits. Among those, only the digits before and after the point count, so
+    12.5 stands for -99.9.
+    """
+    is_short = pc.match_substring_regex(numerals, r"^-?[0-9.]{1,15}$")
+    short = pc.ascii_ltrim(numerals.filter(is_short), "-")
+    shapes = pc.add(pc.multiply(pc.find_substring(short, "."), 100), pc.binary_length(short))
+    one_of_each = short.take(pc.index_in(pc.unique(shapes), shapes))
+    return [*one_of_each.to_pylist(), *numerals.filter(pc.invert(is_short)).to_pylist()]
+
+
+def _number(numeral: str) -> int | float:
+    if numeral.lstrip("-").isdecimal():
+        return int(numeral)
+    return float(numeral) if "inf" in numeral.lower() else Number(numeral)

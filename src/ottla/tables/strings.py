@@ -1,0 +1,48 @@
+"""Read strings as numbers, booleans and times, in the spellings of CSV files."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+from pyarrow import types
+
+MISSING: Final = frozenset({"", "na", "n/a", "#n/a", "<na>", "null", "none", "\\n"})
+"""What stands for a missing number, boolean or time, in lower case. `\\N` is PostgreSQL's and MySQL's."""
+MISSING_OR_NAN: Final = MISSING | {"nan"}
+"""Where no type is given. pandas and NumPy write NaN for a missing number, which would be greater than all others."""
+
+BOOLEANS: Final = {"true": True, "t": True, "yes": True, "false": False, "f": False, "no": False}
+"""The words that DuckDB's `read_csv` takes for booleans."""
+
+
+def nulled(texts: pa.Array, words: Collection[str]) -> pa.Array:
+    """Replace these words, in any case, with null, and remove the spaces around the other strings."""
+    texts = pc.ascii_trim(texts, " ")
+    is_missing = pc.is_in(pc.ascii_lower(texts), pa.array(words, pa.string()))
+    return pc.if_else(is_missing, None, texts)
+
+
+def as_inferred(texts: pa.Array, kind: pa.DataType) -> pa.Array:
+    """Give strings the type that was inferred from them. In text, a word such as NA is a value, as for Namibia."""
+    if kind == pa.string():
+        return pc.if_else(pc.equal(texts, ""), None, texts)
+    return parsed(nulled(texts, MISSING_OR_NAN), kind)
+
+
+def parsed(texts: pa.Array, kind: pa.DataType) -> pa.Array:
+    """Convert strings. Raises `ArrowInvalid` if one is no value of the type, or has more digits than it holds."""
+    if types.is_boolean(kind):
+        positions = pc.index_in(pc.ascii_lower(texts), pa.array(BOOLEANS))
+        if positions.null_count > texts.null_count:
+            raise pa.ArrowInvalid(f"expected one of {', '.join(BOOLEANS)}")
+        return pa.array(BOOLEANS.values()).take(positions)
+    if types.is_time(kind):  # Arrow parses a time only after a date
+        moments = pc.binary_join_element_wise("1970-01-01", texts, " ")
+        return parsed(moments, pa.timestamp(kind.unit)).cast(kind)
+    if types.is_temporal(kind):
+        texts = pc.replace_substring(texts, "/", "-")
+        texts = pc.replace_substring_regex(texts, r" (\d):", r" 0\1:")
+    return texts.cast(kind)
