@@ -1,0 +1,347 @@
+"""The manual's commands, as they stand, on Debian with a real systemd. `make test-host` runs these tests.
+
+The test supplies only what the pages ask of the reader: a certificate, names for the host and its mail server, and a
+restic repository. Each test leaves its host with a running broker, because the next one may use it.
+"""
+
+import re
+import shlex
+from pathlib import Path
+
+import pytest
+
+from ottla._version import __version__
+from ottla.security.tls.certificates import create_authority, issue_certificate
+from tests.install.debian import booted
+from tests.released.history import extract
+from tests.support.pages import ROOT, blocks, left_to
+from tests.support.polling import wait_until
+
+pytestmark = pytest.mark.soak
+
+NAME = "tests/install/test_host.py::"
+OTTLA = "/opt/ottla/bin/ottla"
+ADMIN = "--config /etc/ottla/admin.properties"
+LIVE = "/etc/letsencrypt/live/kafka.example.com"
+NAMES = ("kafka.example.com", "smtp.example.com")
+SETTINGS = "/etc/ottla/server.properties"
+ALERT_SECONDS = 600  # a scrape and an evaluation each minute, and Alertmanager's delay
+
+
+def commands(page, test):
+    return [block.text for block in left_to(ROOT / "docs/operations" / page, NAME + test)]
+
+
+def supply_what_the_reader_has(host):
+    authority = create_authority()
+    pair = issue_certificate(authority, "broker", NAMES)
+    host.write(f"{LIVE}/privkey.pem", pair.key)
+    host.write(f"{LIVE}/fullchain.pem", pair.certificate)
+    host.write("/usr/local/share/ca-certificates/test.crt", authority.certificate)
+    host.write("/etc/ottla/restic.env", "RESTIC_REPOSITORY=/srv/far-away\nRESTIC_PASSWORD=test\n")
+    host.run(f"update-ca-certificates; echo 127.0.0.1 {' '.join(NAMES)} >> /etc/hosts")
+
+
+def as_user(name, words):
+    return f"{OTTLA} {words} {ADMIN} -X sasl.username={name} -X sasl.password=$(cat ~/{name}.password)"
+
+
+def produce(host, value):
+    host.run(f"echo {value} | {as_user('shop', 'produce orders')}")
+
+
+def orders(host, login=ADMIN):
+    return set(host.run(f"{OTTLA} consume orders --until end {login}").split())
+
+
+def version(host):
+    """Return the version of the running broker, which must be that of the command."""
+    executable = host.run(f"cut -d '' -f 1 /proc/{host.show('ottla', 'MainPID')}/cmdline | tr -d '\\0'")
+    host.run(f"test {Path(executable).parent} -ef /opt/ottla/bin")
+    return host.run(f"{OTTLA} --version").split()[1]
+
+
+def wait_for_broker(host):
+    wait_until(lambda: host.show("ottla", "ActiveState") == "active", lambda: host.run("journalctl -u ottla -n 20"))
+
+
+def subjects(host):
+    return "\n".join(re.findall(r"(?m)^Subject: .*", host.run("cat /srv/mail")))
+
+
+def make_a_new_release(host, number):
+    host.run(f"""sed -i 's/^__version__ = .*/__version__ = "{number}"/' src/ottla/_version.py""")
+
+
+@pytest.fixture(scope="module")
+def with_packages(tmp_path_factory):
+    """The root file system of an empty host after the first commands of the production guide."""
+    with booted(tmp_path_factory.mktemp("packages")) as host:
+        assert host.attempt("command -v python3 gcc restic").returncode
+        host.run(commands("production.md", "test_the_page_sets_up_a_secured_broker")[0])
+        host.run("apt-get clean")
+        host.power_off()
+        yield host.root
+
+
+# ---- the production guide
+
+
+@pytest.fixture(scope="module")
+def production(tmp_path_factory, with_packages):
+    with booted(tmp_path_factory.mktemp("production"), with_packages) as host:
+        supply_what_the_reader_has(host)
+        _, *steps = commands("production.md", "test_the_page_sets_up_a_secured_broker")
+        host.write("/srv/mail_server.py", Path(__file__).with_name("mail_server.py").read_text())
+        host.write(
+            "/etc/systemd/system/mail.service",
+            f"[Service]\nExecStart=python3 /srv/mail_server.py {LIVE}/fullchain.pem {LIVE}/privkey.pem\n"
+            "StandardOutput=append:/srv/mail\n[Install]\nWantedBy=multi-user.target\n",
+        )
+        host.run("systemctl enable --now mail")
+        for step in steps:
+            host.run(step)
+        produce(host, "coffee")
+        yield host
+
+
+def test_the_page_sets_up_a_secured_broker(production):
+    host = production
+    assert "AUTHORIZATION_FAILED" in host.attempt(f"echo tea | {as_user('billing', 'produce orders')}").stderr
+    assert "coffee" in host.run(as_user("billing", "consume orders --group billing --until end"))
+    assert host.show("ottla", "StatusText") == "ready"
+    assert host.run("systemd-analyze verify ottla.service ottla-backup.service ottla-backup.timer 2>&1") == ""
+    host.run("systemd-analyze security --threshold 15 ottla")
+
+    listening = {line.split()[3] for line in host.run("ss --listening --tcp --numeric --no-header").splitlines()}
+    assert {address for address in listening if not address.startswith("127.0.0.1:")} == {"0.0.0.0:9092"}
+    wait_until(lambda: "Trial" in subjects(host), "the trial alert", seconds=ALERT_SECONDS)
+
+    certificate = commands("production.md", "test_the_page_sets_up_a_secured_broker")[1]
+    host.run(f"sh -c {shlex.quote(certificate.splitlines()[-1])}")  # as certbot runs its hook
+
+
+def test_repeating_the_installation_changes_nothing(production):
+    def describe():
+        return production.run("sha256sum /etc/ottla/*; ls /opt/ottla-releases"), production.show("ottla", "MainPID")
+
+    before = describe()
+    _, _, settings, service, *_ = commands("production.md", "test_the_page_sets_up_a_secured_broker")
+    installation, *_ = commands("deployment.md", "test_the_script_installs_upgrades_and_rolls_back")
+    for step in (settings, service, installation):
+        production.run(step)
+    assert describe() == before
+
+
+def test_a_reboot_keeps_the_records_and_starts_everything(production):
+    produce(production, "before-reboot")
+    production.reboot()
+    assert production.run("systemctl is-system-running --wait") == "running"
+    production.run("systemctl is-active --quiet ottla-backup.timer && systemctl is-active --quiet prometheus")
+    assert {"coffee", "before-reboot"} <= orders(production)
+
+
+def test_a_warning_and_an_outage_show_in_systemd(production):
+    host = production
+    host.run(f"cp {SETTINGS} /tmp/settings; echo log.retention.hourz=1 >> {SETTINGS}; systemctl restart ottla")
+    host.run(f"cp /tmp/settings {SETTINGS}")
+    wait_until(lambda: "hourz" in host.run("journalctl -u ottla -p warning"), "the warning")
+    assert " INFO " not in host.run("journalctl -u ottla -p warning")
+
+    host.run(f"{OTTLA} topics create doomed {ADMIN}; echo one | {OTTLA} produce doomed {ADMIN}")
+    host.run("rm /var/lib/ottla/doomed-0/*.log")
+    host.attempt(f"echo two | timeout 10 {OTTLA} produce doomed {ADMIN}")
+    wait_until(lambda: re.search(r'Status: "not ready: .*doomed', host.run("systemctl status ottla --full")))
+    host.run(f"{OTTLA} topics delete doomed {ADMIN}")
+    wait_until(lambda: host.show("ottla", "StatusText") == "ready", "the end of the outage")
+
+
+def test_a_failed_upload_sends_a_mail_and_a_good_one_ends_the_alert(production):
+    def read_metric(name):
+        metrics = host.run(
+            "python3 -c 'import urllib.request as u; print(u.urlopen(\"http://127.0.0.1:9080/metrics\").read().decode())'"
+        )
+        return float(re.search(rf"(?m)^{name} (\S+)", metrics)[1])
+
+    host = production
+    last_backup = read_metric("ottla_last_backup_timestamp_seconds")
+    host.run("mv /srv/far-away /srv/unreachable")
+    assert host.attempt("systemctl start ottla-backup").returncode
+    host.run("mv /srv/unreachable /srv/far-away")
+    wait_until(lambda: "[FIRING:1] OttlaBackupFailed" in subjects(host), "the mail", seconds=ALERT_SECONDS)
+    assert read_metric("ottla_last_backup_timestamp_seconds") == last_backup
+
+    host.run("systemctl start ottla-backup")
+    query = "amtool --alertmanager.url http://127.0.0.1:9093 alert query"
+    wait_until(lambda: "OttlaBackupFailed" not in host.run(query), "the end of the alert", seconds=ALERT_SECONDS)
+
+
+def test_the_timer_takes_a_backup_that_restores_the_lost_data(production):
+    def count_snapshots():
+        return host.run("ls /srv/far-away/snapshots")
+
+    host = production
+    produce(host, "before-the-night")
+    before = count_snapshots()
+    host.write("/etc/systemd/system/ottla-backup.timer.d/soon.conf", "[Timer]\nOnActiveSec=1\nAccuracySec=1\n")
+    host.run("systemctl daemon-reload; systemctl restart ottla-backup.timer")
+    wait_until(lambda: count_snapshots() != before and host.show("ottla-backup", "ActiveState") == "inactive")
+    host.run("rm /etc/systemd/system/ottla-backup.timer.d/soon.conf; systemctl daemon-reload")
+    assert host.show("ottla-backup", "Result") == "success"
+
+    host.run(f"""
+        systemctl stop ottla
+        find /var/lib/ottla -mindepth 1 -delete
+        (set -a && . /etc/ottla/restic.env && restic restore latest --tag ottla --target /root/fetched)
+        {OTTLA} backup restore /root/fetched/var/lib/ottla-backup --data /var/lib/ottla
+        systemctl start ottla
+    """)
+    produce(host, "after-the-restore")
+    assert {"coffee", "before-the-night", "after-the-restore"} <= orders(host)
+
+
+def test_the_broker_and_the_nightly_job_wait_for_a_late_disk(production):
+    host = production
+    host.write(
+        "/etc/systemd/system/late-disk.service",
+        "[Unit]\nDefaultDependencies=no\n[Service]\nType=oneshot\nRemainAfterExit=yes\n"
+        "ExecStart=sh -c 'until test -e /run/disk-is-there; do sleep 0.2; done'\n",
+    )
+    host.run("""
+        systemctl stop ottla
+        mv /var/lib/ottla /srv/disk
+        mkdir -m 700 /var/lib/ottla /srv/disk/lost+found
+        echo /srv/disk /var/lib/ottla none bind,nofail,x-systemd.requires=late-disk.service 0 0 >> /etc/fstab
+    """)
+    host.reboot()
+    host.run("systemctl start --no-block ottla-backup; systemctl start prometheus")
+    jobs = host.run("systemctl list-jobs")
+    assert re.search(r"ottla\.service +start +waiting", jobs), jobs
+    assert re.search(r"ottla-backup\.service +start +waiting", jobs), jobs
+    assert host.run("ls -A /var/lib/ottla") == ""
+
+    host.run("touch /run/disk-is-there; systemctl start ottla-backup")
+    assert "coffee" in orders(host)
+
+
+def test_the_script_installs_upgrades_and_rolls_back(production):
+    host = production
+    _, upgrade, rollback, check = commands("deployment.md", "test_the_script_installs_upgrades_and_rolls_back")
+    host.run(check)
+    assert "no previous release" in host.attempt(rollback).stderr
+    make_a_new_release(host, "99.0.0")
+    process = host.show("ottla", "MainPID")
+
+    host.run("chmod g-r /etc/ottla/privkey.pem")  # root could still read it
+    assert "privkey.pem" in host.attempt(upgrade).stderr
+    host.run("chmod g+r /etc/ottla/privkey.pem")
+    drop_in = "/etc/systemd/system/ottla.service.d/test.conf"
+    host.write(drop_in, "[Service]\nEnvironment=A=b \\\n  KAFKA_NUM_PARTITIONS=many")
+    assert "num.partitions" in host.attempt(upgrade).stderr
+    host.write(drop_in, "[Service]\nExecStart=\nExecStart=/usr/local/bin/wrapper\n")
+    assert "cannot be checked" in host.attempt(upgrade).stderr
+    host.run(f"rm {drop_in}; echo '# mine' >> /etc/systemd/system/ottla.service")
+    assert "was edited" in host.attempt(upgrade).stderr
+    host.run("touch /opt/ottla/my.key")
+    assert "my.key is not part of a release" in host.attempt(upgrade).stderr
+    host.run("rm /opt/ottla/my.key")
+    assert (version(host), host.show("ottla", "MainPID")) == (__version__, process)
+
+    host.run(f"cp {SETTINGS} /tmp/settings; echo node.id=2 >> {SETTINGS}")  # only a start finds this
+    failed = host.attempt(f"{upgrade} --replace-units")
+    assert (failed.returncode, "belongs to node 1" in failed.stderr, "--rollback" in failed.stderr) == (1, True, True)
+    host.run(f"cp /tmp/settings {SETTINGS}")
+    host.run(upgrade)
+    assert version(host) == "99.0.0"
+    produce(host, "on-the-new-release")
+    for _ in range(2):
+        host.run(rollback)
+        assert version(host) == __version__
+    assert {"coffee", "on-the-new-release"} <= orders(host)
+
+
+# ---- hosts that were set up for 0.7.0
+
+
+def install_old_release(host):
+    """Follow the deployment page of 0.7.0, which has a dynamic user."""
+    clone = host.root / "root/0.7.0"
+    (installation, *_) = blocks(clone / "docs/operations/deployment.md")
+    host.run("python3 -m venv /root/build; /root/build/bin/pip wheel -q --no-deps -w build/wheels .", "/root/0.7.0")
+    has_settings = (host.root / SETTINGS.lstrip("/")).exists()
+    lines = [line for line in installation.text.splitlines() if not (has_settings and "server.properties" in line)]
+    host.run("\n".join(lines), "/root/0.7.0")
+    assert host.run("readlink /var/lib/ottla") == "private/ottla"
+
+
+@pytest.fixture
+def old_host(tmp_path, with_packages):
+    with booted(tmp_path, with_packages) as host:
+        (host.root / "root/0.7.0").mkdir()
+        extract("0.7.0", host.root / "root/0.7.0")
+        yield host
+
+
+def test_a_production_host_of_0_7_0_is_upgraded_and_rolled_back(old_host):
+    def check(expected_version, *values):
+        assert version(host) == expected_version
+        assert orders(host) == set(values)
+        assert host.run("sha256sum /etc/ottla/* /etc/systemd/system/ottla.service.d/*") == checksums
+        assert host.run("stat -c '%F %U' /var/lib/ottla") == "directory ottla"
+        host.run("systemctl start ottla-backup; systemctl is-active --quiet ottla-backup.timer")
+
+    host = old_host
+    supply_what_the_reader_has(host)
+    certificate, settings, *steps = blocks(host.root / "root/0.7.0/docs/operations/production.md")
+    host.run(f"{certificate.text}\n{settings.text}")
+    install_old_release(host)
+    for step in steps:
+        host.run(step.text, "/root/0.7.0")
+    produce(host, "old")
+    checksums = host.run("sha256sum /etc/ottla/* /etc/systemd/system/ottla.service.d/*")
+
+    host.run("contrib/install")
+    produce(host, "new")
+    check(__version__, "old", "new")
+    host.run("contrib/install --rollback")
+    produce(host, "back")
+    host.reboot()
+    wait_for_broker(host)
+    check("0.7.0", "old", "new", "back")
+    host.run("contrib/install")
+    check(__version__, "old", "new", "back")
+
+
+def test_a_disk_below_the_private_directory_is_moved_by_hand(old_host):
+    host = old_host
+    host.run("""
+        mkdir -p /srv/disk /var/lib/private/ottla
+        chmod 700 /var/lib/private
+        echo /srv/disk /var/lib/private/ottla none bind,nofail 0 0 >> /etc/fstab
+        systemctl daemon-reload
+        mount /var/lib/private/ottla
+    """)
+    install_old_release(host)
+    host.run(f"{OTTLA} topics create orders; echo old | {OTTLA} produce orders")
+    assert "the data is on a disk" in host.attempt("contrib/install").stderr
+
+    host.run("cp contrib/ottla.service /etc/systemd/system; systemctl daemon-reload")  # without the script
+    assert "Assertion failed" in host.attempt("systemctl restart ottla").stderr
+    host.run("cp /root/0.7.0/contrib/ottla.service /etc/systemd/system; systemctl daemon-reload; systemctl start ottla")
+
+    host.run(*commands("deployment.md", "test_a_disk_below_the_private_directory_is_moved_by_hand"))
+    host.run("mountpoint /var/lib/ottla")
+    assert (version(host), orders(host, login="")) == (__version__, {"old"})
+
+
+def test_a_host_of_0_7_0_whose_broker_has_a_dynamic_user_keeps_its_data(old_host):
+    host = old_host
+    install_old_release(host)
+    host.run(f"{OTTLA} topics create orders; echo old | {OTTLA} produce orders")
+    host.run("getent passwd ottla && ! grep ottla /etc/passwd")
+
+    host.run("contrib/install")
+    host.reboot()
+    wait_for_broker(host)
+    assert (version(host), orders(host, login="")) == (__version__, {"old"})
+    assert host.run("cp -a /var/lib/ottla /root/copy; find /root/copy -name meta.properties -user ottla")
