@@ -6,16 +6,17 @@ import asyncio
 import math
 import random
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Final, Protocol
 
-from ottla.client.consumer.dead_letters import DeadLetters, is_bad
+from ottla.client.consumer.dead_letters import DeadLetters, ErrorTypes
 from ottla.client.consumer.failures import FailedRecord, Retry, Skip
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.errors import ClientClosed
 from ottla.client.logs import client_logger
 from ottla.client.producer.producer import Producer, ProducerSettings
+from ottla.client.registry.errors import RegistryError
 from ottla.client.retry import Backoff
 from ottla.config.values import INT32_MAX
 from ottla.errors import KafkaError, MessageTooLarge, RecordListTooLarge
@@ -60,7 +61,7 @@ class DeadLetterWriter:
     async def decide(self, failed: FailedRecord) -> Retry | Skip:
         """The `on_error` of the asyncio consumer."""
         topic, origin, reason = self._policy.topic, _origin_of(failed.record), _describe(failed.error)
-        if not is_bad(self._policy, failed):
+        if not _is_bad(self._policy, failed):
             self._warn(failed.error, "record %s has failed and is retried: %r", origin, reason, has_traceback=True)
             return _retry(failed)
         if failed.record.topic == topic:  # storing it again would make this consumer read it for ever
@@ -116,6 +117,40 @@ class DeadLetterWriter:
         if not self._is_closed and now - self._warned_at.get(kind, -math.inf) >= QUIET_SECONDS:
             self._warned_at[kind] = now
             _log.warning(message, *arguments, exc_info=error if has_traceback else None)
+
+
+def _is_bad(policy: DeadLetters, failed: FailedRecord) -> bool:
+    """Return whether the record itself is at fault."""
+    error = failed.error
+    is_from_deserializer = getattr(error, "consumer_record", None) is failed.record
+    if is_from_deserializer:
+        return not any(map(_is_outside_failure, _causes(error)))
+    return _consists_of(error, policy.bad)
+
+
+def _consists_of(error: BaseException, types: ErrorTypes) -> bool:
+    """A handler's `TaskGroup` wraps its errors in a group. If one of them may pass, the record is retried."""
+    if isinstance(error, types):
+        return True
+    return isinstance(error, ExceptionGroup) and all(_consists_of(one, types) for one in error.exceptions)
+
+
+def _is_outside_failure(error: BaseException) -> bool:
+    """Return whether a deserializer has failed for lack of a service, file or module, and so would for any record."""
+    if isinstance(error, RegistryError):
+        return not error.is_not_found
+    if isinstance(error, OSError):  # gzip and bz2 also raise it for bad data, but without a number
+        return error.errno is not None or isinstance(error, ConnectionError | TimeoutError)
+    return isinstance(error, ImportError) or (isinstance(error, KafkaError) and error.retriable)
+
+
+def _causes(error: BaseException | None) -> Iterator[BaseException]:
+    """Yield an error and those that led to it. HTTP libraries wrap a refused connection in errors of their own."""
+    seen = set()
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
+        yield error
+        error = error.__cause__ or error.__context__
 
 
 def _retry(failed: FailedRecord) -> Retry:

@@ -6,15 +6,11 @@ use up the attempts of every record, and move a whole topic.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Annotated
 
 from ottla.client.arguments import subscribed_topics
-from ottla.client.consumer.failures import FailedRecord
-from ottla.client.registry.errors import RegistryError
 from ottla.client.validation import check_fields, wrong_type
-from ottla.errors import KafkaError
 
 ErrorTypes = type[Exception] | tuple[type[Exception], ...]
 
@@ -47,37 +43,3 @@ class DeadLetters:
     def __post_init__(self) -> None:
         check_fields(self)
         subscribed_topics([self.topic])  # refuses an illegal name now, and not at the first bad record
-
-
-def is_bad(policy: DeadLetters, failed: FailedRecord) -> bool:
-    """Return whether the record itself is at fault."""
-    error = failed.error
-    is_from_deserializer = getattr(error, "consumer_record", None) is failed.record
-    if is_from_deserializer:
-        return not any(map(_is_outside_failure, _causes(error)))
-    return _consists_of(error, policy.bad)
-
-
-def _consists_of(error: BaseException, types: ErrorTypes) -> bool:
-    """A handler's `TaskGroup` wraps its errors in a group. If one of them may pass, the record is retried."""
-    if isinstance(error, types):
-        return True
-    return isinstance(error, ExceptionGroup) and all(_consists_of(one, types) for one in error.exceptions)
-
-
-def _is_outside_failure(error: BaseException) -> bool:
-    """Return whether a deserializer has failed for lack of a service, file or module, and so would for any record."""
-    if isinstance(error, RegistryError):
-        return not error.is_not_found
-    if isinstance(error, OSError):  # gzip and bz2 also raise it for bad data, but without a number
-        return error.errno is not None or isinstance(error, ConnectionError | TimeoutError)
-    return isinstance(error, ImportError) or (isinstance(error, KafkaError) and error.retriable)
-
-
-def _causes(error: BaseException | None) -> Iterator[BaseException]:
-    """Yield an error and those that led to it. HTTP libraries wrap a refused connection in errors of their own."""
-    seen = set()
-    while error is not None and id(error) not in seen:
-        seen.add(id(error))
-        yield error
-        error = error.__cause__ or error.__context__
