@@ -5,18 +5,33 @@ from collections import defaultdict
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from ottla.client import Consumer, FetchSettings, GroupSettings, RebalanceListener, Retry, Skip, TopicPartition
+from ottla.client import (
+    Consumer,
+    DeadLetters,
+    FetchSettings,
+    GroupSettings,
+    RebalanceListener,
+    Retry,
+    Skip,
+    TopicPartition,
+)
 from ottla.errors import KafkaError
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel
 from ottla.protocol.messages.offset_commit import OffsetCommitRequest
 from tests.simulation.applications.front import DOOMED
 from tests.simulation.applications.members import PROTOCOLS, Gap, Member
 from tests.simulation.applications.process import Application, Bug
-from tests.simulation.applications.stage import MAX_POLL_SECONDS, SESSION_SECONDS
+from tests.simulation.applications.scripted import Script
+from tests.simulation.applications.stage import FICKLE, MAX_POLL_SECONDS, SESSION_SECONDS
 from tests.simulation.model import require
 
 DIVERGENCE = "those that replace them are skipped"
 RESET = "so records may be skipped or repeated"
+DEAD = "dead"
+
+
+class BadRecord(Bug):
+    """`DeadLetters` stores the record, while it retries any other `Bug`."""
 
 
 class Workshop:
@@ -38,6 +53,21 @@ class Workshop:
         """The tenures that have started records, in the order in which they began to."""
         self.handed_over = {}
         """For the log and offset of each record that was finished before a graceful handover, the time of that."""
+        self.dead_letters = set()
+        """The origin, key and value of each record that `DeadLetters` has skipped."""
+
+    async def check_dead_letters(self, stage):
+        async def read():
+            settings = FetchSettings(auto_offset_reset="earliest", fetch_max_bytes=16_000)
+            async with Consumer(script.address, settings=settings, cluster=script.cluster) as consumer:
+                await consumer.assign_topics(DEAD)
+                return [record async for record in consumer.records(until_end=True)]
+
+        if self.dead_letters:
+            script = Script(stage, "reader of dead letters")
+            letters = await script.run(read())
+            stored = {(dict(one.headers).get("ottla.dead.origin"), one.key, one.value) for one in letters}
+            require(self.dead_letters <= stored, "lost dead letter", self.dead_letters - stored)
 
 
 @dataclass(eq=False)
@@ -68,7 +98,7 @@ class Processor(Application, RebalanceListener):
         self.options = {
             "concurrency": choose((1, 3, 16)),
             "order": choose(("key", "key", "partition", "none")),
-            "on_error": choose((None, self.on_error, self.on_error)),
+            "on_error": choose((None, self.on_error, self.on_error, DeadLetters(DEAD, bad=BadRecord))),
             "max_pending_records": choose((2, 6, 1000)),
             "drain_timeout_ms": choose((0, 2000, 30_000)),
         }
@@ -103,7 +133,27 @@ class Processor(Application, RebalanceListener):
             isolation_level=IsolationLevel.READ_COMMITTED,
             auto_offset_reset="earliest",
         )
-        return Consumer(self.address, settings=fetching, group=settings, cluster=self.cluster, clock=self.loop)
+        consumer = Consumer(self.address, settings=fetching, group=settings, cluster=self.cluster, clock=self.loop)
+        open_writer = consumer._open_dead_letters
+        consumer._open_dead_letters = lambda policy: self._watch_decisions(open_writer(policy))
+        return consumer
+
+    def _watch_decisions(self, writer):
+        """A record that `DeadLetters` skips counts as finished. The audit then looks for it in the topic."""
+
+        async def decide(failed, decide=writer.decide):
+            handler, record = self._last_handler, failed.record
+            decision = await decide(failed)
+            self.trace("decides", decision, "for offset", record.offset)
+            if isinstance(decision, Skip):
+                self.checked(require, isinstance(failed.error, BadRecord), "good record is skipped", self, record)
+                origin = f"{record.topic}-{record.partition}@{record.offset}".encode()
+                self.group.dead_letters.add((origin, record.key, record.value))
+                self._finish(handler)
+            return decision
+
+        writer.decide = decide
+        return writer
 
     async def main(self):
         self.trace("uses", {**self.options, "on_error": bool(self.options["on_error"])})
@@ -160,7 +210,7 @@ class Processor(Application, RebalanceListener):
         task = asyncio.current_task()
         self._handlers[task] = self.checked(self._begin, record)
         try:
-            await self._work()
+            await self._work(record)
         except (Bug, SystemExit) as error:
             if self.options["on_error"] is None or isinstance(error, SystemExit):
                 self.failure = self.failure or error
@@ -177,7 +227,7 @@ class Processor(Application, RebalanceListener):
         finally:
             self._last_handler = self._handlers.pop(task)
 
-    async def _work(self):
+    async def _work(self, record):
         seconds = self.random.choice((0, 0, 0.001, 0.3, 1))
         if self.misbehaves(0.08):
             seconds = self.random.choice((3, SESSION_SECONDS + 4, MAX_POLL_SECONDS + 15))
@@ -185,10 +235,25 @@ class Processor(Application, RebalanceListener):
             await asyncio.sleep(seconds)
         if self.misbehaves(0.005):
             await self._close()
-        if self.misbehaves(0.03):
+        partition = TopicPartition(record.topic, record.partition)
+        self.checked(self._check_status, partition, record.offset)
+        if self.misbehaves(0.06):
             with suppress(KafkaError):
-                await self.consumer.commit()
+                await self.consumer.commit(self.random.choice((None, {partition: record.offset + 1})))
+        if isinstance(self.options["on_error"], DeadLetters) and self.misbehaves(0.1):
+            raise BadRecord
         self.maybe_fail(0.04)
+
+    def _check_status(self, partition, offset):
+        """The position stops before a running handler's record, and only a fault explains a failing request."""
+        tenure, *_ = self._handlers[asyncio.current_task()] or (None,)
+        if tenure is not self.tenures.get(partition) or partition not in self.consumer.assignment:
+            return
+        position = self.consumer.known_position(partition)
+        require(position is None or position <= offset, "position past unfinished work", self, partition, position)
+        problems = self.consumer.status().problems
+        is_explained = self.stage.was_disturbed(self.loop.now) or FICKLE in self.group.topics
+        require(is_explained or problems.keys().isdisjoint(("fetch", "commit")), "false alarm", self, problems)
 
     def on_error(self, failed):
         decision = self.random.choice((Retry(0), Retry(4000), Retry(4000), Skip(), None))
@@ -256,6 +321,10 @@ class Processor(Application, RebalanceListener):
 
     async def on_revoked(self, partitions):
         self.trace("must give up", *partitions)
+        if self.misbehaves(0.3):  # as a program does that was ported from Kafka's consumer
+            positions = {one: self.consumer.known_position(one) for one in partitions}
+            with suppress(KafkaError):
+                await self.consumer.commit({one: offset for one, offset in positions.items() if offset is not None})
         for partition in partitions:
             self.checked(self._check_handover, self.tenures.pop(partition))
 

@@ -8,7 +8,7 @@ from tests.simulation.applications import cluster, network
 from tests.simulation.applications.members import Group, Loner, Member
 from tests.simulation.applications.pipelines import Copier, Pipeline
 from tests.simulation.applications.process import Service
-from tests.simulation.applications.processors import Processor, Workshop
+from tests.simulation.applications.processors import DEAD, Processor, Workshop
 from tests.simulation.applications.producers import TransactionalWriter, Writer
 from tests.simulation.applications.stage import FICKLE, LATE, STEADY, Stage
 from tests.simulation.applications.topics import Operator
@@ -77,6 +77,8 @@ class Scenario:
             create = partial(Member, self.groups[-1])
             self._choose_versions(self.groups[-1])
         elif kind == "workshop":
+            await self.operator.create(DEAD, 1, {"retention.ms": -1})
+            del self.world.model.topics[DEAD]  # the model would take copies of records for invented ones
             self.groups.append(Workshop(stage, kind, random.choice(SUBSCRIPTIONS)))
             create = partial(Processor, self.groups[-1])
         elif kind == "loner":
@@ -180,5 +182,7 @@ class Scenario:
             if gap.log in logs:
                 gap.check(logs[gap.log])
         for group in self.groups:
+            if isinstance(group, Workshop):
+                await group.check_dead_letters(self.stage)
             if isinstance(group, Pipeline):
                 group.check_output([one for name in group.topics for one in self.world.model.partitions(name)])
