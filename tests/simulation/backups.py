@@ -197,7 +197,7 @@ async def backup(world, auditor):
     try:
         await attempt(Backup(world, random.choice((0.001, 0.1, 0.3))))
     except BackupError as error:
-        require("in Jafka's format, were deleted" in str(error), "backup failed", error)
+        require("records in Jafka's format were deleted" in str(error), "backup failed", error)
     await asyncio.gather(*(client.finish() for client in clients))
     await auditor.check_writes([one for one in world.model.partitions() if one.writes])
     await world.eventually(auditor.check_transactions_ended)

@@ -11,8 +11,8 @@ from ottla.engines.expected_logs import replay_batches
 from ottla.errors import KafkaError
 from ottla.model import METADATA_TOPIC, ZERO_TOPIC_ID
 from ottla.protocol.primitives import DecodeError
+from ottla.storage.fs.file_names import CUT_MARKER
 from ottla.storage.fs.files import FileSystem
-from ottla.storage.kraft.segments import CUT_MARKER
 from ottla.storage.logdir.checkpoint_files import read_topic_id
 from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.storage.logdir.metadata_progress import MetadataProgress, read_progress

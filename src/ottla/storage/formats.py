@@ -15,14 +15,10 @@ from ottla.model import (
     TopicPartition,
 )
 from ottla.storage.flush.flusher import Flushable
-from ottla.storage.fs.file_names import POSITIONS_NAME, file_offsets
+from ottla.storage.fs.file_names import JAFKA_SUFFIX, LOG_SUFFIX, POSITIONS_NAME, file_offsets
 from ottla.storage.fs.files import may_exist
 from ottla.storage.loader import LogLoader
 from ottla.storage.log.context import LogContext
-from ottla.storage.log.segment import LOG_SUFFIX
-from ottla.storage.logdir.directory import (
-    JAFKA_SUFFIX,
-)
 from ottla.storage.partitions.moves import LogMoves
 
 if TYPE_CHECKING:

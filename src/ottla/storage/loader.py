@@ -24,6 +24,7 @@ from ottla.model import (
 )
 from ottla.storage.flush.flusher import Flushable, Flusher
 from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.fs.file_names import PARTITION_METADATA
 from ottla.storage.fs.volumes import sync_crowded_volumes
 from ottla.storage.journal.journals import Journals
 from ottla.storage.log.context import LogContext
@@ -32,9 +33,6 @@ from ottla.storage.log.crash import LastRun, last_shutdown
 from ottla.storage.log.loading import LoadPoint
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.recovery import bytes_to_validate, load_in_steps, load_log
-from ottla.storage.logdir.checkpoint_files import (
-    PARTITION_METADATA,
-)
 from ottla.storage.logdir.directory import (
     LocalLogDirectory,
 )

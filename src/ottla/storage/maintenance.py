@@ -31,12 +31,11 @@ from ottla.model import TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.formats import LogFormats
 from ottla.storage.fs.delayed_delete import DeletionQueue, remove_all
-from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.file_names import LOG_SUFFIX, file_offsets
 from ottla.storage.loader import LogLoader
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.roll_limits import is_old_without_timestamps
-from ottla.storage.log.segment import LOG_SUFFIX
 from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
 from ottla.storage.logdir.checkpointer import Checkpointer
 from ottla.storage.logdir.directory import LocalLogDirectory

@@ -16,12 +16,12 @@ from ottla.clock import Timer, Timers
 from ottla.health import Problem, ProblemKind
 from ottla.records.batch import ATTRIBUTES_AT
 from ottla.storage.background_tasks import BackgroundTasks
-from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.file_names import LOG_SUFFIX, file_offsets
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import REMEDY
 from ottla.storage.log.scan import NO_FOLLOWING, Invalid, SegmentScanner
-from ottla.storage.log.segment import LOG_SUFFIX, format_offset
+from ottla.storage.log.segment import format_offset
 
 _log = logging.getLogger(__name__)
 

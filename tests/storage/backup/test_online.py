@@ -279,7 +279,22 @@ async def test_a_trim_in_jafkas_format_cannot_wait(world, client):
     partition = await fill(client, settings=JAFKA)
     _, task = await paused(world)
     await client.must(client.trim, partition, partition.end_offset)
-    await check_abandoned(world, task, "records of t-0, which is in Jafka's format, were deleted")
+    await check_abandoned(world, task, "in t-0, records in Jafka's format were deleted")
+
+
+@pytest.mark.parametrize("work", ["retention", "retention in Jafka's format", "compaction", "move"])
+@simulated({**BUSY, "log.dirs": "/data,/more"})
+async def test_work_that_does_not_ask_the_hold_fails_the_backup_instead_of_damaging_it(world, client, work):
+    settings = {"retention.ms": 10_000, **(JAFKA if "Jafka" in work else {})} if "retention" in work else {}
+    partition = await fill(client, settings={"cleanup.policy": "compact"} if work == "compaction" else settings)
+    _, task = await paused(world)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(world.machine.logs.hold, "defers", lambda _: False)
+        if work == "move":
+            await client.must(client.move, partition, "/more")
+        await client.check_writes([partition] * 4)
+        await asyncio.sleep(25)
+    await check_abandoned(world, task, "in t-0, segments")
 
 
 @simulated(BUSY)

@@ -12,9 +12,10 @@ from ottla.cluster.data.cache_directory import CacheDirectory
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
 from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.fs.file_names import CLEANED_SUFFIX
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.journal.layout import FILE_NAME as JOURNAL
-from ottla.storage.log.segment import CLEANED_SUFFIX, Segment
+from ottla.storage.log.segment import Segment
 from ottla.storage.log.txn_index import TransactionIndex
 from ottla.storage.logdir.directory import DirectoryError
 from ottla.storage.remote.compaction import adopt_cleaned

@@ -254,6 +254,7 @@ class BackupResponder:
         else:
             cut = survey.take_cut(self._home, self._clock.wall_ms())
             cut.directories[directory_key(self._home)].texts[RETENTION_FILE] = format_retention(self._config)
+            self._hold.note_cut()
             session.state = _State.COPYING
             self._answer(session, cut=cut)
         self._advance(session)

@@ -27,9 +27,9 @@ from ottla.storage.cleanup.compaction import CompactionPlan
 from ottla.storage.cleanup.eligibility import Eligible, LocalSummary, assess
 from ottla.storage.cleanup.log_compaction import CleanedGroup, LogCompaction
 from ottla.storage.fs.delayed_delete import DeletionQueue
+from ottla.storage.fs.file_names import SWAP_SUFFIX
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.segment import SWAP_SUFFIX
 from ottla.storage.log.swap import SwapCompletion, abort_swap, commit_swap
 from ottla.storage.logdir.checkpoint_files import CLEANER_OFFSETS
 from ottla.storage.logdir.directory import LocalLogDirectory

@@ -18,10 +18,11 @@ from ottla.records.legacy import LegacyBatch, split_any, valid_bytes
 from ottla.storage.cleanup.compaction_filter import CleanedTransactions, CompactionFilter, last_records
 from ottla.storage.cleanup.offset_map import OffsetMap
 from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.fs.file_names import CLEANED_SUFFIX, LOG_SUFFIX, OFFSET_INDEX_SUFFIX
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.index import MAX_RELATIVE_OFFSET
 from ottla.storage.log.producer_state import decode_snapshot
-from ottla.storage.log.segment import CLEANED_SUFFIX, LOG_OVERHEAD_BYTES, LOG_SUFFIX, OFFSET_INDEX_SUFFIX, Segment
+from ottla.storage.log.segment import LOG_OVERHEAD_BYTES, Segment
 from ottla.storage.log.txn_index import AbortedTxn, decode_aborted
 from ottla.system import share_gil
 

@@ -6,9 +6,10 @@ from typing import NamedTuple
 
 from ottla.storage.cleanup.compaction import Compaction, CompactionInput, CompactionPlan, InputSegment, WrittenSegment
 from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.fs.file_names import CLEANED_SUFFIX
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import encode_snapshot
-from ottla.storage.log.segment import CLEANED_SUFFIX, Segment
+from ottla.storage.log.segment import Segment
 from ottla.storage.worker import Worker
 
 

@@ -33,18 +33,12 @@ from ottla.model import NO_TIMESTAMP_MS, TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.flush.failure_marker import write_file_again
 from ottla.storage.fs.delayed_delete import DeletionQueue
-from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.file_names import DELETED_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, file_offsets
 from ottla.storage.fs.files import FileSystem, may_exist
 from ottla.storage.log.boundaries import snapshot_path
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.segment import (
-    DELETED_SUFFIX,
-    LOG_SUFFIX,
-    TIME_INDEX_SUFFIX,
-    Segment,
-    format_offset,
-)
+from ottla.storage.log.segment import Segment, format_offset
 from ottla.storage.logdir.directory import FUTURE_SUFFIX
 
 _log = logging.getLogger(__name__)

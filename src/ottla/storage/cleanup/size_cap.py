@@ -39,11 +39,10 @@ from ottla.storage.cleanup.retention import (
     find_expired,
     scan_all,
 )
-from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.file_names import JAFKA_SUFFIX, file_offsets
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import Segment, format_offset
-from ottla.storage.logdir.directory import JAFKA_SUFFIX
 
 SETTING: Final = "ottla.log.max.total.bytes"
 MIN_SEGMENTS: Final = 10

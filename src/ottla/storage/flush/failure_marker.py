@@ -20,11 +20,11 @@ from typing import Final
 from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.retries import Retries
+from ottla.storage.fs.file_names import FLUSH_FAILED_MARKER, LEADER_EPOCHS, PARTITION_METADATA
 from ottla.storage.fs.files import File, FileSystem, is_out_of_space
-from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA
 
-MARK: Final = "flush-failed"
-_DISPENSABLE_FILE: Final = "leader-epoch-checkpoint"
+MARK: Final = FLUSH_FAILED_MARKER
+_DISPENSABLE_FILE: Final = LEADER_EPOCHS
 _RETRY_SECONDS: Final = 10.0
 _COPY_BYTES: Final = 1 << 20
 

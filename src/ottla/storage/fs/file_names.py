@@ -43,7 +43,7 @@ FLUSH_FAILED_MARKER: Final = "flush-failed"
 CORRUPT_MARKER: Final = "corrupt"
 """Makes every startup validate the whole log. Otherwise a reboot would excuse the corruption."""
 CUT_MARKER: Final = "cut"
-"""Says that a repair has truncated the metadata log."""
+"""An empty file that a repair leaves in the metadata log's directory when it discards records. Kafka ignores it."""
 MOVED_MARKER: Final = "moved.tmp"
 PROBE_NAME: Final = "probe.tmp"
 

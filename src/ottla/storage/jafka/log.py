@@ -347,6 +347,7 @@ class JafkaLog(ABC):
         """Drop index data before `position`. Called before the oldest segment is deleted."""
 
     def _remove(self, segment: JafkaSegment) -> None:
+        self._context.hold.note_removal(self.partition, "segments in Jafka's format were deleted")
         segment.file.retire()
         self._context.filesystem.remove(segment.path)
 

@@ -40,13 +40,12 @@ from ottla.model import (
     TxnMarker,
 )
 from ottla.records.validation import ValidatedBatch
-from ottla.storage.fs.file_names import POSITIONS_NAME, file_offsets
+from ottla.storage.fs.file_names import LOG_SUFFIX, POSITIONS_NAME, file_offsets
 from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
 from ottla.storage.jafka.mirror import JafkaMirror
 from ottla.storage.jafka.topic_log import JafkaTopicLog
 from ottla.storage.loader import LogLoader
 from ottla.storage.log.context import LogContext
-from ottla.storage.log.segment import LOG_SUFFIX
 from ottla.storage.partitions.location import Ownership, PartitionLocation
 from ottla.storage.partitions.moves import LogMoves
 

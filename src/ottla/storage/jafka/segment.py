@@ -8,9 +8,8 @@ from typing import Final
 from ottla.records.jafka import SIZE_BYTES, entry_size
 from ottla.records.jafka_reading import Walked
 from ottla.storage.fs.file_cache import SegmentFile
-from ottla.storage.fs.file_names import OFFSET_DIGITS, file_offsets
+from ottla.storage.fs.file_names import JAFKA_SUFFIX, OFFSET_DIGITS, file_offsets
 from ottla.storage.fs.files import File, FileSystem
-from ottla.storage.logdir.directory import JAFKA_SUFFIX
 
 READ_BYTES: Final = 32 * 1024
 

@@ -368,7 +368,7 @@ class JafkaTopicLog(JafkaLog):
                 f"the high watermark is {self.readable.kafka_offset}"
             )
         if before_offset > self.log_start_offset:
-            self._context.hold.end(f"records of {self.partition}, which is in Jafka's format, were deleted")
+            self._context.hold.note_removal(self.partition, "records in Jafka's format were deleted")
             self._positions.begin_at(self._position_of(before_offset))
             self._context.notify_soon(self.partition)
             while len(self._segments) > 1 and self._segments[0].end <= self.start:

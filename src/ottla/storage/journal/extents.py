@@ -10,6 +10,7 @@ from typing import NamedTuple
 from ottla.errors import KafkaError
 from ottla.model import TopicId, TopicPartition
 from ottla.records.batch import HEADER_BYTES, RecordBatch
+from ottla.storage.fs.file_names import LOG_SUFFIX
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.journal.layout import (
     BLOCK_BYTES,
@@ -22,7 +23,7 @@ from ottla.storage.journal.layout import (
     encode_key,
 )
 from ottla.storage.log.scan import intact_prefix
-from ottla.storage.log.segment import CURRENT_MAGIC, LOG_SUFFIX, format_offset, walk_batches
+from ottla.storage.log.segment import CURRENT_MAGIC, format_offset, walk_batches
 from ottla.storage.partitions.future_log import segment_bases
 
 

@@ -10,12 +10,12 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.health import Problem, ProblemKind
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
+from ottla.storage.fs.file_names import PARTITION_METADATA
 from ottla.storage.journal.file import read_quorum_epoch, unapplied_names
 from ottla.storage.journal.layout import FILE_NAME
 from ottla.storage.journal.writer import Journal, JournaledLog
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA
 from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.storage.partitions.registry import PartitionRegistry
 

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from ottla.model import METADATA_PARTITION, TopicId, TopicPartition
 from ottla.storage.flush.failure_marker import mark_failed_flush, write_again
+from ottla.storage.fs.file_names import CUT_MARKER, DELETED_SUFFIX, LEADER_EPOCHS
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.fs.volumes import sync_crowded_volumes
 from ottla.storage.journal.extents import (
@@ -26,11 +27,8 @@ from ottla.storage.journal.extents import (
 )
 from ottla.storage.journal.file import NO_EPOCH, UNAPPLIED_SUFFIX, partition_paths, read_quorum_epoch, sync_deleted
 from ottla.storage.journal.layout import FILE_NAME, Frame, Header, UnreadableJournal, half_of, read_frames, read_header
-from ottla.storage.log.loading import LEADER_EPOCHS
-from ottla.storage.log.segment import DELETED_SUFFIX
 from ottla.storage.logdir.checkpoint_files import read_topic_id
 from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, DirectoryError, LocalLogDirectory
-from ottla.storage.logdir.metadata_progress import CUT_MARKER
 from ottla.storage.partitions.future_log import segment_bases
 from ottla.system import SyncNotStarted
 

@@ -22,6 +22,7 @@ from ottla.health import Problem, ProblemKind
 from ottla.model import TopicId
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.flush.flusher import IDLE, describe_sync
+from ottla.storage.fs.file_names import DELETED_SUFFIX, LOG_SUFFIX
 from ottla.storage.fs.files import may_exist
 from ottla.storage.journal.file import JournalFile, affordable_bytes, partition_paths, remove_journal, sync_deleted
 from ottla.storage.journal.gathering import MAX_WAIT_SECONDS, Gathering
@@ -29,7 +30,7 @@ from ottla.storage.journal.layout import FILE_NAME, FrameBuilder, encode_key, ha
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.journal_link import JournalLink
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.segment import DELETED_SUFFIX, LOG_SUFFIX, Segment, format_offset
+from ottla.storage.log.segment import Segment, format_offset
 from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.waits import OutsideWait
 

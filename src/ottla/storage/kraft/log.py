@@ -33,9 +33,10 @@ from ottla.records.batch import RecordBatch
 from ottla.records.builder import BatchBuilder
 from ottla.records.control import ControlType, kraft_control_batch
 from ottla.storage.flush.failure_marker import MARK
+from ottla.storage.fs.file_names import CUT_MARKER
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.kraft.recovery_point import MetadataRecoveryPoint, read_durable_offset
-from ottla.storage.kraft.segments import CUT_MARKER, Corruption, MetadataSegments
+from ottla.storage.kraft.segments import Corruption, MetadataSegments
 from ottla.storage.kraft.snapshots import (
     ControlBodies,
     MetadataSnapshots,

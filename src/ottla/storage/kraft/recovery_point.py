@@ -14,13 +14,12 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ottla.records.crc32c import crc32c
-from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.file_names import RECOVERY_POINT, SNAPSHOT_SUFFIX, file_offsets
 from ottla.storage.fs.files import FileSystem, is_out_of_descriptors
-from ottla.storage.log.segment import SNAPSHOT_SUFFIX
 from ottla.storage.logdir.quorum_state import FILE_NAME as QUORUM_STATE
 from ottla.storage.logdir.quorum_state import CorruptQuorumState, read_quorum_state
 
-FILE_NAME: Final = "recovery-point"
+FILE_NAME: Final = RECOVERY_POINT
 _ENTRY: Final = struct.Struct(">qi")
 _CRC: Final = struct.Struct(">I")
 _ENTRY_BYTES: Final = _ENTRY.size + _CRC.size

@@ -13,17 +13,15 @@ from typing import Final, NamedTuple
 
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.records.batch import HEADER_BYTES, RecordBatch, next_batch_size, size_from_front
-from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.file_names import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, file_offsets
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.kraft.snapshots import check_batches
 from ottla.storage.log.index import CorruptIndex, OffsetIndex
 from ottla.storage.log.scan import NO_FOLLOWING, Intact, SegmentScanner
-from ottla.storage.log.segment import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, format_offset, walk_batches
-from ottla.storage.logdir import metadata_progress
+from ottla.storage.log.segment import format_offset, walk_batches
 
 _READ_BYTES: Final = 1 << 20
 _MAX_INDEX_BYTES: Final = 2**31 - 1
-CUT_MARKER: Final = metadata_progress.CUT_MARKER
 
 
 class Corruption(NamedTuple):

@@ -16,10 +16,11 @@ from ottla.records.batch import RecordBatch, split_batches
 from ottla.records.builder import BatchBuilder
 from ottla.records.control import ControlType, kraft_control_batch
 from ottla.records.record import Record
+from ottla.storage.fs.file_names import METADATA_SNAPSHOT_SUFFIX, TEMPORARY_SUFFIX
 from ottla.storage.fs.files import FileSystem
 
-_SUFFIX: Final = ".checkpoint"
-_UNFINISHED_SUFFIX: Final = ".checkpoint.tmp"
+_SUFFIX: Final = METADATA_SNAPSHOT_SUFFIX
+_UNFINISHED_SUFFIX: Final = METADATA_SNAPSHOT_SUFFIX + TEMPORARY_SUFFIX
 _OFFSET_DIGITS: Final = 20
 _EPOCH_DIGITS: Final = 10
 _BATCH_BYTES: Final = 1 << 20

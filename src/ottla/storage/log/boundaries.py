@@ -12,9 +12,10 @@ from typing import Final
 
 from ottla.errors import KafkaStorageError
 from ottla.records.batch import HEADER_BYTES, RecordBatch
+from ottla.storage.fs.file_names import SNAPSHOT_SUFFIX
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.producer_state import CorruptSnapshot, ProducerStates, decode_snapshot
-from ottla.storage.log.segment import CURRENT_MAGIC, SNAPSHOT_SUFFIX, Segment, format_offset, walk_batches
+from ottla.storage.log.segment import CURRENT_MAGIC, Segment, format_offset, walk_batches
 
 _POSITION_BYTES: Final = 4
 

@@ -8,11 +8,9 @@ from itertools import count
 from typing import Final
 
 from ottla.errors import KafkaStorageError
+from ottla.storage.fs.file_names import CORRUPT_MARKER, REMOVED_SUFFIX
 from ottla.storage.fs.files import File, FileSystem
 
-CORRUPT_MARKER: Final = "corrupt"
-"""Makes every startup validate the whole log. Otherwise a reboot would excuse the corruption."""
-REMOVED_SUFFIX: Final = ".removed"
 REMEDY: Final = "stop the broker, then restore the partition from a backup or run `ottla storage repair`"
 _COPY_BYTES: Final = 1 << 20
 

@@ -11,7 +11,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from ottla.storage.flush.failure_marker import MARK
-from ottla.storage.log.corruption import CORRUPT_MARKER
+from ottla.storage.fs.file_names import CORRUPT_MARKER
 from ottla.storage.logdir.directory import LocalLogDirectory
 
 

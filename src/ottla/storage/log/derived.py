@@ -11,13 +11,13 @@ from typing import Final
 
 from ottla.errors import KafkaError
 from ottla.records.batch import HEADER_BYTES, RecordBatch
-from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.file_names import OFFSET_INDEX_SUFFIX, SNAPSHOT_SUFFIX, TIME_INDEX_SUFFIX, file_offsets
 from ottla.storage.log.boundaries import skip_deleted_batches
 from ottla.storage.log.loading import LoadingLog, write_if_space
 from ottla.storage.log.producer_state import CorruptSnapshot, ProducerStates, decode_snapshot, encode_snapshot
 from ottla.storage.log.replay import replay_batch
 from ottla.storage.log.scan import Defect
-from ottla.storage.log.segment import CURRENT_MAGIC, OFFSET_INDEX_SUFFIX, SNAPSHOT_SUFFIX, TIME_INDEX_SUFFIX, Segment
+from ottla.storage.log.segment import CURRENT_MAGIC, Segment
 from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
 
 _NEVER_MS: Final = 2**63 - 1

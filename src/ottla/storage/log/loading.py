@@ -12,7 +12,14 @@ from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.flush.failure_marker import rewrite_unflushed
 from ottla.storage.fs.file_cache import OpenFiles
-from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.file_names import (
+    LEADER_EPOCHS,
+    LOG_SUFFIX,
+    OFFSET_INDEX_SUFFIX,
+    TIME_INDEX_SUFFIX,
+    TXN_INDEX_SUFFIX,
+    file_offsets,
+)
 from ottla.storage.fs.files import is_out_of_space
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import CorruptLog, mark_corrupt, read_marked_offset
@@ -20,17 +27,9 @@ from ottla.storage.log.crash import LastRun
 from ottla.storage.log.index import CorruptIndex
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.producer_state import ProducerStates
-from ottla.storage.log.segment import (
-    LOG_SUFFIX,
-    OFFSET_INDEX_SUFFIX,
-    TIME_INDEX_SUFFIX,
-    TXN_INDEX_SUFFIX,
-    Segment,
-    format_offset,
-)
+from ottla.storage.log.segment import Segment, format_offset
 from ottla.storage.log.swap import finish_swaps
 
-LEADER_EPOCHS: Final = "leader-epoch-checkpoint"
 _SEGMENTS_PER_STEP: Final = 1000
 
 _log = logging.getLogger(__name__)

@@ -34,6 +34,7 @@ from ottla.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT
 from ottla.records.validation import ValidatedBatch
 from ottla.storage.flush.flusher import Flushable, FlushWork
 from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
+from ottla.storage.fs.file_names import LOG_SUFFIX, SNAPSHOT_SUFFIX
 from ottla.storage.fs.files import may_exist
 from ottla.storage.fs.rename_lock import RenameLock
 from ottla.storage.log.context import LogContext
@@ -47,7 +48,7 @@ from ottla.storage.log.producer_state import BatchMetadata, ProducedBatch, Produ
 from ottla.storage.log.reader import read_segments
 from ottla.storage.log.resume_points import ResumeWriter
 from ottla.storage.log.roll_limits import RollLimits
-from ottla.storage.log.segment import LOG_SUFFIX, SNAPSHOT_SUFFIX, Segment, format_offset
+from ottla.storage.log.segment import Segment, format_offset
 from ottla.storage.log.segment_list import SegmentList
 from ottla.storage.log.write_guard import WriteGuard
 
@@ -503,6 +504,7 @@ class PartitionLog:
         """Switch to a complete copy of the files in another directory. Leased files stay readable."""
         assert self.first_journaled_offset is None, "the journal of the old directory still has entries of this log"
         assert not self.is_compacting, "the cleaner is rewriting the old files"
+        self._context.hold.note_removal(self.partition, "segments were moved")
         for segment in self._segments.all:
             old = segment.file
             segment.set_directory(directory)
@@ -692,6 +694,7 @@ class PartitionLog:
 
     def replace_segments(self, old: Sequence[Segment], new: Sequence[Segment]) -> None:
         """Replace consecutive inactive segments with compacted ones, or with none."""
+        self._context.hold.note_removal(self.partition, "segments were deleted or replaced")
         journaled_offset = self.first_journaled_offset if new else None  # deleting a segment with entries is safe
         for segment in old:
             assert segment is not self.active, "the active segment cannot be replaced"

@@ -29,12 +29,12 @@ from ottla.errors import KafkaError, KafkaStorageError
 from ottla.model import METADATA_TOPIC, TopicPartition
 from ottla.storage.flush.failure_marker import mark_failed_flush, write_again, write_file_again
 from ottla.storage.fs.file_cache import OpenFiles
-from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.file_names import CORRUPT_MARKER, LOG_SUFFIX, PARTITION_METADATA, file_offsets
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log import derived, tail
 from ottla.storage.log.boundaries import ends_early, find_lost_marker
 from ottla.storage.log.context import LogContext
-from ottla.storage.log.corruption import CORRUPT_MARKER, CorruptLog, clear_marker
+from ottla.storage.log.corruption import CorruptLog, clear_marker
 from ottla.storage.log.leader_epochs import EpochEntry
 from ottla.storage.log.loading import LoadingLog, LoadPoint, find_files, write_if_space
 from ottla.storage.log.partition_log import PartitionLog
@@ -43,8 +43,7 @@ from ottla.storage.log.replay import replay_segment
 from ottla.storage.log.resume_points import FILE_NAME as RESUME_POINTS
 from ottla.storage.log.resume_points import ResumePoint, ResumeWriter, read_resume_point
 from ottla.storage.log.scan import NO_FOLLOWING
-from ottla.storage.log.segment import LOG_SUFFIX, Segment, format_offset
-from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA
+from ottla.storage.log.segment import Segment, format_offset
 
 
 class _Scope(NamedTuple):

@@ -8,12 +8,13 @@ from contextlib import suppress
 from ottla.errors import KafkaError
 from ottla.records.batch import RecordBatch
 from ottla.records.control import marker_of
+from ottla.storage.fs.file_names import LOG_SUFFIX
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.producer_append import apply_batch
 from ottla.storage.log.producer_state import BatchMetadata, ProducerStates
 from ottla.storage.log.resume_points import ResumePoint
 from ottla.storage.log.scan import NO_FOLLOWING, SegmentScanner
-from ottla.storage.log.segment import LOG_SUFFIX, Segment, walk_batches
+from ottla.storage.log.segment import Segment, walk_batches
 
 _log = logging.getLogger(__name__)
 

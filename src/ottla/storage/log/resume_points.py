@@ -18,11 +18,12 @@ from typing import Final, NamedTuple
 from ottla.errors import KafkaStorageError
 from ottla.records.batch import HEADER_BYTES
 from ottla.records.crc32c import crc32c
+from ottla.storage.fs.file_names import RESUME_POINTS
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.producer_state import ProducerStates, decode_retained, encode_retained, encode_snapshot
 from ottla.storage.log.segment import Segment, SegmentPrefix
 
-FILE_NAME: Final = "resume-points"
+FILE_NAME: Final = RESUME_POINTS
 INTERVAL_BYTES = 1024 * 1024  # not `Final`: the simulation lowers it
 _INTERVAL_BYTES_PER_PRODUCER = 16 * 1024  # not `Final`: the simulation lowers it
 """Every point repeats all producers. This keeps them to about 1% of the segment."""

@@ -12,9 +12,10 @@ from typing import Final, NamedTuple
 from ottla.errors import CorruptMessage, InvalidRecord, KafkaError
 from ottla.records.batch import HEADER_BYTES, KNOWN_ATTRIBUTE_BITS, LOG_OVERHEAD_BYTES, MIN_LENGTH, RecordBatch
 from ottla.records.legacy import LegacyBatch
+from ottla.storage.fs.file_names import LOG_SUFFIX
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.log.index import MAX_RELATIVE_OFFSET, is_relative_offset
-from ottla.storage.log.segment import CURRENT_MAGIC, LOG_SUFFIX, BatchSpan, format_offset, walk_batches
+from ottla.storage.log.segment import CURRENT_MAGIC, BatchSpan, format_offset, walk_batches
 
 NO_FOLLOWING: Final = 2**63 - 1
 """The base offset after the last segment."""

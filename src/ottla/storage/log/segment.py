@@ -20,22 +20,19 @@ from ottla.errors import KafkaStorageError
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.records.batch import BATCH_LENGTH_AT, LAST_OFFSET_DELTA_AT, MAGIC_AT, MAX_TIMESTAMP_AT
 from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
-from ottla.storage.fs.file_names import OFFSET_DIGITS
+from ottla.storage.fs.file_names import (
+    LOG_SUFFIX,
+    OFFSET_DIGITS,
+    OFFSET_INDEX_SUFFIX,
+    SNAPSHOT_SUFFIX,
+    TIME_INDEX_SUFFIX,
+    TXN_INDEX_SUFFIX,
+)
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.log.index import MAX_RELATIVE_OFFSET, CorruptIndex, OffsetIndex, TimeIndex, is_relative_offset
 from ottla.storage.log.index_cache import IndexCache
 from ottla.storage.log.producer_state import BatchMetadata
 from ottla.storage.log.txn_index import TransactionIndex
-
-LOG_SUFFIX: Final = ".log"
-OFFSET_INDEX_SUFFIX: Final = ".index"
-TIME_INDEX_SUFFIX: Final = ".timeindex"
-TXN_INDEX_SUFFIX: Final = ".txnindex"
-SNAPSHOT_SUFFIX: Final = ".snapshot"
-DELETED_SUFFIX: Final = ".deleted"
-
-SWAP_SUFFIX: Final = ".swap"
-CLEANED_SUFFIX: Final = ".cleaned"
 
 LOG_OVERHEAD_BYTES: Final = 12
 CURRENT_MAGIC: Final = 2

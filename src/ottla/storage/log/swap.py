@@ -19,10 +19,7 @@ from functools import partial
 from typing import Final
 
 from ottla.errors import KafkaStorageError
-from ottla.storage.fs.file_names import file_offsets, is_log_file
-from ottla.storage.fs.files import FileSystem
-from ottla.storage.log.scan import intact_prefix
-from ottla.storage.log.segment import (
+from ottla.storage.fs.file_names import (
     CLEANED_SUFFIX,
     DELETED_SUFFIX,
     LOG_SUFFIX,
@@ -31,13 +28,18 @@ from ottla.storage.log.segment import (
     SWAP_SUFFIX,
     TIME_INDEX_SUFFIX,
     TXN_INDEX_SUFFIX,
-    format_offset,
+    FileRole,
+    file_offsets,
+    is_log_file,
+    role_of,
 )
+from ottla.storage.fs.files import FileSystem
+from ottla.storage.log.scan import intact_prefix
+from ottla.storage.log.segment import format_offset
 
 _log = logging.getLogger(__name__)
 
 INDEX_SUFFIXES: Final = (OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX)
-_UNFINISHED_SUFFIXES: Final = (DELETED_SUFFIX, CLEANED_SUFFIX, ".tmp")
 
 
 def commit_swap(filesystem: FileSystem, directory: str, base_offset: int) -> None:
@@ -101,7 +103,7 @@ def finish_swaps(filesystem: FileSystem, directory: str) -> set[str]:
     names = set(filesystem.list(directory))
     swaps = file_offsets(names, LOG_SUFFIX + SWAP_SUFFIX)
     ends = [_end_of_swap(filesystem, directory, base_offset) for base_offset in swaps]  # before anything is removed
-    for name in [name for name in names if name.endswith(_UNFINISHED_SUFFIXES) and is_log_file(name)]:
+    for name in [name for name in names if role_of(name) in (FileRole.OBSOLETE, FileRole.TEMPORARY)]:
         filesystem.remove(f"{directory}/{name}")
         names.remove(name)
     for base_offset, end in zip(swaps, ends, strict=True):

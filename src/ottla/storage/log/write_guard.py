@@ -21,9 +21,9 @@ from ottla.errors import KafkaError, KafkaStorageError
 from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.flush.failure_marker import keep_marking
+from ottla.storage.fs.file_names import PROBE_NAME
 from ottla.storage.log.context import LogContext
 
-PROBE_NAME: Final = "probe.tmp"
 MAX_PROBE_BYTES: Final = 1024 * 1024
 
 

@@ -11,13 +11,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition, format_uuid, parse_uuid
+from ottla.storage.fs.file_names import PARTITION_METADATA
 from ottla.storage.fs.files import FileSystem
 
 RECOVERY_POINTS: Final = "recovery-point-offset-checkpoint"
 LOG_START_OFFSETS: Final = "log-start-offset-checkpoint"
 HIGH_WATERMARKS: Final = "replication-offset-checkpoint"
 CLEANER_OFFSETS: Final = "cleaner-offset-checkpoint"
-PARTITION_METADATA: Final = "partition.metadata"
 
 _VERSION: Final = "0"
 _PARTITION_METADATA_LINES: Final = 2

@@ -27,12 +27,11 @@ from typing import Final, NamedTuple
 from ottla.errors import InvalidTopicException
 from ottla.model import METADATA_TOPIC, TopicPartition, format_uuid, parse_uuid
 from ottla.storage.fs import locks
-from ottla.storage.fs.file_names import is_log_file
+from ottla.storage.fs.file_names import JAFKA_SUFFIX, PARTITION_METADATA, RECOVERY_POINT, is_log_file
 from ottla.storage.fs.files import FileSystem, Lock
 from ottla.storage.logdir.checkpoint_files import (
     CLEANER_OFFSETS,
     LOG_START_OFFSETS,
-    PARTITION_METADATA,
     RECOVERY_POINTS,
     read_offsets,
     write_offsets,
@@ -47,12 +46,11 @@ CLUSTER_CACHE_MARKER: Final = "ottla-cluster-cache"
 DELETE_SUFFIX: Final = "-delete"
 STRAY_SUFFIX: Final = "-stray"
 FUTURE_SUFFIX: Final = "-future"
-JAFKA_SUFFIX: Final = ".jafka"
 JAFKA_CLEAN_SHUTDOWN: Final = ".jafka_cleanshutdown"
 
 NO_BROKER_EPOCH: Final = -1
 _TRASH_PREFIX: Final = ".Trash-"
-_OWN_FILES: Final = (BOOT_ID, f"{METADATA_TOPIC}-0/recovery-point")
+_OWN_FILES: Final = (BOOT_ID, f"{METADATA_TOPIC}-0/{RECOVERY_POINT}")
 _META_VERSION: Final = 1
 _MAX_NAME_BYTES: Final = 255
 _MAX_LISTED: Final = 3

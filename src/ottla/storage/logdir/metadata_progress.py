@@ -16,8 +16,6 @@ from ottla.storage.logdir.checkpointer import Checkpoint
 from ottla.storage.logdir.directory import LocalLogDirectory
 
 FILE_NAME: Final = ".ottla-metadata-checkpoint"
-CUT_MARKER: Final = "cut"
-"""An empty file that a repair leaves in the metadata log's directory when it discards records. Kafka ignores it."""
 _END_OFFSET: Final = TopicPartition("end-offset", 0)
 _NEXT_PRODUCER_ID: Final = TopicPartition("next-producer-id", 0)
 

@@ -10,9 +10,10 @@ import json
 from typing import Final, NamedTuple
 
 from ottla.model import format_uuid
+from ottla.storage.fs.file_names import QUORUM_STATE
 from ottla.storage.fs.files import FileSystem
 
-FILE_NAME: Final = "quorum-state"
+FILE_NAME: Final = QUORUM_STATE
 NO_NODE: Final = -1
 
 

@@ -22,20 +22,21 @@ from ottla.errors import KafkaStorageError
 from ottla.model import TopicPartition
 from ottla.storage.flush.failure_marker import write_file_again
 from ottla.storage.fs.file_cache import SegmentFile
-from ottla.storage.fs.file_names import file_offsets, is_log_file
-from ottla.storage.fs.files import File, FileSystem, is_out_of_space
-from ottla.storage.log.loading import LEADER_EPOCHS
-from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.scan import intact_prefix
-from ottla.storage.log.segment import (
+from ottla.storage.fs.file_names import (
+    LEADER_EPOCHS,
     LOG_SUFFIX,
+    MOVED_MARKER,
     OFFSET_INDEX_SUFFIX,
     SNAPSHOT_SUFFIX,
     TIME_INDEX_SUFFIX,
     TXN_INDEX_SUFFIX,
-    Segment,
-    format_offset,
+    file_offsets,
+    is_log_file,
 )
+from ottla.storage.fs.files import File, FileSystem, is_out_of_space
+from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.log.scan import intact_prefix
+from ottla.storage.log.segment import Segment, format_offset
 from ottla.storage.logdir.checkpoint_files import (
     read_topic_id,
 )
@@ -47,7 +48,7 @@ CHUNK_BYTES: Final = 4 * 1024 * 1024
 """The maximum size of one copy step."""
 REMAINDER_BYTES: Final = 256 * 1024
 """The maximum remainder that is copied on the event loop during the switch."""
-COMPLETE_MARKER: Final = "moved.tmp"
+COMPLETE_MARKER: Final = MOVED_MARKER
 """Marks a complete, durable future log. Recovery deletes it because of its suffix."""
 SIDE_SUFFIXES: Final = (OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, SNAPSHOT_SUFFIX)
 ACTIVE_SIDE_SUFFIXES: Final = (TXN_INDEX_SUFFIX, SNAPSHOT_SUFFIX)

@@ -28,12 +28,12 @@ from ottla.retries import RETRY_SECONDS
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.flush.flusher import FlushWork
 from ottla.storage.fs.delayed_delete import DeletionQueue
+from ottla.storage.fs.file_names import LEADER_EPOCHS, PARTITION_METADATA
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.fs.rename_lock import RenameLock
 from ottla.storage.log.context import LogContext
-from ottla.storage.log.loading import LEADER_EPOCHS
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA, format_partition_metadata
+from ottla.storage.logdir.checkpoint_files import format_partition_metadata
 from ottla.storage.logdir.directory import DELETE_SUFFIX, FUTURE_SUFFIX, LocalLogDirectory
 from ottla.storage.partitions.future_log import (
     CHUNK_BYTES,

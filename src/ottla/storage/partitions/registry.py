@@ -18,9 +18,9 @@ from ottla.errors import InvalidReplicaAssignment, KafkaStorageError, LogDirNotF
 from ottla.health import Health, Problem, ProblemKind
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.random_ids import random_uuid
-from ottla.storage.fs.file_names import is_log_file
+from ottla.storage.fs.file_names import PARTITION_METADATA, is_log_file
 from ottla.storage.fs.files import FileSystem
-from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA, format_partition_metadata, read_topic_id
+from ottla.storage.logdir.checkpoint_files import format_partition_metadata, read_topic_id
 from ottla.storage.logdir.directory import (
     DELETE_SUFFIX,
     STRAY_SUFFIX,

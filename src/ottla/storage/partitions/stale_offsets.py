@@ -11,11 +11,9 @@ Checkpoints have no topic ids, but three facts narrow it down:
 from __future__ import annotations
 
 from ottla.model import ZERO_TOPIC_ID, TopicPartition
-from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.file_names import LOG_SUFFIX, PARTITION_METADATA, file_offsets
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.scan import intact_prefix
-from ottla.storage.log.segment import LOG_SUFFIX
-from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA
 from ottla.storage.logdir.directory import DELETE_SUFFIX, STRAY_SUFFIX, LocalLogDirectory
 
 

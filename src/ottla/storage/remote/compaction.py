@@ -7,9 +7,10 @@ from collections.abc import Sequence
 
 from ottla.storage.cleanup.eligibility import Eligible
 from ottla.storage.cleanup.log_compaction import LogCompaction
+from ottla.storage.fs.file_names import CLEANED_SUFFIX
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.segment import CLEANED_SUFFIX, Segment
+from ottla.storage.log.segment import Segment
 from ottla.storage.remote.sealed import SealedSegment, open_downloaded
 from ottla.storage.worker import Worker
 

@@ -9,13 +9,13 @@ from typing import NamedTuple
 from ottla.engine import StateRecord
 from ottla.model import METADATA_PARTITION, TopicId, TopicPartition
 from ottla.records.control import ControlType
+from ottla.storage.fs.file_names import PARTITION_METADATA
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.kraft.snapshots import ControlBodies, MetadataSnapshots, SnapshotId
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.logdir.checkpoint_files import (
     HIGH_WATERMARKS,
     LOG_START_OFFSETS,
-    PARTITION_METADATA,
     RECOVERY_POINTS,
     format_partition_metadata,
 )

@@ -10,10 +10,10 @@ from ottla.config.log_config import LogConfig
 from ottla.engine import Offload
 from ottla.model import TopicPartition
 from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.fs.file_names import LEADER_EPOCHS
 from ottla.storage.fs.files import FileSystem, LocalFile, LocalFileSystem
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.leader_epochs import LeaderEpochs
-from ottla.storage.log.loading import LEADER_EPOCHS
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import ProducerStates
 from ottla.storage.log.replay import recover_segment

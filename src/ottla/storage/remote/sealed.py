@@ -8,16 +8,10 @@ from typing import NamedTuple
 
 from ottla.config.log_config import LogConfig
 from ottla.model import NO_TIMESTAMP_MS
+from ottla.storage.fs.file_names import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.context import LogContext
-from ottla.storage.log.segment import (
-    LOG_SUFFIX,
-    OFFSET_INDEX_SUFFIX,
-    TIME_INDEX_SUFFIX,
-    TXN_INDEX_SUFFIX,
-    Segment,
-    format_offset,
-)
+from ottla.storage.log.segment import Segment, format_offset
 
 
 class SealedSegment(NamedTuple):

@@ -10,9 +10,9 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from ottla.model import TopicId, TopicPartition
-from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.file_names import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, file_offsets
 from ottla.storage.fs.files import FileSystem
-from ottla.storage.log.segment import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, format_offset
+from ottla.storage.log.segment import format_offset
 from ottla.storage.logdir.checkpoint_files import RECOVERY_POINTS, CorruptCheckpoint
 from ottla.storage.logdir.directory import META_PROPERTIES, LocalLogDirectory
 from ottla.storage.partitions.location import read_recovery_points

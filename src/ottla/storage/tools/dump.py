@@ -15,25 +15,24 @@ from ottla.records.batch import RecordBatch
 from ottla.records.control import ControlType, control_type_of, marker_of
 from ottla.records.legacy import LegacyBatch
 from ottla.records.record import Record
-from ottla.storage.fs.files import File, FileSystem
-from ottla.storage.log.index import CorruptIndex, OffsetIndex, TimeIndex
-from ottla.storage.log.producer_state import CorruptSnapshot, ProducerState, decode_snapshot
-from ottla.storage.log.segment import (
-    CURRENT_MAGIC,
+from ottla.storage.fs.file_names import (
     LOG_SUFFIX,
+    METADATA_SNAPSHOT_SUFFIX,
     OFFSET_INDEX_SUFFIX,
     SNAPSHOT_SUFFIX,
     TIME_INDEX_SUFFIX,
     TXN_INDEX_SUFFIX,
-    walk_batches,
 )
+from ottla.storage.fs.files import File, FileSystem
+from ottla.storage.log.index import CorruptIndex, OffsetIndex, TimeIndex
+from ottla.storage.log.producer_state import CorruptSnapshot, ProducerState, decode_snapshot
+from ottla.storage.log.segment import CURRENT_MAGIC, walk_batches
 from ottla.storage.log.txn_index import TransactionIndex
 
 Row = dict[str, Any]
 RecordReader = Callable[[Record], Row]
 """Decodes a record into a row, or reports why it cannot."""
 
-METADATA_SNAPSHOT_SUFFIX: Final = ".checkpoint"
 _ANY_SIZE: Final = 2**31 - 1
 
 

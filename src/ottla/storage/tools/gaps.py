@@ -13,12 +13,12 @@ from typing import Final, NamedTuple
 
 from ottla.model import NO_LEADER_EPOCH
 from ottla.records.batch import BATCH_LENGTH_AT, CRC_AT, HEADER_BYTES, LOG_OVERHEAD_BYTES, RecordBatch
-from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.file_names import LOG_SUFFIX, TXN_INDEX_SUFFIX, file_offsets
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.log.boundaries import ended_before
 from ottla.storage.log.index import CorruptIndex
 from ottla.storage.log.scan import NO_FOLLOWING, Defect, Intact, Invalid, SegmentScanner
-from ottla.storage.log.segment import LOG_SUFFIX, TXN_INDEX_SUFFIX, format_offset
+from ottla.storage.log.segment import format_offset
 from ottla.storage.log.txn_index import AbortedTxn, TransactionIndex
 
 MARKER_BYTES: Final = 78

@@ -5,11 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from ottla.model import METADATA_PARTITION, TopicPartition, format_uuid
-from ottla.storage.fs.file_names import is_log_file
+from ottla.storage.fs.file_names import JAFKA_SUFFIX, LOG_SUFFIX, PARTITION_METADATA, is_log_file
 from ottla.storage.fs.files import FileSystem
-from ottla.storage.log.segment import LOG_SUFFIX
 from ottla.storage.logdir.checkpoint_files import (
-    PARTITION_METADATA,
     RECOVERY_POINTS,
     CorruptCheckpoint,
     parse_partition_metadata,
@@ -17,7 +15,6 @@ from ottla.storage.logdir.checkpoint_files import (
 )
 from ottla.storage.logdir.directory import (
     CLEAN_SHUTDOWN,
-    JAFKA_SUFFIX,
     META_PROPERTIES,
     DirectoryError,
     LocalLogDirectory,

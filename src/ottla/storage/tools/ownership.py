@@ -8,8 +8,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from ottla.storage.fs.file_names import is_log_file
-from ottla.storage.log.corruption import REMOVED_SUFFIX
+from ottla.storage.fs.file_names import REMOVED_SUFFIX, is_log_file
 from ottla.storage.logdir.directory import LOCK_FILE
 from ottla.system import IS_WINDOWS
 

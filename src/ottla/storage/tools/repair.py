@@ -14,7 +14,7 @@ from ottla.config.log_config import LogConfig
 from ottla.engine import Sync
 from ottla.model import METADATA_TOPIC, TopicPartition
 from ottla.storage.fs.file_cache import OpenFiles
-from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.file_names import JAFKA_SUFFIX, LOG_SUFFIX, SNAPSHOT_SUFFIX, file_offsets
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.jafka.log import JafkaLogSettings
 from ottla.storage.jafka.topic_log import JafkaTopicLog
@@ -26,11 +26,8 @@ from ottla.storage.log.loading import LoadPoint
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.recovery import load_log
 from ottla.storage.log.resume_points import FILE_NAME as RESUME_POINTS
-from ottla.storage.log.segment import LOG_SUFFIX, SNAPSHOT_SUFFIX, format_offset
+from ottla.storage.log.segment import format_offset
 from ottla.storage.log.swap import finish_swaps
-from ottla.storage.logdir.directory import (
-    JAFKA_SUFFIX,
-)
 from ottla.storage.partitions.future_log import COMPLETE_MARKER
 from ottla.storage.tools.finding import Finding
 from ottla.storage.tools.gaps import find_gaps

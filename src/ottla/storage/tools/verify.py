@@ -13,23 +13,24 @@ from typing import Final, NamedTuple
 from ottla.model import METADATA_TOPIC
 from ottla.records.batch import RecordBatch
 from ottla.records.control import ControlType, marker_of
-from ottla.storage.fs.file_names import file_offsets, is_log_file
-from ottla.storage.fs.files import FileSystem
-from ottla.storage.jafka.index import indexed_end
-from ottla.storage.jafka.scan import invalid_ranges
-from ottla.storage.jafka.segment import find_starts, segment_path
-from ottla.storage.log.index import CorruptIndex, OffsetIndex, TimeIndex
-from ottla.storage.log.loading import LEADER_EPOCHS
-from ottla.storage.log.producer_state import CorruptSnapshot, decode_snapshot
-from ottla.storage.log.scan import NO_FOLLOWING, Invalid, SegmentScanner
-from ottla.storage.log.segment import (
+from ottla.storage.fs.file_names import (
+    LEADER_EPOCHS,
     LOG_SUFFIX,
     OFFSET_INDEX_SUFFIX,
     SNAPSHOT_SUFFIX,
     TIME_INDEX_SUFFIX,
     TXN_INDEX_SUFFIX,
-    format_offset,
+    file_offsets,
+    is_log_file,
 )
+from ottla.storage.fs.files import FileSystem
+from ottla.storage.jafka.index import indexed_end
+from ottla.storage.jafka.scan import invalid_ranges
+from ottla.storage.jafka.segment import find_starts, segment_path
+from ottla.storage.log.index import CorruptIndex, OffsetIndex, TimeIndex
+from ottla.storage.log.producer_state import CorruptSnapshot, decode_snapshot
+from ottla.storage.log.scan import NO_FOLLOWING, Invalid, SegmentScanner
+from ottla.storage.log.segment import format_offset
 from ottla.storage.log.txn_index import TransactionIndex
 from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint, parse_leader_epochs
 from ottla.storage.tools.finding import Finding
