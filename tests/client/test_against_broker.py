@@ -116,7 +116,7 @@ def test_a_full_buffer_makes_senders_wait_and_nothing_is_lost() -> None:
 
 
 def test_a_full_buffer_raises_after_max_block_ms(monkeypatch) -> None:
-    monkeypatch.setattr("ottla.client.producer.sender.Sender.wake", lambda _: None)
+    monkeypatch.setattr("ottla.client.producer.readiness.Readiness.has_producer_id", lambda _: False)
 
     async def work(address: str) -> None:
         settings = ProducerSettings(buffer_memory=1000, batch_size=1000, max_block_ms=20, linger_ms=60_000)

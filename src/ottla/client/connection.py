@@ -60,6 +60,9 @@ _KEEPALIVE_SECONDS: Final = 60
 
 M = TypeVar("M", bound=Message)
 
+Receiver = Callable[[Message | Exception], None]
+"""Takes the response to a request, or the reason why none will come. It is called once, and must not raise."""
+
 
 @dataclass(frozen=True, slots=True)
 class ConnectionSettings:
@@ -107,10 +110,11 @@ class ExpectedBroker(NamedTuple):
     """Whether the cluster has `Connection.checks_identity`, which needs no further request and precedes the login."""
 
 
-class _Waiting(NamedTuple):
+@dataclass(slots=True)
+class _Waiting:
     """A request that awaits its response."""
 
-    future: asyncio.Future[Message]
+    receive: Receiver
     api_key: ApiKey
     timeout_seconds: float
     counts_from: float
@@ -150,8 +154,8 @@ class Connection(asyncio.BufferedProtocol):
         self._unmute_timer: asyncio.TimerHandle | None = None
         self._reauthenticate_at = math.inf
         self._reauthentication: asyncio.Task[None] | None = None
-        self._postponed: deque[tuple[Callable[[], None], asyncio.Future[Any]]] = deque()
-        """Requests that wait for re-authentication: how to send each, and the caller's future."""
+        self._postponed: deque[tuple[Callable[[], None], Receiver]] = deque()
+        """Requests that wait for re-authentication: how to send each, and who is told if that fails."""
         self._last_response_key: int | None = None
         self._used_at = self._loop.time()
         self._queued_bytes = 0
@@ -167,12 +171,15 @@ class Connection(asyncio.BufferedProtocol):
 
         A timer would not do: after the event loop was blocked or the process frozen, a request could precede it.
         """
+        if not self.is_open:
+            return False
         limit_ms = self._settings.connections_max_idle_ms
-        if limit_ms and not (self._waiting or self._postponed or self._draining) and self.is_open:
+        if limit_ms and not (self._waiting or self._postponed or self._draining):
             idle_ms = (self._loop.time() - self._used_at) * 1000
-            if idle_ms >= max(limit_ms, _MIN_IDLE_MS):
+            if idle_ms >= limit_ms and idle_ms >= _MIN_IDLE_MS:
                 self._abort("the connection was idle for longer than connections.max.idle.ms")
-        return self.is_open
+                return False
+        return True
 
     def heard_until(self) -> float:
         """Return the loop time of the last byte from the broker, or the end of throttling if that is later."""
@@ -207,30 +214,36 @@ class Connection(asyncio.BufferedProtocol):
     ) -> asyncio.Future[Message]:
         """Send a request. The future gives the response, or raises `ConnectionLost`."""
         future: asyncio.Future[Message] = self._loop.create_future()
-        if not self.is_open:
-            future.set_exception(self._lost_because())
-        elif self._needs_reauthentication() and api_key not in _SASL_APIS:
-            self._postpone(partial(self._send, api_key, request, api_version, timeout_ms, future), future)
-        else:
-            self._send(api_key, request, api_version, timeout_ms, future)
+        try:
+            self.submit(api_key, request, api_version, partial(_resolve, future), timeout_ms)
+        except ConnectionLost as lost:
+            future.set_exception(lost)
         return future
 
-    def _send(
-        self,
-        api_key: ApiKey,
-        request: Message,
-        api_version: int,
-        timeout_ms: int | None,
-        future: asyncio.Future[Message],
+    def submit(
+        self, api_key: ApiKey, request: Message, api_version: int, receive: Receiver, timeout_ms: int | None = None
     ) -> None:
-        assert self._transport is not None
+        """Send a request, and call `receive` as soon as its response is read. Raises `ConnectionLost` if not open.
+
+        A future passes its result on only in the next turn of the event loop, which Produce and Fetch cannot afford.
+        """
+        if not self.is_open:
+            raise self._lost_because()
+        if self._needs_reauthentication() and api_key not in _SASL_APIS:
+            self._postpone(partial(self._send, api_key, request, api_version, timeout_ms, receive), receive)
+        else:
+            self._send(api_key, request, api_version, timeout_ms, receive)
+
+    def _send(
+        self, api_key: ApiKey, request: Message, api_version: int, timeout_ms: int | None, receive: Receiver
+    ) -> None:
         seconds = (self._settings.request_timeout_ms if timeout_ms is None else timeout_ms) / 1000
         correlation_id, buffers = self._machine.send(api_key, api_version, request)
-        trace_request(self.address, api_key, api_version, correlation_id, buffers, future)
+        receive = trace_request(self.address, api_key, api_version, correlation_id, buffers, receive)
         counts_from = self._loop.time()
         if self._reauthentication is not None:  # the handshake may be queued behind a long poll or a JoinGroup
             counts_from = max([counts_from, *map(self._deadline_of, self._waiting)])
-        self._waiting.append(_Waiting(future, api_key, seconds, counts_from))
+        self._waiting.append(_Waiting(receive, api_key, seconds, counts_from))
         if counts_from + seconds < self._timeout_check_at:
             self._check_timeouts_at(counts_from + seconds)
         self._write(buffers)
@@ -244,7 +257,7 @@ class Connection(asyncio.BufferedProtocol):
             raise self._lost_because()
         sent: asyncio.Future[None] = self._loop.create_future()
         if self._needs_reauthentication():
-            self._postpone(partial(self._send_one_way, api_key, request, api_version, sent), sent)
+            self._postpone(partial(self._send_one_way, api_key, request, api_version, sent), partial(_resolve, sent))
         else:
             self._send_one_way(api_key, request, api_version, sent)
         return sent
@@ -252,7 +265,7 @@ class Connection(asyncio.BufferedProtocol):
     def _send_one_way(self, api_key: ApiKey, request: Message, api_version: int, sent: asyncio.Future[None]) -> None:
         assert self._transport is not None
         correlation_id, buffers = self._machine.send(api_key, api_version, request, expects_response=False)
-        trace_request(self.address, api_key, api_version, correlation_id, buffers)
+        trace_request(self.address, api_key, api_version, correlation_id, buffers, partial(_resolve, sent))
         self._write(buffers)
         if not self._draining:
             self._loop.call_soon(self._poll_drain)
@@ -323,6 +336,8 @@ class Connection(asyncio.BufferedProtocol):
             self._reason = "the broker closed the connection" if exc is None else _reason(exc)
             if not isinstance(exc, SSLError):
                 self._reason += self._security_hint()
+        if self.on_lost is not None:  # first, so that the receivers find the pool without this connection
+            self.on_lost(self)
         if self._reauthentication is not None:
             self._reauthentication.cancel()
         self._drop_held()
@@ -332,23 +347,18 @@ class Connection(asyncio.BufferedProtocol):
         if self._timeout_timer is not None:
             self._timeout_timer.cancel()
         for request in waiting:
-            if not request.future.done():
-                request.future.set_exception(self._lost_because())
+            request.receive(self._lost_because())
         self._send_postponed()  # which fails them
         if not self._lost.done():
             self._lost.set_result(None)
-        if self.on_lost is not None:
-            self.on_lost(self)
 
     def _settle(self, response: ReceivedResponse) -> None:
         self._last_response_key = response.api_key
         self.responded_at = self._used_at = self._heard_at
-        future = self._waiting.popleft().future
-        if not future.done():  # a caller may have stopped waiting
-            future.set_result(response.message)
         throttle_time_ms = getattr(response.message, "throttle_time_ms", 0)
         if throttle_time_ms > 0 and self.versions.get(ApiKey.API_VERSIONS, (0, 0))[1] >= MUTING_FROM:
             self._mute(throttle_time_ms / 1000)
+        self._waiting.popleft().receive(response.message)  # last, because it may send the next request
 
     def _security_hint(self) -> str:
         """Return the likely cause of a disconnect, as a suffix for the error message, or an empty string.
@@ -372,10 +382,12 @@ class Connection(asyncio.BufferedProtocol):
         self._reauthenticate_at = self._loop.time() + seconds * _REAUTHENTICATE_AT
 
     def _needs_reauthentication(self) -> bool:
-        return self._reauthentication is not None or self._loop.time() >= self._reauthenticate_at
+        if self._reauthentication is not None:
+            return True
+        return self.session_lifetime_ms > 0 and self._loop.time() >= self._reauthenticate_at
 
-    def _postpone(self, send: Callable[[], None], result: asyncio.Future[Any]) -> None:
-        self._postponed.append((send, result))
+    def _postpone(self, send: Callable[[], None], receive: Receiver) -> None:
+        self._postponed.append((send, receive))
         if self._reauthentication is None:
             self._reauthentication = self._loop.create_task(self._reauthenticate())
 
@@ -392,14 +404,13 @@ class Connection(asyncio.BufferedProtocol):
 
     def _send_postponed(self) -> None:
         while self._postponed:
-            send, result = self._postponed.popleft()
+            send, receive = self._postponed.popleft()
             try:
                 if not self.is_open:
                     raise self._lost_because()
                 send()
             except Exception as error:
-                if not result.done():
-                    result.set_exception(error)
+                receive(error)
 
     # ---- throttling
 
@@ -509,6 +520,15 @@ class Connection(asyncio.BufferedProtocol):
         response = await self.send(ApiKey.API_VERSIONS, request, version, self._settings.connect_timeout_ms)
         assert isinstance(response, ApiVersionsResponse)
         return response
+
+
+def _resolve(future: asyncio.Future[Any], result: Message | Exception) -> None:
+    if future.done():  # the caller has stopped waiting
+        return
+    if isinstance(result, Exception):
+        future.set_exception(result)
+    else:
+        future.set_result(result)
 
 
 async def open_connection(

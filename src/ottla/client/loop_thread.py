@@ -23,15 +23,13 @@ from typing import Any, Final, Generic, TypeVar, cast
 from ottla.client.logs import client_logger, holds_logging_lock, relay_logs, without_logging_lock
 from ottla.client.threads import THREAD_PER_CALL, start_thread
 from ottla.clock import real_monotonic
-from ottla.system import new_selector
+from ottla.system import mark_process, new_selector
 
 T = TypeVar("T")
 
 RECHECK_SECONDS: Final = 0.5
 """Limits the delay of a signal that does not interrupt the wait, such as one delivered to another thread."""
 SELECT_SECONDS: Final = 0.001
-_getpid: Final = os.getpid
-"""Bound early: a test that mocks it would look like a fork, in which closing a client does nothing."""
 
 _log = client_logger(__name__)
 
@@ -85,8 +83,14 @@ class _GreenSelector:
 class _Loop(asyncio.SelectorEventLoop):
     """Keeps running while the application's tests freeze time or mock threads."""
 
-    def time(self) -> float:
-        return real_monotonic()
+    time = staticmethod(real_monotonic)
+
+    def _read_from_self(self) -> None:
+        """Take the wake-ups of other threads with one system call. asyncio reads on until a call fails."""
+        try:  # noqa: SIM105  (`suppress` costs three calls)
+            self._ssock.recv(4096)  # type: ignore[attr-defined]
+        except (BlockingIOError, InterruptedError):
+            pass
 
     def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
         return super().run_in_executor(executor or THREAD_PER_CALL, func, *args)
@@ -99,7 +103,7 @@ class LoopThread:
         is_green = not inspect.isbuiltin(_thread.start_new_thread)  # patched by gevent or eventlet
         self._loop = _Loop(cast("selectors.BaseSelector", _GreenSelector() if is_green else _ThreadSelector()))
         self._is_green = is_green
-        self._pid = _getpid()
+        self._process = mark_process()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._thread_id = start_thread(self._serve)
 
@@ -115,7 +119,7 @@ class LoopThread:
     @property
     def is_alive(self) -> bool:
         """False in a forked child and during interpreter shutdown."""
-        return not sys.is_finalizing() and self._pid == _getpid()
+        return not sys.is_finalizing() and bool(self._process[0])
 
     @property
     def is_current(self) -> bool:
@@ -126,9 +130,9 @@ class LoopThread:
         """Raise `RuntimeError` if waiting for the loop would hang."""
         if sys.is_finalizing():
             raise RuntimeError("the interpreter is shutting down, so this client's thread has stopped")
-        if not self.is_alive:
+        if not self._process[0]:
             raise RuntimeError("this client's thread does not run in this process; create a new client after a fork")
-        if self.is_current:
+        if threading.get_ident() == self._thread_id:
             raise RuntimeError(
                 "a blocking call on the client's own event loop would deadlock; in a rebalance listener use a plain "
                 "`def` method instead of `async def`, and in `call` use the asyncio client"
@@ -154,18 +158,17 @@ class LoopThread:
         if self.is_alive:
             self._loop.call_soon_threadsafe(lambda: self._keep(work()))
 
-    def _keep(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def _keep(self, work: Coroutine[Any, Any, object]) -> None:
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        return task
 
     def run(self, work: Coroutine[Any, Any, T], callbacks: CallbackQueue | None = None) -> T:
         """Run a coroutine and return its result, serving `callbacks` meanwhile. Ctrl-C cancels it."""
         self._check_usable_for(work)
-        call = _Call(work, callbacks)
+        call = _Call(work, callbacks, self._tasks)
         try:
-            self._loop.call_soon_threadsafe(call.start, self._keep)
+            self._loop.call_soon_threadsafe(call.start, self._loop)
             if holds_logging_lock():
                 without_logging_lock(call.wait)
             else:
@@ -179,11 +182,18 @@ class LoopThread:
 class _Call(Generic[T]):
     """A coroutine that runs on the loop while an application thread waits for it."""
 
-    def __init__(self, work: Coroutine[Any, Any, T], callbacks: CallbackQueue | None) -> None:
+    def __init__(
+        self, work: Coroutine[Any, Any, T], callbacks: CallbackQueue | None, tasks: set[asyncio.Task[Any]]
+    ) -> None:
+        """`tasks` keeps the call's task alive, since the loop refers to it only weakly."""
         self._work = work
+        self._tasks = tasks
         self._callbacks = callbacks
-        self._task: asyncio.Task[T] | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._result: Any = None
+        self._error: BaseException | None = None
         self._is_done = False
+        self._is_abandoned = False
         self._no_news = threading.Lock()
         """Released by the loop to wake the thread. The loop never acquires it."""
         self._no_news.acquire()
@@ -196,42 +206,68 @@ class _Call(Generic[T]):
                 self._no_news.acquire(timeout=RECHECK_SECONDS)
 
     def result(self) -> T:
-        assert self._task is not None
-        if self._task.cancelled():
-            raise CancelledError  # unlike asyncio's, this is an `Exception`
-        return self._task.result()
+        if self._error is None:
+            return cast("T", self._result)
+        try:
+            raise self._error
+        finally:
+            self._error = None  # its traceback leads here, and such a cycle would keep a dropped client open
 
     # ---- on the loop
 
-    def start(self, create_task: Callable[[Coroutine[Any, Any, T]], asyncio.Task[T]]) -> None:
-        self._task = create_task(self._work)
-        self._task.add_done_callback(self._finish)
+    def start(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._task = loop.create_task(self._run())
+        self._task.add_done_callback(self._cancelled_early)
+        self._tasks.add(self._task)
         if self._callbacks is not None:
             self._callbacks.add_waiter(self._wake)
 
+    async def _run(self) -> None:
+        """Wake the thread in the task's last step. A done callback would cost another turn of the loop."""
+        assert self._task is not None
+        self._task.remove_done_callback(self._cancelled_early)
+        try:
+            self._result = await self._work
+        except asyncio.CancelledError:
+            self._error = CancelledError()  # unlike asyncio's, this is an `Exception`
+        except BaseException as error:
+            self._error = error
+        self._finish()
+
+    def _cancelled_early(self, _: object) -> None:
+        """End a call whose task was cancelled before its first step."""
+        self._work.close()
+        self._error = CancelledError()
+        self._finish()
+
     def abandon(self) -> None:
         """Cancel the work of a thread that has stopped waiting, possibly before it could schedule `start`."""
+        self._is_abandoned = True
         if self._task is None:
             self._work.close()
+        elif self._is_done:
+            self._log_unseen_error()
         else:
             self._task.cancel()
-            self._task.add_done_callback(_log_unseen_error)
 
-    def _finish(self, _: object) -> None:
+    def _finish(self) -> None:
+        assert self._task is not None
+        self._tasks.discard(self._task)
         if self._callbacks is not None:
             self._callbacks.remove_waiter(self._wake)
+        if self._is_abandoned:
+            self._log_unseen_error()
         self._is_done = True
         self._wake()
+
+    def _log_unseen_error(self) -> None:
+        """An error such as that of `flush` is raised only once, so it must not vanish with an interrupted call."""
+        if isinstance(self._error, Exception) and not isinstance(self._error, CancelledError):
+            _log.warning("a call that was interrupted has failed: %s", self._error)
 
     def _wake(self) -> None:
         if self._no_news.locked():
             self._no_news.release()
-
-
-def _log_unseen_error(task: asyncio.Task[Any]) -> None:
-    """An error such as that of `flush` is raised only once, so it must not vanish with an interrupted call."""
-    if not task.cancelled() and isinstance(error := task.exception(), Exception):
-        _log.warning("a call that was interrupted has failed: %s", error)
 
 
 class _Callback:
@@ -340,7 +376,7 @@ def shared_loop() -> LoopThread:
 def _warn_in_uwsgi_master() -> None:
     """uWSGI forks without holding the GIL. If the loop's thread holds it just then, the worker waits for it forever."""
     uwsgi: Any = sys.modules.get("uwsgi")
-    if hasattr(uwsgi, "masterpid") and uwsgi.masterpid() == _getpid() and "py-call-uwsgi-fork-hooks" not in uwsgi.opt:
+    if hasattr(uwsgi, "masterpid") and uwsgi.masterpid() == os.getpid() and "py-call-uwsgi-fork-hooks" not in uwsgi.opt:
         _log.warning(
             "a blocking client has started a thread in uWSGI's master process, so a new worker may hang; "
             "run uWSGI with --lazy-apps, or create clients on first use instead of at import"

@@ -48,8 +48,9 @@ class Progress:
     def __init__(self) -> None:
         self.noted_at = -math.inf
 
-    def note(self) -> None:
-        self.noted_at = asyncio.get_running_loop().time()
+    def note(self, now: float | None = None) -> None:
+        """`now` is the loop time, if the caller has it at hand."""
+        self.noted_at = asyncio.get_running_loop().time() if now is None else now
 
 
 class Countdown:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from ottla.client.logs import client_logger
 from ottla.errors import error_for_code
@@ -22,22 +21,21 @@ def trace_request(
     version: int,
     correlation_id: int,
     buffers: Sequence[bytes | memoryview],
-    response: asyncio.Future[Message] | None = None,
-) -> None:
-    """Log a request now, and its latency and error codes when `response` completes."""
+    receive: Callable[[Message | Exception], None],
+) -> Callable[[Message | Exception], None]:
+    """Log a request. Return a receiver that logs its latency and error codes, and then calls `receive`."""
     if not _log.isEnabledFor(logging.DEBUG):
-        return
+        return receive
     label = f"{address} {API[api_key].name} v{version} #{correlation_id}"
     started = time.perf_counter()
     _log.debug("-> %s, %d bytes", label, sum(map(len, buffers)))
 
-    def completed(future: asyncio.Future[Message]) -> None:
-        if not future.cancelled():
-            outcome = future.exception() or " ".join(sorted(set(_error_names(future.result())))) or "ok"
-            _log.debug("<- %s, %.1f ms: %s", label, (time.perf_counter() - started) * 1000, outcome)
+    def log_and_receive(result: Message | Exception) -> None:
+        outcome = result if isinstance(result, Exception) else " ".join(sorted(set(_error_names(result)))) or "ok"
+        _log.debug("<- %s, %.1f ms: %s", label, (time.perf_counter() - started) * 1000, outcome)
+        receive(result)
 
-    if response is not None:
-        response.add_done_callback(completed)
+    return log_and_receive
 
 
 def _error_names(value: object) -> Iterator[str]:

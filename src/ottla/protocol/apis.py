@@ -111,7 +111,7 @@ class Api:
     compact lengths and tagged fields.
     """
 
-    __slots__ = ("announced", "flexible_from", "key", "max_version", "min_version", "name")
+    __slots__ = ("_messages", "announced", "flexible_from", "key", "max_version", "min_version", "name")
 
     def __init__(
         self,
@@ -128,6 +128,7 @@ class Api:
         self.max_version = max_version
         self.flexible_from = flexible_from
         self.announced = announced or (min_version, max_version)
+        self._messages: dict[str, type[Message]] = {}
 
     def __repr__(self) -> str:
         return f"Api({self.name}, {self.min_version}-{self.max_version})"
@@ -146,7 +147,9 @@ class Api:
         return self._message("Response")
 
     def _message(self, kind: str) -> type[Message]:
-        found: type[Message] = getattr(import_module(self.module), self.name + kind)
+        found = self._messages.get(kind)
+        if found is None:
+            found = self._messages[kind] = getattr(import_module(self.module), self.name + kind)
         return found
 
     def response_header_version(self, api_version: int) -> int:

@@ -24,17 +24,15 @@ from tests.client.reading import committed_values
 
 
 def lose_responses(monkeypatch, should_lose):
-    send = Connection.send
+    submit = Connection.submit
 
-    async def lossy(connection, api_key, pending):
-        response = await pending
-        if should_lose(api_key):
-            raise ConnectionLost(connection.address, "response dropped")
-        return response
+    def lossy_submit(connection, api_key, request, version, receive, timeout_ms=None):
+        def lose(result):
+            receive(ConnectionLost(connection.address, "response dropped") if should_lose(api_key) else result)
 
-    monkeypatch.setattr(
-        Connection, "send", lambda self, key, *rest: asyncio.ensure_future(lossy(self, key, send(self, key, *rest)))
-    )
+        submit(connection, api_key, request, version, lose, timeout_ms)
+
+    monkeypatch.setattr(Connection, "submit", lossy_submit)
 
 
 class TransactionConformance:

@@ -105,7 +105,7 @@ class FetchBuffer:
 
     def __init__(self) -> None:
         self._arrived: deque[FetchedPartition | Failure] = deque()
-        self._changed = asyncio.Event()
+        self._waiters: list[asyncio.Future[bool]] = []
         self._fatal_error: BaseException | None = None
 
     # ---- called by the fetcher
@@ -113,7 +113,7 @@ class FetchBuffer:
     def add(self, fetched: FetchedPartition) -> None:
         """Queue fetched data and wake pending polls."""
         self._arrived.append(fetched)
-        self._changed.set()
+        self.wake()
 
     def add_failure(self, state: PartitionState, error: KafkaError) -> None:
         """Queue an error, unless the partition already has one queued."""
@@ -122,13 +122,13 @@ class FetchBuffer:
         )
         if not is_queued:
             self._arrived.append(Failure(state, state.discard_count, about_partition(state.partition, error)))
-            self._changed.set()
+            self.wake()
 
     def end(self, task: asyncio.Task[None]) -> None:
         """Pass a task's unexpected exception on to the application."""
         if not task.cancelled() and (error := task.exception()) is not None:
             self._fatal_error = error
-            self._changed.set()
+            self.wake()
 
     @property
     def has_ended(self) -> bool:
@@ -172,14 +172,24 @@ class FetchBuffer:
 
     def wake(self) -> None:
         """Wake pending polls."""
-        self._changed.set()
+        for waiter in self._waiters:
+            _end_wait(waiter, True)
 
     async def wait_until(self, deadline: float | None) -> bool:
         """Wait for a change. Return False if the loop time `deadline` passes first."""
-        self._changed.clear()
+        loop = asyncio.get_running_loop()
+        waiter: asyncio.Future[bool] = loop.create_future()
+        timer = None if deadline is None else loop.call_at(deadline, _end_wait, waiter, False)
+        self._waiters.append(waiter)
         try:
-            async with asyncio.timeout_at(deadline):
-                await self._changed.wait()
-        except TimeoutError:
-            return False
-        return True
+            has_changed = await waiter
+        finally:
+            self._waiters.remove(waiter)
+            if timer is not None:
+                timer.cancel()
+        return has_changed and (deadline is None or loop.time() < deadline)
+
+
+def _end_wait(waiter: asyncio.Future[bool], has_changed: bool) -> None:
+    if not waiter.done():
+        waiter.set_result(has_changed)

@@ -42,6 +42,8 @@ class Accumulator:
     """All incomplete batches of a producer. Calls `on_due` when a partition has a batch to send."""
 
     def __init__(self, settings: AccumulatorSettings, on_due: Callable[[], None]) -> None:
+        self.on_lingered = on_due
+        """Called instead of `on_due` at the end of the linger timer's callback, where the sender can run at once."""
         self._settings = settings
         self._batch_size = settings.batch_size
         self._on_due = on_due
@@ -221,6 +223,7 @@ class Accumulator:
             partition = batch.queue.partition
             self.written[partition] = self.written.get(partition, NOTHING_WRITTEN).and_batch(batch, result)
             batch.done.set_result(result)
+        batch.wake_waiters()
         batch.release_records()  # the application may keep a `Delivery` for long
         self._memory_released.set()
 
@@ -258,9 +261,11 @@ class Accumulator:
             batch = lingering.popleft()[1]
             if batch.queue.open is batch:
                 batch.queue.is_due = True
-                self.mark_due(batch.queue)
+                self.due[batch.queue] = None
         if lingering:
             self._start_timer()
+        if self.due:
+            self.on_lingered()
 
     def close(self) -> None:
         if self._linger_timer is not None:

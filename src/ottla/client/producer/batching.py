@@ -50,6 +50,7 @@ class ProducerBatch:
         "record_errors",
         "reserved_bytes",
         "size_bytes",
+        "waiters",
         "watched",
     )
 
@@ -70,6 +71,8 @@ class ProducerBatch:
         """Indexes of the records whose `Delivery` is or was awaited."""
         self.watched: set[int] = set()
         """Indexes of the records whose result the application learns from a callback or `Delivery.result`."""
+        self.waiters: dict[asyncio.Future[None], None] = {}
+        """One future for each task that awaits a record, in order. Cancelling the task must not cancel `done`."""
         self.data: bytes | None = None
         self.rank: tuple[int, ...] = ()
         self.parts: tuple[ProducerBatch, ...] = ()
@@ -91,6 +94,13 @@ class ProducerBatch:
     def unnoticed_count(self) -> int:
         """The number of records whose failure must be logged, because the application would not learn of it."""
         return self.count - len(self.awaited | self.watched)
+
+    def wake_waiters(self) -> None:
+        """Call this when `done` has its result."""
+        for waiter in self.waiters:
+            if not waiter.done():
+                waiter.set_result(None)
+        self.waiters.clear()
 
     def release_records(self) -> None:
         """Free the records of a completed batch."""
@@ -130,6 +140,7 @@ class ProducerBatch:
             second.seal(whole.producer_id, whole.producer_epoch, add_sequence(self.base_sequence, cut))
         self.parts = (first, second)
         self.done.set_result(NO_OFFSET)
+        self.wake_waiters()
         return first, second
 
     def _part(self, records: Sequence[Record], reserved_bytes: int, codec: Codec, level: int | None) -> ProducerBatch:

@@ -45,8 +45,9 @@ class BatchCompletion:
         """Complete a written batch. `base_offset` is -1 if unknown."""
         queue = batch.queue
         queue.acknowledge(batch)
-        self._cluster.progress.note()
-        for earlier, is_written in self._sequencing.on_written(batch, asyncio.get_running_loop().time()):
+        now = asyncio.get_running_loop().time()
+        self._cluster.progress.note(now)
+        for earlier, is_written in self._sequencing.on_written(batch, now):
             self._settle(earlier, NO_OFFSET if is_written else _outcome_unknown(queue))
         self._settle(batch, base_offset)
         self._maybe_drained(queue)

@@ -9,12 +9,10 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Generator
-from contextlib import suppress
 from typing import Any, NamedTuple
 
 from ottla.client.producer.batching import ProducerBatch
 from ottla.client.validation import check_callback
-from ottla.errors import KafkaError
 from ottla.model import NO_OFFSET
 
 
@@ -64,10 +62,12 @@ class Delivery:
             batch.awaited.add(index)
             if batch.done.done():
                 return self.result()
+            waiter: asyncio.Future[None] = batch.done.get_loop().create_future()
+            batch.waiters[waiter] = None
             try:
-                with suppress(KafkaError):  # the record may have an error of its own
-                    yield from asyncio.shield(batch.done).__await__()
+                yield from waiter
             except asyncio.CancelledError:
+                batch.waiters.pop(waiter, None)
                 batch.awaited.discard(index)
                 raise
 

@@ -4,26 +4,27 @@ A request carries at most one batch per partition, and a connection at most `max
 sequence numbers keep retries ordered and free of duplicates (KIP-98); without it, each partition has one batch in
 flight. `Readiness` obtains leaders, connections and the producer id in the background.
 `BatchCompletion` acts on the result of each batch.
+
+Nothing here is a coroutine function, because cancelling a compiled one emits a `DeprecationWarning` since Python 3.12.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
-from ottla.client.errors import raise_error
-from ottla.client.logs import client_logger
 from ottla.client.metadata import BrokerAddress
 from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.completion import BatchCompletion, errors_of_records, refused_with
 from ottla.client.producer.idempotence import Sequencing
-from ottla.client.retry import REFUSED_LOGIN, Reaction, reaction_to
+from ottla.client.producer.readiness import Readiness
+from ottla.client.retry import REFUSED_LOGIN
 from ottla.errors import (
     DuplicateSequenceNumber,
     KafkaError,
@@ -32,10 +33,9 @@ from ottla.errors import (
     UnknownTopicOrPartition,
     error_for_code,
 )
-from ottla.model import NO_OFFSET, ZERO_TOPIC_ID, TopicId, TopicPartition
+from ottla.model import NO_OFFSET, ZERO_TOPIC_ID, TopicId
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from ottla.protocol.messages.produce import (
     NodeEndpoint,
     PartitionProduceData,
@@ -53,143 +53,6 @@ TOPIC_IDS_FROM: Final = 13
 LOGIN_PATIENCE_SECONDS: Final = 5.0
 """How long records wait while logins are refused, which an identity provider's restart may cause."""
 
-_log = client_logger(__name__)
-
-
-class Readiness:
-    """Obtains the prerequisites for sending. Calls `wake` after each attempt.
-
-    The prerequisites are a partition's leader, a connection to that leader, and a producer id. If retrying is unlikely
-    to cure an error, `on_refusal` is called with the error and the broker that it concerns, if any. `give_up` is called
-    with an unexpected error, which ends the producer.
-    """
-
-    def __init__(
-        self,
-        cluster: Cluster,
-        sequencing: Sequencing,
-        *,
-        wake: Callable[[], None],
-        give_up: Callable[[KafkaError], None],
-        on_refusal: Callable[[KafkaError, int | None], None] = lambda error, node_id: None,
-    ) -> None:
-        self.last_error: KafkaError | None = None
-        """The error of the latest failed attempt. A successful connection clears it."""
-        self._on_refusal = on_refusal
-        self._cluster = cluster
-        self._sequencing = sequencing
-        self._wake = wake
-        self._give_up = give_up
-        self._connecting: dict[int, asyncio.Task[None]] = {}
-        self._refreshing: asyncio.Task[None] | None = None
-        self._identifying: asyncio.Task[None] | None = None
-        self._failures = 0
-        self._refresh_at = 0.0
-
-    def connection_to_leader(self, partition: TopicPartition) -> Connection | None:
-        """Return the open connection to the leader, or start obtaining it and return None."""
-        leader = self._cluster.leader_of(partition)
-        if leader is None:
-            self.refresh()
-            return None
-        connection = self._cluster.open_connection_to(leader)
-        if connection is None and not _is_running(self._connecting.get(leader)):
-            self._connecting[leader] = self._start(self._connect(leader))
-        return connection
-
-    def has_producer_id(self) -> bool:
-        """Return whether batches can be sequenced. If not, start requesting a producer id."""
-        if not self._sequencing.needs_id:
-            return True
-        if not _is_running(self._identifying):
-            self._identifying = self._start(self._request_producer_id())
-        return False
-
-    def refresh(self) -> None:
-        """Schedule a metadata refresh, subject to the retry backoff."""
-        if not _is_running(self._refreshing):
-            self._refreshing = self._start(self._refresh_metadata())
-
-    async def close(self) -> None:
-        """Cancel the background tasks."""
-        tasks = [*self._connecting.values()]
-        tasks += [task for task in (self._refreshing, self._identifying) if task is not None]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-
-    def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = asyncio.get_running_loop().create_task(work)
-        task.add_done_callback(self._finished)
-        return task
-
-    def _finished(self, task: asyncio.Task[None]) -> None:
-        """Fail the producer if a task raised unexpectedly, so that no caller hangs."""
-        if task.cancelled():  # perhaps by the application, and before its first step
-            self._wake()
-        elif (error := task.exception()) is not None:
-            self._give_up(UnknownServerError(f"the producer failed: {error!r}"))
-
-    async def _connect(self, node_id: int) -> None:
-        try:
-            await self._cluster.connection_to(node_id)
-            self.last_error = None
-        except KafkaError as error:
-            await self._react_to(error, node_id)
-        finally:
-            del self._connecting[node_id]
-            self._wake()
-
-    async def _refresh_metadata(self) -> None:
-        try:
-            await self._refresh_after_pause()
-        finally:
-            self._refreshing = None
-            self._wake()
-
-    async def _react_to(self, error: KafkaError, node_id: int | None = None) -> None:
-        """Back off and refresh metadata.
-
-        A refusal fails only the records that are waiting. Later records try again, because an operator may have
-        corrected the credentials or permissions by then.
-        """
-        if isinstance(error, REFUSED_LOGIN) and not isinstance(self.last_error, REFUSED_LOGIN):
-            _log.warning("the producer cannot log in: %s", error)
-        self.last_error = error
-        if reaction_to(error) is Reaction.GIVE_UP:
-            self._on_refusal(error, node_id)
-        await self._refresh_after_pause()
-
-    async def _refresh_after_pause(self) -> None:
-        loop = asyncio.get_running_loop()
-        wait = self._refresh_at - loop.time()
-        if wait > 0:
-            await asyncio.sleep(wait)
-        try:
-            await self._cluster.refresh()
-            self._failures = 1
-        except KafkaError as error:
-            self._failures += 1
-            self.last_error = self.last_error or error
-        self._refresh_at = loop.time() + self._cluster.retry_delay_seconds(self._failures)
-
-    async def _request_producer_id(self) -> None:
-        """Get a producer id from any broker."""
-        request = InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=2**31 - 1)
-        try:
-            response = await self._cluster.call(ApiKey.INIT_PRODUCER_ID, request, InitProducerIdResponse)
-            raise_error(response.error_code)
-            self._sequencing.identify(response.producer_id, response.producer_epoch)
-        except KafkaError as error:
-            await self._react_to(error)
-        finally:
-            self._identifying = None
-            self._wake()
-
-
-def _is_running(task: asyncio.Task[None] | None) -> bool:
-    return task is not None and not task.done()
-
 
 class SenderSettings(NamedTuple):
     """How batches are sent."""
@@ -202,7 +65,7 @@ class SenderSettings(NamedTuple):
 
 
 class Sender:
-    """The send loop of one producer. It runs at most once per event-loop iteration."""
+    """The send loop of one producer. Events that call `wake` share one pass in the next turn of the event loop."""
 
     def __init__(
         self,
@@ -224,13 +87,15 @@ class Sender:
         self._expiry_timer: asyncio.TimerHandle | None = None
         self._sequencing = sequencing
         self._transactions = transactions
-        self._requests: set[asyncio.Future[Any]] = set()
+        self._request_count = 0
+        self._all_answered = asyncio.Event()
         self._readiness = Readiness(
             cluster, self._sequencing, wake=self.wake, give_up=self._give_up, on_refusal=self._on_refusal
         )
         self._completion = BatchCompletion(
             cluster, accumulator, self._sequencing, refresh=self._readiness.refresh, on_failure=on_failure
         )
+        accumulator.on_lingered = self.send_now
         cluster.on_replaced = self._forget_cluster
         cluster.on_disconnected = self._on_disconnected
 
@@ -240,20 +105,23 @@ class Sender:
             self.is_woken = True
             asyncio.get_running_loop().call_soon(self._pump)
 
-    async def close(self) -> None:
+    def close(self) -> Awaitable[None]:
         """Stop sending and fail all incomplete batches."""
         self._is_closed = True
         for timer in (self._timer, self._expiry_timer):
             if timer is not None:
                 timer.cancel()
         self._completion.close()
-        await self._readiness.close()
+        return self._readiness.close()
 
-    async def discard(self, error: KafkaError) -> None:
+    def discard(self, error: KafkaError) -> Awaitable[object]:
         """Fail all incomplete batches and wait until no request is in flight."""
         self._completion.fail_all(error)
-        if self._requests:
-            await asyncio.wait(self._requests)
+        if self._request_count:
+            self._all_answered.clear()
+        else:
+            self._all_answered.set()
+        return self._all_answered.wait()
 
     def _give_up(self, error: KafkaError) -> None:
         self._completion.give_up_all(error)
@@ -275,6 +143,10 @@ class Sender:
 
     def _pump(self) -> None:
         self.is_woken = False
+        self.send_now()
+
+    def send_now(self) -> None:
+        """Run a pass at once. Only for a callback of the event loop, which interrupts no change of the batches."""
         if self._is_closed:
             return
         if self._expiry_timer is None:
@@ -288,7 +160,8 @@ class Sender:
                 self._give_up(UnknownServerError(f"the producer failed: {error!r}"))
 
     def _send_due(self) -> None:
-        while True:
+        later: float | None = None
+        while self._accumulator.due:
             requests, later = self._collect()
             for connection, batches in requests.items():
                 self._send(connection, batches)
@@ -319,6 +192,8 @@ class Sender:
                     continue
                 batch = queue.take_due()
                 assert batch is not None
+                if not queue.waiting and not queue.is_due:
+                    del self._accumulator.due[queue]
                 sizes[connection] += batch.size_bytes
                 requests.setdefault(connection, []).append(batch)
         return requests, later
@@ -365,27 +240,27 @@ class Sender:
             timeout_ms=self._cluster.settings.connection.request_timeout_ms,
             topic_data=list(topics.values()),
         )
+        names = {TopicId(topic.topic_id): topic.name for topic in request.topic_data}
+        receive = partial(self._on_response, connection, batches, names)
         try:
-            version = self._version(connection, request)
-            sent: asyncio.Future[Any]
+            version = self._version(connection, names)
             if self._settings.acks == 0:
                 sent = connection.send_unanswered(ApiKey.PRODUCE, request, version)
+                sent.add_done_callback(lambda done: receive(done.exception()))
             else:
-                sent = connection.send(ApiKey.PRODUCE, request, version)
+                connection.submit(ApiKey.PRODUCE, request, version, receive)
         except KafkaError as error:
             for batch in batches:
                 self._completion.fail(batch, error)
             return
-        names = {TopicId(topic.topic_id): topic.name for topic in request.topic_data}
         self._in_flight[connection] += 1
-        self._requests.add(sent)
-        sent.add_done_callback(partial(self._on_response, connection, batches, names))
+        self._request_count += 1
 
-    def _version(self, connection: Connection, request: ProduceRequest) -> int:
+    def _version(self, connection: Connection, names: dict[TopicId, str]) -> int:
         """Return the highest usable Produce version."""
         at_most = None if self._transactions is None else self._transactions.max_version(ApiKey.PRODUCE)
         version = connection.version_for(ApiKey.PRODUCE, at_most)
-        if version >= TOPIC_IDS_FROM and any(topic.topic_id == ZERO_TOPIC_ID for topic in request.topic_data):
+        if version >= TOPIC_IDS_FROM and ZERO_TOPIC_ID in names:
             version = connection.version_for(ApiKey.PRODUCE, at_most=TOPIC_IDS_FROM - 1)
         return version
 
@@ -396,22 +271,33 @@ class Sender:
         connection: Connection,
         batches: list[ProducerBatch],
         names: dict[TopicId, str],
-        sent: asyncio.Future[Message | None],
+        result: Message | BaseException | None,
     ) -> None:
-        self._requests.discard(sent)
+        """`result` is None if a request without acks has been written."""
+        self._request_count -= 1
+        if not self._request_count:
+            self._all_answered.set()
         if self._is_closed:
-            sent.exception()  # mark it as retrieved
             return
         self._in_flight[connection] -= 1
         if not connection.is_open and self._in_flight[connection] <= 0:
             del self._in_flight[connection]
-        error = sent.exception()
-        if error is not None:
-            reason = error if isinstance(error, KafkaError) else UnknownServerError(str(error))
+        try:
+            self._complete_batches(batches, names, result)
+        except Exception as error:  # raised into the connection, it would leave callers waiting
+            self._give_up(UnknownServerError(f"the producer failed: {error!r}"))
+        if self._accumulator.due:
+            self.wake()
+
+    def _complete_batches(
+        self, batches: list[ProducerBatch], names: dict[TopicId, str], response: Message | BaseException | None
+    ) -> None:
+        if isinstance(response, BaseException):
+            reason = response if isinstance(response, KafkaError) else UnknownServerError(str(response))
             self._cluster.refresh_soon()
             for batch in batches:
                 self._completion.fail(batch, reason)
-        elif (response := sent.result()) is None:
+        elif response is None:
             for batch in batches:
                 self._completion.succeed(batch, NO_OFFSET)
         else:
@@ -425,7 +311,6 @@ class Sender:
             for batch in batches:
                 partition = batch.queue.partition
                 self._complete_batch(batch, ids.get(partition.topic), rows.get(partition), response.node_endpoints)
-        self.wake()
 
     def _complete_batch(
         self,
