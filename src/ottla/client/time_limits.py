@@ -18,7 +18,7 @@ import asyncio
 import math
 import random
 from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager
 from typing import Final
 
 from ottla.client.cluster_settings import DEFAULT_API_TIMEOUT_MS, ClusterSettings
@@ -39,8 +39,6 @@ STEPS: Final = 5
 """A limit is counted down in this many steps. A step counts only once, however late the loop runs it."""
 RESOLUTION_SECONDS: Final = 0.001
 
-_UNWATCHED: Final = nullcontext()
-
 
 class Progress:
     """When a piece of some work last succeeded. A response with an error is no progress."""
@@ -54,7 +52,7 @@ class Progress:
 
 
 class Countdown:
-    """Calls `expire` after `seconds` without progress, unless its `with` block has ended.
+    """Calls `expire` after `seconds` without progress, unless it is cancelled.
 
     `progressed_at` returns the loop time of the latest progress, which for a throttled client lies in the future.
     """
@@ -64,11 +62,9 @@ class Countdown:
         self._progressed_at = progressed_at
         self._expire = expire
         self._loop = asyncio.get_running_loop()
+        self._begin_step(seconds)
 
-    def __enter__(self) -> None:
-        self._begin_step(self._seconds)
-
-    def __exit__(self, *_: object) -> None:
+    def cancel(self) -> None:
         self._timer.cancel()
 
     def _begin_step(self, seconds_left: float) -> None:
@@ -141,8 +137,11 @@ class TimeLimits:
 
         try:
             async with asyncio.timeout(None) as timeout:
-                with Countdown(seconds, progressed_at, lambda: timeout.reschedule(0)):
+                countdown = Countdown(seconds, progressed_at, lambda: timeout.reschedule(0))
+                try:
                     yield
+                finally:
+                    countdown.cancel()
         except TimeoutError:
             if not timeout.expired():
                 raise
@@ -150,14 +149,15 @@ class TimeLimits:
 
     def watch(
         self, connection: Connection, held_seconds: float, report: Callable[[ConnectionLost], None]
-    ) -> AbstractContextManager[None]:
+    ) -> Countdown | None:
         """Call `report` if the broker stays silent for `call_seconds` after it has held a request for `held_seconds`.
 
         Unlike `time_limit`, this lets a background request go on. Its response may be large, so each byte is progress.
+        Returns the countdown to cancel at the response, or None if the request would time out first.
         """
         call_seconds = self.call_seconds
-        if call_seconds * 1000 >= connection.request_timeout_ms:  # the request times out first
-            return _UNWATCHED
+        if call_seconds * 1000 >= connection.request_timeout_ms:
+            return None
         seconds = call_seconds + held_seconds
         return Countdown(seconds, connection.heard_until, lambda: report(_no_response(connection.address, seconds)))
 

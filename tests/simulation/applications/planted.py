@@ -47,9 +47,7 @@ PLANTED_IN_CLIENT = {
     ),
     "commit_omits_unchanged_positions": Planted(COMMITS, "elif not only_changed:", "elif False:", 6),
     # `process`
-    "process_commits_its_position": Planted(
-        PROCESSING, "if lowest_unfinished is None:", "if True:", 9
-    ),
+    "process_commits_its_position": Planted(PROCESSING, "if lowest_unfinished is None:", "if True:", 9),
     "process_keeps_its_read_ahead": Planted(PROCESSING, "state.rewind(offset)", "state.rewind(state.position)", 29),
     "process_ignores_its_lease": Planted("client/group/lease.py", "not self.is_needed or", "True or", 37),
     "process_hands_nothing_over": Planted(PROCESSING, "offset), runs)", "offset), [])", 153),
@@ -65,7 +63,7 @@ PLANTED_IN_CLIENT = {
     "plain_commit_has_no_epoch": Planted(COMMITS, "len(info.replicas) < 2", "True", 6),
     # The producer and the share consumer
     "refused_login_ends_a_producer": Planted(
-        "client/producer/sender.py", "self._on_refusal(error, node_id)", "self._give_up(error)", 1
+        "client/producer/readiness.py", "self._on_refusal(error, node_id)", "self._give_up(error)", 1
     ),
     "failed_job_is_accepted": Planted(
         "client/share/consumer.py", "outcome = AcknowledgeType.RELEASE", "outcome = AcknowledgeType.ACCEPT", 24

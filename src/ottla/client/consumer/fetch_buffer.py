@@ -127,8 +127,12 @@ class FetchBuffer:
     def end(self, task: asyncio.Task[None]) -> None:
         """Pass a task's unexpected exception on to the application."""
         if not task.cancelled() and (error := task.exception()) is not None:
-            self._fatal_error = error
-            self.wake()
+            self.fail(error)
+
+    def fail(self, error: BaseException) -> None:
+        """Stop fetching because of an unexpected exception, which every poll then raises."""
+        self._fatal_error = error
+        self.wake()
 
     @property
     def has_ended(self) -> bool:

@@ -14,6 +14,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
+from functools import partial
 from itertools import count
 from typing import Any, Final
 
@@ -35,6 +36,7 @@ from ottla.client.list_offsets import OffsetAndTimestamp
 from ottla.client.logs import client_logger
 from ottla.client.metadata import BrokerAddress
 from ottla.client.outage import outage_from
+from ottla.client.time_limits import Countdown
 from ottla.client.validation import NON_NEGATIVE_INT32, POSITIVE, check_settings
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import (
@@ -48,6 +50,7 @@ from ottla.errors import (
 )
 from ottla.model import NO_LEADER_EPOCH, ZERO_TOPIC_ID, IsolationLevel, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
+from ottla.protocol.codec import Message
 from ottla.protocol.messages.fetch import FetchRequest, FetchResponse, PartitionData
 from ottla.records.batch import RecordBatch
 from ottla.records.reading import Aborted, Batches, split_readable
@@ -132,6 +135,10 @@ class PartitionFetch:
         return self.state.high_watermark < self.position.offset and self.is_current
 
 
+Attempts = Mapping[TopicPartition, PartitionFetch]
+"""The partitions of one Fetch request."""
+
+
 class Fetcher:
     """The fetch loop of one consumer, driven by `kick`."""
 
@@ -153,7 +160,9 @@ class Fetcher:
         self._sessions: defaultdict[int, tuple[Connection | None, FetchSessionHandler]] = defaultdict(
             lambda: (None, FetchSessionHandler())
         )
-        self._fetching: dict[int, asyncio.Task[None]] = {}
+        self._fetching: set[int] = set()
+        """The brokers that owe a response, or to which a task of `_connecting` opens the connection for a fetch."""
+        self._connecting: dict[int, asyncio.Task[None]] = {}
         self._finding_positions: dict[int, asyncio.Task[None]] = {}
         """By leader, so that a frozen broker delays only its own partitions."""
         self._wake_timer: asyncio.TimerHandle | None = None
@@ -175,7 +184,7 @@ class Fetcher:
         self._is_closed = True
         if self._wake_timer is not None:
             self._wake_timer.cancel()
-        tasks = [*self._fetching.values(), *self._finding_positions.values()]
+        tasks = [*self._connecting.values(), *self._finding_positions.values()]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -258,8 +267,8 @@ class Fetcher:
             self._wake_at(next_retry)
         has_space = buffered_bytes < self._settings.max_buffered_bytes
         self._awaits_drain = must_drain or bool(full) or not has_space
-        for node_id in due.keys() - full - self._fetching.keys() if has_space else ():
-            self._fetching[node_id] = self._start(self._fetch(node_id, due[node_id]))
+        for node_id in due.keys() - full - self._fetching if has_space else ():
+            self._fetch(node_id, due[node_id])
 
     def _check_basis(self) -> None:
         basis = (self._subscription.states, dict(self._cluster.brokers), dict(self._cluster.topics))
@@ -290,12 +299,16 @@ class Fetcher:
         return task
 
     def _on_task_end(self, task: asyncio.Task[None]) -> None:
-        """Replace a task that the application has cancelled before its first step, so that it could not clean up."""
+        """Replace a task that the application has cancelled, perhaps before it could take a step and clean up."""
         self._buffer.end(task)
-        for tasks in (self._fetching, self._finding_positions) if task.cancelled() else ():
-            for node_id in [node_id for node_id, other in tasks.items() if other is task]:
-                del tasks[node_id]
-                self.kick_soon()
+        if not task.cancelled():
+            return
+        for node_id in [node_id for node_id, other in self._connecting.items() if other is task]:
+            del self._connecting[node_id]
+            self._fetching.remove(node_id)
+        for leader in [leader for leader, other in self._finding_positions.items() if other is task]:
+            del self._finding_positions[leader]
+        self.kick_soon()
 
     def _wake_at(self, when: float) -> None:
         if self._wake_timer is not None:
@@ -331,34 +344,79 @@ class Fetcher:
 
     # ---- fetching
 
-    async def _fetch(self, node_id: int, attempts: Mapping[TopicPartition, PartitionFetch]) -> None:
-        """Send one Fetch and apply its response to the partitions that have not moved on since."""
+    def _fetch(self, node_id: int, attempts: Attempts) -> None:
+        """Send one Fetch. Only a new connection needs a task, which would cost each fetch three turns of the loop."""
+        self._fetching.add(node_id)
+        connection = self._cluster.open_connection_to(node_id, FETCH_CHANNEL)
+        if connection is None:
+            self._connecting[node_id] = self._start(self._connect_and_send(node_id, attempts))
+        else:
+            self._send(node_id, connection, attempts)
 
-        def report(error: KafkaError) -> None:
-            for attempt in attempts.values():
-                if attempt.is_current:
-                    self._errors.fail(attempt.state, error)
-
+    async def _connect_and_send(self, node_id: int, attempts: Attempts) -> None:
         try:
             connection = await self._cluster.connection_to(node_id, FETCH_CHANNEL)
-            session = self._session(node_id, connection)
-            plan = session.plan({partition: attempt.position for partition, attempt in attempts.items()})
-            if plan.session_epoch == FULL_EPOCH:
-                plan = plan._replace(positions=sorted(plan.positions, key=lambda row: self._last_turn.get(row[0], 0)))
-            with self._cluster.watch(connection, self._settings.fetch_max_wait_ms / 1000, report):
-                response = await self._send_fetch(connection, plan, session.topic_names)
+        except KafkaError as error:
+            self._fail(node_id, attempts, error)
+        else:
+            self._send(node_id, connection, attempts)
+        del self._connecting[node_id]
+
+    def _send(self, node_id: int, connection: Connection, attempts: Attempts) -> None:
+        session = self._session(node_id, connection)
+        plan = session.plan({partition: attempt.position for partition, attempt in attempts.items()})
+        if plan.session_epoch == FULL_EPOCH:
+            plan = plan._replace(positions=sorted(plan.positions, key=lambda row: self._last_turn.get(row[0], 0)))
+        wait_ms = self._settings.fetch_max_wait_ms
+        watch = self._cluster.watch(connection, wait_ms / 1000, partial(self._report, attempts))
+        receive = partial(self._on_response, node_id, session, attempts, watch)
+        try:
+            version = _version(connection, session.topic_names)
+            timeout_ms = connection.request_timeout_ms + wait_ms
+            connection.submit(ApiKey.FETCH, self._request(plan, version), version, receive, timeout_ms)
+        except Exception as error:
+            asyncio.get_running_loop().call_soon(receive, error)  # not at once, because it ends with a `kick`
+
+    def _on_response(
+        self,
+        node_id: int,
+        session: FetchSessionHandler,
+        attempts: Attempts,
+        watch: Countdown | None,
+        response: Message | Exception,
+    ) -> None:
+        """Apply a response to the partitions that have not moved on since the request, and fetch again."""
+        if watch is not None:
+            watch.cancel()
+        if self._is_closed:
+            return
+        try:
+            if isinstance(response, Exception):
+                raise response
+            assert isinstance(response, FetchResponse)
             self.responded_at = asyncio.get_running_loop().time()
             if not self._is_session_rejected(session, response):
                 self._handle_response(response, session, attempts)
-        except KafkaError as error:
-            self._cluster.refresh_soon()
-            for attempt in attempts.values():
-                if attempt.is_at_follower:
-                    self._leave_follower(attempt.state)
-            report(error)
-        finally:
-            del self._fetching[node_id]
+            self._fetching.remove(node_id)
             self.kick()
+        except KafkaError as error:
+            self._fail(node_id, attempts, error)
+        except Exception as error:  # raised into the connection, it would leave polls waiting
+            self._buffer.fail(error)
+
+    def _fail(self, node_id: int, attempts: Attempts, error: KafkaError) -> None:
+        self._cluster.refresh_soon()
+        for attempt in attempts.values():
+            if attempt.is_at_follower:
+                self._leave_follower(attempt.state)
+        self._report(attempts, error)
+        self._fetching.discard(node_id)
+        self.kick_soon()
+
+    def _report(self, attempts: Attempts, error: KafkaError) -> None:
+        for attempt in attempts.values():
+            if attempt.is_current and not self._is_closed:
+                self._errors.fail(attempt.state, error)
 
     def _session(self, node_id: int, connection: Connection) -> FetchSessionHandler:
         """Return the connection's session. A new connection gets a new session, since the broker may have restarted."""
@@ -368,14 +426,10 @@ class Fetcher:
             self._sessions[node_id] = (connection, session)
         return session
 
-    async def _send_fetch(
-        self, connection: Connection, plan: SessionRequest, names: Mapping[TopicId, str]
-    ) -> FetchResponse:
+    def _request(self, plan: SessionRequest, version: int) -> FetchRequest:
         settings = self._settings
-        version = connection.version_for(ApiKey.FETCH)
-        if version >= TOPIC_IDS_FROM and ZERO_TOPIC_ID in names:
-            version = connection.version_for(ApiKey.FETCH, at_most=TOPIC_IDS_FROM - 1)
-        request = FetchRequest(
+        names_rack = settings.client_rack and asyncio.get_running_loop().time() >= self._without_rack_until
+        return FetchRequest(
             max_wait_ms=settings.fetch_max_wait_ms,
             min_bytes=settings.fetch_min_bytes,
             max_bytes=settings.fetch_max_bytes,
@@ -384,12 +438,8 @@ class Fetcher:
             session_epoch=plan.session_epoch,
             topics=topic_rows(plan),
             forgotten_topics_data=forgotten_rows(plan, by_name=version < TOPIC_IDS_FROM),
-            rack_id=settings.client_rack if asyncio.get_running_loop().time() >= self._without_rack_until else "",
+            rack_id=settings.client_rack if names_rack else "",
         )
-        timeout_ms = self._cluster.settings.connection.request_timeout_ms + settings.fetch_max_wait_ms
-        response = await connection.send(ApiKey.FETCH, request, version, timeout_ms)
-        assert isinstance(response, FetchResponse)
-        return response
 
     def _is_session_rejected(self, session: FetchSessionHandler, response: FetchResponse) -> bool:
         """Update the session. Return True if the broker rejected it and a full fetch is needed."""
@@ -403,9 +453,7 @@ class Fetcher:
         session.reset()
         raise error
 
-    def _handle_response(
-        self, response: FetchResponse, session: FetchSessionHandler, attempts: Mapping[TopicPartition, PartitionFetch]
-    ) -> None:
+    def _handle_response(self, response: FetchResponse, session: FetchSessionHandler, attempts: Attempts) -> None:
         rows: dict[TopicPartition, PartitionData] = {}
         for topic in response.responses:
             name = topic.topic or session.topic_names.get(TopicId(topic.topic_id), "")
@@ -502,6 +550,14 @@ class Fetcher:
         return self._cluster.learn_leader(
             attempt.state.partition, leader.leader_id, leader.leader_epoch, addresses, attempt.position.topic_id
         )
+
+
+def _version(connection: Connection, topic_names: Mapping[TopicId, str]) -> int:
+    """Return the highest usable Fetch version."""
+    version = connection.version_for(ApiKey.FETCH)
+    if version >= TOPIC_IDS_FROM and ZERO_TOPIC_ID in topic_names:
+        return connection.version_for(ApiKey.FETCH, at_most=TOPIC_IDS_FROM - 1)
+    return version
 
 
 def describe_stall(state: PartitionState, end: int) -> str:
