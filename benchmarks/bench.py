@@ -32,6 +32,7 @@ from benchmarks.memory import measure_memory
 from benchmarks.producer_ids import measure_producer_ids
 from benchmarks.report import DURABLE_FLOOR, FLUSHING_KAFKA, KAFKA, Sheet, progress, publish
 from benchmarks.restart import measure_recovery, measure_restart, measure_startup
+from benchmarks.round_trips import measure_round_trips
 from benchmarks.rounds import Comparison, Load
 from benchmarks.stalls import measure_stalls
 from benchmarks.systems import SYSTEMS, Unavailable, available, prepare_loadgen
@@ -78,6 +79,10 @@ class Bench(ExitStack):
             sheets = [measure(target, self._options.rounds) for measure in measures]
             return [*sheets, measure_partitions(target.address, self._options.rounds)]
 
+    def round_trips(self) -> list[Sheet]:
+        with started(SYSTEMS["ottla-os"]) as target:
+            return [measure_round_trips(target.address, self._options.rounds)]
+
     def protocol(self) -> list[Sheet]:
         sheets = self._compare(PROTOCOL_LOADS, ("floor", *BROKERS, PEER_SYSTEM))
         for name, target in self._targets.items():
@@ -123,6 +128,7 @@ SECTIONS: Final[dict[str, Callable[[Bench], list[Sheet]]]] = {
     "memory": Bench.memory,
     "stalls": Bench.stalls,
     "client": Bench.client,
+    "round-trips": Bench.round_trips,
     "protocol": Bench.protocol,
     "durable": Bench.durable,
     "defaults": Bench.defaults,

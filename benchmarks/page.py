@@ -33,6 +33,7 @@ COMMANDS: Final = {
     "console": "console",
     "registry": "registry",
     "encoding": "encoding",
+    "models": "models",
     "testing": "testing --tests 200",
     "cluster-s3": "cluster.defaults --rounds 1",
     "cluster-database": "cluster.defaults --store database --rounds 1",
