@@ -131,6 +131,8 @@ async def test_an_unreadable_object_is_reported_and_spares_other_topics(nodes, s
     node = await nodes.start(1)
     await until(lambda: node.led("intact"))
     await until_reported(nodes, "corrupt-0 has been loading" if is_refused else "empty or truncated")
+    if is_refused:
+        await until_reported(nodes, f"cannot load corrupt-0: access denied (object {key})")
     assert node.broker.health.offline_partitions() == {TopicPartition("corrupt", 0)}
 
     await store.replace(key, content)

@@ -10,6 +10,7 @@ import pytest
 
 from ottla.cluster.data import maintenance, packer, sealer
 from ottla.cluster.data.log import ClusterStateStore
+from ottla.cluster.errors import StoreError
 from ottla.cluster.ownership import delete_topics
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
@@ -269,6 +270,34 @@ async def test_compaction_drops_old_values_aborted_records_and_later_tombstones(
     await node.jobs.collector.collect()
     assert await node.values() == [b"a2"]
     assert len(await cluster.objects()) == 1
+
+
+@on_loop
+async def test_an_archived_object_keeps_only_its_own_partition_from_being_compacted(cluster, monkeypatch):
+    async def refuse(key, *arguments):
+        if key == archived:
+            raise StoreError("InvalidObjectState")
+        return await get_range(key, *arguments)
+
+    monkeypatch.setattr("ottla.cluster.data.segments.RETRY_SECONDS", 0)
+    cluster.config = COMPACTED
+    node = await cluster.start(TP, OTHER)
+    for partition in (TP, OTHER):
+        await node.write(b"old", b"new", key=b"k", partition=partition)
+        await node.seal(partition)
+    archived, get_range, node.store.get_range = node.log.led(TP).sealed[0].object_key, node.store.get_range, refuse
+    await node.jobs.compact()
+    assert await node.values(OTHER) == [b"new"]
+    (problem,) = node.log.problems()
+    assert problem.subject == TP and f"InvalidObjectState (object {archived})" in problem.message
+
+    node.store.get_range = get_range
+    node.store.requests.clear()
+    await node.jobs.compact()
+    assert not node.store.requests, "the pass was repeated at once"
+    cluster.clock.advance(DAY)
+    await node.jobs.compact()
+    assert await node.values() == [b"new"] and not list(node.log.problems())
 
 
 @on_loop

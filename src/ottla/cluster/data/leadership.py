@@ -40,18 +40,18 @@ class PartitionLeadership:
         self.committer = Committer(resources, self.writer, sealer, self.tasks)
         self.pager = Pager(self.writer, resources.services.database.session(), self.tasks, self._offload)
         self.maintenance = Maintenance(resources, self.writer, self.committer, self.pager, self.serving.values())
-        self._loader = Loader(resources, self.writer, self.tasks, self.serving)
+        self.loader = Loader(resources, self.writer, self.tasks, self.serving)
 
     def lead(self, partition: TopicPartition) -> Ticket | None:
         """See `SharedLog.lead`. Returns None if the partition is being served already."""
-        return None if partition in self.serving else self._loader.load(partition, after=self._handover(partition))
+        return None if partition in self.serving else self.loader.load(partition, after=self._handover(partition))
 
     def resign(self, partition: TopicPartition) -> Ticket | None:
         """See `SharedLog.resign`. Returns None if there is nothing to drain."""
-        self._loader.cancel(partition, NotLeaderOrFollower())
+        self.loader.cancel(partition, NotLeaderOrFollower())
         if (led := self.serving.pop(partition, None)) is not None:
             led.is_serving = False
-            self._loader.resigned.add(led.key)
+            self.loader.resigned.add(led.key)
             self._draining[partition] = led, new_ticket(self._offload)
             self.tasks.spawn(self._drain(led))
         return self._handover(partition)
@@ -81,7 +81,7 @@ class PartitionLeadership:
 
     def drop(self, partition: TopicPartition, error: KafkaError) -> None:
         """Abandon a partition without draining it, and fail all its tickets."""
-        self._loader.cancel(partition, error)
+        self.loader.cancel(partition, error)
         if partition in self.serving:
             self._discard(self.serving.pop(partition), error)
         elif partition in self._draining:
@@ -117,7 +117,7 @@ class PartitionLeadership:
         self.tasks.cancel()
         self.writer.close()
         self.maintenance.close()
-        self._loader.close()
+        self.loader.close()
         for partition in [*self.serving, *self._draining]:
             self.drop(partition, NotLeaderOrFollower())
         self.pager.close()

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+import time
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -21,6 +22,7 @@ from ottla.cluster.errors import CorruptData, ServiceError, StoreError
 from ottla.config.log_config import LogConfig
 from ottla.engine import Ticket
 from ottla.errors import KafkaError, KafkaStorageError, NotLeaderOrFollower
+from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 
 MAX_ATTEMPTS: Final = 3
@@ -28,6 +30,9 @@ MAX_ATTEMPTS: Final = 3
 MANIFEST_TIMEOUT_SECONDS: Final = 60.0
 REPLAY_GROUP: Final = 32
 """Partitions per hop to a thread."""
+PAUSE_SHARE: Final = 0.1
+"""Of the time for which the store has refused a load. Each attempt downloads the partition's other objects again."""
+MAX_PAUSE_SECONDS: Final = 60.0
 
 _log = logging.getLogger(__name__)
 
@@ -40,6 +45,7 @@ class _Load:
     ticket: Ticket
     directory: str = ""
     failures: int = 0
+    store_error: StoreError | None = None
 
     @property
     def is_internal(self) -> bool:
@@ -85,6 +91,12 @@ class Loader:
         if (load := self._loads.pop(partition, None)) is not None:
             load.ticket.settle(error)
 
+    def problems(self) -> Iterator[Problem]:
+        """Give the cause for each partition that is still loading because a download failed."""
+        for partition, load in self._loads.items():
+            if load.store_error is not None:
+                yield Problem(ProblemKind.READ, partition, f"cannot load {partition}: {load.store_error}")
+
     def close(self) -> None:
         self._session.close()
         for partition in list(self._loads):
@@ -98,6 +110,7 @@ class Loader:
     async def _load_queued(self) -> None:
         loads, self._queue = self._queue, []
         cache, backoff = self._resources.cache, LoggedBackoff("a restore")
+        started_at = time.monotonic()
         while loads := [load for load in loads if load.is_pending]:
             for load in loads:
                 load.directory = cache.new_path(str(load.partition))
@@ -109,6 +122,8 @@ class Loader:
                 for load in loads:
                     if not load.ticket.is_durable:
                         cache.remove_later(load.directory)
+            if any(load.is_pending and load.store_error for load in loads):
+                await asyncio.sleep(min((time.monotonic() - started_at) * PAUSE_SHARE, MAX_PAUSE_SECONDS))
 
     async def _attempt(self, loads: Sequence[_Load]) -> None:
         manifests = await self._read_manifests(loads)
@@ -157,7 +172,9 @@ class Loader:
         await for_each([load for load in loads if load.is_internal], download_sealed, CONCURRENT_DOWNLOADS)
         for start in range(0, len(loads), REPLAY_GROUP):
             for load, result in (await asyncio.to_thread(replay, loads[start : start + REPLAY_GROUP])).items():
-                if not isinstance(result, StoreError):
+                if isinstance(result, StoreError):
+                    load.store_error = result
+                else:
                     self._finish(load, result)
         return [error for error in failures.values() if isinstance(error, StoreError)]
 

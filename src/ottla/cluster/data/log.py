@@ -101,6 +101,7 @@ class ClusterLog:
         """A check for `Health`. None of these is an outage of the broker: another would fare no better."""
         yield from self.blocks.problems()
         if self.leadership is not None:
+            yield from self.leadership.loader.problems()
             yield from self.leadership.maintenance.problems()
 
     @property
