@@ -137,3 +137,11 @@ print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
 def test_batch_sized_buffers_are_reused_without_page_faults():
     faults = int(subprocess.check_output([sys.executable, "-c", COUNT_FAULTS], timeout=60))
     assert faults < 100  # the buffers span 768 pages
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux syncs whole volumes")
+def test_a_sync_of_a_fuse_volume_is_not_relied_on(tmp_path, monkeypatch):
+    """The test's own file system stands in for FUSE."""
+    own_type = subprocess.check_output(["stat", "-f", "-c", "%t", tmp_path], text=True)
+    monkeypatch.setattr(system, "_FUSE_TYPE", int(own_type, 16))
+    assert not system.sync_volume(str(tmp_path))

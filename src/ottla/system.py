@@ -29,6 +29,10 @@ else:
 
 IS_WINDOWS: Final = sys.platform == "win32"
 _IS_LINUX: Final = sys.platform == "linux"
+_FUSE_TYPE: Final = 0x65735546
+"""The first field of `struct statfs` on FUSE. Linux does not pass `syncfs` on to it, but reports success."""
+_STATFS_WORDS: Final = 32
+"""More than that structure has on any architecture."""
 
 HAS_KERNEL_AIO: Final = _IS_LINUX
 """Whether the kernel can run fsyncs asynchronously. Otherwise threads do."""
@@ -104,7 +108,10 @@ def sync_volume(path: str) -> bool:
 
         descriptor = os.open(path, os.O_RDONLY)
         try:
-            return bool(ctypes.CDLL(None).syncfs(descriptor) == 0)
+            libc, status = ctypes.CDLL(None), (ctypes.c_long * _STATFS_WORDS)()
+            if libc.fstatfs(descriptor, status) != 0 or status[0] == _FUSE_TYPE:
+                return False
+            return bool(libc.syncfs(descriptor) == 0)
         finally:
             os.close(descriptor)
     except (ImportError, AttributeError, OSError):
