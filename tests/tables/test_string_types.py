@@ -10,6 +10,7 @@ import duckdb
 import pyarrow as pa
 import pytest
 
+from ottla.tables import TableError
 from ottla.tables.printing import json_texts
 from tests.tables.harness import Topic, hidden
 
@@ -140,6 +141,16 @@ def test_a_later_value_changes_the_type_of_all_rows(late, first, options):
 def test_a_field_that_the_sample_lacks_gets_its_type(ask):
     topic = hidden(['{"rare": "9.5", "late": "2026-05-04"}'], '{"rare": null}')
     assert ask(topic, "select sum(rare), max(year(late)) from t", infer_types=True) == [[9.5, 2026]]
+
+
+def test_a_field_that_stays_text_is_explained_in_an_error(ask):
+    with pytest.raises(TableError, match="One value that does not fit"):
+        ask(Topic(['{"x": "1"}', '{"x": "1,5"}']), "select sum(x) from t", infer_types=True)
+
+
+def test_an_object_without_fields_keeps_its_rows():
+    (batch,) = Topic(['{"x": "1", "o": {}}'] * 2).scan(infer_types=True).batches()
+    assert batch["o"].to_pylist() == [{}, {}]
 
 
 def test_keys_and_nested_fields_get_types_unless_they_are_given():

@@ -178,7 +178,7 @@ def converted(array: pa.Array, target: ReadAs, defaults: Mapping[Path, pa.Array]
 
     if source == pa.string() and path in target.inferred:
         return as_inferred(array, kind)
-    if source == kind and not (target.inferred and types.is_nested(kind)):
+    if source == kind and not (target.inferred and kind.num_fields):
         return array
     if array.null_count == len(array):
         return pa.nulls(len(array), kind)

@@ -40,6 +40,7 @@ _HINTS: Final = {
     "does not exist because schema": "Put a topic's name in double quotes",
     "No files found that match": "If that is a topic, also name it with --topic",
 }
+_STILL_TEXT: Final = "One value that does not fit leaves a field text; find it with try_cast(NAME as TYPE) is null"
 _AS_TEXT: Final = ("uhugeint", "bignum", "bit", "time with time zone", "variant")
 """DuckDB's types that lose their value in Arrow."""
 
@@ -166,8 +167,8 @@ class _Attempt:
             elif stream.strings and "JSON" in problem:
                 name = ".".join(stream.strings[0].path)
                 hints.append(f"{name!r} holds strings; --type {name}=json reads it as JSON")
-            elif stream.strings and "VARCHAR" in problem and not stream.scan.options.infer_types:
-                hints.append("If strings hold numbers, booleans or times, add --infer-types")
+            elif stream.strings and "VARCHAR" in problem:
+                hints.append(_STILL_TEXT if stream.scan.options.infer_types else "For other types, add --infer-types")
         return TableError(" ".join([problem, *(f"({hint})" for hint in dict.fromkeys(hints))]))
 
 
