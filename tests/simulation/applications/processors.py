@@ -102,6 +102,8 @@ class Processor(Application, RebalanceListener):
             "max_pending_records": choose((2, 6, 1000)),
             "drain_timeout_ms": choose((0, 2000, 30_000)),
         }
+        self._commits_offsets = self.world.chance(0.3)
+        """Whether its handlers and its listener commit offsets, as a program for Kafka's consumer does."""
         self.consumer = None
         self.tenures = {}
         self.failure = None
@@ -237,10 +239,10 @@ class Processor(Application, RebalanceListener):
             await self._close()
         partition = TopicPartition(record.topic, record.partition)
         self.checked(self._check_status, partition, record.offset)
-        if self.misbehaves(0.06):
+        if self.misbehaves(0.5 if self._commits_offsets else 0.03):
             with suppress(KafkaError):
-                await self.consumer.commit(self.random.choice((None, {partition: record.offset + 1})))
-        if isinstance(self.options["on_error"], DeadLetters) and self.misbehaves(0.1):
+                await self.consumer.commit({partition: record.offset + 1} if self._commits_offsets else None)
+        if isinstance(self.options["on_error"], DeadLetters) and self.misbehaves(0.4):
             raise BadRecord
         self.maybe_fail(0.04)
 
@@ -321,7 +323,7 @@ class Processor(Application, RebalanceListener):
 
     async def on_revoked(self, partitions):
         self.trace("must give up", *partitions)
-        if self.misbehaves(0.3):  # as a program does that was ported from Kafka's consumer
+        if self._commits_offsets:
             positions = {one: self.consumer.known_position(one) for one in partitions}
             with suppress(KafkaError):
                 await self.consumer.commit({one: offset for one, offset in positions.items() if offset is not None})
