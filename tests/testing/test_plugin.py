@@ -82,7 +82,7 @@ def test_marker(ottla_broker): ...
 
 def test_the_examples_pass_under_xdist(run_pytest):
     output = run_pytest("", "-pxdist", "-pasyncio", "-panyio", "-n2", str(ROOT / "examples"))
-    assert "\n6 passed" in output, output
+    assert "\n8 passed" in output, output
 
 
 def test_the_manual(run_pytest):

@@ -1,0 +1,37 @@
+import asyncio
+
+from orders import Order
+from prometheus_client import REGISTRY, start_http_server
+
+from ottla.client import Consumer, ConsumerCollector, ConsumerRecord, DeadLetters
+from ottla.client.registry import RegistryClient, RegistryDeserializer
+
+
+class UnknownItem(Exception):
+    """No later attempt can ship this order."""
+
+
+async def ship(record: ConsumerRecord[bytes, Order]) -> None:
+    order = record.value
+    if order.item not in ("coffee", "tea"):
+        raise UnknownItem(order.item)
+    print("shipping", order, flush=True)
+
+
+def create_consumer(bootstrap: str, registry_url: str) -> Consumer[bytes, Order]:
+    deserializer = RegistryDeserializer(RegistryClient(registry_url), into=Order)
+    return Consumer(bootstrap, group="shipping", auto_offset_reset="earliest", value_deserializer=deserializer)
+
+
+async def work(consumer: Consumer[bytes, Order], *, until_end: bool = False) -> None:
+    dead_letters = DeadLetters("orders.dead", bad=UnknownItem)
+    async with consumer:
+        await consumer.subscribe("orders")
+        await consumer.process(ship, concurrency=16, on_error=dead_letters, stop_on_signal=True, until_end=until_end)
+
+
+if __name__ == "__main__":
+    consumer = create_consumer("localhost:9092", "http://localhost:8081")
+    REGISTRY.register(ConsumerCollector(consumer))
+    start_http_server(9100, "localhost")
+    asyncio.run(work(consumer))
