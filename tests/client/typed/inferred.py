@@ -102,6 +102,13 @@ def produce_blocking(order: Order) -> None:
         producer.send_many("orders", [1])  # wrong
 
 
+def produce_lazily(order: Order) -> sync.Producer[str, Order]:
+    producer = sync.LazyProducer("", key_serializer=serialize_text, value_serializer=encode)
+    producer.enqueue("orders", order, key="a").result()
+    producer.enqueue("orders", 1)  # wrong
+    return producer
+
+
 def use_registry(registry: RegistryClient, order: Order) -> None:
     producer = sync.Producer("", value_serializer=RegistrySerializer(registry, Order))
     producer.send("orders", order)

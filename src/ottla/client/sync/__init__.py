@@ -8,15 +8,18 @@
         for record in consumer:
             print(record.value)
 
-Threads may share a client; each process needs its own. Network I/O runs on one background event loop. Serializers,
-deserializers, partitioners, iterables and plain listener methods run on the calling thread, so they may block or use
-any client. Switching threads costs more than a record, so use `enqueue` instead of `send` for throughput.
+Threads may share a client; each process needs its own, which a `LazyProducer` makes on first use.
+
+Network I/O runs on one background event loop. Serializers, deserializers, partitioners, iterables and plain listener
+methods run on the calling thread, so they may block or use any client. Switching threads costs more than a record, so
+use `enqueue` instead of `send` for throughput.
 """
 
 from typing import TYPE_CHECKING
 
 from ottla.client.loop_thread import LoopThread, shared_loop
 from ottla.client.sync.consumer import Consumer
+from ottla.client.sync.lazy import LazyProducer
 from ottla.client.sync.producer import BlockingDelivery, Producer
 from ottla.client.sync.share import ShareConsumer
 from ottla.lazy_exports import lazy_exports
@@ -29,6 +32,7 @@ __all__ = [
     "Admin",
     "BlockingDelivery",
     "Consumer",
+    "LazyProducer",
     "LoopThread",
     "Producer",
     "RegistryClient",
