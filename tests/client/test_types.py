@@ -11,33 +11,37 @@ import pytest
 
 from ottla.client import Consumer, ConsumerRecord, Deserializer, Producer, Serializer, ShareConsumer, ShareRecord, sync
 from tests.support.packages import installed
+from tests.support.pages import ROOT, left_to
 
-ROOT = Path(__file__).parents[2]
+SHOP = ROOT / "examples/fastapi_shop"
 PROGRAM = Path(__file__).parent / "typed" / "inferred.py"
 
 
-def marked_lines():
-    return {number for number, line in enumerate(PROGRAM.read_text().splitlines(), 1) if line.endswith("# wrong")}
+def check_with(*command, **environment):
+    """Run a type checker on the program, after the files that the command names."""
+    options = {"capture_output": True, "text": True, "env": os.environ | environment, "cwd": SHOP}
+    done = subprocess.run([sys.executable, "-m", *command, PROGRAM], check=False, **options)
+    errors = re.findall(r"(\w+\.py):(\d+):.* error", done.stdout)
+    lines = enumerate(PROGRAM.read_text().splitlines(), 1)
+    marked = {(PROGRAM.name, str(number)) for number, line in lines if line.endswith("# wrong")}
+    assert set(errors) == marked, done.stdout + done.stderr
 
 
-def check_with(*command):
-    done = subprocess.run(
-        [*command, PROGRAM], check=False, capture_output=True, text=True, env=os.environ | {"MYPYPATH": "src"}, cwd=ROOT
-    )
-    reported = {int(number) for number in re.findall(r"inferred\.py:(\d+):.* error", done.stdout)}
-    assert reported == marked_lines(), done.stdout + done.stderr
-
-
-def test_mypy_finds_exactly_the_wrong_lines(tmp_path):
-    check_with(
-        sys.executable, "-m", "mypy", "--strict", "--config-file=", "--follow-imports=silent", f"--cache-dir={tmp_path}"
-    )
+@pytest.mark.timeout(600)
+def test_mypy_finds_exactly_the_wrong_lines_and_accepts_the_tutorial(tmp_path):
+    """One run does both, because most of its time goes into the libraries."""
+    name = "tests/client/test_types.py::test_mypy_finds_exactly_the_wrong_lines_and_accepts_the_tutorial"
+    (shown,) = left_to(ROOT / "docs/tutorial.md", name)
+    options = ["--config-file=", "--follow-imports=silent", f"--cache-dir={tmp_path}"]
+    check_with("mypy", *options, *shown.text.removeprefix("mypy").split(), MYPYPATH=str(ROOT / "src"))
 
 
 @pytest.mark.soak
-def test_pyright_finds_exactly_the_wrong_lines():
+@pytest.mark.timeout(600)
+def test_pyright_finds_exactly_the_wrong_lines_and_accepts_the_tutorial():
     packages = installed(PROGRAM.with_name("requirements.txt"))
-    check_with("env", f"PYTHONPATH={packages}", sys.executable, "-m", "pyright", "--pythonpath", sys.executable)
+    path = os.pathsep.join(map(str, [packages, ROOT / "src", SHOP]))
+    check_with("pyright", "--pythonpath", sys.executable, *SHOP.glob("*.py"), PYTHONPATH=path)
 
 
 @pytest.mark.parametrize(

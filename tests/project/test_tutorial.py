@@ -46,6 +46,7 @@ class Terminals(ExitStack):
             assert "Traceback" not in service.output
 
 
+@pytest.mark.timeout(600)  # it starts a dozen programs, which is slow on a busy machine
 @pytest.mark.skipif(sys.platform == "win32", reason="needs bash and signals")
 def test_a_reader_can_follow_it(tmp_path):
     own_blocks = left_to(ROOT / "docs/tutorial.md", "tests/project/test_tutorial.py::test_a_reader_can_follow_it")
@@ -60,8 +61,7 @@ def test_a_reader_can_follow_it(tmp_path):
                 reader.do(block)
             elif block.language == "sh":
                 terminals.press_ctrl_c()
-                as_modules = "\n".join(f"python -m {line}" for line in block.text.splitlines())
-                reader.do(replace(block, mark=None, text=as_modules))
+                reader.do(replace(block, mark=None, text=f"python -m {block.text} -pno:asyncio"))
             else:
                 for step in steps(block):
                     if step.command.startswith(SERVICES):

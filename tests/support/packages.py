@@ -1,6 +1,5 @@
 """Installs packages that only a soak test needs, which keeps them out of the lock file."""
 
-import fcntl
 import shutil
 import subprocess
 import sys
@@ -10,6 +9,8 @@ from tests.support.pages import ROOT
 
 def installed(requirements):
     """Return a directory for PYTHONPATH with the packages of a requirements file. Their programs are in its `bin`."""
+    import fcntl  # Windows has none, and runs no soak test
+
     target = ROOT / ".cache" / "interop" / f"{requirements.parent.name}-{sys.implementation.cache_tag}"
     done = target / "requirements.txt"
     target.parent.mkdir(parents=True, exist_ok=True)
