@@ -108,6 +108,8 @@ def test_recycled_web_workers_deliver_every_record(full_site, command):
         recycled = [Path("/proc", pid) for pid, count in served.items() if count >= 7]
         assert recycled
         server.wait_until(lambda: not any(map(Path.exists, recycled)), "the end of the recycled workers")
+        if "uwsgi" in command:  # its master never stops a worker that it starts after the signal
+            server.wait_until(lambda: server.output.count("Respawned") == len(recycled), "their successors")
         stop(server)
     assert stored_orders(address) == ORDERS
 
