@@ -101,8 +101,10 @@ def test_concurrent_first_uses_share_one_attempt_and_a_failure_is_retried(ottla_
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
-def test_a_forked_child_has_its_own_producer_and_leaves_the_parents_alone(ottla_broker):
-    program = """
+@pytest.mark.parametrize("patch", ["", "from gevent import monkey; monkey.patch_all()"], ids=["threads", "gevent"])
+def test_a_forked_child_has_its_own_producer_and_leaves_the_parents_alone(ottla_broker, patch):
+    program = f"""
+{patch}
 import os, sys, time, warnings
 from ottla.client import ProducerSettings, sync
 

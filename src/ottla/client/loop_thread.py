@@ -61,11 +61,15 @@ class _GreenSelector:
 
     asyncio records one running loop per real thread. Other greenlets would otherwise see this loop as their own, and
     `asyncio.run` and Django's ORM would refuse to work in them.
+
+    Unlike a thread, a greenlet also lives on in a forked child. There it would send the parent's buffered records a
+    second time and read the parent's responses, so the loop ends when it wakes up in a child.
     """
 
     def __init__(self) -> None:
         self._selector = new_selector()
         self._other_loop = asyncio._get_running_loop()
+        self._process = mark_process()
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._selector, name)
@@ -74,10 +78,13 @@ class _GreenSelector:
         own_loop = asyncio._get_running_loop()
         asyncio._set_running_loop(self._other_loop)
         try:
-            return self._selector.select(timeout)
+            events = self._selector.select(timeout)
         finally:
             self._other_loop = asyncio._get_running_loop()
             asyncio._set_running_loop(own_loop)
+        if not self._process[0]:
+            raise SystemExit  # ends `run_forever`
+        return events
 
 
 class _Loop(asyncio.SelectorEventLoop):
@@ -112,7 +119,7 @@ class LoopThread:
         asyncio._set_running_loop(None)  # a new greenlet inherits the running loop of its creator
         if not self._is_green:  # other greenlets would see this loop while it waits for a handler
             relay_logs(start_thread)
-        while True:
+        while self._process[0]:  # cleared in a forked child
             with suppress(SystemExit, KeyboardInterrupt):  # raised by user code; its task passes it to the caller
                 self._loop.run_forever()
 
