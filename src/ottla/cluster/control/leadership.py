@@ -67,8 +67,12 @@ class ClusterLeadership:
         offload: Offload,
         refresh: Callable[[Callable[[bool], None]], None],
         on_failure: Callable[[Exception], None],
+        stretch: float,
     ) -> None:
-        """`refresh` replays all committed metadata and reports to its callback whether that succeeded."""
+        """`refresh` replays all committed metadata and reports to its callback whether that succeeded.
+
+        `stretch` is that of `Database`.
+        """
         self.log = log
         self.lease = lease
         self.has_lapsed = False
@@ -76,6 +80,7 @@ class ClusterLeadership:
         self._offload = offload
         self._refresh = refresh
         self._on_failure = on_failure
+        self._stretch = stretch
         self._is_started = False
         self._tenures: dict[Partition, _Tenure] = {}
         self._waiters: dict[Promise[bool], None] = {}
@@ -110,7 +115,7 @@ class ClusterLeadership:
             if tenure.phase is _Phase.FAILED and not has_moved:
                 remedy = "put the object back, or run `ottla cluster accept-loss`"
                 yield Problem(ProblemKind.LOAD, name, f"{partition.load_error}; {remedy}", is_outage=True)
-            elif seconds >= SLOW_SECONDS:
+            elif seconds >= SLOW_SECONDS * self._stretch:
                 activity = "draining" if tenure.phase is _Phase.LEAVING else "loading"
                 yield Problem(ProblemKind.LOAD, name, f"{name} has been {activity} for {seconds:.0f} s", is_outage=True)
 

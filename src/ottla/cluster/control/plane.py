@@ -102,7 +102,9 @@ class ControlPlane:
         self.metadata = SharedController(polling, self._identity, config, self._on_replayed)
         self._view = self.metadata.view
         self.membership = ClusterMembership(self._view)
-        self.leadership = ClusterLeadership(log, self._lease, offload, self.metadata.refresh, self._fail)
+        self.leadership = ClusterLeadership(
+            log, self._lease, offload, self.metadata.refresh, self._fail, services.database.stretch
+        )
         health.add_check(self.leadership.problems)
         timeout_ms = config.integer("ottla.cluster.lease.ms")
         self._session = services.database.session()

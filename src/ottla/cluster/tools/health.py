@@ -85,7 +85,8 @@ async def read_health(services: Services) -> ClusterHealth:
     problems += [f"broker {node_id}: {problem}" for node_id, report in reports.items() for problem in report.problems]
     if (claim := await read_claim(services)) is not None and not await is_known(session, claim):
         problems.insert(0, str(not_owner(services)))
-    if missing_standby := await find_missing_standby(services.database, session):
+    # A standby that has just confirmed a renewal is only slow.
+    if not live and (missing_standby := await find_missing_standby(services.database, session)):
         problems.insert(0, missing_standby)
     warnings += [f"broker {node_id}: {one.clock_warning}" for node_id, one in reports.items() if one.clock_warning]
     caps = [report.cap_bytes for report in reports.values() if report.cap_bytes is not None]
