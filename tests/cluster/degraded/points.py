@@ -24,6 +24,7 @@ POINTS = {
     "commit-8000ms": Point(commit_seconds=8, seconds=60),
     "commit-2200ms-alone": Point(commit_seconds=2.2, brokers=1),
     "commit-4000ms-s3": Point("s3", commit_seconds=4),
+    "commit-8000ms-s3": Point("s3", commit_seconds=8, seconds=60),
     "commit-8000ms-lease-30s": Point(commit_seconds=8, seconds=60, lease_ms=30_000),
     "stall-15s": Point(stall_seconds=15, seconds=22),
     "stall-15s-alone": Point(stall_seconds=15, seconds=22, brokers=1),

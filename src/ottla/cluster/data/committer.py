@@ -5,6 +5,9 @@ an object before their row is committed. Flushes overlap, but one that shares a 
 after it, so each partition's runs commit in offset order.
 
 If the database is the store, a large flush of one partition gets no row. It is committed by sealing its segment.
+
+A producer repeats a request that is not committed within its timeout, and without idempotence both copies are stored.
+So while commits are slow, records take as few as possible, and wait before they are accepted instead of afterwards.
 """
 
 from __future__ import annotations
@@ -43,6 +46,9 @@ MIN_REFILL_SECONDS: Final = 0.0008
 MAX_REFILL_SECONDS: Final = 0.003
 MAX_UPLOADS: Final = 4
 MAX_UNCOMMITTED_BYTES: Final = 64 << 20
+SLOW_COMMIT_SECONDS: Final = 1.0
+MAX_QUEUE_SECONDS: Final = 8.0
+"""Producers wait while several flushes are ready whose commits will take longer than this in all."""
 
 
 class _Queue:
@@ -89,6 +95,7 @@ class Committer:
         self.budget = InlineBudget(resources.inline_bytes_per_second, self._loop.time)
         self.sealer = sealer
         self._writer = writer
+        self._resources = resources
         self._services = resources.services
         self._tasks = tasks
         self._offload = resources.context.offload
@@ -102,6 +109,8 @@ class Committer:
         self._last_object: dict[LedPartition, asyncio.Event] = {}
         """The commit of each partition's latest uncommitted object."""
         self._uploads = 0
+        self._ready_flushes = 0
+        """Those that wait only for commits."""
         self._inline_wanted = asyncio.Event()
         self._upload_wanted = asyncio.Event()
         self._upload_wanted_at = 0.0
@@ -115,7 +124,7 @@ class Committer:
         """Schedule appended batches. Urgent ones, which coordinators wait for, go inline before all others."""
         self.accepted_bytes += size_bytes
         self.uncommitted_bytes += size_bytes
-        is_large = size_bytes > batches * INLINE_BATCH_BYTES
+        is_large = size_bytes > batches * INLINE_BATCH_BYTES and not self._avoids_uploads()
         if is_urgent:
             self._urgent.add(partition)
         if partition in self._behind_upload.sizes:
@@ -150,6 +159,7 @@ class Committer:
 
     def close(self) -> None:
         self._is_held, self._max_accepted_bytes = False, math.inf
+        self._ready_flushes = 0
         self._release(self.uncommitted_bytes)
 
     # ---- inline
@@ -161,7 +171,7 @@ class Committer:
             batches, self._undecided_batches = self._undecided_batches, 0
             if chosen := self._choose_inline():
                 flush, started_at = self._take(chosen), self._loop.time()
-                await self._writer.append(flush.directory, flush.payload)
+                await self._commit(flush, flush.payload)
                 seconds = self._loop.time() - started_at
                 self.budget.note_commit(seconds)
                 in_flight = batches + self._undecided_batches
@@ -200,16 +210,27 @@ class Committer:
             size_bytes, is_urgent = sizes[partition], partition in self._urgent
             if partition in self._last_object:
                 waiting_bytes = self._behind_upload.total_bytes + size_bytes
-                if waiting_bytes <= INLINE_BYTES and self.budget.allows(waiting_bytes, is_urgent=is_urgent):
+                if waiting_bytes <= INLINE_BYTES and self._may_go_inline(waiting_bytes, is_urgent=is_urgent):
                     self._behind_upload.add(partition, size_bytes)
                     continue
-            elif size_bytes <= free_bytes and self.budget.allows(size_bytes, is_urgent=is_urgent):
+            elif size_bytes <= free_bytes and self._may_go_inline(size_bytes, is_urgent=is_urgent):
                 self.budget.spend(size_bytes)
                 free_bytes -= size_bytes
                 chosen.append(partition)
                 continue
             self._send_to_store(partition, size_bytes)
         return chosen
+
+    def _may_go_inline(self, size_bytes: int, *, is_urgent: bool) -> bool:
+        return self.budget.allows(size_bytes, is_urgent=is_urgent) or self._avoids_uploads()
+
+    def _avoids_uploads(self) -> bool:
+        """An upload into a slow database relieves it of nothing, and takes one more commit."""
+        return (
+            self._writer.commit_seconds >= SLOW_COMMIT_SECONDS
+            and self._services.store.is_in_database
+            and self._resources.inline_bytes_per_second > 0
+        )
 
     # ---- objects
 
@@ -279,10 +300,8 @@ class Committer:
             await upload(self._services, key, flush.payload)
             flush.payload = b""
             self._end_upload()
-            for commit in earlier:
-                await commit.wait()
             # An earlier inline flush is ahead of this one in the writer's queue.
-            await self._writer.append(flush.directory, StoredObject(key, flush.size_bytes))
+            await self._commit(flush, StoredObject(key, flush.size_bytes), earlier)
         self._complete_upload(flush, committed)
 
     def _end_upload(self) -> None:
@@ -306,6 +325,15 @@ class Committer:
         self._urgent.difference_update(partitions)
         return _Flush(partitions)
 
+    async def _commit(
+        self, flush: _Flush, payload: bytes | StoredObject, earlier: Iterable[asyncio.Event] = ()
+    ) -> None:
+        self._ready_flushes += 1
+        for commit in earlier:
+            await commit.wait()
+        await self._writer.append(flush.directory, payload)
+        self._ready_flushes -= 1
+
     def _complete(self, flush: _Flush) -> None:
         for partition, end_offset in flush.ends.items():
             partition.mark_committed(end_offset)
@@ -316,6 +344,7 @@ class Committer:
             self._is_held
             or self.uncommitted_bytes > MAX_UNCOMMITTED_BYTES
             or self.accepted_bytes >= self._max_accepted_bytes
+            or (self._ready_flushes > 1 and self._ready_flushes * self._writer.commit_seconds > MAX_QUEUE_SECONDS)
         )
 
     def _release(self, size_bytes: int) -> None:

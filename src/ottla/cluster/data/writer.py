@@ -67,6 +67,13 @@ class LeaseWriter:
         self._open_objects: set[int] = set()
         self._renewal_seconds = services.database.lease_ms / 1000 * RENEW_EVERY or math.inf
         self._renewed_at = perf_counter()
+        self._last_commit_seconds = 0.0
+        self._commit_started_at = math.inf
+
+    @property
+    def commit_seconds(self) -> float:
+        """How long the latest commit took, or the current one if that has already taken longer."""
+        return max(self._last_commit_seconds, perf_counter() - self._commit_started_at)
 
     @contextmanager
     def new_object(self) -> Iterator[str]:
@@ -169,11 +176,10 @@ class LeaseWriter:
 
     async def _commit(self, attempt: Callable[[int], Awaitable[bool]]) -> None:
         """Raises `DatabaseFull` if the commit did not take effect and no longer can."""
-        started_at = perf_counter()
         seq = self.confirmed_seq + 1
         backoff = LoggedBackoff("a commit")
         is_unknown = False
-        with self._services.database.retrying("a commit to the database") as note_failure:
+        with self._timing(), self._services.database.retrying("a commit to the database") as note_failure:
             while True:
                 try:
                     if (is_unknown and await self._resolve()) or await attempt(seq):
@@ -185,7 +191,15 @@ class LeaseWriter:
                     await backoff.wait(error)
                 is_unknown = True
         self.confirmed_seq = seq
-        self._services.database.on_commit(perf_counter() - started_at)
+        self._services.database.on_commit(self._last_commit_seconds)
+
+    @contextmanager
+    def _timing(self) -> Iterator[None]:
+        self._commit_started_at = started_at = perf_counter()
+        try:
+            yield
+        finally:
+            self._last_commit_seconds, self._commit_started_at = perf_counter() - started_at, math.inf
 
     async def _skip_number(self, seq: int) -> bool:
         """Use up a number, so that a delayed attempt cannot commit under it. Returns False if one has done so."""
