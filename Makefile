@@ -35,6 +35,8 @@ SEAWEEDFS := .cache/seaweedfs/bin/weed
 POSTGRESQL_18 := .cache/postgresql-18
 IMAGE_BASE := .cache/image-base/.complete
 COMPOSE := .cache/compose/bin/docker-compose
+HOST_ROOT := .cache/host-root/.complete
+KUBERNETES := .cache/kubernetes/bin/kube-apiserver
 WINDOWS := .cache/windows/.complete
 # These modules contain calls that Windows lacks and never reaches.
 POSIX_CALLS := ottla/(clock|system|dialects/stream|storage/fs/files|storage/fs/links|storage/tools/ownership).py
@@ -57,7 +59,7 @@ FILES ?=
 SAMPLE ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve cluster build test test-all test-pure test-install test-image test-released test-cluster windows test-windows clients interop interop-ottla interop-kafka suites fuzz simulate simulate-client mutate lint lint-platforms docs golden bench gate crash soak lock clean
+.PHONY: help serve cluster build test test-all test-pure test-install test-image test-host test-released test-cluster windows test-windows clients interop interop-ottla interop-kafka suites fuzz simulate simulate-client mutate lint lint-platforms docs golden bench gate crash soak lock clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -114,8 +116,18 @@ dependencies-python-%: .cache/python-%/bin/python
 test-python-%: .cache/python-%/bin/python
 	@$(ON_PYTHON) $(PYTHON_TARGET)
 
-test-install: $(INSTALLED) .cache/python-$(NEWEST_PYTHON)/bin/python ## install as users do (sdist, wheel, unit) and use each result
-	@PATH="$$PATH:$(CURDIR)/.cache/python-$(NEWEST_PYTHON)/bin" $(PYTEST) --timeout 900 -m '' tests/install --ignore tests/install/test_image.py
+test-install: $(INSTALLED) .cache/python-$(NEWEST_PYTHON)/bin/python ## install as users do (sdist, wheel) and use each result
+	@PATH="$$PATH:$(CURDIR)/.cache/python-$(NEWEST_PYTHON)/bin" $(PYTEST) --timeout 900 -m '' tests/install \
+		$(addprefix --ignore=tests/install/,test_image.py test_host.py test_kubernetes.py)
+
+$(HOST_ROOT): tools/host-root requirements-cluster.lock setup.py docs/operations/production.md docs/operations/deployment.md
+	@tools/host-root $(@D)
+
+$(KUBERNETES):
+	@micromamba create -q -y -p $(CURDIR)/.cache/kubernetes -c conda-forge kubernetes-server kubernetes-client etcd
+
+test-host: $(DEPENDENCIES) $(HOST_ROOT) $(KUBERNETES) ## follow the production guide on Debian with systemd, and apply the Kubernetes manifest; needs root
+	@OTTLA_OPT_LEVEL=0 PYTHONPATH=$(CURDIR)/src $(BIN)/python -m pytest -q --timeout 3600 -m soak tests/install/test_host.py tests/install/test_kubernetes.py
 
 $(IMAGE_BASE): tools/image-base
 	@tools/image-base $(@D)
@@ -205,7 +217,7 @@ gate: $(INSTALLED) ## check broker CPU per request and per GB against the C base
 crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120); no acknowledged record may be lost
 	SECONDS=$(CRASH_SECONDS) $(BIN)/python -m benchmarks.crash
 
-soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres ## all that CI omits: other Pythons, Wine, installations, the image, tests marked soak, long crash and fuzz runs (MINUTES=10); resumes, or runs STEPS
+soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres ## all that CI omits: other Pythons, Wine, installations, the image, a systemd host, tests marked soak, long crash and fuzz runs (MINUTES=10); resumes, or runs STEPS
 	@KAFKA=$(KAFKA) POSTGRESQL_18=$(POSTGRESQL_18) PYTHONS="$(PYTHONS_BETWEEN) $(NEWEST_PYTHON)" MINUTES=$(MINUTES) STEPS="$(STEPS)" .ci/soak
 
 lock: ## update the lock files from pyproject.toml; UPGRADE=1 also raises existing pins
