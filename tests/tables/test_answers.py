@@ -151,12 +151,18 @@ def test_an_error_of_duckdb_about_a_type_names_the_remedy(ask, topic, text, reme
 def test_an_object_that_serves_as_a_map_keeps_its_own_keys(ask):
     topic = Topic([json.dumps({"by": {f"l{number}": number}}) for number in range(150)])
     assert ask(topic, """select count(*) filter (json_exists("by", '$.l7')), sum("by".l149) from t""") == [[1, 149]]
-    assert topic.table().to_arrow()["by"][70].as_py() == [("l70", 70)]
+    assert topic.table(widens=True).to_arrow()["by"][70].as_py() == [("l70", 70)]
+
+
+def test_a_program_can_still_name_the_fields_of_a_sparse_object(ask):
+    topic = Topic([json.dumps({"m": {f"k{number}": str(number)}}) for number in range(15)])
+    assert topic.table().to_arrow().to_pylist()[7]["m"]["k7"] == "7"
+    assert ask(topic, "select sum(m.k7) from t", types={"m.k7": pa.int64()}) == [[7]]
 
 
 def test_a_map_does_not_round_its_members():
     topic = Topic([json.dumps({"m": {f"k{number}": 2**53 + 1 if number else 0.5}}) for number in range(15)])
-    assert topic.table().to_arrow()["m"][1]["k1"].as_py() == 2**53 + 1
+    assert topic.table(widens=True).to_arrow()["m"][1]["k1"].as_py() == 2**53 + 1
 
 
 def test_only_the_field_that_does_not_fit_is_null():

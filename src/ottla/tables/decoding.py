@@ -48,12 +48,13 @@ class PartDecoder:
         registry: RegistryClient | None,
         *,
         is_guess: bool = False,
+        map_share: float = 0,
     ) -> None:
         self._data_of = attrgetter(part)
         self.format = source if isinstance(source, str) else "proto"
         self._reader: FormatReader | None = None if isinstance(source, str) else source
         if source == "json":
-            self._reader = JsonReader()
+            self._reader = JsonReader(map_share)
         elif source in ("text", "bytes"):
             kind = pa.string() if source == "text" else pa.binary()
             self._reader = PlainReader(kind, is_guess=is_guess)
@@ -67,7 +68,7 @@ class PartDecoder:
         if source == "registry":
             if registry is None:
                 raise TableError(f"the {part}s of {topic!r} name schemas; give a registry, or choose the format bytes")
-            readers = RegisteredReaders(registry, topic, part)
+            readers = RegisteredReaders(registry, topic, part, JsonReader(map_share))
             self._find, self._types[None] = readers.find, readers.latest_type
         self.learnt_type, self.has_seen_all = pa.null(), False
 

@@ -34,10 +34,10 @@ _DOUBLE_DIGITS: Final = 17
 
 
 class Inference:
-    """What has been seen in one place of the documents."""
+    """What has been seen in one place of the documents. `map_share` is `MAP_SHARE`, or 0 to keep all structs."""
 
-    def __init__(self, depth: int = 0) -> None:
-        self._depth = depth
+    def __init__(self, depth: int = 0, *, map_share: float = 0) -> None:
+        self._depth, self._map_share = depth, map_share
         self._kinds: set[type] = set()
         self._fields: dict[str, Inference] | None = {} if depth < MAX_DEPTH else None
         self._items: Inference | None = None
@@ -55,7 +55,7 @@ class Inference:
         self._has_text = self._has_text or not NOT_FINITE_NAMES.issuperset(by_kind[str])
         self._add_numbers(by_kind[int], by_kind[float] + by_kind[Number])
         if by_kind[list] and self._depth < MAX_DEPTH:
-            self._items = self._items or Inference(self._depth + 1)
+            self._items = self._items or Inference(self._depth + 1, map_share=self._map_share)
             self._items.add(list(chain.from_iterable(by_kind[list])))
         if self._fields is not None:
             members = defaultdict(list)
@@ -67,7 +67,7 @@ class Inference:
             self._objects += sum(map(bool, by_kind[dict]))
             self._members += sum(map(len, by_kind[dict]))
             for name, items in members.items():
-                self._fields.setdefault(name, Inference(self._depth + 1)).add(items)
+                self._fields.setdefault(name, Inference(self._depth + 1, map_share=self._map_share)).add(items)
 
     def _add_numbers(self, integers: list[int], others: list[float]) -> None:
         extremes = [min(integers), max(integers)] if integers else []
@@ -98,7 +98,7 @@ class Inference:
     def _object_type(self, fields: dict[str, Inference]) -> pa.DataType:
         """A struct would give each row of a map the keys of all others. The top level stays columns."""
         kind = pa.struct({name: field.type() for name, field in fields.items()})
-        is_sparse = self._depth > 0 and self._members < MAP_SHARE * self._objects * len(fields)
+        is_sparse = self._depth > 0 and self._members < self._map_share * self._objects * len(fields)
         if not is_sparse or (item := _common_member(kind)) is None:
             return kind
         would_round = any(leaf == pa.float64() for _, leaf in leaves_of(item)) and self._has_long_number()

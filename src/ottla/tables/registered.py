@@ -15,7 +15,6 @@ from ottla.records.record import Headers
 from ottla.schemas.model import InvalidSchema, SchemaType
 from ottla.tables.errors import Unfit
 from ottla.tables.extra import require_extra
-from ottla.tables.json_values import JsonReader
 from ottla.tables.readers import FormatReader, PlainReader, TypedReader
 
 Finder = Callable[[bytes], tuple[FormatReader, bytes]]
@@ -30,12 +29,12 @@ class RegisteredReaders:
             messages a topic holds, so those and JSON values get their types from the records.
     """
 
-    def __init__(self, registry: RegistryClient, topic: str, part: str) -> None:
+    def __init__(self, registry: RegistryClient, topic: str, part: str, json_reader: FormatReader) -> None:
         self._registry = registry
         self._is_key = part == "key"
         self._finders: dict[int | str, Finder | str] = {}
         self._by_prefix: dict[bytes, Finder] = {}
-        self._json = JsonReader()
+        self._json = json_reader
         self._latest: Any = None
         self.latest_type = pa.null()
         found = shared_loop().run(unless_missing(registry.version(f"{topic}-{part}")))

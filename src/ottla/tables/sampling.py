@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from itertools import islice
-from typing import Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+
+import pyarrow as pa
 
 from ottla.client.registry.client import RegistryClient
 from ottla.records.record import Record
@@ -17,9 +19,12 @@ from ottla.search.fetching import Ranges, count
 from ottla.search.wrappers import split_envelope
 from ottla.tables.columns import ReadAs
 from ottla.tables.decoding import Format, PartDecoder
+from ottla.tables.json_types import MAP_SHARE
 from ottla.tables.json_values import parse
 from ottla.tables.ranges import TopicSource
-from ottla.tables.readers import FormatReader
+
+if TYPE_CHECKING:
+    from ottla.tables.scan import ScanOptions
 
 SAMPLE_OFFSETS: Final = 1000
 MIN_OFFSETS: Final = 10
@@ -33,36 +38,32 @@ _Look: TypeAlias = Format | Literal["scalar", "blank"]
 """What a key or value looks like."""
 
 
-def decoders_for(
-    source: TopicSource,
-    ranges: Ranges,
-    size: int | None,
-    formats: Mapping[str, Format],
-    registry: RegistryClient | None,
-    readers: Mapping[str, FormatReader],
-    is_value_number: bool,
-) -> dict[str, PartDecoder]:
+def decoders_for(source: TopicSource, ranges: Ranges, options: ScanOptions) -> dict[str, PartDecoder]:
     """Return the decoders for "key" and "value". The sample is read again, so that it need not fit into memory.
 
     Java's Long 16,777,216 starts like a record of schema 1. So keys get the registry's format only if they decode, and
     so do values that the user has declared to be numbers.
     """
+    formats, registry = {"key": options.key_format, "value": options.format}, options.registry
     counts: dict[str, Counter[_Look]] = {part: Counter() for part in formats}
-    ends = _sampled(source, ranges, size, counts)
+    ends = _sampled(source, ranges, options.sample, counts)
     is_whole = sum(map(count, ends)) == count(ranges)
     if not counts["value"]:  # a query or a program must still find its columns when no records are new
-        ends += _sampled(source, source.resolve(None, None, None), size or SAMPLE_OFFSETS, counts)
+        ends += _sampled(source, source.resolve(None, None, None), options.sample or SAMPLE_OFFSETS, counts)
     if not counts["value"] and registry is not None:
         counts["value"]["registry"] = 1  # the subject may have them
+    is_value_number = options.types.get("value") in (pa.int64(), pa.float64())
+    # Python would get a map as a list of pairs, and a type such as that of `after.price` needs a struct's field.
+    map_share = MAP_SHARE if options.widens and not any("." in name for name in options.types) else 0
     decoders = {}
     for part, name in formats.items():
         chosen = _chosen(counts[part]) if name == "auto" else name
         is_doubtful = (name, chosen) == ("auto", "registry") and (part == "key" or is_value_number)
         if is_doubtful and (registry is None or not _decodes(source, ends, part, registry)):
             chosen = "bytes"
-        is_guess = name == "auto" and chosen in ("scalar", "text") and part not in readers
-        reader = readers.get(part) or ("json" if chosen == "scalar" else chosen)
-        decoders[part] = PartDecoder(source.topic, part, reader, registry, is_guess=is_guess)
+        is_guess = name == "auto" and chosen in ("scalar", "text") and part not in options.readers
+        reader = options.readers.get(part) or ("json" if chosen == "scalar" else chosen)
+        decoders[part] = PartDecoder(source.topic, part, reader, registry, is_guess=is_guess, map_share=map_share)
     learn(source, ends, list(decoders.values()))
     for decoder in decoders.values():
         decoder.settle()

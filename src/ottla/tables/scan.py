@@ -37,7 +37,7 @@ class ScanOptions:
 
     Attributes:
         readers: Readers for "key" and "value" that replace their formats.
-        widens: Whether looking further may also add fields and change the types that the sample gave.
+        widens: Whether the records alone decide the types: looking further may change any, and objects may be maps.
         infer_types: None if the user has not chosen, which is like False, except that a query may warn.
         inferred: The types that `infer_types` has found for the fields of strings.
     """
@@ -80,10 +80,7 @@ class TopicScan:
     @classmethod
     def sampled(cls, source: TopicSource, ranges: Ranges, options: ScanOptions) -> Self:
         """Read the sample and, with `infer_types`, the whole range. Only the latter raises `RecordMismatch`."""
-        formats = {"key": options.key_format, "value": options.format}
-        is_number = options.types.get("value") in (pa.int64(), pa.float64())
-        decoders = decoders_for(source, ranges, options.sample, formats, options.registry, options.readers, is_number)
-        scan = cls(source, ranges, decoders, options)
+        scan = cls(source, ranges, decoders_for(source, ranges, options), options)
         if options.infer_types:
             scan._infer_types()
         return scan
