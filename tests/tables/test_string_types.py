@@ -94,6 +94,10 @@ def inferred(texts):
         (["1.", "-Infinity"], pa.float64(), [1, float("-inf")]),
         (["9:05", "23:59:59.5"], pa.time64("us"), [time(9, 5), time(23, 59, 59, 500_000)]),
         (["2026-05-04T14:00+02"], pa.timestamp("us", "UTC"), [datetime(2026, 5, 4, 12, tzinfo=UTC)]),
+        (["2026-5-4 9:30", "2026-05-04"], pa.timestamp("us"), [datetime(2026, 5, 4, 9, 30), datetime(2026, 5, 4)]),
+        (["2026-05-04 12:00:00 UTC", "NaT"], pa.timestamp("us", "UTC"), [datetime(2026, 5, 4, 12, tzinfo=UTC), None]),
+        (["4/5/2026"] * 10 + ["12/25/2026"], pa.date32(), [date(2026, 4, 5)] * 10 + [date(2026, 12, 25)]),
+        (["25.12.2026"] + ["04.05.2026"] * 10, pa.date32(), [date(2026, 12, 25)] + [date(2026, 5, 4)] * 10),
         (["NA", "DE", ""], pa.string(), ["NA", "DE", None]),
         (["", "NA"], pa.string(), [None, "NA"]),
     ],
@@ -121,6 +125,8 @@ def test_nanoseconds_are_kept():
         ["true", "1"],
         ["2026-02-30"],
         ["04/05/2026"],
+        ["25/12/2026", "12/25/2026"],
+        ["2026-05-04T12:00:00Z", "2026-05-04"],
         ["25:00:00"],
         ["2026-05-04T12:00:00Z", "2026-05-04T12:00:00"],
         ["9999-05-04T12:00:00.000000001"],
@@ -146,6 +152,15 @@ def test_a_field_that_the_sample_lacks_gets_its_type(ask):
 def test_a_field_that_stays_text_is_explained_in_an_error(ask):
     with pytest.raises(TableError, match="One value that does not fit"):
         ask(Topic(['{"x": "1"}', '{"x": "1,5"}']), "select sum(x) from t", infer_types=True)
+
+
+@pytest.mark.parametrize("infer_types", [None, True])
+def test_dates_that_may_begin_with_the_day_or_the_month_are_named(ask, warned, infer_types):
+    topic, query = Topic(['{"x": "04/05/2026"}', '{"x": "01/06/2026"}']), "select max(x) from t"
+    assert ask(topic, query, infer_types=infer_types) == [["04/05/2026"]]
+    assert ["the dates in 'x'" in one for one in warned] == [True]
+    ask(topic, query, infer_types=infer_types, types={"x": pa.string()})
+    assert warned == []
 
 
 def test_an_object_without_fields_keeps_its_rows():

@@ -16,7 +16,7 @@ from pyarrow import types
 
 from ottla.tables.errors import Path, Unfit
 from ottla.tables.printing import UNITS, json_texts
-from ottla.tables.strings import MISSING, as_inferred, nulled, parsed
+from ottla.tables.strings import MISSING, Reading, nulled, parsed
 
 JSON: Final = pa.json_()
 """Text that holds any value exactly. It is the type of a field for which no other type does."""
@@ -52,7 +52,7 @@ class ReadAs(NamedTuple):
     given: frozenset[Path] = frozenset()
     is_partial: bool = False
     is_lenient: bool = False
-    inferred: frozenset[Path] = frozenset()
+    inferred: Mapping[Path, Reading] | None = None
 
     def inside(self, kind: pa.DataType) -> ReadAs:
         """Return what a field or the items are read as."""
@@ -176,8 +176,8 @@ def converted(array: pa.Array, target: ReadAs, defaults: Mapping[Path, pa.Array]
     def inner(values: pa.Array, inner_kind: pa.DataType, *name: str) -> pa.Array:
         return converted(values, target.inside(inner_kind), defaults, (*path, *name))
 
-    if source == pa.string() and path in target.inferred:
-        return as_inferred(array, kind)
+    if source == pa.string() and target.inferred and path in target.inferred:
+        return target.inferred[path].of(array)
     if source == kind and not (target.inferred and kind.num_fields):
         return array
     if array.null_count == len(array):

@@ -21,6 +21,7 @@ from ottla.tables.ranges import RecordChunk, TopicSource, latest_of
 from ottla.tables.readers import FormatReader
 from ottla.tables.sampling import SAMPLE_OFFSETS, decoders_for, learn
 from ottla.tables.string_types import StringInference
+from ottla.tables.strings import Reading
 
 _TIMESTAMP: Final = pa.timestamp("ms", "UTC")
 _HEADERS: Final = pa.list_(pa.struct({"key": pa.string(), "value": pa.binary()}))
@@ -54,7 +55,7 @@ class ScanOptions:
     readers: Mapping[str, FormatReader] = field(default_factory=dict)
     widens: bool = False
     infer_types: bool | None = None
-    inferred: Mapping[Path, pa.DataType] = field(default_factory=dict)
+    inferred: Mapping[Path, Reading] = field(default_factory=dict)
 
 
 class TopicScan:
@@ -109,12 +110,12 @@ class TopicScan:
         self.options = replace(self.options, inferred=scan.retrying(scan._string_types))
         self._arrange()
 
-    def _string_types(self) -> dict[Path, pa.DataType]:
+    def _string_types(self) -> dict[Path, Reading]:
         inferences = list(map(StringInference, self.paths_of(pa.string())))
         for batch in self.batches():
             for inference in inferences:
                 inference.add(batch)
-        return {inference.path: inference.type for inference in inferences}
+        return {inference.path: inference.reading for inference in inferences}
 
     def require_names(self) -> None:
         """Find the fields that the options name. One that has a type but no values is added. Raises `TableError`."""
@@ -209,7 +210,7 @@ class TopicScan:
         ]
 
     def _inferred_type(self, path: Path, leaf: pa.DataType) -> pa.DataType:
-        return self.options.inferred.get(path, leaf) if leaf == pa.string() else leaf
+        return self.options.inferred.get(path, Reading(leaf)).type if leaf == pa.string() else leaf
 
     def batches(self, schema: pa.Schema | None = None, raw: Collection[str] = ()) -> Iterator[pa.RecordBatch]:
         """Yield the rows. Raises `RecordMismatch`.
@@ -219,7 +220,7 @@ class TopicScan:
             raw: Those of `_raw` and `_raw_key` that are filled in every row.
         """
         schema = self.schema if schema is None else schema
-        inferred = frozenset(self.options.inferred)
+        inferred = self.options.inferred
         with closing(self.source.read(self.ranges)) as chunks:
             for chunk in latest_of(chunks) if self.options.latest else chunks:
                 found = self._batch(chunk, raw)

@@ -154,7 +154,8 @@ class _Attempt:
             for name, new in stream.renamed.items():
                 if re.search(rf"(?<!\w){re.escape(name)}(?!\w)", self._text):
                     doubt(f"{topic!r} has fields whose names differ only in case, so {name!r} is {new!r} in SQL")
-        if problems := [problem for stream in self._streams.values() for problem in stream.used_as_text()]:
+        streams = [one for one in self._streams.values() if one.was_read and one.scan.options.infer_types is not False]
+        if problems := [problem for stream in streams for problem in stream.used_as_text()]:
             with only_warning():  # the answer may well be right
                 doubt(f"{'; '.join(problems)} (--no-infer-types ends this warning)")
 
@@ -200,7 +201,7 @@ class _Stream:
         try:
             self.was_read = True
             for batch in self.scan.batches(pa.schema(self._columns)):
-                for inference in self.strings if self.scan.options.infer_types is None else ():
+                for inference in self.strings if self.scan.options.infer_types is not False else ():
                     inference.add(batch)
                 arrays = [one.view(kind) for one, kind in zip(batch.columns, self._schema.types, strict=True)]
                 yield pa.RecordBatch.from_arrays(arrays, schema=self._schema)
@@ -215,7 +216,12 @@ class _Stream:
                 f"the query uses {_listed(changed)} of {self.scan.topic!r} as text; add --infer-types to read strings "
                 "as numbers, booleans and times, and empty ones as null"
             )
-        if self.json_paths and self.was_read and self.scan.options.infer_types is not False:
+        if dates := [inference.path for inference in self.strings if inference.has_ambiguous_dates]:
+            yield (
+                f"the dates in {_listed(dates)} of {self.scan.topic!r} stay text, since the day or the month may come "
+                f"first; set --type {'.'.join(dates[0])}=string, and convert them with strptime"
+            )
+        if self.json_paths:
             yield _json_advice(self.scan.topic, self.json_paths)
 
 

@@ -11,21 +11,22 @@ from ottla.schemas.json_text import Number
 from ottla.tables.columns import JSON, values_at, with_room
 from ottla.tables.errors import Path
 from ottla.tables.json_types import Inference
-from ottla.tables.strings import BOOLEANS, MISSING_OR_NAN, nulled, parsed
+from ottla.tables.strings import BOOLEANS, MISSING_OR_NAN, YEAR_LAST, Reading, nulled
 
 _NUMBER: Final = r"-?((0|[1-9]\d{0,99})(\.\d{0,99})?|\.\d{1,99})(e[+-]?\d{1,3})?|-?inf(inity)?"
 """No leading zero or plus sign, which postal codes and telephone numbers would lose."""
-_DATE: Final = r"\d{4}[-/]\d\d[-/]\d\d"
+_DATE: Final = r"\d{4}[-/]\d\d?[-/]\d\d?"
 _TIME: Final = r"\d?\d:\d\d(:\d\d(\.\d+)?)?"
-_TIMESTAMP: Final = rf"{_DATE}[T ]{_TIME}(Z|[+-]\d\d(:?\d\d)?)?"
+_TIMESTAMP: Final = rf"{_DATE}([T ]{_TIME}(Z| UTC|[+-]\d\d(:?\d\d)?)?)?"
+_DAY_FIRST: Final = Reading(pa.date32(), r"\3-\2-\1")
+_MONTH_FIRST: Final = Reading(pa.date32(), r"\3-\1-\2")
 _PATTERNS: Final = {
-    pa.bool_(): "|".join(BOOLEANS),
-    pa.date32(): _DATE,
-    pa.time64("us"): _TIME,
-    pa.timestamp("us"): _TIMESTAMP,
-    pa.timestamp("us", "UTC"): _TIMESTAMP,
-    pa.timestamp("ns"): _TIMESTAMP,
-    pa.timestamp("ns", "UTC"): _TIMESTAMP,
+    Reading(pa.bool_()): "|".join(BOOLEANS),
+    Reading(pa.date32()): _DATE,
+    _DAY_FIRST: YEAR_LAST,
+    _MONTH_FIRST: YEAR_LAST,
+    Reading(pa.time64("us")): _TIME,
+    **{Reading(pa.timestamp(unit, zone)): _TIMESTAMP for unit in ("us", "ns") for zone in (None, "UTC")},
 }
 """The types other than numbers, in the order of preference. Arrow's parser then checks the calendar and the zone."""
 
@@ -48,36 +49,40 @@ class StringInference:
         if len(values) == 0:
             return
         self._has_values = True
-        self._candidates = [kind for kind in self._candidates if _are_all(values, kind)]
+        self._candidates = [reading for reading in self._candidates if _are_all(values, reading)]
         if self._numbers is not None and _match_all(values, _NUMBER):
             self._numbers.add(list(map(_number, _representatives(values))))
         else:
             self._numbers = None
 
     @property
-    def type(self) -> pa.DataType:
+    def has_ambiguous_dates(self) -> bool:
+        """Whether all values are like 04/05/2026, which is in April or in May."""
+        return self._candidates == [_DAY_FIRST, _MONTH_FIRST]
+
+    @property
+    def reading(self) -> Reading:
         """The type of all values, which is string if they have no other."""
-        if not self._has_values:
-            return pa.string()
-        if self._numbers is not None and self._numbers.type() != JSON:
-            return with_room(self._numbers.type())
-        return self._candidates[0] if self._candidates else pa.string()
+        if self._has_values and self._numbers is not None and self._numbers.type() != JSON:
+            return Reading(with_room(self._numbers.type()))
+        is_decided = self._has_values and self._candidates and not self.has_ambiguous_dates
+        return self._candidates[0] if is_decided else Reading(pa.string())
 
     @property
     def changes_values(self) -> bool:
         """Whether any string would become another value or null."""
-        return self._has_empty or self.type != pa.string()
+        return self._has_empty or self.reading.type != pa.string()
 
 
 def _match_all(values: pa.Array, pattern: str) -> bool:
     return bool(pc.all(pc.match_substring_regex(values, f"^({pattern})$", ignore_case=True)).as_py())
 
 
-def _are_all(values: pa.Array, kind: pa.DataType) -> bool:
-    if not _match_all(values, _PATTERNS[kind]):
+def _are_all(values: pa.Array, reading: Reading) -> bool:
+    if not _match_all(values, _PATTERNS[reading]):
         return False
     try:
-        parsed(values, kind)
+        reading.of(values)
     except pa.ArrowInvalid:
         return False
     return True

@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Final
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import types
 
-MISSING: Final = frozenset({"", "na", "n/a", "#n/a", "<na>", "null", "none", "\\n"})
+MISSING: Final = frozenset({"", "na", "n/a", "#n/a", "#na", "<na>", "nat", "null", "none", "\\n"})
 """What stands for a missing number, boolean or time, in lower case. `\\N` is PostgreSQL's and MySQL's."""
-MISSING_OR_NAN: Final = MISSING | {"nan"}
+MISSING_OR_NAN: Final = MISSING | {"nan", "-nan"}
 """Where no type is given. pandas and NumPy write NaN for a missing number, which would be greater than all others."""
 
 BOOLEANS: Final = {"true": True, "t": True, "yes": True, "false": False, "f": False, "no": False}
 """The words that DuckDB's `read_csv` takes for booleans."""
+
+YEAR_LAST: Final = r"(\d\d?)[-/.](\d\d?)[-/.](\d{4})"
 
 
 def nulled(texts: pa.Array, words: Collection[str]) -> pa.Array:
@@ -25,11 +27,20 @@ def nulled(texts: pa.Array, words: Collection[str]) -> pa.Array:
     return pc.if_else(is_missing, None, texts)
 
 
-def as_inferred(texts: pa.Array, kind: pa.DataType) -> pa.Array:
-    """Give strings the type that was inferred from them. In text, a word such as NA is a value, as for Namibia."""
-    if kind == pa.string():
-        return pc.if_else(pc.equal(texts, ""), None, texts)
-    return parsed(nulled(texts, MISSING_OR_NAN), kind)
+class Reading(NamedTuple):
+    """An inferred type. For dates that match `YEAR_LAST`, `iso_order` puts its groups in the order of ISO 8601."""
+
+    type: pa.DataType
+    iso_order: str = ""
+
+    def of(self, texts: pa.Array) -> pa.Array:
+        """Convert strings. In text, a word such as NA is a value, as for Namibia. Raises `ArrowInvalid`."""
+        if self.type == pa.string():
+            return pc.if_else(pc.equal(texts, ""), None, texts)
+        texts = nulled(texts, MISSING_OR_NAN)
+        if self.iso_order:
+            texts = pc.replace_substring_regex(texts, YEAR_LAST, self.iso_order)
+        return parsed(texts, self.type)
 
 
 def parsed(texts: pa.Array, kind: pa.DataType) -> pa.Array:
@@ -43,6 +54,6 @@ def parsed(texts: pa.Array, kind: pa.DataType) -> pa.Array:
         moments = pc.binary_join_element_wise("1970-01-01", texts, " ")
         return parsed(moments, pa.timestamp(kind.unit)).cast(kind)
     if types.is_temporal(kind):
-        texts = pc.replace_substring(texts, "/", "-")
-        texts = pc.replace_substring_regex(texts, r" (\d):", r" 0\1:")
+        texts = pc.replace_substring(pc.replace_substring(texts, "/", "-"), " UTC", "Z")
+        texts = pc.replace_substring_regex(texts, r"([-T ])(\d)\b", r"\10\2")  # 5-4 9:30 becomes 05-04 09:30
     return texts.cast(kind)
