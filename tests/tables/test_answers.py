@@ -72,6 +72,9 @@ NUMERALS = Topic([f'{{"id": 1, "x": "{text}", "name": "ann"}}' for text in ("9.4
         "from t order by all",
         "select id, x from t order by 2 desc",
         "select x from (select id, x from t) order by 1",
+        "select * from t order by 2",
+        "(select x from t) order by 1",
+        "select * exclude (id) replace (length(x) as x) from t",
         "select x y from t order by y",
         "select max(z) from (select y as z from (select t.x as y from t))",
         "with u as (select x as y from t) select max(y) from u",
@@ -106,6 +109,7 @@ def test_a_query_that_uses_a_field_as_text_is_answered_with_one_warning(ask, war
         "select x, count(*) from t group by x order by 2 desc",
         "select max(id) as x from t where 'x' != '' -- x",
         "with u as (select x, id from t) select x from u join (select id, x y from t) v using (id) group by all",
+        "select count(*) x from t",
         "summarize select id from t",
         "describe select max(x) from t",
         "explain select max(x) from t",
@@ -127,8 +131,9 @@ def test_a_choice_of_the_user_ends_the_warning(ask, warned, topic):
 
 def test_the_warning_names_just_the_fields_that_would_change(ask, warned):
     row = {"before": {"n": "1"}, "after": {"n": "2"}, "zip": "01234", "deck": "", "on": "2026-05-04", "mixed": 1}
+    row["date"] = "2026-05-04"
     topic = Topic([json.dumps(row), json.dumps(row | {"deck": "C", "mixed": "a"})])
-    ask(topic, """select max(after['n']), max(zip), count(deck), min("on"), max(mixed) from t""")
+    ask(topic, """select max(after['n']), max(zip), count(deck), min("on"), max(mixed), date '2026-01-01' from t""")
     (warning,) = warned
     assert ("'after.n', 'deck', 'on' of 't' as text" in warning, "in 'mixed' of 't'" in warning) == (True, True)
     ask(hidden(['"soon"'], '"1"', '{"x": %s}'), "select max(x) from t")

@@ -24,7 +24,9 @@ _QUERY_START: Final = re.compile(r"select|from|with|(un)?pivot\w*|values|table|d
 _BEFORE_TABLES: Final = ("from", "join", "with", "union", "except", "intersect")
 _CLAUSES: Final = (*_BEFORE_TABLES, "select", "on", "using", "where", "group", "having", "qualify", "order", "limit")
 _NAME: Final = r'(?:(?!not )[^\W\d]\w*|"(?:[^"]|"")*")'
-_PLAIN_ITEM: Final = re.compile(rf"({_NAME} \. )*({_NAME}( (as )?(?P<alias>{_NAME}))?|\*( exclude [^*]*)?)")
+_PLAIN_ITEM: Final = re.compile(
+    rf"({_NAME} \. )*({_NAME}( (as )?(?P<alias>{_NAME}))?|\*( exclude (\([^()]*\)|{_NAME}))?)"
+)
 """A column as it is, such as `t.price as cost` or `* exclude (id)`, with a space between its tokens."""
 _ALL: Final = "*"
 
@@ -107,7 +109,8 @@ class UsedNames:
                 is_all_used = True
             elif clause == "order" and item[0].isdecimal():
                 position = int(item[0])
-                self._used.update(*selected[position - 1 : position])
+                is_known = position <= len(selected) and {_ALL} not in selected[:position]
+                self._used |= selected[position - 1] if is_known and position else {_ALL}
             elif not (plain and clause in ("select", "group")):
                 self._used |= _names(item)
             if clause == "select":
@@ -144,7 +147,7 @@ def _names(item: list[str]) -> set[str]:
             names.add(_ALL)
         elif before == "[" and token.startswith("'"):  # a field, as in `lines[1]['price']`
             names.add(token[1:-1])
-        elif re.fullmatch(_NAME, token) and before not in ("as", "::") and after != "(":
+        elif re.fullmatch(_NAME, token) and before not in ("as", "::", ")") and not after.startswith(("(", "'")):
             names.add(_unquoted(token))
     return names
 
