@@ -3,15 +3,17 @@
 import asyncio
 import gzip
 import json
+import urllib.error
 from itertools import pairwise
 
+import httpx
 import pytest
 
 from ottla.client import Admin, ClusterSettings, ConnectionSettings, Consumer, DeadLetters, Producer, ProducerSettings
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.registry import RegistryError, RegistryUnavailable
 from ottla.client.serializers import PreparedDeserializer
-from tests.client.consumer.processing import Handler, committed, distinct, fill, process, processing
+from tests.client.consumer.processing import T0, Handler, committed, distinct, fill, process, processing
 from tests.simulation.applications.network import PLAIN_ADDRESS, SASL_ADDRESS
 from tests.simulation.applications.process import Bug
 from tests.simulation.applications.scripted import staged
@@ -57,6 +59,17 @@ def caused_by(cause):
     return error
 
 
+class SchemaRegistryError(Exception):
+    """Has the attributes of confluent-kafka's."""
+
+    def __init__(self, http_status_code, error_code):
+        self.http_status_code, self.error_code = http_status_code, error_code
+
+
+def http_error(status):
+    return httpx.HTTPStatusError(str(status), request=None, response=httpx.Response(status))
+
+
 @pytest.mark.parametrize("value", [b"\xff", None])
 @staged
 async def test_a_bad_record_is_stored_with_its_key_bytes_headers_and_origin(script, value):
@@ -92,6 +105,32 @@ async def test_a_record_that_cannot_be_decoded_is_bad_whatever_the_error_and_siz
     assert ([letter.value == value for letter in await dead_letters()], await committed()) == ([True], [1])
 
 
+@pytest.mark.parametrize("error", [SchemaRegistryError(404, 40403), http_error(422)], ids=repr)
+@staged
+async def test_a_record_that_a_service_rejects_is_bad(script, error):
+    def decode(_):
+        raise error
+
+    await write(script, b"")
+    await process(member(value_deserializer=decode), Handler(), on_error=POLICY)
+    assert len(await dead_letters()) == 1
+
+
+def test_the_error_that_the_whole_program_runs_under_is_no_cause_of_a_bad_record(ottla_broker):
+    async def main():
+        async with Producer(ottla_broker.address) as producer:
+            await producer.send_and_wait("t", b"not JSON")
+        async with Consumer(ottla_broker.address, auto_offset_reset="earliest", value_deserializer=json.loads) as one:
+            await one.assign([T0])
+            await asyncio.wait_for(one.process(print, on_error=POLICY, until_end=True), 30)
+            return one.status().dead_letters
+
+    try:
+        raise ImportError("no uvloop")
+    except ImportError:
+        assert asyncio.run(main()) == 1
+
+
 @pytest.mark.parametrize(
     "error",
     [BadOrder("\udcff\n" * 10**6), Unprintable(), ExceptionGroup("", [BadOrder()])],
@@ -114,6 +153,11 @@ async def test_any_text_of_an_error_fits_in_the_header_and_in_one_line_of_the_lo
         ("deserializer", RegistryUnavailable("down")),
         ("deserializer", caused_by(ConnectionRefusedError())),
         ("deserializer", caused_by(ModuleNotFoundError())),
+        ("deserializer", SchemaRegistryError(503, -1)),
+        ("deserializer", SchemaRegistryError(404, None)),  # from a proxy that has no backend
+        ("deserializer", http_error(401)),
+        ("deserializer", urllib.error.HTTPError("", 503, "", {}, None)),
+        ("deserializer", httpx.RemoteProtocolError("disconnected without a response")),
     ],
     ids=repr,
 )
@@ -145,21 +189,43 @@ async def test_a_registry_that_fails_is_awaited_and_shown_in_the_status(script, 
             return int if self.is_ready else None
 
         async def prepare(self, data, headers, *, is_key):
+            times.append(script.loop.now)
             if not self.is_up:
                 raise error
             self.is_ready = True
 
     await fill(script, distinct(2))
-    deserializer, handler = Late(), Handler()
+    deserializer, handler, times = Late(), Handler(), []
     consumer = member(value_deserializer=deserializer)
     async with processing(consumer, handler, on_error=POLICY, until_end=True) as task:
         await asyncio.sleep(100)
         assert consumer.status().problems["registry"].endswith(str(error))
+        delays = [later - earlier for earlier, later in pairwise(times)]
+        assert (delays[0] < 0.2, 23 < delays[-1] < 31) == (True, True)
         deserializer.is_up = True
-        await asyncio.sleep(1.5)
+        await asyncio.wait_for(task, 35)
         assert consumer.status().is_healthy
-        await task
     assert (handler.finished, consumer.status().dead_letters) == ([0, 1], 0)
+
+
+@staged
+async def test_a_member_follows_a_rebalance_and_stops_while_it_waits_for_the_registry(script):
+    class Down(PreparedDeserializer):
+        def prepared(self, data, headers, *, is_key):
+            return None
+
+        async def prepare(self, data, headers, *, is_key):
+            times.append(script.loop.now)
+            raise RegistryUnavailable("down")
+
+    await fill(script, distinct(2), partitions=2)
+    consumer, times = member(value_deserializer=Down()), []
+    async with processing(consumer, Handler(), on_error=POLICY), member() as other:
+        while len(times) < 10:
+            await asyncio.sleep(1)
+        await other.subscribe("t")
+        assert await other.next_record(10_000) is not None
+    assert (len(times), script.loop.now - times[-1] < 15) == (10, True)
 
 
 @pytest.mark.parametrize("fault", ["missing", "too small"])

@@ -5,18 +5,19 @@ from __future__ import annotations
 import asyncio
 import math
 import random
+import sys
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, Protocol
 
 from ottla.client.consumer.dead_letters import DeadLetters, ErrorTypes
 from ottla.client.consumer.failures import FailedRecord, Retry, Skip
+from ottla.client.consumer.outside_failures import causes, is_outside_failure
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.errors import ClientClosed
 from ottla.client.logs import client_logger
 from ottla.client.producer.producer import Producer, ProducerSettings
-from ottla.client.registry.errors import RegistryError
 from ottla.client.retry import Backoff
 from ottla.config.values import INT32_MAX
 from ottla.errors import KafkaError, MessageTooLarge, RecordListTooLarge
@@ -57,11 +58,13 @@ class DeadLetterWriter:
         self._producers: dict[ProducerSettings, Producer] = {}
         self._warned_at: dict[tuple[str, type], float] = {}
         self._is_closed = False
+        self._earlier_errors = {id(error): error for error in causes(sys.exception())}
+        """If the program runs in an `except ImportError:` block, Python makes that error the context of all others."""
 
     async def decide(self, failed: FailedRecord) -> Retry | Skip:
         """The `on_error` of the asyncio consumer."""
         topic, origin, reason = self._policy.topic, _origin_of(failed.record), _describe(failed.error)
-        if not _is_bad(self._policy, failed):
+        if not self._is_bad(failed):
             self._warn(failed.error, "record %s has failed and is retried: %r", origin, reason, has_traceback=True)
             return _retry(failed)
         if failed.record.topic == topic:  # storing it again would make this consumer read it for ever
@@ -82,10 +85,23 @@ class DeadLetterWriter:
         """The `on_error` of the blocking consumer. No signal interrupts its threads, so they may wait for a future."""
         return asyncio.run_coroutine_threadsafe(self.decide(failed), self._loop).result()
 
+    @staticmethod
+    def delay_seconds(failures: int) -> float:
+        """Return the delay before the next attempt."""
+        return RETRY_BACKOFF.delay_seconds(failures, random.random)
+
     async def close(self) -> None:
         """Disconnect. Only abandoned records can still be on their way, and those are read again."""
         self._is_closed = True
         await asyncio.gather(*(producer.abandon() for producer in self._producers.values()))
+
+    def _is_bad(self, failed: FailedRecord) -> bool:
+        """Return whether the record itself is at fault."""
+        is_from_deserializer = getattr(failed.error, "consumer_record", None) is failed.record
+        if not is_from_deserializer:
+            return _consists_of(failed.error, self._policy.bad)
+        errors = [error for error in causes(failed.error) if id(error) not in self._earlier_errors]
+        return not any(map(is_outside_failure, errors))
 
     def _headers(self, record: ConsumerRecord, reason: str) -> Headers:
         """A replayed record that fails again has the headers of its first failure, which are replaced."""
@@ -119,15 +135,6 @@ class DeadLetterWriter:
             _log.warning(message, *arguments, exc_info=error if has_traceback else None)
 
 
-def _is_bad(policy: DeadLetters, failed: FailedRecord) -> bool:
-    """Return whether the record itself is at fault."""
-    error = failed.error
-    is_from_deserializer = getattr(error, "consumer_record", None) is failed.record
-    if is_from_deserializer:
-        return not any(map(_is_outside_failure, _causes(error)))
-    return _consists_of(error, policy.bad)
-
-
 def _consists_of(error: BaseException, types: ErrorTypes) -> bool:
     """A handler's `TaskGroup` wraps its errors in a group. If one of them may pass, the record is retried."""
     if isinstance(error, types):
@@ -135,26 +142,8 @@ def _consists_of(error: BaseException, types: ErrorTypes) -> bool:
     return isinstance(error, ExceptionGroup) and all(_consists_of(one, types) for one in error.exceptions)
 
 
-def _is_outside_failure(error: BaseException) -> bool:
-    """Return whether a deserializer has failed for lack of a service, file or module, and so would for any record."""
-    if isinstance(error, RegistryError):
-        return not error.is_not_found
-    if isinstance(error, OSError):  # gzip and bz2 also raise it for bad data, but without a number
-        return error.errno is not None or isinstance(error, ConnectionError | TimeoutError)
-    return isinstance(error, ImportError) or (isinstance(error, KafkaError) and error.retriable)
-
-
-def _causes(error: BaseException | None) -> Iterator[BaseException]:
-    """Yield an error and those that led to it. HTTP libraries wrap a refused connection in errors of their own."""
-    seen = set()
-    while error is not None and id(error) not in seen:
-        seen.add(id(error))
-        yield error
-        error = error.__cause__ or error.__context__
-
-
 def _retry(failed: FailedRecord) -> Retry:
-    return Retry(round(1000 * RETRY_BACKOFF.delay_seconds(failed.attempts, random.random)))
+    return Retry(round(1000 * DeadLetterWriter.delay_seconds(failed.attempts)))
 
 
 def _origin_of(record: ConsumerRecord) -> str:

@@ -118,6 +118,8 @@ class Processing:
         self._errors: list[BaseException] = []
         self._outage_reported_at = -math.inf
         self._registry_outage: Outage | None = None
+        self._registry_failures = 0
+        self._is_registry_resting = False
         self._is_unconfirmed = False
         self._unsaved: list[PartitionState] = []
         """The partitions whose starting positions must be committed before further records are read."""
@@ -245,15 +247,23 @@ class Processing:
                 is_outage = self._backlog is None and isinstance(error, RegistryUnavailable)
                 if not is_outage and self._dead_letters is None:  # that policy retries whatever is not a bad record
                     raise
-                await self._wait_for_registry(error)
+                self._rest_registry(error)
             await asyncio.sleep(0)  # workers start, and may make room
 
-    async def _wait_for_registry(self, error: RegistryError) -> None:
-        """The pause does not grow, because this task must also follow rebalances."""
+    def _rest_registry(self, error: RegistryError) -> None:
+        """Delay the next request for a schema. The reader does not sleep, because it must also follow rebalances."""
         now = self._loop.time()
+        self._registry_failures = 1 if self._registry_outage is None else self._registry_failures + 1
         self._registry_outage = Outage(now, now, str(error)).after(self._registry_outage)
         self._report_outage(error)
-        await asyncio.sleep(CHECK_SECONDS)
+        policy = self._dead_letters
+        seconds = CHECK_SECONDS if policy is None else policy.delay_seconds(self._registry_failures)
+        self._is_registry_resting = True
+        self._loop.call_later(seconds, self._end_registry_rest)
+
+    def _end_registry_rest(self) -> None:
+        self._is_registry_resting = False
+        self._poller.wake()
 
     async def _save_starts(self) -> None:
         unsaved, self._unsaved = self._unsaved, []
@@ -286,6 +296,8 @@ class Processing:
             if self._poller.preparations is None:
                 records = self._take_batch(end, min(READ_RECORDS, schedule.room(window)))
                 deserializers = self._deserializers
+            elif self._is_registry_resting:
+                return None
             elif (taken := self._poller.take_prepared(self._poller.preparations)) is not None:
                 records, deserializers = [taken[0]], taken[1]
                 self._registry_outage = None

@@ -1,0 +1,55 @@
+"""Tells a deserializer that lacks a service, file or module from one that has rejected its record. No I/O.
+
+The first would fail for any record, so `DeadLetters` must retry it. Otherwise an outage would move a whole topic.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from http import HTTPStatus
+from typing import Final
+
+from ottla.client.registry.errors import RegistryError
+from ottla.errors import KafkaError
+
+HTTP_PACKAGES: Final = frozenset({"aiohttp", "http", "httpcore", "httpx", "httpx2", "requests", "urllib", "urllib3"})
+"""Their errors need not come from an `OSError`, as when a proxy closes the connection without a response."""
+REJECTIONS: Final = (HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND, HTTPStatus.UNPROCESSABLE_ENTITY)
+"""With these a service objects to the data, or to something that the data names."""
+
+
+def causes(error: BaseException | None) -> Iterator[BaseException]:
+    """Yield an error and those that led to it. Libraries wrap a refused connection in errors of their own."""
+    seen = set()
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
+        yield error
+        error = error.__cause__ or error.__context__
+
+
+def is_outside_failure(error: BaseException) -> bool:
+    """Return whether this error, apart from its causes, says nothing about the record."""
+    if isinstance(error, RegistryError):
+        return not error.is_not_found
+    if (status := _number(error, "http_status_code")) is not None:  # confluent-kafka's registry client
+        return not RegistryError("", status, _number(error, "error_code") or 0).is_not_found
+    if (status := _http_status(error)) is not None:
+        return status not in REJECTIONS
+    if any(kind.__module__.partition(".")[0] in HTTP_PACKAGES for kind in type(error).__mro__):
+        return True
+    if isinstance(error, OSError):  # gzip and bz2 also raise it for bad data, but without a number
+        return error.errno is not None or isinstance(error, ConnectionError | TimeoutError)
+    return isinstance(error, ImportError) or (isinstance(error, KafkaError) and error.retriable)
+
+
+def _http_status(error: BaseException) -> int | None:
+    for holder in (error, getattr(error, "response", None)):
+        status = _number(holder, "status_code") or _number(holder, "status")
+        if status is not None and status >= HTTPStatus.MULTIPLE_CHOICES:
+            return status
+    return None
+
+
+def _number(holder: object, name: str) -> int | None:
+    value = getattr(holder, name, None)
+    return value if isinstance(value, int) else None
