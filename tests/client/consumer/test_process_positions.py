@@ -139,13 +139,35 @@ async def test_a_commit_after_process_has_ended_may_skip_the_record_that_failed(
     assert await left_over() == [2]
 
 
+@pytest.mark.parametrize("is_closed", [False, True], ids=["open", "closed"])
+@pytest.mark.parametrize("move", [None, "seek", "poll"])
+@staged
+async def test_committing_the_highest_finished_offset_after_process_skips_no_record(script, move, is_closed):
+    await fill(script, distinct(4))
+    handler = Handler({1: 5}, errors={1: LookupError()})
+    async with script.consumer("eager", enable_auto_commit=False) as consumer:
+        await consumer.subscribe("t")
+        with pytest.raises(LookupError):
+            await consumer.process(handler, concurrency=4)
+        if move == "seek":
+            consumer.seek(T0, 4)
+        elif move == "poll":
+            await consumer.next_record()
+        if is_closed:
+            await consumer.close()
+        await consumer.commit({T0: max(handler.finished) + 1})
+    assert (await left_over(), len(script.warnings)) == (([], 0) if move else ([1], 1))
+
+
+@pytest.mark.parametrize("is_by_id", [False, True], ids=["metadata", "id"])
 @pytest.mark.parametrize(("order", "expected"), [("partition", [1, 2, 3]), ("none", [0, 0, 1])])
 @staged
-async def test_a_transaction_includes_its_handlers_record_but_passes_no_other(script, order, expected):
+async def test_a_transaction_includes_its_handlers_record_but_passes_no_other(script, order, expected, is_by_id):
     async def handle(record):
         await asyncio.sleep(3 if record.offset == 0 else record.offset)
         async with producer.transaction():
-            await producer.send_offsets_to_transaction({T0: record.offset + 1}, consumer.group_metadata())
+            group = "g" if is_by_id else consumer.group_metadata()
+            await producer.send_offsets_to_transaction({T0: record.offset + 1}, group)
         seen.extend([(await consumer.committed(T0))[T0].offset])
 
     await fill(script, distinct(3))

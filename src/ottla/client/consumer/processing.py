@@ -13,6 +13,7 @@ import asyncio
 import math
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
+from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ottla.client.consumer import handover
@@ -28,6 +29,7 @@ from ottla.client.consumer.subscription import NO_HANDOVER, PartitionState, Subs
 from ottla.client.consumer.workers import TaskWorkers, ThreadWorkers, describe
 from ottla.client.deserializing import Deserializers
 from ottla.client.errors import ClientClosed
+from ottla.client.group.offsets import HANDLER_GROUP
 from ottla.client.logs import client_logger
 from ottla.client.outage import Outage
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
@@ -106,7 +108,10 @@ class Processing:
             self._dead_letters = writer = open_dead_letters(on_error)
             on_error = writer.decide_on_thread if options.uses_threads else writer.decide
         workers = ThreadWorkers if options.uses_threads else TaskWorkers
-        self._workers = workers(self._schedule, options.handler, on_error, self._fail)
+        context = copy_context()
+        if poller.group is not None:
+            context.run(HANDLER_GROUP.set, poller.group.commits.metadata())
+        self._workers = context.run(workers, self._schedule, options.handler, on_error, self._fail)
         self._windows: dict[PartitionState, JobWindow] = {}
         self.held: set[PartitionState] = set()
         """The partitions that are paused because their windows are full, and not by the application."""

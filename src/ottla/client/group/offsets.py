@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
+from contextvars import ContextVar
 from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Final, NamedTuple
@@ -85,6 +86,10 @@ class GroupMetadataWithEpochs(GroupMetadata):
 
     def __reduce__(self) -> tuple[type[GroupMetadata], tuple[str, MemberIdentity]]:
         return GroupMetadata, (self.group_id, self.member)
+
+
+HANDLER_GROUP: Final[ContextVar[GroupMetadataWithEpochs | None]] = ContextVar("handler_group", default=None)
+"""Set in the handlers of `Consumer.process`, whose transactions may name their group by its id alone."""
 
 
 def with_metadata(offsets: Mapping[TopicPartition, int | OffsetAndMetadata]) -> dict[TopicPartition, OffsetAndMetadata]:

@@ -18,6 +18,7 @@ from ottla.client.connection import Connection
 from ottla.client.errors import ClientClosed, CommitOutcomeUnknown, ConnectionLost, TransactionAborted, raise_error
 from ottla.client.group.coordinator import TRANSACTION, CoordinatorLink
 from ottla.client.group.offsets import (
+    HANDLER_GROUP,
     NON_MEMBER,
     GroupMetadata,
     GroupMetadataWithEpochs,
@@ -336,6 +337,8 @@ class TransactionManager:
             offsets = group.hold_back(offsets)
             if group.cluster_id == self._link.cluster.cluster_id:
                 offsets = {partition: group.with_epoch(partition, offset) for partition, offset in offsets.items()}
+        elif (own := HANDLER_GROUP.get()) is not None and own.group_id == group.group_id:
+            offsets = own.hold_back(offsets)
         self._is_started = True
         try:
             if not self._uses_kip_890:
