@@ -34,8 +34,10 @@ from ottla.protocol.codec import Message
 from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla.protocol.messages.produce import ProduceRequest
 
-MAX_PRODUCE_WAIT_SECONDS: Final = 20.0
-"""Leaves time for the commit before a client's default timeout of 30 s."""
+MAX_PRODUCE_WAIT_SECONDS: Final = 10.0
+"""The connection's later requests wait too, and must still commit before their producer times out and repeats them."""
+STALL_FACTOR: Final = 2
+"""Without a lease the wait is longer, because no other broker can do better while the database stalls."""
 
 
 class ClusterGate(Interceptor):
@@ -90,9 +92,8 @@ class ClusterGate(Interceptor):
 
     def _produce_when_ready(self, exchange: Exchange, request: ProduceRequest) -> Steps[Settled]:
         leadership, incarnation_id = self._leadership, self._lease.incarnation_id
-        deadline = leadership.deadline(
-            min(max(request.timeout_ms / 1000, BRIEF_WAIT_SECONDS), MAX_PRODUCE_WAIT_SECONDS)
-        )
+        max_seconds = MAX_PRODUCE_WAIT_SECONDS * (1 if self._lease.is_valid() else STALL_FACTOR)
+        deadline = leadership.deadline(min(max(request.timeout_ms / 1000, BRIEF_WAIT_SECONDS), max_seconds))
 
         def was_fenced() -> bool:  # which failed the connection's earlier batches
             return incarnation_id is None or self._lease.incarnation_id != incarnation_id or leadership.has_lapsed
