@@ -853,7 +853,8 @@ OTTLA_SETTINGS: Final = table(
                 "brokers share it equally. Allow database disk space for three minutes at this rate."),
     Setting("ottla.cluster.lease.ms", INT, 10_000, at_least(500), MEDIUM, READ_ONLY,
             doc="Milliseconds without a heartbeat after which the other brokers of a cluster take over this broker's "
-                "partitions."),
+                "partitions. A value above the default lengthens the time limits for the database and the store in "
+                "proportion."),
     Setting("ottla.cluster.max.total.bytes", LONG, -1, at_least(-1), HIGH, CLUSTER_WIDE,
             doc="The most that the segments of all topics may take in a cluster. Above it, the oldest segments of "
                 "topics with the `delete` policy are deleted early, and producers wait if that is not enough. -1 means "

@@ -2,31 +2,26 @@
 
 import pytest
 
-from tests.cluster.degraded.points import POINTS
+from tests.cluster.degraded.points import POINTS, Point
 from tests.cluster.degraded.runs import run_point
 
-SAMPLE = {"commit-4000ms": 14}
-"""The points that CI runs, with their shortened duration in seconds."""
-
-
-@pytest.fixture
-def check(request, tmp_path, postgres):
-    def run(point):
-        seaweedfs = request.getfixturevalue("seaweedfs") if point.store == "s3" else None
-        outcome = run_point(tmp_path, postgres, seaweedfs, point)
-        assert not outcome.harm, f"{outcome}; the logs are in {tmp_path}"
-        assert outcome.acknowledged and outcome.replayed, f"no progress: {outcome}"
-
-    return run
+SAMPLE = {
+    "commit-4000ms": Point(commit_seconds=4, seconds=12),
+    "stall-6s-alone": Point(stall_seconds=6, seconds=6, lease_ms=3000, brokers=1),
+}
+"""The points that CI runs. They last just long enough for a lease to expire."""
 
 
 @pytest.mark.parametrize("name", SAMPLE)
-def test_a_short_degradation_does_no_harm(check, name):
-    check(POINTS[name]._replace(seconds=SAMPLE[name]))
+def test_a_short_degradation_does_no_harm(tmp_path, postgres, name):
+    outcome = run_point(tmp_path, postgres, None, SAMPLE[name])
+    assert not outcome.harm, outcome
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", POINTS)
-def test_a_degradation_does_no_harm(check, name):
-    check(POINTS[name])
+def test_a_degradation_does_no_harm_and_stops_no_client(tmp_path, postgres, seaweedfs, name):
+    outcome = run_point(tmp_path, postgres, seaweedfs, POINTS[name])
+    assert not outcome.harm, outcome
+    assert outcome.acknowledged and outcome.replayed, outcome
