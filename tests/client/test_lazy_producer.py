@@ -63,6 +63,7 @@ def test_it_sends_flushes_and_connects_again_after_close(ottla_broker):
         producer.enqueue("t", 2)
         producer.close()
         assert values(ottla_broker) == [b"1", b"2"]
+        assert (producer.delivered_count, len(producer.written)) == (2, 1)
         producer.enqueue("t", 3)
     assert values(ottla_broker) == [b"1", b"2", b"3"]
 

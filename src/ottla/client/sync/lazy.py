@@ -59,7 +59,8 @@ class LazyProducer(Producer[SentKeyT, SentValueT]):
     """A `Producer` that may be created at import. It connects at its first use in each process.
 
     That call raises `ClusterUnreachable` if it cannot connect, and the next one tries again. `flush`, `close` and the
-    counters concern only the calling process, and never connect. A use after `close` connects again.
+    counters concern only the calling process, and never connect. A use after `close` connects again, and
+    restarts the counters.
     """
 
     def __init__(
@@ -85,6 +86,8 @@ class LazyProducer(Producer[SentKeyT, SentValueT]):
         )
         self._attempts: dict[int, _Attempt] = {}
         """The latest attempt of each process, by its id."""
+        self._latest: dict[int, Producer] = {}
+        """The latest producer of each process. It stays after `close`, when programs often read its counters."""
 
     def _existing(self) -> Producer | None:
         attempt = self._attempts.get(_getpid())
@@ -98,10 +101,11 @@ class LazyProducer(Producer[SentKeyT, SentValueT]):
 
     def _connect_or_forget(self) -> Producer:
         try:
-            return self._connect()
+            producer = self._latest[_getpid()] = self._connect()
         except Exception:
             self._attempts.pop(_getpid(), None)
             raise
+        return producer
 
     def _detached(self) -> Producer | None:
         """Return this process's producer for closing, so that later calls make a new one."""
@@ -113,19 +117,19 @@ class LazyProducer(Producer[SentKeyT, SentValueT]):
     @property
     def delivered_count(self) -> int:
         """See `ottla.client.Producer.delivered_count`."""
-        producer = self._existing()
+        producer = self._latest.get(_getpid())
         return 0 if producer is None else producer.delivered_count
 
     @property
     def failed_count(self) -> int:
         """See `ottla.client.Producer.failed_count`."""
-        producer = self._existing()
+        producer = self._latest.get(_getpid())
         return 0 if producer is None else producer.failed_count
 
     @property
     def written(self) -> Mapping[TopicPartition, Written]:
         """See `ottla.client.Producer.written`."""
-        producer = self._existing()
+        producer = self._latest.get(_getpid())
         return {} if producer is None else producer.written
 
     def flush(self) -> None:
