@@ -11,10 +11,22 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from enum import Enum
 from typing import Annotated, Any, Literal
+from uuid import UUID
 
 import jsonschema
 import pytest
-from pydantic import AliasChoices, BaseModel, ConfigDict, Field, RootModel, computed_field, create_model
+from pydantic import (
+    AliasChoices,
+    BaseModel,
+    ConfigDict,
+    Field,
+    HttpUrl,
+    Json,
+    RootModel,
+    computed_field,
+    create_model,
+    field_serializer,
+)
 from pydantic.alias_generators import to_camel
 from typing_extensions import TypedDict
 
@@ -125,6 +137,31 @@ class Open(BaseModel):
     model_config = ConfigDict(extra="allow", defer_build=True)
 
 
+class Doubled(BaseModel):
+    a: int
+
+    @computed_field
+    @property
+    def twice(self) -> int:
+        return self.a * 2
+
+
+class Forbidding(Doubled, extra="forbid"):
+    pass
+
+
+class Allowing(Doubled, extra="allow"):
+    pass
+
+
+class Unannotated(BaseModel):
+    price: Decimal
+
+    @field_serializer("price")
+    def as_number(self, price):
+        return float(price)
+
+
 @pytest.mark.parametrize(
     "make",
     [
@@ -133,8 +170,12 @@ class Open(BaseModel):
         lambda: Open(anything=[1]),
         lambda: RootModel[list[Line]]([Line(SKU="tea")]),
         lambda: RootModel[dict[str, Line]]({"a": Line(SKU="tea")}),
+        lambda: outer(list[Forbidding])(inner=[Forbidding(a=1)]),
+        lambda: Allowing(a=1, b=2),
+        lambda: outer(Json[list[int]])(inner="[1]"),
+        lambda: Unannotated(price="1.5"),
     ],
-    ids=["varied", "recursive", "open", "list", "dict"],
+    ids=["varied", "recursive", "open", "list", "dict", "computed, forbid", "computed, allow", "Json", "serializer"],
 )
 def test_a_record_matches_its_registered_schema_and_is_read_back(registry, make):
     value = make()
@@ -181,6 +222,22 @@ def test_adding_an_optional_field_is_compatible_and_changing_a_type_is_not(regis
     assert refused.value.status == 409
 
 
+def test_a_computed_field_is_written_and_adding_one_is_compatible(registry):
+    encoding(registry, as_model({"a": int}))
+    assert encoding(registry, Doubled)(Doubled(a=1))[5:] == b'{"a":1,"twice":2}'
+
+
+def test_a_field_with_a_default_is_removed_at_the_level_forward(ottla_broker):
+    with sync.RegistryClient(ottla_broker.registry_url) as registry:
+        old, new = as_model({"a": int, "b": str | None}), as_model({"a": int})
+        old_record = encoding(registry, old)(old(a=1, b="x"))
+        with pytest.raises(RegistryError, match="PROPERTY_REMOVED"):
+            encoding(registry, new)
+        registry.set_compatibility("FORWARD", subject="t-value")
+        assert read(registry, old, encoding(registry, new)(new(a=1))) == old(a=1)
+        assert read(registry, new, old_record) == new(a=1)
+
+
 def test_old_and_new_models_read_each_others_records(registry):
     old, new = as_model({"a": int}), as_model({"a": int, "b": str | None})
     assert read(registry, new, encoding(registry, old)(old(a=1))) == new(a=1)
@@ -219,6 +276,56 @@ def test_a_model_is_checked_against_a_version_that_it_did_not_define(registry, s
         encode(count(n=2**40))
 
 
+class Parcel(BaseModel):
+    size: Size
+    price: Decimal
+    weight: Decimal
+    id: UUID
+    link: HttpUrl
+    tags: set[str]
+    at: datetime
+    label: bytes
+
+
+PARCEL_TYPES = {
+    "size": {"type": "enum", "name": "Size", "symbols": ["s"]},
+    "price": "string",
+    "weight": {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 8},
+    "id": {"type": "string", "logicalType": "uuid"},
+    "link": "string",
+    "tags": {"type": "array", "items": "string"},
+    "at": {"type": "long", "logicalType": "timestamp-millis"},
+    "label": "bytes",
+}
+PARCEL_FIELDS = [{"name": name, "type": kind} for name, kind in PARCEL_TYPES.items()]
+PARCEL_PROTOBUF = """syntax = "proto3"; import "google/protobuf/timestamp.proto";
+message Parcel {
+  enum Size { s = 0; }
+  Size size = 1; string price = 2; string weight = 3; string id = 4; string link = 5; repeated string tags = 6;
+  google.protobuf.Timestamp at = 7; bytes label = 8;
+}"""
+
+
+@pytest.mark.parametrize(
+    "schema",
+    [Schema(json.dumps({"type": "record", "name": "P", "fields": PARCEL_FIELDS})), Schema(PARCEL_PROTOBUF, "PROTOBUF")],
+    ids=["Avro", "Protobuf"],
+)
+def test_pydantics_types_are_written_in_other_formats(registry, schema):
+    texts = {"size": "s", "price": "1.20", "weight": "1E-8", "link": "http://shop.example/", "at": "2026-05-14T00:00Z"}
+    parcel = Parcel(**texts, id=UUID(int=1), tags={"a"}, label=b"\xff")
+    encoding(registry, schema)
+    assert read(registry, Parcel, encoding(registry, Parcel, version="latest")(parcel)) == parcel
+
+
+class Careless(BaseModel):
+    note: str = None
+
+
+class Unbounded(BaseModel, ser_json_inf_nan="strings"):
+    size: float
+
+
 class Gift(Order):
     wrapping: str = "red"
 
@@ -241,6 +348,8 @@ class Loose(BaseModel):
         (Order, Order(order_id=1, unit_price=1, lines=[Line(SKU="", weight=math.nan)]), r"lines\[0\]\.weight: JSON"),
         (Loose, Loose(content={"a": -math.inf}), r"Loose\.content\.a: JSON has no form"),
         (Loose, Loose(content=object()), "not a valid Loose"),
+        (Careless, Careless(), "note"),
+        (Unbounded, Unbounded(size=math.inf), "size"),
     ],
 )
 def test_a_value_that_would_be_changed_or_break_the_schema_is_refused(registry, model, value, message):
@@ -292,6 +401,18 @@ def test_a_model_that_cannot_read_its_own_records_only_writes(registry):
     for model in (WriteOnly, outer(list[WriteOnly])):
         with pytest.raises(ValueError, match="writes the field 'note' as 'Note', but does not read it"):
             RegistryDeserializer(registry, into=model)
+
+
+def test_a_model_must_read_bytes_as_it_writes_them(registry):
+    class Encoded(BaseModel, ser_json_bytes="base64"):
+        data: bytes
+
+    class Decoded(Encoded, val_json_bytes="base64"):
+        pass
+
+    with pytest.raises(ValueError, match="set val_json_bytes='base64'"):
+        RegistryDeserializer(registry, into=Encoded)
+    assert read(registry, Decoded, encoding(registry, Decoded)(Decoded(data=b"\xff"))).data == b"\xff"
 
 
 def test_wrong_arguments_are_named(monkeypatch):

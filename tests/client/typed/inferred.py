@@ -118,6 +118,12 @@ def use_registry(registry: RegistryClient, order: Order) -> None:
         print(record.value.quantiy)  # wrong
 
 
+def use_blocking_registry(registry: sync.RegistryClient) -> None:
+    sync.Producer("", value_serializer=RegistrySerializer(registry, Order)).send("orders", 1)  # wrong
+    RegistryDeserializer(registry, into=Order)
+    RegistryDeserializer("http://localhost:8081")  # wrong
+
+
 def use_registry_without_models(registry: RegistryClient, schema: Schema) -> None:
     sync.Producer("", value_serializer=RegistrySerializer(registry)).send("orders", {"quantity": 1})
     sync.Producer("", value_serializer=RegistrySerializer(registry, schema)).send("orders", {"quantity": 1})

@@ -10,11 +10,14 @@ import codecs
 import json
 import math
 from collections.abc import Iterator, Mapping
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
 from typing import Any, Final
 
 from pydantic import VERSION, BaseModel, ValidationError
 from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
-from pydantic_core import PydanticSerializationError, core_schema, to_json
+from pydantic_core import PydanticSerializationError, core_schema, to_json, to_jsonable_python
 
 from ottla.client.registry.model import Schema
 from ottla.schemas.mismatch import Mismatch
@@ -44,15 +47,35 @@ class _ClosedSchemas(GenerateJsonSchema):
         """Some releases of Pydantic add a pattern, so that upgrading it would make the schema incompatible."""
         return {"type": "string"}
 
+    def json_schema(self, schema: core_schema.JsonSchema) -> JsonSchemaValue:
+        """A `Json` field is written as the text that it was parsed from. See `_needs_round_trip`."""
+        return {"type": "string"}
+
+    def ser_schema(self, schema: Any) -> JsonSchemaValue | None:
+        """Allow any value where a serializer does not declare its output. Pydantic would assume the field's type."""
+        function = schema.get("function")
+        is_custom = function is not None and not (getattr(function, "__module__", None) or "").startswith("pydantic.")
+        if schema["type"] == "any" or (is_custom and "return_schema" not in schema):
+            return {}
+        return super().ser_schema(schema)
+
 
 def _closed(schema: JsonSchemaValue) -> JsonSchemaValue:
     if "properties" in schema:  # a root model may be a list, for example
         schema.setdefault("additionalProperties", False)
+    if "required" in schema:  # no reader needs a computed field, so adding one must not be incompatible
+        computed = {name for name, field in schema.get("properties", {}).items() if field.get("readOnly")}
+        schema["required"] = [name for name in schema["required"] if name not in computed]
     return schema
 
 
 class ModelWriter:
-    """Encodes the instances of one model. Its methods raise `InvalidValue`."""
+    """Encodes the instances of one model. Its methods raise `InvalidValue`.
+
+    Attributes:
+        schema: The JSON Schema that is derived from the model.
+        may_break_schema: Whether even a valid instance may not match it, so that `with_schema` must check each one.
+    """
 
     def __init__(self, model: type[BaseModel]) -> None:
         _make_ready(model)
@@ -61,13 +84,16 @@ class ModelWriter:
         self.schema = Schema(json.dumps(document), SchemaType.JSON)
         self._model = model
         self._serializer = model.__pydantic_serializer__
-        self._may_hold_floats = any(part["type"] in ("float", "any") for part in _parts(model.__pydantic_core_schema__))
+        parts = list(_parts(model.__pydantic_core_schema__))
+        self.may_break_schema = any(map(_may_break_schema, parts))
+        self._may_hold_floats = any(part["type"] in ("float", "any") for part in parts)
+        self._round_trip = any(map(_needs_round_trip, parts))
 
     def as_json(self, value: Any) -> bytes:
         """Return the payload for `schema`."""
         instance = value if type(value) is self._model else self._converted(value)
         try:
-            payload = self._serializer.to_json(instance, by_alias=True, warnings="error")
+            payload = self._serializer.to_json(instance, by_alias=True, round_trip=self._round_trip, warnings="error")
         except PydanticSerializationError as error:
             raise InvalidValue(f"the value is not a valid {self._model.__name__}: {error}") from error
         if self._may_hold_floats and b"null" in payload:
@@ -75,11 +101,12 @@ class ModelWriter:
         return payload
 
     def with_schema(self, kind: SchemaType, schema: ParsedSchema, message: str | None, value: Any) -> bytes:
-        """Return the payload for a schema that was not derived from the model, and that therefore checks it."""
+        """Return the payload for any schema, which checks it."""
         if kind is SchemaType.JSON:
             return schema.encode(json.loads(self.as_json(value)))
         instance = value if type(value) is self._model else self._converted(value)
-        return schema.encode(self._serializer.to_python(instance, by_alias=True, warnings=False), message=message)
+        fields = self._serializer.to_python(instance, by_alias=True, round_trip=self._round_trip, warnings=False)
+        return schema.encode(_plain(fields), message=message)
 
     def _converted(self, value: Any) -> BaseModel:
         """Accept a dict, or an instance of a subclass whose fields would all be written."""
@@ -110,6 +137,7 @@ class ModelReader:
     def __init__(self, model: type[BaseModel]) -> None:
         _make_ready(model)
         _check_aliases(model)
+        _check_bytes(model)
         self._model = model
         self._validator = model.__pydantic_validator__
 
@@ -132,6 +160,45 @@ def _make_ready(model: type[BaseModel]) -> None:
     if tuple(map(int, VERSION.split(".")[:2])) < OLDEST_PYDANTIC:
         raise ImportError(f"Pydantic is at version {VERSION}; models in a registry need 2.11 or later")
     model.model_rebuild()  # does nothing unless the model has forward references or `defer_build`
+
+
+def _may_break_schema(part: Mapping[str, Any]) -> bool:
+    """Return whether Pydantic may write, without a warning, what its JSON Schema does not allow."""
+    if part["type"] == "default" and part.get("default", ...) is None:  # as in `note: str = None`
+        field = part["schema"]
+        while field["type"].startswith("function-") and "schema" in field:  # validators
+            field = field["schema"]
+        return field["type"] not in ("nullable", "any", "none")
+    return part.get("config", {}).get("ser_json_inf_nan") in ("constants", "strings")
+
+
+def _needs_round_trip(part: Mapping[str, Any]) -> bool:
+    """Return whether a model could not read Pydantic's usual output, but only that of `round_trip=True`.
+
+    The usual output has `Json` fields parsed. It also has the computed fields, which a reader takes for extra ones.
+    """
+    if part["type"] == "model":
+        return bool(part["cls"].model_computed_fields) and part["cls"].model_config.get("extra") in ("forbid", "allow")
+    return bool(part["type"] == "json")
+
+
+def _plain(value: Any) -> Any:
+    """Convert what Pydantic dumps to the types that Avro and Protobuf take. Their logical types also take text."""
+    match value:
+        case Enum():
+            return _plain(value.value)
+        case None | str() | int() | float() | bytes() | date() | time() | timedelta():
+            return value
+        case dict():
+            return {_plain(key): _plain(item) for key, item in value.items()}
+        case list() | tuple() | set() | frozenset():
+            return [_plain(item) for item in value]
+        case Decimal():
+            return f"{value:f}"
+    try:
+        return to_jsonable_python(value)  # such as a UUID or a URL
+    except PydanticSerializationError:
+        return value  # the schema refuses it, and names its place
 
 
 def _invalid(model: type[BaseModel], error: ValidationError) -> InvalidValue:
@@ -163,6 +230,17 @@ def _check_aliases(model: type[BaseModel]) -> None:
             raise ValueError(
                 f"{model.__name__} writes the field {name!r} as {written!r}, but does not read it under that name; "
                 f"declare alias={written!r} in place of serialization_alias"
+            )
+
+
+def _check_bytes(model: type[BaseModel]) -> None:
+    """Refuse a model that would silently take the Base64 or hex text of its own bytes for the bytes themselves."""
+    for part in _parts(model.__pydantic_core_schema__):
+        config = part.get("config", {})
+        written, read = config.get("ser_json_bytes", "utf8"), config.get("val_json_bytes", "utf8")
+        if written not in ("utf8", read):
+            raise ValueError(
+                f"{model.__name__} writes bytes as {written}, but reads them as {read}; set val_json_bytes={written!r}"
             )
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol, cast
 
 from typing_extensions import TypeVar
 
@@ -42,6 +42,12 @@ class _Message(Protocol):
     def SerializeToString(self) -> bytes: ...
 
 
+class BlockingRegistryClient(Protocol):
+    """`sync.RegistryClient`, which is built on this package and so cannot be imported here."""
+
+    _target: RegistryClient
+
+
 ModelT = TypeVar("ModelT", bound=_Model, default=Any)
 
 
@@ -74,7 +80,7 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
     registered or found. Records that were sent before are not affected.
 
     Args:
-        registry: The registry.
+        registry: The registry's client, in either form.
         schema: The schema to write. A Pydantic model stands for a closed JSON Schema, to which later versions can add
             optional fields. The imports of a generated Protobuf class become subjects named by their files.
             None uses a version that the subject already has.
@@ -93,7 +99,7 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
 
     def __init__(
         self,
-        registry: RegistryClient,
+        registry: RegistryClient | BlockingRegistryClient,
         schema: Schema | type[ModelT] | type[_Message] | None = None,
         *,
         subject: str | None = None,
@@ -115,7 +121,7 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
             if (name := getattr(getattr(schema, "DESCRIPTOR", None), "full_name", None)) is None:
                 raise wrong_type("schema", schema, "a Schema, a Pydantic model or a generated Protobuf class")
             message = f".{name}"
-        self._registry = registry
+        self._registry = _asyncio_form(registry)
         self._schema: Schema | type | None = schema
         self._subject = subject
         self._strategy = strategy
@@ -124,7 +130,7 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
         self._normalize = normalize
         self._message = message
         self._from_json = from_json
-        self._encodings: Cache[str, Encoding] = Cache(registry.settings.cache_capacity)
+        self._encodings: Cache[str, Encoding] = Cache(self._registry.settings.cache_capacity)
 
     async def prepare(self, topic: str, *, is_key: bool = False) -> Encoding:
         """Register or find the schema for a topic. Calling this at startup reveals a problem before the first record.
@@ -167,7 +173,7 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
         return Encoding(subject, schema_id, schema, await self._encoder(subject, schema))
 
     async def _encoder(self, subject: str, schema: Schema) -> Callable[[Any], bytes]:
-        if self._writer is not None and self._version is None:
+        if self._writer is not None and self._version is None and not self._writer.may_break_schema:
             return self._writer.as_json
         parsed = await self._registry.parse(schema, subject=subject)
         if self._writer is not None:
@@ -187,6 +193,12 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
                 found = await self._registry.lookup(context + name, schema, normalize=self._normalize)
                 known[name] = Reference(name, name, found.version)
         return Schema(source.text, source.type, [known[name] for name, _ in source.references])
+
+
+def _asyncio_form(registry: Any) -> RegistryClient:
+    """Unwrap a blocking client. Its asyncio client works on any event loop, and also after a fork or `close`."""
+    target = getattr(registry, "_target", None)
+    return target if isinstance(target, RegistryClient) else cast("RegistryClient", registry)
 
 
 def _is_model(kind: object) -> bool:
@@ -230,7 +242,7 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
     with the attribute `consumer_record`, like any deserializer's exception.
 
     Args:
-        registry: The registry.
+        registry: The registry's client, in either form.
         into: A Pydantic model to return, whichever format a record has. By default, records become dicts.
         context: The registry's context to which numeric ids belong.
         as_json: Return only what `json.dumps` accepts, with text for dates, decimals and bytes.
@@ -238,12 +250,12 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
         prefixed_bytes: Remove the length that earlier releases wrote before a value of the Avro schema "bytes".
 
     Raises:
-        ValueError: `into` is combined with `as_json`, or has a field that it writes under a name that it does not read.
+        ValueError: `into` is combined with `as_json`, or would misread its own records.
     """
 
     def __init__(
         self,
-        registry: RegistryClient,
+        registry: RegistryClient | BlockingRegistryClient,
         *,
         into: type[ReadT] | None = None,
         context: str | None = None,
@@ -255,11 +267,11 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
             raise ValueError("as_json=True returns plain JSON values, so it cannot be combined with `into`")
         self._reader = None if into is None else _model_reader(into)
         self._prefixed_bytes = prefixed_bytes
-        self._registry = registry
+        self._registry = _asyncio_form(registry)
         self._context = context_prefix(context)
         self._as_json = as_json
         self._clock = clock or SystemClock()
-        capacity = max(2, registry.settings.cache_capacity)  # a record's key and value must both fit
+        capacity = max(2, self._registry.settings.cache_capacity)  # a record's key and value must both fit
         self._decoders: Cache[int | str, Deserializer | _Missing] = Cache(capacity)
         """For each schema id or GUID, the function that reads a payload."""
 

@@ -13,7 +13,7 @@ from ottla.client.validation import checked_arguments
 class RegistryClient(Client[async_client.RegistryClient]):
     """A blocking `ottla.client.registry.RegistryClient`, which documents the arguments.
 
-    Serializers take the asyncio client, even for a blocking producer or consumer.
+    Serializers take either form. The asyncio client starts no thread, so prefer it at import in a server that forks.
 
     Raises:
         ValueError: A URL is invalid.
