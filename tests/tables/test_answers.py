@@ -129,6 +129,10 @@ def test_a_choice_of_the_user_ends_the_warning(ask, warned, topic):
     assert ["--type x=double" in one for one in warned] == ([True] if topic is MIXED else [])
 
 
+def test_a_member_of_objects_that_are_json_text_is_read_without_a_warning(ask, warned):
+    assert (ask(Topic(['{"m": {"": 1, "a": "tea"}}']), "select m->>'a' from t"), warned) == ([["tea"]], [])
+
+
 def test_the_warning_names_just_the_fields_that_would_change(ask, warned):
     row = {"before": {"n": "1"}, "after": {"n": "2"}, "zip": "01234", "deck": "", "on": "2026-05-04", "mixed": 1}
     row["date"] = "2026-05-04"

@@ -7,7 +7,7 @@ fields, and a 256-bit decimal, which has just the digits that were seen.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
@@ -132,6 +132,17 @@ def values_at(array: pa.Array, path: Path) -> pa.Array:
     if path:
         return values_at(pc.struct_field(array, [array.type.get_field_index(path[0])]), path[1:])
     return array.storage if array.type == JSON else array
+
+
+def mixed_in(rows: pa.Table | pa.RecordBatch, paths: Iterable[Path]) -> set[Path]:
+    """Return those fields of JSON text that hold numbers or strings in these rows, and not only objects or arrays."""
+    return {
+        path
+        for path in paths
+        if path[0] in rows.schema.names
+        for chunk in pa.chunked_array(rows[path[0]]).chunks
+        if pc.match_substring_regex(values_at(chunk, path[1:]), r'^["\-0-9NI]').true_count
+    }
 
 
 def is_open(leaf: pa.DataType) -> bool:

@@ -18,7 +18,7 @@ import pyarrow as pa
 from pyarrow import types
 
 from ottla.doubts import doubt, only_warning
-from ottla.tables.columns import JSON, NO_FIELDS, replaced
+from ottla.tables.columns import JSON, NO_FIELDS, mixed_in, replaced
 from ottla.tables.errors import Path, TableError
 from ottla.tables.scan import TopicScan
 from ottla.tables.statements import UsedNames, check_is_query, mentions, tokens_of
@@ -154,8 +154,7 @@ class _Attempt:
             for name, new in stream.renamed.items():
                 if re.search(rf"(?<!\w){re.escape(name)}(?!\w)", self._text):
                     doubt(f"{topic!r} has fields whose names differ only in case, so {name!r} is {new!r} in SQL")
-        streams = [one for one in self._streams.values() if one.was_read and one.scan.options.infer_types is not False]
-        if problems := [problem for stream in streams for problem in stream.used_as_text()]:
+        if problems := [problem for stream in self._streams.values() for problem in stream.used_as_text()]:
             with only_warning():  # the answer may well be right
                 doubt(f"{'; '.join(problems)} (--no-infer-types ends this warning)")
 
@@ -189,6 +188,7 @@ class _Stream:
         self._schema = pa.schema(_for_duckdb(self._columns, self.renamed))
         self.json_paths = list(filter(used.include, scan.paths_of(JSON)))
         self.strings = [StringInference(path) for path in scan.paths_of(pa.string()) if used.include(path)]
+        self._mixed: set[Path] = set()
         self.was_read = False
 
     def __arrow_c_schema__(self) -> object:
@@ -201,8 +201,10 @@ class _Stream:
         try:
             self.was_read = True
             for batch in self.scan.batches(pa.schema(self._columns)):
-                for inference in self.strings if self.scan.options.infer_types is not False else ():
-                    inference.add(batch)
+                if self.scan.options.infer_types is not False:
+                    self._mixed |= mixed_in(batch, self.json_paths)
+                    for inference in self.strings:
+                        inference.add(batch)
                 arrays = [one.view(kind) for one, kind in zip(batch.columns, self._schema.types, strict=True)]
                 yield pa.RecordBatch.from_arrays(arrays, schema=self._schema)
         except Exception as error:
@@ -221,8 +223,8 @@ class _Stream:
                 f"the dates in {_listed(dates)} of {self.scan.topic!r} stay text, since the day or the month may come "
                 f"first; set --type {'.'.join(dates[0])}=string, and convert them with strptime"
             )
-        if self.json_paths:
-            yield _json_advice(self.scan.topic, self.json_paths)
+        if self._mixed:
+            yield _json_advice(self.scan.topic, sorted(self._mixed))
 
 
 def _json_advice(topic: str, paths: list[Path]) -> str:

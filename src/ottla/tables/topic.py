@@ -11,14 +11,13 @@ from datetime import datetime
 from typing import Any, Final, Literal, get_args
 
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from ottla.client.cluster import ClusterSettings
 from ottla.client.registry.client import RegistryClient
 from ottla.client.validation import conform, wrong_type
 from ottla.search.fetching import Ranges
 from ottla.tables.choosing import parse_type
-from ottla.tables.columns import JSON, NO_FIELDS, mapped, values_at
+from ottla.tables.columns import JSON, NO_FIELDS, mapped, mixed_in
 from ottla.tables.decoding import Format, PartDecoder
 from ottla.tables.json_values import python_value
 from ottla.tables.ranges import Bound, TopicSource
@@ -91,7 +90,7 @@ class TopicTable:
         import pandas
 
         table = self._read_all()
-        mixed = [path[0] for path in self._mixed_in(table) if table[path[0]].type == JSON]
+        mixed = [path[0] for path in mixed_in(table, self._scan.paths_of(JSON)) if table[path[0]].type == JSON]
         kinds = {field.name: pa.string() if field.type == JSON else field.type for field in table.schema}
         frame = table.cast(pa.schema(kinds)).to_pandas(types_mapper=pandas.ArrowDtype)  # pandas cannot group JSON
         for name in mixed:
@@ -162,17 +161,9 @@ class TopicTable:
 
         return pa.schema(mapped(pa.struct(scan.schema), leaf_at))
 
-    def _mixed_in(self, rows: pa.Table | pa.RecordBatch) -> Iterator[tuple[str, ...]]:
-        """Yield the fields that hold numbers or strings as JSON text, unless the user has asked for that."""
-        for path in self._scan.paths_of(JSON):
-            if path[0] in rows.schema.names:
-                column = rows[path[0]]
-                if any(_has_scalars(values_at(chunk, path[1:])) for chunk in getattr(column, "chunks", [column])):
-                    yield path
-
     def _announced(self, rows: Any) -> Any:
-        """Warn of such fields, since other libraries compare them as text without an error."""
-        for path in sorted(set(self._mixed_in(rows)) - self._reported):
+        """Warn of fields of mixed types, since other libraries compare them as text without an error."""
+        for path in sorted(mixed_in(rows, self._scan.paths_of(JSON)) - self._reported):
             self._reported.add(path)
             self._warn(
                 f"the field {'.'.join(path)!r} of {self.topic!r} is JSON, since no single type holds its values, so "
@@ -280,11 +271,6 @@ def table_of(scan: TopicScan, warn: Callable[[str], None] = _log.warning) -> Top
         options=options,
         warn=warn,
     )
-
-
-def _has_scalars(texts: pa.Array) -> bool:
-    """Return whether any of these JSON texts is a number or a string."""
-    return bool(pc.any(pc.match_substring_regex(texts, r'^["\-0-9NI]')).as_py())
 
 
 def _checked_type(name: str, kind: Any) -> pa.DataType:
