@@ -41,7 +41,7 @@ def test_true_comparisons(text):
 
 
 def test_a_name_with_dots_needs_no_quotes():
-    value = b'{"id.resp_p": 443, "log": [{"tls.peer": {"port": 1}}]}'
+    value = b'{"id": 7, "id.resp_p": 443, "log": [{"tls.peer": {"port": 1}}]}'
     assert matches("id.resp_p = 443 and log.tls.peer.port = 1", value)
     assert not matches("id.resp_p = 53 or id.resp = 443", value)
 

@@ -230,10 +230,12 @@ def _select(roots: Sequence[object], path: Sequence[str | int], flatten: bool) -
             pending += [(item, depth) for item in reversed(node)]
         elif step is None:
             found.append(node)
-        elif isinstance(node, dict) and step in node:
-            pending.append((node[step], depth + 1))
-        elif isinstance(node, dict) and depth + 1 < len(path):
-            pending += _dotted_members(node, path, depth)
+        elif isinstance(node, dict):
+            is_last = depth + 1 == len(path)
+            if step in node and (is_last or isinstance(node[step], dict | list)):
+                pending.append((node[step], depth + 1))
+            elif not is_last:
+                pending += _dotted_members(node, path, depth)
     return found
 
 
