@@ -59,16 +59,18 @@ async def test_a_transaction_ends_after_one_throttle_that_is_longer_than_every_l
 
 
 @staged
-async def test_requests_that_a_quota_holds_in_the_broker_do_not_time_out(script):
-    """All five are on their way when the first response announces the throttle."""
+async def test_a_request_that_a_quota_holds_in_the_broker_does_not_time_out(script):
+    """It is already on its way when the previous response announces the throttle."""
     await script.fill("t", 0)
     await limit_bytes_per_second(10_000)
     cluster = ClusterSettings(connection=ConnectionSettings(request_timeout_ms=5000))
     async with Producer(PLAIN_ADDRESS, cluster=cluster, clock=script.loop) as producer:
         await producer.send_and_wait("t", b"first")
         connection = producer._cluster.open_connection_to(producer._cluster.leader_of(T0))
-        for _ in range(5):
-            await producer.send("t", bytes(200_000))
+        slow_down(script)
+        await producer.send("t", bytes(300_000))
+        await asyncio.sleep(1.5)
+        await producer.send("t", b"held")
         await producer.flush()
         assert connection.is_open
 
