@@ -60,8 +60,8 @@ class Host:
         code = subprocess.run(command, env=self.environment | variables, check=False, timeout=120).returncode
         return code == 0 or line.startswith("-")
 
-    def snapshots(self):
-        return [one["time"][:16] for one in json.loads(self.shell("restic snapshots --json"))]
+    def snapshots(self, options=""):
+        return [one["time"][:16] for one in json.loads(self.shell(f"restic snapshots --json {options}"))]
 
 
 @pytest.fixture
@@ -115,6 +115,30 @@ def test_only_a_whole_backup_that_has_left_the_host_succeeds_and_prunes(host):
     kept = host.snapshots()
     assert "2020-01-01T02:00" not in kept
     assert len([time for time in kept if not time.startswith("2020")]) == 2  # also the earlier one of today
+    assert len(host.snapshots("--tag failed")) == 1
+
+
+def test_failed_backups_do_not_take_the_place_of_the_last_good_one(host):
+    unit = host.units / "ottla-backup.service"
+    unit.write_text(re.sub(r"(--keep-daily|--keep-monthly) \d+", r"\1 2", unit.read_text()))  # a shorter fault will do
+    job = unit.read_text()
+
+    def run_job_on(day):
+        unit.write_text(job.replace("restic backup", f"restic backup --time '2020-01-{day} 03:00:00'"))
+        return host.run_job()
+
+    host.shell("restic init")
+    with serving([OTTLA, "serve", "--data", host.data, "--listen", "127.0.0.1:0"]) as broker:
+        ottla("produce", "parcels", host.root / "lines", "-b", broker.address)
+        assert run_job_on("01")
+        segment = host.data / f"parcels-0/{0:020}.log"
+        intact = segment.read_bytes()
+        segment.write_bytes(intact.replace(b"two", b"six"))
+        assert not run_job_on("29")
+        segment.write_bytes(intact)
+        assert run_job_on("30")
+    assert host.snapshots() == ["2020-01-01T03:00", "2020-01-29T03:00", "2020-01-30T03:00"]
+    assert host.snapshots("--tag failed") == ["2020-01-29T03:00"]
 
 
 def test_the_job_can_keep_its_copy_on_the_disk_of_the_data(host, request):
