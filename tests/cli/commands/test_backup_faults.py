@@ -106,6 +106,8 @@ def test_nothing_is_sent_if_no_backup_was_written(ottla):
     [
         pytest.param(FIRST, lambda: overwrite(FIRST), id="zeroed sector"),
         pytest.param(ACTIVE, lambda: overwrite(ACTIVE), id="zeroed sector in the active segment"),
+        pytest.param(FIRST, lambda: overwrite(FIRST, (7).to_bytes(8), 0), id="offset beyond the next segment"),
+        pytest.param("orders-0/corrupt", lambda: Path("data/orders-0/corrupt").touch(), id="marked by the broker"),
         pytest.param(FIRST, lambda: os.truncate(f"data/{FIRST}", 5000), id="truncated"),
         pytest.param(FIRST, lambda: os.remove(f"data/{FIRST}"), id="segment removed"),
         pytest.param("orders-0", lambda: os.truncate(f"data/{ACTIVE}", 0), id="end lost"),
@@ -115,6 +117,13 @@ def test_nothing_is_sent_if_no_backup_was_written(ottla):
 def test_damage_in_a_stopped_broker_is_named(ottla, name, harm):
     harm()
     check_damage_is_named_and_the_rest_is_sent(ottla, name)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="symbolic links need a privilege")
+def test_a_partition_that_links_to_a_lost_disk_is_named(ottla):
+    shutil.rmtree("data/orders-0")
+    Path("data/orders-0").symlink_to("../lost-disk")
+    check_damage_is_named_and_the_rest_is_sent(ottla, "orders-0")
 
 
 def test_a_corrupt_metadata_snapshot_is_named(ottla):

@@ -158,7 +158,7 @@ class BackupWriter:
         found: dict[str, _Measured] = {}
         for prefix, directory in self._sources.intact.items():
             names = [*DIRECTORY_FILES, *unapplied_names(self._files, directory.path)]
-            for log_path in self._log_paths(directory):
+            for log_path in self._log_paths(directory, prefix):
                 log_name = os.path.basename(log_path)
                 needed = filter(is_kept_after_stop, self._list_log(log_path, prefix + log_name))
                 names += [f"{log_name}/{name}" for name in needed]
@@ -168,8 +168,11 @@ class BackupWriter:
                     found[prefix + name] = _Measured(path, self._files.size(path))
         return found
 
-    def _log_paths(self, directory: LocalLogDirectory) -> list[str]:
-        paths = [directory.partition_path(partition) for partition in (METADATA_PARTITION, *directory.partitions())]
+    def _log_paths(self, directory: LocalLogDirectory, prefix: str) -> list[str]:
+        def omit(name: str, error: Exception) -> None:
+            self._copier.omitted[prefix + name] = str(error)
+
+        paths = [directory.partition_path(partition) for partition in (METADATA_PARTITION, *directory.partitions(omit))]
         for suffix in (DELETE_SUFFIX, FUTURE_SUFFIX, STRAY_SUFFIX):
             paths += directory.discarded(suffix)
         return [path for path in paths if self._files.is_directory(path)]

@@ -7,8 +7,10 @@ and the end of each log.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import closing
+from itertools import pairwise
+from posixpath import basename, dirname
 
 from ottla.errors import KafkaStorageError
 from ottla.storage.backup.manifest import BackupManifest, directories_in
@@ -33,6 +35,7 @@ class DamageCheck:
         self._backup = backup
         self._directories = directories_in(backup, manifest)
         self._is_online = manifest.is_online
+        self._following = _find_following(map(self._path, manifest.files))
         self._findings: list[Finding] = []
         self._end_offsets: dict[str, int] = {}
         """By the path of each segment that has no invalid bytes."""
@@ -66,13 +69,15 @@ class DamageCheck:
             return self._check_jafka_segment(log_path, name)
         if parse_snapshot_name(name) is not None:
             return self._check_metadata_snapshot(log_path, name)
+        if name == CORRUPT_MARKER:  # the broker may know more than the files show, such as a lost end from its journal
+            return "the broker has found this log corrupt, and keeps it offline"
         return None
 
     def _check_segment(self, log_path: str, name: str) -> str | None:
         path, base_offset = f"{log_path}/{name}", int(name[:OFFSET_DIGITS])
         end_offset = base_offset
         with closing(self._filesystem.open(path)) as file:
-            scanner = SegmentScanner(file, base_offset, NO_FOLLOWING)
+            scanner = SegmentScanner(file, base_offset, self._following.get(path, NO_FOLLOWING))
             for piece in scanner.pieces():
                 if isinstance(piece, Invalid):
                     return None if self._is_torn(log_path, scanner, piece) else piece.description
@@ -125,3 +130,13 @@ class DamageCheck:
 
     def _path(self, name: str) -> str:
         return f"{self._backup}/{name}"
+
+
+def _find_following(paths: Iterable[str]) -> dict[str, int]:
+    """Return, by a segment's path, where the next one begins. No checksum covers the offsets of a batch."""
+    segments = sorted(path for path in paths if file_offsets([basename(path)], LOG_SUFFIX))
+    return {
+        path: int(basename(following)[:OFFSET_DIGITS])
+        for path, following in pairwise(segments)
+        if dirname(path) == dirname(following)
+    }

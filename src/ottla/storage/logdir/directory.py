@@ -298,13 +298,14 @@ class LocalLogDirectory:
         ending = f"-{partition.partition}.{topic_id.hex()}{suffix}"
         return self._file(partition.topic[: _MAX_NAME_BYTES - len(ending)] + ending)
 
-    def partitions(self) -> list[TopicPartition]:
+    def partitions(self, on_unreachable: Callable[[str, Exception], None] | None = None) -> list[TopicPartition]:
         """Return the partitions that have a directory, except the metadata log.
 
-        Like Kafka, raises `DirectoryError` for an unknown subdirectory, which could hold misplaced data.
+        Like Kafka, raises `DirectoryError` for an unknown subdirectory, which could hold misplaced data. A broken
+        link or an I/O error is raised too, unless `on_unreachable` takes the entry's name and the error.
         """
         found = []
-        for name in self._subdirectories():
+        for name in self._subdirectories(on_unreachable):
             match = re.fullmatch(_PARTITION_DIRECTORY, name)
             if match is None:
                 raise DirectoryError(
@@ -316,7 +317,7 @@ class LocalLogDirectory:
                 found.append(partition)
         return found
 
-    def _subdirectories(self) -> list[str]:
+    def _subdirectories(self, on_unreachable: Callable[[str, Exception], None] | None = None) -> list[str]:
         """Return the subdirectories that should be partitions. Raises `DirectoryError` for a broken link to one."""
         names = []
         for name in self._filesystem.list(self.path):
@@ -326,6 +327,10 @@ class LocalLogDirectory:
             except PermissionError:  # harmless for another user's trash, or a link to unrelated files
                 if re.fullmatch(_PARTITION_DIRECTORY, name) and not name.startswith(_TRASH_PREFIX):
                     raise
+            except (OSError, DirectoryError) as error:
+                if on_unreachable is None:
+                    raise
+                on_unreachable(name, error)
         return names
 
     def _is_subdirectory(self, name: str) -> bool:
