@@ -138,7 +138,9 @@ class Promotion:
         if topics := [name for name in survey.copying if name in survey.originals]:
             access = AccessCopier(source, self._target, self._selection)
             groups = GroupCopier(source, self._target, self._selection, self._messages)
-            settings = await copy_settings(source, self._target, topics)
+            # A backup's settings cannot have changed since the copy. Copying them again would undo a retention that the
+            # operator has raised to keep expired records.
+            settings = {} if source.is_backup_of(self._target) else await copy_settings(source, self._target, topics)
             self._require_none(failures_of(settings) + await access.copy() + await groups.copy(self._same_history))
             if access.extra_acls:
                 principals = some(sorted({acl.principal for acl in access.extra_acls}))
