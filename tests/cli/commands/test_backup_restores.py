@@ -112,7 +112,7 @@ def test_a_deleted_topic_comes_back_into_the_running_broker(ottla, request):
         sync.Producer(live.address) as producer,
         sync.Producer(live.address, settings=ProducerSettings(transactional_id="packer")) as packer,
     ):
-        admin.create_topic("parcels", partitions=2, configs={"max.message.bytes": "5000"})
+        admin.create_topic("parcels", partitions=2, configs={"max.message.bytes": "5000", "retention.bytes": "9000"})
         for value in (b"trimmed", b"one", b"two"):
             producer.send("parcels", value, partition=0)
             producer.send("other", value)
@@ -132,6 +132,7 @@ def test_a_deleted_topic_comes_back_into_the_running_broker(ottla, request):
             assert "name the topics to restore with --topic" in unnamed.err
             copied = ottla(*(word.replace(serve[-1], backup.address) for word in copy[1:]), "-b", live.address)
             assert copied.code == 0, copied.err
+            assert ottla("configs", "set", "topic", "parcels", "retention.bytes=-1", "-b", live.address).code == 0
             promoted = ottla(*promote[1:], "-b", live.address, "--quiet-seconds", "0")
             assert promoted.code == 0, promoted.err
         assert "aborted the open transaction" in promoted.err
@@ -145,7 +146,30 @@ def test_a_deleted_topic_comes_back_into_the_running_broker(ottla, request):
         assert admin.describe_acls() == []
         (configs,) = admin.describe_configs([ConfigResource.topic("parcels")]).values()
         assert (configs["max.message.bytes"].value, configs["retention.ms"].value) == ("5000", "-1")
+        assert configs["retention.bytes"].value == "-1"  # as it was raised before the promotion
         assert producer.send("other", b"never stopped").offset == 3
+
+
+def test_a_deleted_topic_in_jafkas_format_is_copied_back(ottla, request):
+    create, pipeline = commands_of("backup.md", request)
+    consume, produce = pipeline[: pipeline.index("|")], pipeline[pipeline.index("|") + 1 :]
+    values = {0: b"two\nlines", 1: b"\xff\0binary\r", 2: b""}
+    with started("data") as live:
+        assert ottla(*create[1:], "-b", live.address).code == 0
+        with sync.Producer(live.address, settings=ProducerSettings(acks=1)) as producer:
+            for value in values.values():
+                producer.send("clicks", value, partition=1)
+        assert ottla("backup", "create", "nightly", "--data", "data").code == 0
+        with sync.Admin(live.address) as admin:
+            admin.delete_topic("clicks")
+
+        assert ottla(*create[1:], "-b", live.address).code == 0
+        with serving([*OTTLA, "serve", "--read-only", "nightly", "--listen", "127.0.0.1:0"]) as backup:
+            consumed = ottla(*(word.replace("127.0.0.1:19092", backup.address) for word in consume[1:]))
+        Path("piped").write_text(consumed.out)
+        produced = ottla(*produce[1:], "piped", "-b", live.address)
+        assert produced.code == 0, produced.err
+        assert records(live.address, "clicks", 1) == values
 
 
 def test_a_backup_from_the_future_of_the_running_broker_is_refused(ottla):
