@@ -3,7 +3,8 @@
 from ottla.model import TopicPartition
 from ottla.records.record import Record
 from ottla.tables.ranges import RecordChunk
-from ottla.tables.scan import ScanOptions, TopicScan
+from ottla.tables.sampling import ScanOptions
+from ottla.tables.scan import TopicScan
 from ottla.tables.topic import table_of
 
 PARTITION = TopicPartition("t", 0)

@@ -1,13 +1,14 @@
-"""Choose a table's formats and columns from the records at both ends of its range."""
+"""Choose a table's formats and columns from the user's options and the records at both ends of its range."""
 
 from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, field
 from itertools import islice
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import Final, Literal, TypeAlias
 
 import pyarrow as pa
 
@@ -19,12 +20,12 @@ from ottla.search.fetching import Ranges, count
 from ottla.search.wrappers import split_envelope
 from ottla.tables.columns import ReadAs
 from ottla.tables.decoding import Format, PartDecoder
+from ottla.tables.errors import Path
 from ottla.tables.json_types import MAP_SHARE
 from ottla.tables.json_values import parse
 from ottla.tables.ranges import TopicSource
-
-if TYPE_CHECKING:
-    from ottla.tables.scan import ScanOptions
+from ottla.tables.readers import FormatReader
+from ottla.tables.strings import Reading
 
 SAMPLE_OFFSETS: Final = 1000
 MIN_OFFSETS: Final = 10
@@ -36,6 +37,32 @@ _CONTROL: Final = re.compile(rb"[\x00-\x08\x0e-\x1a]")
 
 _Look: TypeAlias = Format | Literal["scalar", "blank"]
 """What a key or value looks like."""
+
+
+@dataclass(frozen=True)
+class ScanOptions:
+    """The arguments of `read_topic` that decide the rows and columns, and those that only the commands have.
+
+    Attributes:
+        readers: Readers for "key" and "value" that replace their formats.
+        widens: Whether the records alone decide the types: looking further may change any, and objects may be maps.
+        infer_types: None if the user has not chosen, which is like False, except that a query may warn.
+        inferred: The types that `infer_types` has found for the fields of strings.
+    """
+
+    latest: bool = False
+    format: Format = "auto"
+    key_format: Format = "auto"
+    registry: RegistryClient | None = None
+    schema: pa.DataType | None = None
+    columns: Sequence[str] | None = None
+    types: Mapping[str, pa.DataType] = field(default_factory=dict)
+    sample: int | None = SAMPLE_OFFSETS
+    keeps_errors: bool = False
+    readers: Mapping[str, FormatReader] = field(default_factory=dict)
+    widens: bool = False
+    infer_types: bool | None = None
+    inferred: Mapping[Path, Reading] = field(default_factory=dict)
 
 
 def decoders_for(source: TopicSource, ranges: Ranges, options: ScanOptions) -> dict[str, PartDecoder]:

@@ -2,24 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import closing
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import Any, Final, Self, TypeVar
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ottla.client.registry.client import RegistryClient
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.search.fetching import Ranges, count
 from ottla.tables.choosing import path_to, with_type
 from ottla.tables.columns import ReadAs, converted, is_open, leaves_of, mapped, replaced
-from ottla.tables.decoding import Format, PartDecoder
+from ottla.tables.decoding import PartDecoder
 from ottla.tables.errors import Path, RecordMismatch, TableError
 from ottla.tables.ranges import RecordChunk, TopicSource, latest_of
-from ottla.tables.readers import FormatReader
-from ottla.tables.sampling import SAMPLE_OFFSETS, decoders_for, learn
+from ottla.tables.sampling import SAMPLE_OFFSETS, ScanOptions, decoders_for, learn
 from ottla.tables.string_types import StringInference
 from ottla.tables.strings import Reading
 
@@ -30,32 +28,6 @@ ERROR_COLUMNS: Final = {"_error": pa.string(), "_raw": pa.binary(), "_raw_key": 
 _RESERVED: Final = frozenset({*RECORD_COLUMNS, *ERROR_COLUMNS})
 
 T = TypeVar("T")
-
-
-@dataclass(frozen=True)
-class ScanOptions:
-    """The arguments of `read_topic` that decide the rows and columns, and those that only the commands have.
-
-    Attributes:
-        readers: Readers for "key" and "value" that replace their formats.
-        widens: Whether the records alone decide the types: looking further may change any, and objects may be maps.
-        infer_types: None if the user has not chosen, which is like False, except that a query may warn.
-        inferred: The types that `infer_types` has found for the fields of strings.
-    """
-
-    latest: bool = False
-    format: Format = "auto"
-    key_format: Format = "auto"
-    registry: RegistryClient | None = None
-    schema: pa.DataType | None = None
-    columns: Sequence[str] | None = None
-    types: Mapping[str, pa.DataType] = field(default_factory=dict)
-    sample: int | None = SAMPLE_OFFSETS
-    keeps_errors: bool = False
-    readers: Mapping[str, FormatReader] = field(default_factory=dict)
-    widens: bool = False
-    infer_types: bool | None = None
-    inferred: Mapping[Path, Reading] = field(default_factory=dict)
 
 
 class TopicScan:

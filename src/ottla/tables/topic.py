@@ -21,7 +21,8 @@ from ottla.tables.columns import JSON, NO_FIELDS, mapped, mixed_in
 from ottla.tables.decoding import Format, PartDecoder
 from ottla.tables.json_values import python_value
 from ottla.tables.ranges import Bound, TopicSource
-from ottla.tables.scan import ScanOptions, TopicScan
+from ottla.tables.sampling import ScanOptions
+from ottla.tables.scan import TopicScan
 from ottla.whole_files import replacing
 
 METADATA_KEY: Final = "ottla"

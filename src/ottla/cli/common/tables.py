@@ -112,7 +112,8 @@ def table_options(command: F) -> F:
     def invoke(*, bootstrap: str, **arguments: Any) -> Any:
         require_tables("pyarrow")
         from ottla.tables.ranges import TopicSource
-        from ottla.tables.scan import ScanOptions, TopicScan
+        from ottla.tables.sampling import ScanOptions
+        from ottla.tables.scan import TopicScan
 
         start = position_of(arguments.pop("start"), READ_FROM, "--from")
         end = position_of(arguments.pop("end"), READ_UNTIL, "--until")
