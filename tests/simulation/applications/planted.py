@@ -48,13 +48,20 @@ PLANTED_IN_CLIENT = {
     "commit_omits_unchanged_positions": Planted(COMMITS, "elif not only_changed:", "elif False:", 6),
     # `process`
     "process_commits_its_position": Planted(PROCESSING, "if lowest_unfinished is None:", "if True:", 9),
-    "process_keeps_its_read_ahead": Planted(PROCESSING, "state.rewind(offset)", "state.rewind(state.position)", 29),
-    "process_ignores_its_lease": Planted("client/group/lease.py", "not self.is_needed or", "True or", 37),
+    "process_keeps_its_read_ahead": Planted(PROCESSING, "state.rewind(offset)", "state.rewind(state.position)", 9),
+    "process_ignores_its_lease": Planted("client/group/lease.py", "not self.is_needed or", "True or", 11),
     "process_hands_nothing_over": Planted(PROCESSING, "offset), runs)", "offset), [])", 153),
     "process_skips_one_record_too_many": Planted(HANDOVER, "runs[0].end <= offset", "runs[0].end < offset", 65),
     "process_ignores_keys": Planted("client/consumer/schedule.py", "record.key if by_key else lane", "lane", 9),
     "revocation_waits_for_no_handler": Planted(
         GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 12
+    ),
+    "handler_commits_past_a_slower_one": Planted(COMMITS, "= wanted.offset > limit", "= False", 9),
+    "position_includes_the_read_ahead": Planted(
+        CONSUMER, "state.position if self._processing is None else", "state.position if True else", 9
+    ),
+    "bad_record_is_skipped_unstored": Planted(
+        "client/consumer/dead_letter_writer.py", "await self._send(PLAIN, record, headers)", "pass", 44
     ),
     # Several brokers
     "seek_forgets_the_epochs": Planted(
