@@ -11,6 +11,7 @@ import pytest
 from ottla.cluster.errors import StoreError
 from ottla.cluster.store import PART_BYTES, REQUEST_SECONDS, ObjectStore
 from ottla.cluster.transfers import Lane
+from ottla.waits import BACKGROUND_SECONDS
 
 MIB = 1 << 20
 PACKET_BYTES = 16 << 10
@@ -48,13 +49,14 @@ class Link:
     def __init__(self, bytes_per_second, latency_seconds=0.02):
         self.bytes_per_second, self.latency_seconds = bytes_per_second, latency_seconds
         self.is_dead, self.carried_bytes = False, 0
+        self.hanging_keys = set()
         self._wire = asyncio.Lock()
         self.store = ObjectStore("s3://bucket?endpoint=http://127.0.0.1:1")
         self.store.follow_lease(1)
         self.store._store = self
 
     async def get_range_async(self, key, start, length):
-        await self._carry(length)
+        await (asyncio.Future() if key in self.hanging_keys else self._carry(length))
         return bytes(length)
 
     async def put_async(self, key, data, **options):
@@ -70,14 +72,14 @@ class Link:
                 await asyncio.sleep(PACKET_BYTES / self.bytes_per_second)
                 self.carried_bytes += PACKET_BYTES
 
-    async def transfer(self, direction, size_bytes):
+    async def transfer(self, direction, size_bytes, key="key"):
         """Repeat a transfer until it completes, and return when that was."""
         while True:
             with suppress(StoreError):
                 if direction == "get":
-                    await self.store.get_range("key", 0, size_bytes)
+                    await self.store.get_range(key, 0, size_bytes)
                 else:
-                    await self.store.put("key", bytes(size_bytes), is_awaited=direction == "put")
+                    await self.store.put(key, bytes(size_bytes), is_awaited=direction == "put")
                 return now()
 
 
@@ -112,6 +114,35 @@ def test_a_producers_upload_does_not_queue_behind_a_segment():
         link = Link(200_000)
         *_, produced = await asyncio.gather(*(link.transfer(*one) for one in [("seal", 8 * MIB), ("put", 900_000)]))
         assert produced < 10
+
+    simulated(scenario)
+
+
+@pytest.mark.parametrize("seconds", [30, 200, 2000])
+def test_an_object_that_never_arrives_does_not_hold_up_other_downloads(seconds):
+    async def scenario():
+        link = Link(10**9)
+        link.hanging_keys = {"stuck"}
+        stuck = asyncio.create_task(link.transfer("get", 4 * MIB, "stuck"))
+        await asyncio.sleep(seconds)
+        assert await link.transfer("get", 4 * MIB) < seconds + 1
+        link.hanging_keys.clear()
+        await stuck
+
+    simulated(scenario)
+
+
+def test_a_long_upload_is_not_overdue_while_it_advances():
+    async def parts(waits):
+        for _ in range(3):
+            for _ in range(BACKGROUND_SECONDS):
+                waits.tick()
+            assert not waits.overdue()
+            yield bytes(PACKET_BYTES)
+
+    async def scenario():
+        store = Link(MIB).store
+        await store.put("key", parts(store.waits))
 
     simulated(scenario)
 

@@ -172,6 +172,7 @@ class ObjectStore(Store):
             )
         limit_seconds = MAX_LIMIT_SECONDS if self._folder is None else None
         self._patience = {lane: Patience(limit_seconds) for lane in self._lanes}
+        self._timed_out_keys: set[str] = set()
 
     def follow_lease(self, stretch: float) -> None:
         """Use a broker's limits. It repeats a transfer that times out, whereas a command fails, and so waits longer."""
@@ -211,8 +212,7 @@ class ObjectStore(Store):
         started_at = perf_counter()
         lane = self._awaited_uploads if is_awaited else self._other_uploads
         size_bytes = len(data) if isinstance(data, bytes) else CONCURRENT_PARTS * PART_BYTES
-        async with self._request("put", key) as wait, self._transfer(lane, size_bytes) as advance:
-            wait.note_progress()
+        async with self._request("put", key) as wait, self._transfer(lane, size_bytes, wait) as advance:
             source = data if isinstance(data, bytes) else _noting_progress(data, advance)
             await self._store.put_async(
                 key, source, use_multipart=source is not data, chunk_size=PART_BYTES, max_concurrency=CONCURRENT_PARTS
@@ -236,8 +236,8 @@ class ObjectStore(Store):
     async def get_range(self, key: str, position: int, size_bytes: int) -> memoryview:
         if not size_bytes:
             return memoryview(b"")
-        async with self._request("get", key), self._transfer(self.downloads, size_bytes):
-            data = memoryview(await self._store.get_range_async(key, start=position, length=size_bytes))
+        async with self._request("get", key) as wait:
+            data = await self._download(key, position, size_bytes, wait)
         if len(data) != size_bytes:
             raise CorruptData(f"{self.name}/{key} has {position + len(data)} bytes (expected {position + size_bytes})")
         return data
@@ -276,9 +276,32 @@ class ObjectStore(Store):
         async with self._request("get", key):
             return bytes(await (await self._store.get_async(key)).bytes_async())
 
+    async def _download(self, key: str, position: int, size_bytes: int, wait: OutsideWait) -> memoryview:
+        """An object that has timed out must deliver one byte before it gets another turn.
+
+        If the store hangs on that object, its ever longer attempts would otherwise hold up all other downloads.
+        """
+        if key in self._timed_out_keys:
+            async with asyncio.timeout(self._request_seconds):
+                await self._store.get_range_async(key, start=position + size_bytes - 1, length=1)
+            self._timed_out_keys.discard(key)
+        try:
+            async with self._transfer(self.downloads, size_bytes, wait):
+                return memoryview(await self._store.get_range_async(key, start=position, length=size_bytes))
+        except TimeoutError:
+            self._timed_out_keys.add(key)
+            raise
+
     @asynccontextmanager
-    async def _transfer(self, lane: Lane, size_bytes: int) -> AsyncIterator[Callable[[], None]]:
-        async with lane.turn(size_bytes), self._patience[lane].limit(size_bytes) as advance:
+    async def _transfer(self, lane: Lane, size_bytes: int, wait: OutsideWait) -> AsyncIterator[Callable[[], None]]:
+        """Yields a function to call whenever a transfer in several parts has advanced."""
+        async with lane.turn(size_bytes), self._patience[lane].limit(size_bytes) as extend_limit:
+
+            def advance() -> None:
+                extend_limit()
+                wait.note_progress()
+
+            wait.note_progress()
             yield advance
 
     async def _sync(self, key: str) -> None:
