@@ -7,6 +7,7 @@ puts it into the store. So the owner always knows the store's claim, and a backu
 from __future__ import annotations
 
 import json
+import time
 from contextlib import closing
 from typing import Final, NamedTuple
 from uuid import uuid4
@@ -20,6 +21,8 @@ from ottla.cluster.services import CLAIM_KEY, Services, check_marker
 CLAIM_VERSION: Final = 1
 QUERY_SECONDS: Final = 3.0
 """Without progress, and for the default lease."""
+REQUESTS_PER_ROUND: Final = 6
+"""From one claim to the next, a broker waits for this many requests that may each be as slow as the claim."""
 
 
 class Origin(NamedTuple):
@@ -47,11 +50,13 @@ class Claimant:
         self._valid_ms = valid_ms
         self._writer = uuid4().hex
         self._number = 0
+        self._slowness_ms = 0
 
     async def claim(self, store_seconds: float | None = None) -> StoreClaim:
         """Make the database the store's owner, whether or not it was. Raises `ServiceError`."""
         self._number += 1
-        claim = StoreClaim(self._writer, self._number, self._valid_ms, await read_origin(self._session))
+        started_at, valid_ms = time.monotonic(), self._valid_ms + self._slowness_ms
+        claim = StoreClaim(self._writer, self._number, valid_ms, await read_origin(self._session))
         async with self._session.use(QUERY_SECONDS) as connection:
             await connection.execute(
                 """insert into claim as old values ($1, $2)
@@ -60,6 +65,7 @@ class Claimant:
             )
         data = json.dumps({"version": CLAIM_VERSION, **claim._asdict()}).encode()
         await self._store.within(self._store.replace(CLAIM_KEY, data), store_seconds)
+        self._slowness_ms = round(REQUESTS_PER_ROUND * (time.monotonic() - started_at) * 1000)
         return claim
 
 

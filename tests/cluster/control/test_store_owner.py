@@ -8,6 +8,7 @@ import pytest
 
 from ottla.cli.common.cluster_services import DATABASE, STORE
 from ottla.cluster.control import plane
+from ottla.cluster.control.startup import rule_out_store_copy
 from ottla.cluster.data import collector
 from ottla.cluster.errors import ClusterError, DatabaseError, MissingObject, NotOwner
 from ottla.cluster.services import MARKER_KEY, open_services
@@ -196,6 +197,27 @@ async def test_the_database_of_running_brokers_is_refused_with_a_copy_of_the_sto
         await nodes.accept_loss()
     with pytest.raises(StartError, match="only a copy of the store"):
         await nodes.start(3)
+
+
+@clustered
+async def test_a_store_whose_claims_come_slowly_is_not_taken_for_a_copy(nodes, monkeypatch):
+    monkeypatch.setattr("ottla.cluster.control.startup.CLAIM_SECONDS", 0)
+    production = await start_production(nodes, monkeypatch, claims_every=600)
+    monitor, services = production.control._monitor, production.control._services
+    monitor._claimant._valid_ms = 0
+    async with monitor._session.use():
+        slow_claim = asyncio.create_task(monitor._claimant.claim())
+        await asyncio.sleep(0.3)
+    await slow_claim
+    assert (await monitor._claimant.claim()).valid_ms > 1000
+
+    monitor._claimant._valid_ms = 600_000
+    await monitor._claimant.claim()
+    reads = services.store.requests["get"]
+    check = asyncio.create_task(rule_out_store_copy(services, services.database.session(), trusts_address=False))
+    await until(lambda: check.done() or services.store.requests["get"] >= reads + 3)
+    await monitor._claimant.claim()
+    await check
 
 
 def test_a_former_primary_is_not_taken_for_a_copy(tmp_path, monkeypatch):

@@ -91,7 +91,9 @@ async def rule_out_store_copy(services: Services, session: DatabaseSession, *, t
 
     That takes until their next claim, unless the caller `trusts_address` and one of them uses the same.
     """
-    first, deadline = await read_claim(services), time.monotonic() + CLAIM_SECONDS * services.database.stretch
+    first = await read_claim(services)
+    promised_seconds = 0 if first is None else first.valid_ms / 1000  # longer while the database or the store is slow
+    deadline = time.monotonic() + max(CLAIM_SECONDS * services.database.stretch, promised_seconds)
     while True:
         async with session.use() as connection:
             addresses = {one.store_address for one in (await read_reports(connection)).values() if one.can_lead}
