@@ -274,6 +274,11 @@ def install_old_release(host):
     assert host.run("readlink /var/lib/ottla") == "private/ottla"
 
 
+def check_data_directory(host):
+    owners = host.run("stat -c '%F %U' /var/lib/ottla /var/lib/ottla/meta.properties")
+    assert owners.splitlines() == ["directory ottla", "regular file ottla"]
+
+
 @pytest.fixture
 def old_host(tmp_path, with_packages):
     with booted(tmp_path, with_packages) as host:
@@ -287,7 +292,7 @@ def test_a_production_host_of_0_7_0_is_upgraded_and_rolled_back(old_host):
         assert version(host) == expected_version
         assert orders(host) == set(values)
         assert host.run("sha256sum /etc/ottla/* /etc/systemd/system/ottla.service.d/*") == checksums
-        assert host.run("stat -c '%F %U' /var/lib/ottla") == "directory ottla"
+        check_data_directory(host)
         host.run("systemctl start ottla-backup; systemctl is-active --quiet ottla-backup.timer")
 
     host = old_host
@@ -307,7 +312,7 @@ def test_a_production_host_of_0_7_0_is_upgraded_and_rolled_back(old_host):
     produce(host, "back")
     host.reboot()
     wait_for_broker(host)
-    check("0.7.0", "old", "new", "back")
+    check("0.7.0.dev0", "old", "new", "back")
     host.run("contrib/install")
     check(__version__, "old", "new", "back")
 
@@ -331,6 +336,7 @@ def test_a_disk_below_the_private_directory_is_moved_by_hand(old_host):
 
     host.run(*commands("deployment.md", "test_a_disk_below_the_private_directory_is_moved_by_hand"))
     host.run("mountpoint /var/lib/ottla")
+    check_data_directory(host)
     assert (version(host), orders(host, login="")) == (__version__, {"old"})
 
 
@@ -344,4 +350,4 @@ def test_a_host_of_0_7_0_whose_broker_has_a_dynamic_user_keeps_its_data(old_host
     host.reboot()
     wait_for_broker(host)
     assert (version(host), orders(host, login="")) == (__version__, {"old"})
-    assert host.run("cp -a /var/lib/ottla /root/copy; find /root/copy -name meta.properties -user ottla")
+    check_data_directory(host)
