@@ -156,7 +156,7 @@ async def test_any_text_of_an_error_fits_in_the_header_and_in_one_line_of_the_lo
         ("deserializer", SchemaRegistryError(503, -1)),
         ("deserializer", SchemaRegistryError(404, None)),  # from a proxy that has no backend
         ("deserializer", http_error(401)),
-        ("deserializer", urllib.error.HTTPError("", 503, "", {}, None)),
+        ("deserializer", urllib.error.URLError("no route")),
         ("deserializer", httpx.RemoteProtocolError("disconnected without a response")),
     ],
     ids=repr,
