@@ -54,7 +54,7 @@ PLANTED_IN_CLIENT = {
     "process_skips_one_record_too_many": Planted(HANDOVER, "runs[0].end <= offset", "runs[0].end < offset", 65),
     "process_ignores_keys": Planted("client/consumer/schedule.py", "record.key if by_key else lane", "lane", 9),
     "revocation_waits_for_no_handler": Planted(
-        GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 12
+        GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 37
     ),
     "handler_commits_past_a_slower_one": Planted(COMMITS, "= wanted.offset > limit", "= False", 9),
     "position_includes_the_read_ahead": Planted(
