@@ -139,26 +139,6 @@ async def test_a_commit_after_process_has_ended_may_skip_the_record_that_failed(
     assert await left_over() == [2]
 
 
-@pytest.mark.parametrize("is_closed", [False, True], ids=["open", "closed"])
-@pytest.mark.parametrize("move", [None, "seek", "poll"])
-@staged
-async def test_committing_the_highest_finished_offset_after_process_skips_no_record(script, move, is_closed):
-    await fill(script, distinct(4))
-    handler = Handler({1: 5}, errors={1: LookupError()})
-    async with script.consumer("eager", enable_auto_commit=False) as consumer:
-        await consumer.subscribe("t")
-        with pytest.raises(LookupError):
-            await consumer.process(handler, concurrency=4)
-        if move == "seek":
-            consumer.seek(T0, 4)
-        elif move == "poll":
-            await consumer.next_record()
-        if is_closed:
-            await consumer.close()
-        await consumer.commit({T0: max(handler.finished) + 1})
-    assert (await left_over(), len(script.warnings)) == (([], 0) if move else ([1], 1))
-
-
 @pytest.mark.parametrize("is_by_id", [False, True], ids=["metadata", "id"])
 @pytest.mark.parametrize(("order", "expected"), [("partition", [1, 2, 3]), ("none", [0, 0, 1])])
 @staged

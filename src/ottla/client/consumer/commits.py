@@ -145,8 +145,6 @@ class Commits:
         self.progress: HandlerProgress | None = None
         self._ended: WeakSet[HandlerProgress] = WeakSet()
         """Earlier calls of `process`. One lives on while a thread still runs a handler that it has abandoned."""
-        self._last_lists: dict[TopicPartition, tuple[handover.CommitPlace, str]] = {}
-        """The lists of finished records at the end of `process`. They outlast `close`, since a commit may follow it."""
 
     # ---- what is committed automatically
 
@@ -171,25 +169,14 @@ class Commits:
         """Commit automatically what `progress` has finished, or with None return to the positions and the settings."""
         if self.progress is not None:
             self._ended.add(self.progress)
-        self._last_lists.clear()
         self.progress = progress
         for state in self._subscription.states.values():
             state.held_commit = None
-            if progress is None and (finished_list := state.handover_at(state.position)):
-                self._last_lists[state.partition] = self._place(state, state.position), finished_list
         if not self._settings.enable_auto_commit:
             if self._timer is not None:
                 self._timer.cancel()
                 self._timer = None
             self.set_timer()
-
-    def _place(self, state: PartitionState, offset: int) -> handover.CommitPlace:
-        return handover.CommitPlace(self._settings.group_id, state.topic_id, state.partition.partition, offset)
-
-    def note_position(self, state: PartitionState) -> None:
-        """Forget what `process` has left unfinished if a poll or a seek has moved the position since."""
-        if not state.handover_at(state.position):
-            self._last_lists.pop(state.partition, None)
 
     def finished_offset(self, state: PartitionState) -> int:
         return state.position if self.progress is None else self.progress.finished_offset(state)
@@ -202,7 +189,6 @@ class Commits:
     def note_stored(self, state: PartitionState, committed: OffsetAndMetadata | None) -> None:
         """Note what the coordinator has stored for a partition, whose position has just been set accordingly."""
         self._stored.pop(state.partition, None)
-        self._last_lists.pop(state.partition, None)
         if committed is not None:
             self._stored[state.partition] = committed
             state.saved_seek_count = state.seek_count
@@ -279,7 +265,7 @@ class Commits:
         """Return what to commit now for an offset of the application. A later automatic commit makes up the rest."""
         state, limit = self._subscription.states.get(partition), self._limit(partition)
         if limit is None:
-            return self._hold_back_after_process(partition, wanted)
+            return wanted
         is_too_far = wanted.offset > limit
         if state is None:
             return OffsetAndMetadata(limit) if is_too_far else wanted
@@ -289,29 +275,6 @@ class Commits:
             allowed = self._positions([partition], only_changed=False).get(partition, OffsetAndMetadata(limit))
         state.held_commit = wanted if is_too_far and self.progress is not None else None
         return allowed
-
-    def _hold_back_after_process(self, partition: TopicPartition, wanted: OffsetAndMetadata) -> OffsetAndMetadata:
-        """Hold back the offset after a record that `process` has finished out of order, until a poll or a seek.
-
-        A program that commits its highest handled offsets in `finally` would skip the records in between. Any other
-        offset is the program's choice, such as the one after the record that has failed.
-        """
-        if (state := self._subscription.states.get(partition)) is not None:
-            self.note_position(state)
-        if partition not in self._last_lists:
-            return wanted
-        place, finished_list = self._last_lists[partition]
-        if not any(run.start < wanted.offset <= run.end for run in handover.decode(place, finished_list)):
-            return wanted
-        _log.warning(
-            "offset %d of %s is committed instead of %d, because `process` has not finished that record; "
-            "`process` commits by itself, and to skip records, seek past them before you commit",
-            place.offset,
-            partition,
-            wanted.offset,
-        )
-        metadata = finished_list if len(finished_list) < self._refused_length else ""
-        return OffsetAndMetadata(place.offset, metadata=metadata)
 
     def _hold_back_in_transaction(self, offsets: Committed) -> Committed:
         """Lower the offsets that would pass an unfinished record.
