@@ -76,7 +76,11 @@ AT_IMPORT = ["env", "PUBLISH_AT_IMPORT=1"]
     [
         pytest.param([*GUNICORN, "-k", "gevent"], id="gevent"),
         pytest.param([*AT_IMPORT, *GUNICORN, "-k", "gevent"], id="gevent, used at import", marks=pytest.mark.soak),
-        pytest.param([*AT_IMPORT, "PATCH_AT_IMPORT=1", *GUNICORN, "-k", "gevent"], id="gevent, patched at import"),
+        pytest.param(
+            [*AT_IMPORT, "PATCH_AT_IMPORT=1", *GUNICORN, "-k", "gevent"],
+            id="gevent, patched at import",
+            marks=pytest.mark.soak,
+        ),
         pytest.param([*AT_IMPORT, *GUNICORN, "--threads=8"], id="threads", marks=pytest.mark.soak),
     ],
 )
