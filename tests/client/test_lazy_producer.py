@@ -130,3 +130,17 @@ producer.send("t", "parent")
         b"connected",
         b"parent",
     ]
+
+
+def test_gevent_patches_without_a_warning_after_its_creation():
+    """That is the order under `gunicorn -k gevent --preload`."""
+    program = """
+import sys
+from ottla.client import sync
+from ottla.client.registry import RegistrySettings
+
+sync.LazyProducer(sys.argv[1]), RegistrySettings()
+from gevent import monkey
+monkey.patch_all()
+"""
+    run(program, "localhost:9092")

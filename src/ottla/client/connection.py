@@ -15,12 +15,12 @@ import asyncio
 import math
 import random
 import socket
+import ssl as tls  # gevent warns of names that were imported from `ssl` before it patches that
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from ssl import SSLContext, SSLError, create_default_context
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from ottla._version import __version__
@@ -86,7 +86,7 @@ class ConnectionSettings:
     client_id: str | None = "ottla"
     request_timeout_ms: int = 30_000
     connect_timeout_ms: int = 10_000
-    ssl: SSLContext | None = None
+    ssl: tls.SSLContext | None = None
     authenticate: Callable[[Connection], Awaitable[None]] | None = None
     resolve: Callable[[str, int], Awaitable[tuple[str, int]]] | None = None
     connections_max_idle_ms: int = 180_000
@@ -95,7 +95,7 @@ class ConnectionSettings:
     def __post_init__(self) -> None:
         ssl: object = self.ssl
         if isinstance(ssl, bool):  # as in asyncio
-            object.__setattr__(self, "ssl", create_default_context() if ssl else None)
+            object.__setattr__(self, "ssl", tls.create_default_context() if ssl else None)
         check_settings(
             self, request_timeout_ms=POSITIVE_INT32, connect_timeout_ms=POSITIVE, connections_max_idle_ms=NON_NEGATIVE
         )
@@ -334,7 +334,7 @@ class Connection(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         if self._reason is None:
             self._reason = "the broker closed the connection" if exc is None else _reason(exc)
-            if not isinstance(exc, SSLError):
+            if not isinstance(exc, tls.SSLError):
                 self._reason += self._security_hint()
         if self.on_lost is not None:  # first, so that the receivers find the pool without this connection
             self.on_lost(self)
@@ -586,7 +586,7 @@ async def open_connection(
 
 def _is_unreachable(cause: BaseException | None) -> bool:
     """Return whether an IP address has refused the connection, or there is no route to it."""
-    return isinstance(cause, OSError) and not isinstance(cause, SSLError | ConnectionResetError)
+    return isinstance(cause, OSError) and not isinstance(cause, tls.SSLError | ConnectionResetError)
 
 
 @asynccontextmanager
@@ -640,7 +640,7 @@ def _ranges(response: ApiVersionsResponse) -> Mapping[int, tuple[int, int]]:
 
 def _reason(error: Exception) -> str:
     """Return a short description of a socket error."""
-    if isinstance(error, SSLError):
+    if isinstance(error, tls.SSLError):
         from ottla.security.tls.contexts import describe_error
 
         return f"TLS failed: {describe_error(error)}"

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import ssl as tls  # gevent warns of names that were imported from `ssl` before it patches that
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from ssl import SSLContext
 from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
@@ -33,7 +33,7 @@ class RegistrySettings:
     password: str = field(default="", repr=False)
     token: str | Callable[[], str | Awaitable[str]] | None = field(default=None, repr=False)
     headers: Mapping[str, str] = field(default_factory=dict, repr=False)
-    ssl: SSLContext | None = None
+    ssl: tls.SSLContext | None = None
     request_timeout_ms: int = 30_000
     max_retries: int = 3
     retry_backoff_ms: int = 250
