@@ -54,6 +54,8 @@ class Database:
         self.awaited_seconds = round(AWAITED_SECONDS * self.stretch)
         self.on_commit: Callable[[float], None] = lambda seconds: None
         """Receives the duration of each fenced commit."""
+        self.confirmed_commits = 0
+        """Counts the commits that may have renewed the lease in passing, once the server has confirmed them."""
         self.waits = Waits()
         """A broker replaces this with its own."""
         self.name = parsed.name

@@ -116,6 +116,30 @@ async def test_a_commit_of_records_renews_the_lease(nodes):
 
 
 @clustered
+async def test_a_beat_whose_commit_was_not_confirmed_does_not_renew_the_lease(nodes):
+    """A renewal that hung on a former primary appears there after a restart, when the broker has long been replaced."""
+    node = await nodes.start(1)
+    await node.wire.create("t")
+    keeper, database = node.control._keeper, node.control._services.database
+    keeper._renew = lambda _: asyncio.sleep(0)
+
+    async def look():
+        for _ in range(2):  # the first may have begun already
+            watched_at = keeper._watched_at
+            keeper.watch_now()
+            await until(lambda before=watched_at: keeper._watched_at > before)
+
+    await look()
+    expires_at, keeper.failure = node.lease.expires_at, "no response"
+    await nodes.sql("update ottla.lease set beat = beat + 1")
+    await look()
+    assert (node.lease.expires_at, keeper.failure) == (expires_at, "no response")
+    database.confirmed_commits += 1
+    await look()
+    assert node.lease.expires_at > expires_at and keeper.failure is None
+
+
+@clustered
 async def test_renewals_do_not_wait_for_reports(nodes):
     node = await nodes.start(1, SHORT_LEASE)
     async with node.control._monitor._session.use(600):

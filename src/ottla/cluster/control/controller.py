@@ -238,6 +238,7 @@ class SharedController(MetadataController):
                 await self._is_behind(latest)
             batches = await read_batches(latest, self.end_offset)
             await self._confirm(latest)
+        self._session.database.confirmed_commits += 1
         return batches
 
     async def _is_behind(self, connection: Connection) -> bool:

@@ -74,7 +74,7 @@ class LeaseKeeper:
     def __init__(self, session: DatabaseSession, view: MetadataView, holder: LeaseHolder, timeout_ms: int) -> None:
         self.watched: dict[UUID, WatchedLease] = {}
         self.failure: str | None = None
-        """Why the latest attempt to keep the lease failed, if it did."""
+        """The latest error since the lease was last renewed."""
         self._session = session
         self._view = view
         self._holder = holder
@@ -87,7 +87,8 @@ class LeaseKeeper:
         self._serves_until = -math.inf
         self._renew_at = -math.inf
         self._asked_at = -math.inf
-        """When the latest successful look at the leases began."""
+        """When the latest look at the leases began that found no later beat than `_beat`."""
+        self._commits_when_asked = 0
         self._watched_at = -math.inf
         self._is_due = asyncio.Event()
 
@@ -155,10 +156,6 @@ class LeaseKeeper:
             self.failure = str(error)
             for lease in self.watched.values():
                 lease.silent_seconds = 0.0
-            return
-        if self.failure is not None:
-            _log.info("the database is available again")
-        self.failure = None
 
     async def _renew(self, lease_id: UUID) -> None:
         sent_at, confirmed = time.monotonic(), self._holder.confirmed_seq
@@ -185,25 +182,32 @@ class LeaseKeeper:
 
     def _note_beat(self, beat: int, unseen_at: float) -> None:
         """No peer had seen this beat at `unseen_at`, so none can fence the lease for its timeout from then."""
+        if self.failure is not None:
+            _log.info("the database is available again")
+        self.failure = None
         self._beat, self._beat_seen_at = beat, time.monotonic()
         self._serves_until = max(self._serves_until, unseen_at + self._timeout * SERVE_FOR)
         self._holder.on_renewed(self._serves_until)
 
     async def _watch(self, connection: Connection, own_id: UUID) -> None:
-        asked_at = time.monotonic()
+        asked_at, commits = time.monotonic(), self._session.database.confirmed_commits
         rows = await connection.fetch(
             "select id, beat, timeout_ms, case when id <> all($1::uuid[]) then peer end from lease where not fenced",
             list(self.watched),
         )
         now = time.monotonic()
         own_beat = next((row["beat"] for row in rows if row["id"] == own_id), 0)
-        if own_beat > self._beat and own_id == self._lease_id:  # a commit has renewed it since the previous look
+        # A beat alone proves nothing. A former primary shows an unreplicated one after a restart.
+        is_confirmed = self._session.database.confirmed_commits > self._commits_when_asked
+        if own_beat > self._beat and is_confirmed and own_id == self._lease_id:
             self._renew_at = now + self._timeout * RENEW_EVERY
             self._note_beat(own_beat, unseen_at=self._asked_at)
+        if own_beat <= self._beat:
+            self._asked_at, self._commits_when_asked = asked_at, commits
         # After a longer gap, or without a recent beat, this broker or the database stalled, and so may have the others.
         can_commit = now - self._beat_seen_at <= self._timeout * COUNT_FOR
         elapsed = min(now - self._watched_at, self._timeout * RENEW_EVERY) if can_commit else 0.0
-        self._asked_at, self._watched_at = asked_at, now
+        self._watched_at = now
         watched = {}
         for lease_id, beat, timeout_ms, peer in rows:
             lease = self.watched.get(lease_id)

@@ -191,6 +191,7 @@ class LeaseWriter:
                     await backoff.wait(error)
                 is_unknown = True
         self.confirmed_seq = seq
+        self._services.database.confirmed_commits += 1
         self._services.database.on_commit(self._last_commit_seconds)
 
     @contextmanager
