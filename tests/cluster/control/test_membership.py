@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from ottla.dialects.kafka.handlers.produce_fast_path import TIMEOUT_FACTOR
 from ottla.engine import Ticket
 from ottla.errors import CoordinatorLoadInProgress, NotLeaderOrFollower, RebalanceInProgress, RequestTimedOut
 from ottla.model import TopicPartition
@@ -126,7 +127,7 @@ async def test_a_database_outage_gives_retriable_errors_and_fences_nobody(nodes,
     await until(first.lease.is_valid)
     leases, numbers = [node.lease.incarnation_id for node in both], first.led("t")[:partitions]
     request = produce_request({"t": dict.fromkeys(numbers, batch(b"v", producer=(7, 0, 0)))})
-    request.timeout_ms = SHORT_LEASE_MS + 100
+    request.timeout_ms = round(SHORT_LEASE_MS / TIMEOUT_FACTOR) + 100
 
     async def produce(socket):
         return {one.error_code for one in (await socket.request(request, 12)).responses[0].partition_responses}

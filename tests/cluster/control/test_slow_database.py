@@ -6,13 +6,10 @@ import time
 
 import pytest
 
-from ottla.broker.runtime.lease import Lease
-from ottla.clock import Timers
-from ottla.dialects.kafka.handlers.produce_fast_path import CommitTimeout
+from ottla.dialects.kafka.handlers.produce_fast_path import start_commit_timeout
 from ottla.errors import NotLeaderOrFollower
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
 from ottla.protocol.messages.produce import ProduceResponse
-from ottla.testing.clock import ManualClock
 from tests.cluster.control.harness import SHORT_LEASE, clustered
 from tests.support.batches import batch
 from tests.support.polling import until
@@ -88,15 +85,12 @@ async def test_a_broker_that_has_given_up_its_partitions_sends_its_clients_away_
         await (await node.wire.connect()).request(InitProducerIdRequest(transactional_id=None), 4)
 
 
-@pytest.mark.parametrize(("is_renewed", "expected_seconds"), [(False, 30), (True, 54)])
-def test_a_write_gets_more_time_if_the_lease_is_renewed_meanwhile(is_renewed, expected_seconds):
-    clock, timers, lease, expiries = ManualClock(), Timers(), Lease(), []
-    CommitTimeout(clock, timers, lease, 30_000, lambda: expiries.append(deadline - clock.monotonic()))
-    while (deadline := timers.next_deadline()) is not None:
-        if is_renewed:
-            lease.expires_at = deadline
-        timers.run_due(deadline)
-    assert expiries == [pytest.approx(expected_seconds)]
+@clustered
+async def test_a_pending_write_gets_almost_as_long_as_librdkafka_waits_for_it(nodes):
+    broker = (await nodes.start(1)).broker
+    before = broker.clock.monotonic()
+    timer = start_commit_timeout(broker, 30_000, lambda: None)
+    assert before + 54 <= timer.deadline <= broker.clock.monotonic() + 54
 
 
 @clustered

@@ -25,9 +25,10 @@ from ottla.broker.partition import Partition
 from ottla.broker.runtime.response_memory import ENTRY_BYTES
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.topics import Topic
+from ottla.clock import Timer
 from ottla.dialects.kafka.errors import CloseConnection, error_code
 from ottla.dialects.kafka.handlers.produce_duplicates import DuplicateMerger, is_well_formed
-from ottla.dialects.kafka.handlers.produce_fast_path import CommitTimeout
+from ottla.dialects.kafka.handlers.produce_fast_path import start_commit_timeout
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext, Settled
 from ottla.engine import Ticket
 from ottla.errors import (
@@ -313,8 +314,8 @@ class _Produce:
         wait, broker = _FlushWait(self._response, self._unflushed), self._context.broker
         for topic in self._response.responses:
             wait.deferred.held_bytes += ENTRY_BYTES * len(topic.partition_responses)
-        if (lease := broker.leadership.lease) is not None:
-            wait.timer = CommitTimeout(broker.clock, broker.timers, lease, self._timeout_ms, wait.complete)
+        if broker.leadership.lease is not None:
+            wait.timer = start_commit_timeout(broker, self._timeout_ms, wait.complete)
         return wait.deferred
 
 
@@ -455,7 +456,7 @@ class _FlushWait:
 
     def __init__(self, response: ProduceResponse, unflushed: Sequence[tuple[PartitionProduceResponse, Ticket]]) -> None:
         self.deferred = DeferredResponse()
-        self.timer: CommitTimeout | None = None
+        self.timer: Timer | None = None
         self._response = response
         self._unflushed = unflushed
         self._waiting_count = len(unflushed)

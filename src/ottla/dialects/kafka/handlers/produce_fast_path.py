@@ -14,10 +14,9 @@ from librt.strings import BytesWriter
 
 from ottla.broker.broker import Broker
 from ottla.broker.partition import Partition
-from ottla.broker.runtime.lease import Lease
 from ottla.broker.runtime.response_memory import ENTRY_BYTES
 from ottla.broker.topics import Topic
-from ottla.clock import Clock, Timer, Timers
+from ottla.clock import Timer
 from ottla.dialects.kafka.request_stats import ConnectionStats
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.engine import Ticket
@@ -27,8 +26,8 @@ from ottla.protocol.apis import ApiKey
 from ottla.protocol.connection import FrameReader
 from ottla.protocol.produce_frame import BatchRange, ProduceFrame, read_produce_frame, read_timeout_ms
 
-EXTENSION: Final = 0.8
-"""Of a request's timeout. By default librdkafka asks for 30 s, and itself waits for 60 s."""
+TIMEOUT_FACTOR: Final = 1.8
+"""For a request's timeout. By default librdkafka asks for 30 s, and itself waits for 60 s."""
 MIN_TIMEOUT_MS: Final = 1_000
 """Kafka ignores the timeout for acks=1, so such requests may carry one that no upload could meet."""
 _PRODUCE: Final = int(ApiKey.PRODUCE)
@@ -72,7 +71,7 @@ class AppendedRun:
         self._started_at = started_at
         self._requests = requests
         self._unsettled = len(tickets)  # the tickets from here on have settled
-        self._timer: CommitTimeout | None = None
+        self._timer: Timer | None = None
         self._deferred: DeferredResponse | None = None
 
     @property
@@ -137,8 +136,8 @@ class AppendedRun:
         else:
             self._complete()
 
-    def expire_after(self, broker: Broker, lease: Lease, timeout_ms: int) -> None:
-        self._timer = CommitTimeout(broker.clock, broker.timers, lease, timeout_ms, self._complete)
+    def expire_after(self, broker: Broker, timeout_ms: int) -> None:
+        self._timer = start_commit_timeout(broker, timeout_ms, self._complete)
 
     def _complete(self) -> None:
         if self._timer is not None:
@@ -152,31 +151,14 @@ def _error_of(ticket: Ticket) -> KafkaError:
     return ticket.error or RequestTimedOut()
 
 
-class CommitTimeout:
-    """Limits a response's wait for a cluster's services, as Kafka limits that for replicas.
+def start_commit_timeout(broker: Broker, timeout_ms: int, expire: Callable[[], None]) -> Timer:
+    """Limit a response's wait for a cluster's services, as Kafka limits that for replicas.
 
-    The append stays pending, so a producer that retries without idempotence stores it twice. If the lease was renewed
-    during the wait, the database is slow and not down, and the limit is extended once.
+    The append stays pending, so a producer that retries without idempotence stores it twice. The limit is therefore
+    longer than the request asks for.
     """
-
-    __slots__ = ("_expire", "_lease", "_lease_end", "_seconds", "_timer", "_timers")
-
-    def __init__(self, clock: Clock, timers: Timers, lease: Lease, timeout_ms: int, expire: Callable[[], None]) -> None:
-        self._timers = timers
-        self._lease = lease
-        self._lease_end = lease.expires_at
-        self._seconds = max(timeout_ms, MIN_TIMEOUT_MS) / 1000
-        self._expire = expire
-        self._timer: Timer = timers.call_at(clock.monotonic() + self._seconds, self._extend_or_expire)
-
-    def cancel(self) -> None:
-        self._timer.cancel()
-
-    def _extend_or_expire(self) -> None:
-        if self._lease.expires_at > self._lease_end:
-            self._timer = self._timers.call_at(self._timer.deadline + self._seconds * EXTENSION, self._expire)
-        else:
-            self._expire()
+    seconds = max(timeout_ms * TIMEOUT_FACTOR, MIN_TIMEOUT_MS) / 1000
+    return broker.timers.call_at(broker.clock.monotonic() + seconds, expire)
 
 
 def append_run(reader: FrameReader, context: RequestContext, max_requests: int) -> AppendedRun | None:
@@ -198,7 +180,7 @@ def append_run(reader: FrameReader, context: RequestContext, max_requests: int) 
         return None
     run = AppendedRun(requests, tickets, topic.name, context.stats, started_at)
     if partition.lease is not None and not run.is_settled():
-        run.expire_after(context.broker, partition.lease, read_timeout_ms(reader))
+        run.expire_after(context.broker, read_timeout_ms(reader))
     for index in range(run.count):
         reader.skip(requests[index].frame_bytes)
     return run
