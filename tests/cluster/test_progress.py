@@ -5,11 +5,13 @@ import sys
 from contextlib import closing
 
 import pytest
+import uvloop
 
 from ottla.cluster.database import Database
 from ottla.cluster.errors import DatabaseError
 from tests.cluster.degraded.services import SlowLink
 from tests.cluster.proxy import Proxy
+from tests.support.polling import until
 
 LIMIT_SECONDS = 4
 """A check then has more than two seconds to find progress."""
@@ -41,6 +43,23 @@ def test_slow_statements_and_transfers_outlast_the_limit_but_a_silent_connection
         *results, error = asyncio.run(scenario())
     assert results == [True, size_bytes, "x" * size_bytes]
     assert isinstance(error, DatabaseError) and f"no response within {LIMIT_SECONDS} s" in str(error)
+
+
+@pytest.mark.parametrize("run_loop", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+def test_an_idle_connection_that_the_server_has_closed_is_replaced(postgres, database_url, monkeypatch, run_loop):
+    monkeypatch.setattr("ottla.cluster.database.IDLE_SECONDS", 0)
+
+    async def scenario():
+        with closing(Database(database_url)) as database:
+            session = database.session()
+            async with session.use() as first:
+                pass
+            postgres.sql(f"select pg_terminate_backend({session.process_id})")
+            await until(first.is_closed)
+            async with session.use() as second:
+                return await second.fetchval("select true")
+
+    assert run_loop(scenario())
 
 
 @pytest.mark.parametrize(("lease_ms", "expected"), [(500, "5s/20s"), (10_000, "5s/20s"), (25_000, "12s/50s")])

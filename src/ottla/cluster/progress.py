@@ -91,7 +91,8 @@ class Progress:
 def read_traffic(connection: Connection) -> Traffic:
     """Return the connection's totals, or zeros where the system does not count them."""
     if sys.platform == "linux":
-        with suppress(AttributeError, OSError, struct.error):  # closed, a Unix socket or an old kernel
+        # It may be closed, for which uvloop raises ValueError. It may also be a Unix socket, or the kernel may be old.
+        with suppress(AttributeError, OSError, ValueError, struct.error):
             tcp = connection._transport.get_extra_info("socket")  # asyncpg has no public way to its socket
             return Traffic(*_TCP_INFO.unpack(tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)))
     return Traffic()
