@@ -46,7 +46,8 @@ async def _produce(producer, topic):
             acknowledged(number, sent_at, None)
 
     async with producer, asyncio.TaskGroup() as tasks:
-        for number in count():
+        await send(0, time.time())  # concurrent calls that wait for the topic's metadata resume in any order
+        for number in count(1):
             tasks.create_task(send(number, time.time()))
             await asyncio.sleep(PAUSE_SECONDS)
 
