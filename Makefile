@@ -30,7 +30,7 @@ SLOW_TESTS := behaviour bugs codecrafters fuzz released simulation broker/transa
 	console/test_commands.py project/test_docs.py security/test_documentation.py server/test_read_only.py server/test_readiness.py \
 	storage/partitions/test_moves_crashes.py storage/test_crashes.py storage/test_real_power_cuts.py storage/test_self_healing.py \
 	storage/test_unsynced_recovery.py tables/test_answers.py test_system.py \
-	testing/test_environment.py testing/test_isolation.py testing/test_plugin.py
+	testing/test_environment.py testing/test_isolation.py testing/test_plugin.py client/test_types.py project/test_tutorial.py
 SEAWEEDFS := .cache/seaweedfs/bin/weed
 POSTGRESQL_18 := .cache/postgresql-18
 IMAGE_BASE := .cache/image-base/.complete
