@@ -460,7 +460,7 @@ class Member(Application, RebalanceListener):
     async def on_revoked(self, partitions):
         self.trace("must give up", *partitions)
         try:
-            self.checked(self._check_handover, partitions)
+            self.checked(self._check_revocation, partitions)
             if self.commits in ("positions", "offsets"):
                 await self.commit()
             await self._linger()
@@ -475,7 +475,7 @@ class Member(Application, RebalanceListener):
         for partition in partitions:
             self.tenures.pop(partition, None)
 
-    def _check_handover(self, partitions):
+    def _check_revocation(self, partitions):
         """Auto-commit has stored all finished work, so that the next owner repeats none, or it has said so."""
         for partition in partitions:
             require(partition in self.tenures, "revoked without an assignment", self, partition)

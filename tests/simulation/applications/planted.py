@@ -5,7 +5,7 @@ from tests.simulation.planted.catalog import Planted
 MEMBERSHIP, CLASSIC = "client/group/membership.py", "client/group/classic.py"
 GROUP, CONSUMER = "client/consumer/group_consumer.py", "client/consumer/consumer.py"
 PROCESSING, COMMITS = "client/consumer/processing.py", "client/consumer/commits.py"
-HANDOVER = "client/consumer/handover.py"
+FINISHED_LIST = "client/consumer/finished_list.py"
 PLANTED_IN_CLIENT = {
     # Membership
     "no_heartbeats_in_a_rebalance": Planted(
@@ -50,8 +50,8 @@ PLANTED_IN_CLIENT = {
     "process_commits_its_position": Planted(PROCESSING, "if lowest_unfinished is None:", "if True:", 9),
     "process_keeps_its_read_ahead": Planted(PROCESSING, "state.rewind(offset)", "state.rewind(state.position)", 9),
     "process_ignores_its_lease": Planted("client/group/lease.py", "not self.is_needed or", "True or", 11),
-    "process_hands_nothing_over": Planted(PROCESSING, "offset), runs)", "offset), [])", 153),
-    "process_skips_one_record_too_many": Planted(HANDOVER, "runs[0].end <= offset", "runs[0].end < offset", 65),
+    "process_commits_no_finished_list": Planted(PROCESSING, "offset), runs)", "offset), [])", 153),
+    "process_skips_one_record_too_many": Planted(FINISHED_LIST, "runs[0].end <= offset", "runs[0].end < offset", 65),
     "process_ignores_keys": Planted("client/consumer/schedule.py", "record.key if by_key else lane", "lane", 9),
     "revocation_waits_for_no_handler": Planted(
         GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 37

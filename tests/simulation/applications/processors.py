@@ -51,8 +51,8 @@ class Workshop:
         """The highest offset that any member has tried to commit."""
         self.workers = defaultdict(list)
         """The tenures that have started records, in the order in which they began to."""
-        self.handed_over = {}
-        """For the log and offset of each record that was finished before a graceful handover, the time of that."""
+        self.finished_at_revocation = {}
+        """For the log and offset of each record that was finished before a graceful revocation, the time of that."""
         self.dead_letters = set()
         """The origin, key and value of each record that `DeadLetters` has skipped."""
 
@@ -304,9 +304,9 @@ class Processor(Application, RebalanceListener):
         require(tenure is workers[-1], "start after a takeover", self, log)
 
     def _check_repeat(self, place):
-        if (since := self.group.handed_over.get(place)) is not None and not self.stage.was_disturbed(since):
+        if (since := self.group.finished_at_revocation.get(place)) is not None and not self.stage.was_disturbed(since):
             is_reset = any(RESET in warning for one in self.group.members for warning in one.warnings)
-            require(is_reset, "repeat after a graceful handover", self, place)
+            require(is_reset, "repeat after a graceful revocation", self, place)
 
     def _finish(self, handler):
         tenure, lane, (log, offset) = handler
@@ -328,9 +328,9 @@ class Processor(Application, RebalanceListener):
             with suppress(KafkaError):
                 await self.consumer.commit({one: offset for one, offset in positions.items() if offset is not None})
         for partition in partitions:
-            self.checked(self._check_handover, self.tenures.pop(partition))
+            self.checked(self._check_revocation, self.tenures.pop(partition))
 
-    def _check_handover(self, tenure):
+    def _check_revocation(self, tenure):
         """Each handler has ended or is cancelled, and the commit has stopped only at an unfinished record."""
         running = [one for task, one in self._handlers.items() if one[0] is tenure and not task.cancelling()]
         require(not running, "revoked while running", self, running)
@@ -339,7 +339,8 @@ class Processor(Application, RebalanceListener):
             is_current = log in self.stage.logs(only_writable=True) and not self.stage.was_disturbed(self._started_at)
             require((log, offset) not in tenure.finished or not is_current, "uncommitted work", self, log, offset)
             if is_current:
-                self.group.handed_over |= {place: self.loop.now for place in tenure.finished if place[0] == log}
+                places = [place for place in tenure.finished if place[0] == log]
+                self.group.finished_at_revocation |= dict.fromkeys(places, self.loop.now)
 
     async def on_lost(self, partitions):
         self.trace("lost", *partitions)

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 from weakref import WeakSet
 
-from ottla.client.consumer import handover
+from ottla.client.consumer import finished_list
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.gate import PollGate
@@ -183,7 +183,7 @@ class Commits:
 
     def _to_commit(self, state: PartitionState) -> tuple[int, str]:
         if self.progress is None:
-            return state.position, state.handover_at(state.position)
+            return state.position, state.finished_list_at(state.position)
         return self.progress.to_commit(state)
 
     def note_stored(self, state: PartitionState, committed: OffsetAndMetadata | None) -> None:
@@ -192,8 +192,8 @@ class Commits:
         if committed is not None:
             self._stored[state.partition] = committed
             state.saved_seek_count = state.seek_count
-            if committed.metadata.startswith(handover.PREFIX):
-                state.handover = committed.offset, committed.metadata
+            if committed.metadata.startswith(finished_list.PREFIX):
+                state.finished_list = committed.offset, committed.metadata
 
     def note_assign(self, *, keeps_own_offsets: bool) -> None:
         """Note that the application has assigned itself partitions."""
@@ -437,14 +437,14 @@ class Commits:
             partition: one
             for partition, one in offsets.items()
             if isinstance(errors[partition], OffsetMetadataTooLarge | InvalidCommitOffsetSize | UnknownServerError)
-            and one.metadata.startswith(handover.PREFIX)
+            and one.metadata.startswith(finished_list.PREFIX)
         }
         if refused and self._refused_length == math.inf:
             _log.warning(
                 "group %s cannot store which records are finished beyond its offsets, so the next owner repeats them; "
                 "raise the broker's offset.metadata.max.bytes to %d, or lower max_pending_records: %s",
                 self._settings.group_id,
-                handover.MAX_LENGTH,
+                finished_list.MAX_LENGTH,
                 errors[next(iter(refused))],
             )
         self._refused_length = min([self._refused_length, *(len(one.metadata) for one in refused.values())])
@@ -509,7 +509,8 @@ class Commits:
         known = self._stored.get(state.partition) if self._is_subscribed else None
         if known is None or known.offset != position.offset:
             return False
-        has_own_text = known.metadata != "" and not known.metadata.startswith(handover.PREFIX)  # no list replaces it
+        # A finished list must not replace the metadata that the application has committed at this offset.
+        has_own_text = known.metadata != "" and not known.metadata.startswith(finished_list.PREFIX)
         is_same_log = known.leader_epoch in (-1, state.epochs.before(known.offset))
         return is_same_log and (has_own_text or known.metadata == position.metadata)
 

@@ -37,7 +37,7 @@ from ottla.client.consumer.health import find_problems, is_unreadable
 from ottla.client.consumer.poller import Poller, check_position
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
 from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
-from ottla.client.consumer.subscription import NO_HANDOVER, PartitionState, Subscription
+from ottla.client.consumer.subscription import NO_FINISHED_LIST, PartitionState, Subscription
 from ottla.client.deserializing import Preparations, plain_deserializers
 from ottla.client.errors import ClientClosed
 from ottla.client.group.membership import GroupSettings, RebalanceListener
@@ -373,7 +373,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         for partition, state in states.items():
             self._collector.forget(state)
             group.start_at(state, committed.get(partition))
-            state.handover = NO_HANDOVER
+            state.finished_list = NO_FINISHED_LIST
         self._fetcher.kick_soon()
 
     async def committed(self, *partitions: Partitions) -> Mapping[TopicPartition, OffsetAndMetadata]:

@@ -16,7 +16,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from ottla.client.consumer import handover
+from ottla.client.consumer import finished_list
 from ottla.client.consumer.backlog import Backlog, BacklogReader
 from ottla.client.consumer.dead_letters import DeadLetters
 from ottla.client.consumer.failures import FailedRecord
@@ -25,7 +25,7 @@ from ottla.client.consumer.fetcher import Fetcher
 from ottla.client.consumer.poller import Poller
 from ottla.client.consumer.records import ConsumerRecord, new_tuple
 from ottla.client.consumer.schedule import ORDERS, Intake, Job, JobWindow, Schedule
-from ottla.client.consumer.subscription import NO_HANDOVER, PartitionState, Subscription
+from ottla.client.consumer.subscription import NO_FINISHED_LIST, PartitionState, Subscription
 from ottla.client.consumer.workers import TaskWorkers, ThreadWorkers, describe
 from ottla.client.deserializing import Deserializers
 from ottla.client.errors import ClientClosed
@@ -204,7 +204,7 @@ class Processing:
                     state.rewind(offset)
                 else:
                     state.seek(offset)
-            state.handover = offset, metadata
+            state.finished_list = offset, metadata
         for state in self._subscription.states.values():
             state.processed_to = self.given_up[state.partition] = state.position
         self._windows.clear()
@@ -331,12 +331,12 @@ class Processing:
         if window.discard_count != state.discard_count:
             window.discard_count = state.discard_count
             self._schedule.note_jump(window)
-            runs = handover.decode(self._place(state, state.position), state.handover_at(state.position))
-            window.inheritance, state.handover = handover.Inheritance(runs), NO_HANDOVER
+            runs = finished_list.decode(self._place(state, state.position), state.finished_list_at(state.position))
+            window.inheritance, state.finished_list = finished_list.Inheritance(runs), NO_FINISHED_LIST
 
-    def _place(self, state: PartitionState, offset: int) -> handover.CommitPlace:
+    def _place(self, state: PartitionState, offset: int) -> finished_list.CommitPlace:
         group_id = "" if self._poller.group is None else self._poller.group.group_id
-        return handover.CommitPlace(group_id, state.topic_id, state.partition.partition, offset)
+        return finished_list.CommitPlace(group_id, state.topic_id, state.partition.partition, offset)
 
     def _window_of(self, state: PartitionState) -> JobWindow:
         if state not in self._windows:
@@ -460,8 +460,8 @@ class Processing:
         unfinished, runs = (None, []) if window is None else self._schedule.progress(window, position)
         offset = _finished_offset(state, unfinished)
         if window is not None and window.discard_count == state.discard_count:
-            return offset, handover.encode(self._place(state, offset), runs)
-        return offset, state.handover_at(offset)  # nothing has been read from this position yet
+            return offset, finished_list.encode(self._place(state, offset), runs)
+        return offset, state.finished_list_at(offset)  # nothing has been read from this position yet
 
     def finished_offset(self, state: PartitionState) -> int:
         """Return only the offset of `to_commit`."""

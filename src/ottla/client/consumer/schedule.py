@@ -19,7 +19,7 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from ottla.client.consumer.handover import FinishedRun, Inheritance
+from ottla.client.consumer.finished_list import FinishedRun, Inheritance
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.deserializing import Deserializers
 from ottla.client.outage import Outage

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 _log = client_logger(__name__)
 
-NO_HANDOVER: Final = (NO_OFFSET, "")
+NO_FINISHED_LIST: Final = (NO_OFFSET, "")
 
 
 class PartitionState:
@@ -40,7 +40,7 @@ class PartitionState:
         "failing_since",
         "failures",
         "fetch_offset",
-        "handover",
+        "finished_list",
         "held_commit",
         "high_watermark",
         "initial_offset",
@@ -84,8 +84,8 @@ class PartitionState:
         """Rises with each seek. A record that was returned before a seek no longer holds commits back."""
         self.saved_seek_count = -1
         """Equals `seek_count` while the position continues from an offset that the group has stored."""
-        self.handover = NO_HANDOVER
-        """An offset, and the text of `handover.py` that lists the finished records after it. A seek voids it."""
+        self.finished_list = NO_FINISHED_LIST
+        """An offset, and the text of `finished_list.py` that lists the finished records after it. A seek voids it."""
         self.held_commit: OffsetAndMetadata | None = None
         """What the application last asked to commit, if `process` had not finished the records below it."""
         self.processed_to = NO_OFFSET
@@ -139,7 +139,7 @@ class PartitionState:
         """Discard fetched data and continue at `offset`. Unlike after a seek, a record in hand stays unfinished."""
         self.position = self.fetch_offset = self.drained_offset = offset
         self.epochs.cut(offset)
-        self.handover = NO_HANDOVER
+        self.finished_list = NO_FINISHED_LIST
         self.discard_count += 1
         self.buffered_bytes = 0
         self.failures = self.empty_fetches = 0
@@ -154,9 +154,9 @@ class PartitionState:
     def has_position(self) -> bool:
         return self.position != NO_OFFSET
 
-    def handover_at(self, offset: int) -> str:
+    def finished_list_at(self, offset: int) -> str:
         """Return the metadata for a commit of this offset."""
-        return self.handover[1] if self.handover[0] == offset else ""
+        return self.finished_list[1] if self.finished_list[0] == offset else ""
 
     @property
     def is_drained(self) -> bool:

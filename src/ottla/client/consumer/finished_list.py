@@ -1,4 +1,4 @@
-"""The records that `process` has finished beyond the committed offset, as text for the commit's metadata. No I/O.
+"""The finished list: the records that `process` has finished beyond the committed offset, as commit metadata. No I/O.
 
 One slow key holds a partition's commit back, and the next owner would repeat all that was finished after it. With this
 text it skips them. A skipped record is far worse than a repeated one, so the text is trusted only as far as it is

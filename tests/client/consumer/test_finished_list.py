@@ -18,7 +18,15 @@ from ottla.client import (
     Skip,
 )
 from ottla.client.consumer import commits
-from ottla.client.consumer.handover import MAX_LENGTH, PREFIX, CommitPlace, FinishedRun, Inheritance, decode, encode
+from ottla.client.consumer.finished_list import (
+    MAX_LENGTH,
+    PREFIX,
+    CommitPlace,
+    FinishedRun,
+    Inheritance,
+    decode,
+    encode,
+)
 from ottla.errors import InvalidCommitOffsetSize, UnknownServerError
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel
 from tests.client.consumer.processing import (
