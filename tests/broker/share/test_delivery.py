@@ -8,6 +8,7 @@ from ottla.acls import ANONYMOUS, Acl, Operation, Resource
 from ottla.broker.metadata.alter_client_quotas import QuotaAlteration
 from ottla.broker.runtime.time_slices import SLICE_SECONDS, run_to_completion
 from ottla.broker.security.quotas import FETCH
+from ottla.storage.log import timestamp_search
 from tests.broker.harness import batch
 from tests.support.acls import AUTHORIZER
 from tests.support.polling import until
@@ -138,6 +139,27 @@ async def test_the_start_offset_is_stored_at_the_first_fetch(broker, policy, sta
     await queue.join("a")
     await worker.fetch()
     assert await queue.progress() == {0: (start, 2 - start)}
+
+
+@on_manual_clock()
+async def test_a_long_search_for_the_start_offset_ends_although_time_passes(broker, monkeypatch):
+    searched, find_timestamp = [], timestamp_search.find_timestamp
+
+    def search_slowly(segment, timestamp_ms, from_offset):
+        searched.append(timestamp_ms)
+        if len(searched) < 100:
+            broker.running.broker.clock.advance(0.001)
+        return find_timestamp(segment, timestamp_ms, from_offset)
+
+    monkeypatch.setattr(timestamp_search, "COST_PER_STEP", 1)
+    monkeypatch.setattr(timestamp_search, "find_timestamp", search_slowly)
+    queue = await Queue.create(broker, {"share.auto.offset.reset": "by_duration:PT1H"}, start=None)
+    for minutes in (90, 90, 90, 30):
+        await broker.append("q", b"old", timestamps=[broker.wall_ms() - minutes * 60_000])
+    await queue.join("a")
+    worker = await queue.worker()
+    assert await worker.fetch(max_wait_ms=600_000) == [(3, 3, 1)]
+    assert len(searched) == 4
 
 
 @on_manual_clock()

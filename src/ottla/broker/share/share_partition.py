@@ -102,17 +102,19 @@ class SharePartition:
             raise error(f"cannot load the share state: {stored}")
         start_offset = stored.start_offset
         if start_offset < 0:
-            start_offset = yield from when_available(self._reset_offset)
+            start_offset = yield from self._find_reset_offset()
         self._window = Window(start_offset, stored.runs)
         self._writer = StateWriter(self.key, stored._replace(leader_epoch=self.leader_epoch), self._window, self._calls)
         if self._writer.is_dirty:  # otherwise a restart would resolve "latest" again, and skip records
             yield from self._writer.write()
         self.is_loading = False
 
-    def _reset_offset(self) -> int:
+    def _find_reset_offset(self) -> Steps[int]:
+        """The time is fixed first: a search that has paused continues only if it is repeated for the same time."""
         timestamp_ms = OffsetReset(self._rules.current().offset_reset, self._broker.clock.wall_ms).timestamp_ms()
         assert timestamp_ms is not None
-        found = self.partition.offset_for_timestamp(timestamp_ms, IsolationLevel.READ_UNCOMMITTED)
+        search = partial(self.partition.offset_for_timestamp, timestamp_ms, IsolationLevel.READ_UNCOMMITTED)
+        found = yield from when_available(search)
         return found.offset if found.offset >= 0 else self.partition.offsets().high_watermark
 
     def _verify(self) -> Steps[None]:
