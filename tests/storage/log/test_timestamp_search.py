@@ -130,3 +130,42 @@ def test_a_search_after_a_restart_loads_indexes_in_steps(tmp_path, monkeypatch, 
         assert raised.value.ticket.is_durable
     assert manager.offset_for_timestamp(TP, timestamp_ms).offset == offset
     manager.close()
+
+
+@pytest.mark.parametrize("timestamp_ms", [START_WALL_MS + 95, MAX_TIMESTAMP])
+def test_indexes_behind_a_deleted_late_record_are_loaded_in_steps_too(tmp_path, monkeypatch, timestamp_ms):
+    monkeypatch.setattr(timestamp_search, "SEGMENTS_PER_STEP", 3)
+    manager = start_manager(tmp_path)
+    manager.create(TP, TOPIC_ID, LogConfig())
+    for ahead_ms in ([999, 0], *([10 * number] for number in range(1, 11))):
+        manager.log(TP).roll()
+        records = batch(*[b"v"] * len(ahead_ms), timestamps=[START_WALL_MS + one for one in ahead_ms])
+        manager.begin_append(TP, bytearray(records), leader_epoch=0)
+    manager.delete_records(TP, 1)
+    manager.close()
+    manager = start_manager(tmp_path, offload=ManualOffload())
+    for _ in range(3):
+        with pytest.raises(Pending):
+            manager.offset_for_timestamp(TP, timestamp_ms)
+    assert manager.offset_for_timestamp(TP, timestamp_ms).offset == 11
+    manager.close()
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_the_newest_record_is_that_of_a_scan_wherever_the_log_starts(tmp_path, seed):
+    random, stored = Random(seed), []
+    manager = start_manager(tmp_path)
+    manager.create(TP, TOPIC_ID, LogConfig())
+    for _ in range(12):
+        if random.random() < 0.3:
+            manager.log(TP).roll()
+        timestamps = [START_WALL_MS + random.randrange(20) for _ in range(3)]
+        manager.begin_append(TP, bytearray(batch(b"a", b"b", b"c", timestamps=timestamps)), leader_epoch=0)
+        stored += timestamps
+    for start in range(len(stored)):
+        manager.delete_records(TP, start)
+        newest = max(stored[start:])
+        assert manager.offset_for_timestamp(TP, MAX_TIMESTAMP)[:2] == (newest, stored.index(newest, start))
+    manager.delete_records(TP, len(stored))
+    assert manager.offset_for_timestamp(TP, MAX_TIMESTAMP) is None
+    manager.close()

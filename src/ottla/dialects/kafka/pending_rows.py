@@ -49,6 +49,7 @@ class PendingRows:
             ticket.on_done(partial(is_done.resolve, True))
             if not (yield from is_done.wait_until(broker.timers, deadline, False)):
                 return
+            yield  # an attempt may be a step of a long search, and many requests may resume at once
             if ticket.error is None:
                 self.fill(row, attempt)
             else:

@@ -124,12 +124,13 @@ def find_max_timestamp(segment: Segment, from_offset: int = 0) -> TimestampOffse
     If the segment's largest timestamp is below `from_offset`, all later batches are scanned. Raises `SearchPaused`.
     """
     segment.load_indexes()
-    found = None
     for span in segment.batches_from(segment.offset_index.lookup(segment.offset_of_max_timestamp).position):
         if span.max_timestamp_ms == segment.max_timestamp_ms:
             found = _find_newest(_read_batch(segment, span), from_offset)
-            break
-    return found or _find_newest_above(segment, from_offset)
+            if found is not None and found.timestamp_ms == segment.max_timestamp_ms:
+                return found
+            break  # the record is deleted, and a later batch may be newer than the rest of this one
+    return _find_newest_above(segment, from_offset)
 
 
 def _find_newest_above(segment: Segment, from_offset: int) -> TimestampOffset | None:
@@ -163,8 +164,8 @@ def _epoch_of(batch: RecordBatch) -> int:
     return max(batch.partition_leader_epoch, NO_LEADER_EPOCH)
 
 
-def _load_timestamps(log: PartitionLog, timestamp_ms: int) -> None:
-    """Load the segments' largest timestamps that a search needs. After a restart, only the indexes have them."""
+def _segments_with_timestamps(log: PartitionLog) -> Iterator[Segment]:
+    """Yield the segments, each with its largest timestamp loaded. After a restart, only the indexes have it."""
     count = size_bytes = 0
     for segment in log.segments:
         if segment.max_timestamp_ms == NO_TIMESTAMP_MS:
@@ -174,8 +175,7 @@ def _load_timestamps(log: PartitionLog, timestamp_ms: int) -> None:
             if segment.max_timestamp_ms != NO_TIMESTAMP_MS:  # otherwise the next call would get no further
                 count += 1
                 size_bytes += segment.size_bytes
-        if 0 <= timestamp_ms <= segment.max_timestamp_ms:
-            break
+        yield segment
 
 
 def offset_for_timestamp(log: PartitionLog, timestamp_ms: int) -> TimestampOffset | None:
@@ -193,7 +193,6 @@ def offset_for_timestamp(log: PartitionLog, timestamp_ms: int) -> TimestampOffse
 
 
 def _search(log: PartitionLog, timestamp_ms: int) -> TimestampOffset | None:
-    _load_timestamps(log, timestamp_ms)
     return _find_newest_in_log(log) if timestamp_ms == MAX_TIMESTAMP else _find_first(log, timestamp_ms)
 
 
@@ -206,23 +205,25 @@ def _earliest_epoch(log: PartitionLog) -> int:
 
 def _find_newest_in_log(log: PartitionLog) -> TimestampOffset | None:
     """Return the log's first record with the largest timestamp."""
-    newest = max(log.segments, key=lambda segment: segment.max_timestamp_ms)
-    log.open_indexes(newest)
-    found = find_max_timestamp(newest)
-    if found is None or found.offset >= log.log_start_offset:
-        return found
-    candidates: list[TimestampOffset | None] = []
-    for segment in log.segments:
+    newest: TimestampOffset | None = None
+
+    def is_better(timestamp_ms: int, offset: int) -> bool:
+        return newest is None or (timestamp_ms, -offset) > (newest.timestamp_ms, -newest.offset)
+
+    for segment in sorted(_segments_with_timestamps(log), key=lambda segment: -segment.max_timestamp_ms):
+        if not is_better(segment.max_timestamp_ms, segment.base_offset):
+            break
         if segment.next_offset > log.log_start_offset:
             log.open_indexes(segment)
-            candidates.append(find_max_timestamp(segment, log.log_start_offset))
-    return max(filter(None, candidates), key=lambda candidate: candidate.timestamp_ms, default=None)
+            found = find_max_timestamp(segment, log.log_start_offset)
+            if found is not None and is_better(found.timestamp_ms, found.offset):
+                newest = found
+    return newest
 
 
 def _find_first(log: PartitionLog, timestamp_ms: int) -> TimestampOffset | None:
     """Return the log's first record with a timestamp of at least `timestamp_ms`."""
-    for segment in log.segments:
-        segment.load_timestamps()
+    for segment in _segments_with_timestamps(log):
         if segment.max_timestamp_ms >= timestamp_ms:
             log.open_indexes(segment)
             found = find_timestamp(segment, timestamp_ms, log.log_start_offset)

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.dialects.kafka.handlers import fetch, list_offsets
+from ottla.dialects.kafka.pending_rows import PendingRows
+from ottla.engine import Pending
 from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
 from tests.dialects.kafka.handlers.harness import HandlerHarness
@@ -47,3 +50,17 @@ def test_a_leader_epoch_below_minus_one_is_ignored_by_fetch_but_fenced_by_list_o
 
     assert fetched.responses[0].partitions[0].error_code == 0
     assert listed.topics[0].partitions[0].error_code == FENCED_LEADER_EPOCH
+
+
+def test_a_search_that_has_paused_continues_only_within_a_time_slice(harness: HandlerHarness) -> None:
+    attempts, ticket = [], SimpleNamespace(on_done=lambda callback: callback(), error=None)
+
+    def attempt() -> None:
+        attempts.append(None)
+        if len(attempts) < 4:
+            raise Pending(ticket)
+
+    pending = PendingRows()
+    pending.fill(SimpleNamespace(), attempt)
+
+    assert [len(attempts) for _ in pending.wait(harness.broker, 1000)] == [1, 2, 3]
