@@ -5,7 +5,7 @@ import logging
 
 import pytest
 
-from ottla.client import Consumer, GroupSettings, Producer, ProducerSettings, ShareConsumer
+from ottla.client import ClusterSettings, Consumer, GroupSettings, Producer, ProducerSettings, ShareConsumer
 from ottla.errors import InconsistentGroupProtocol, InvalidSessionTimeout, InvalidTransactionTimeout
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
@@ -64,3 +64,12 @@ async def test_a_share_consumer_names_a_topic_that_does_not_exist(script):
         await consumer.subscribe("orders", "ordres")
         await asyncio.sleep(5)
     assert script.warnings == ["the subscribed topic 'ordres' does not exist; it will be read once it is created"]
+
+
+@pytest.mark.parametrize("kind", [Consumer, ShareConsumer])
+@staged
+async def test_a_consumer_that_creates_its_topic_does_not_warn_of_it(script, kind):
+    async with kind(PLAIN_ADDRESS, group="g", cluster=ClusterSettings(allow_auto_create_topics=True)) as consumer:
+        await consumer.subscribe("new")
+        assert await consumer.next_record(5_000) is None
+    assert script.warnings == []

@@ -44,7 +44,7 @@ class NewPartitions:
         for name in topics:
             error = cluster.topic_errors.get(name)
             if isinstance(error, UnknownTopicOrPartition):
-                log_missing_topic(name)
+                log_missing_topic(cluster, name)
             elif error is not None and not error.retriable:
                 self._hidden.add(name)
                 report(error)

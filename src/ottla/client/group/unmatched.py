@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -19,8 +20,10 @@ PATTERN_MEMORY_BYTES: Final = 1 << 20
 _log = client_logger(__name__)
 
 
-def log_missing_topic(name: str) -> None:
-    _log.warning("the subscribed topic %r does not exist; it will be read once it is created", name)
+def log_missing_topic(cluster: Cluster, name: str) -> None:
+    """Warn, unless the client asks for the topic to be created: a broker reports it as missing while it does that."""
+    level = logging.INFO if cluster.settings.allow_auto_create_topics else logging.WARNING
+    _log.log(level, "the subscribed topic %r does not exist; it will be read once it is created", name)
 
 
 async def log_missing_topics(cluster: Cluster, names: Sequence[str]) -> None:
@@ -28,7 +31,7 @@ async def log_missing_topics(cluster: Cluster, names: Sequence[str]) -> None:
     with suppress(KafkaError):
         for row in (await cluster.ask_metadata(names)).topics:
             if row.error_code == UnknownTopicOrPartition.code and row.name is not None:
-                log_missing_topic(row.name)
+                log_missing_topic(cluster, row.name)
 
 
 def log_unmatched_pattern(pattern: str, names: Sequence[str], *, is_re2: bool) -> None:
