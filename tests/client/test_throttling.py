@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import Any, cast
 
-from ottla.client import Consumer, Producer, ProducerSettings
+import pytest
+
+from ottla.client import Admin, Consumer, Producer, ProducerSettings
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
 from ottla.protocol.messages.api_versions import ApiVersionsResponse
@@ -58,6 +60,23 @@ def test_throttle_time_does_not_count_toward_the_request_timeout() -> None:
     cluster.run(lambda: produce(b"a", b"b", request_timeout_ms=1_000))
     assert throttler.pauses == [60]
     assert len(cluster.sent(ProduceRequest)) == 2
+
+
+@pytest.mark.parametrize(("seconds", "is_logged"), [(100, False), (3_600, True)])
+def test_a_long_throttle_is_logged_since_no_limit_ends_the_wait(caplog, seconds, is_logged) -> None:
+    cluster, throttler = ScriptedCluster(), Throttler(seconds * 1000)
+
+    async def work() -> None:
+        async with Admin(BOOTSTRAP, cluster=settings()) as admin:
+            await admin.cluster.refresh()
+            cluster.reply(ApiKey.METADATA, throttler, throttler)
+            await admin.cluster.refresh()
+            await admin.cluster.refresh()
+
+    cluster.run(work)
+    assert throttler.pauses == [seconds]
+    warning = "boot:9092 holds this client's requests back for 3600 s, because the client has exceeded a quota"
+    assert caplog.messages == ([warning] if is_logged else [])
 
 
 def test_closing_sends_throttled_records_with_acks_0() -> None:

@@ -25,6 +25,7 @@ from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from ottla._version import __version__
 from ottla.client.errors import ConnectionLost, raise_error
+from ottla.client.logs import client_logger
 from ottla.client.retry import Backoff
 from ottla.client.threads import ip_addresses_of
 from ottla.client.trace import trace_request
@@ -57,6 +58,10 @@ _MIN_IDLE_MS: Final = 1_000
 """With a lower limit, a new connection could count as idle before its first use."""
 _KEEPALIVE_SECONDS: Final = 60
 """The silence before the first probe. The systems' default of two hours is too long for any gateway."""
+_LONG_THROTTLE_SECONDS: Final = 120
+"""No time limit ends a call while it is throttled, so a longer throttle would look like a hang unless it is logged."""
+
+_log = client_logger(__name__)
 
 M = TypeVar("M", bound=Message)
 
@@ -419,6 +424,12 @@ class Connection(asyncio.BufferedProtocol):
         until = self._loop.time() + seconds
         if self._held is None:
             self._held = []
+            if seconds > _LONG_THROTTLE_SECONDS:
+                _log.warning(
+                    "%s holds this client's requests back for %.0f s, because the client has exceeded a quota",
+                    self.address,
+                    seconds,
+                )
         elif until <= self.muted_until:
             return
         self.muted_until = until
