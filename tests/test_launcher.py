@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 
-from ottla import launcher
+from ottla import child_watchdog, launcher
 from ottla.health import Health
 from ottla.web import supervisor
 from tests.support.polling import until
@@ -20,10 +20,10 @@ def is_dropped(client):
 
 def test_only_a_silent_child_is_killed():
     kills = []
-    watchdog = launcher.Watchdog(lambda: kills.append(True))
+    watchdog = child_watchdog.Watchdog(lambda: kills.append(True))
     for _ in range(3):
         watchdog.reset()
-        for _ in range(launcher.SILENT_CHECKS):
+        for _ in range(child_watchdog.SILENT_CHECKS):
             watchdog.check()
     assert not kills
     watchdog.check()
@@ -58,7 +58,7 @@ def test_an_http_process_that_hangs_is_reported_and_replaced(monkeypatch):
         return launcher.program(module)
 
     hanging = [["-c", "import time; time.sleep(600)"]] * 2
-    monkeypatch.setattr(launcher, "CHECK_SECONDS", 0.001)
+    monkeypatch.setattr(child_watchdog, "CHECK_SECONDS", 0.001)
     monkeypatch.setattr(launcher, "program", program)
     monkeypatch.setattr(supervisor, "RESTART_SECONDS", 0.01)
     with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as client:

@@ -153,6 +153,7 @@ class Health:
     def __init__(self) -> None:
         self._reported: dict[Subject, dict[ProblemKind, tuple[Problem, logging.Logger]]] = {}
         self._checks: list[Callable[[], Iterable[Problem]]] = []
+        self._refreshes: list[Callable[[], None]] = []
         self.waits = Waits()
         self._hanging: set[str] = set()
 
@@ -183,6 +184,10 @@ class Health:
         """Call `check` for every probe and scrape. It must not block, and its problems are not logged."""
         self._checks.append(check)
 
+    def add_refresh(self, refresh: Callable[[], None]) -> None:
+        """Call `refresh` before every probe and scrape. It uses `report` and `resolve`, so its problems are logged."""
+        self._refreshes.append(refresh)
+
     def check_waits(self) -> None:
         """Report each kind of operation that has an overdue one, and resolve those that no longer have."""
         overdue = self.waits.overdue()
@@ -200,6 +205,8 @@ class Health:
 
     def problems(self) -> list[Problem]:
         self.check_waits()
+        for refresh in self._refreshes:
+            refresh()
         checked = [problem for check in self._checks for problem in check()]
         return checked + [problem for by_kind in self._reported.values() for problem, _ in by_kind.values()]
 

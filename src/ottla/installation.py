@@ -33,7 +33,7 @@ class Installation:
         """Check all further imports of this process, and report to `health`."""
         self._health = health
         sys.meta_path.insert(0, self)
-        health.add_check(self._check)
+        health.add_refresh(self._refresh_problems)
 
     def find_spec(self, name: str, *_: object) -> None:
         """Python calls this for each new module, on any thread. Another finder then loads it."""
@@ -44,13 +44,15 @@ class Installation:
         if package == "ottla":
             self._attempted.add(name)
 
-    def _check(self) -> list[Problem]:
+    def _refresh_problems(self) -> None:
+        """Changed files are only a warning. They become an outage once an import has failed."""
         change = self._find_change()
-        self._has_refused = self._has_refused and bool(change)
+        if change is None:  # the original files may have been put back
+            self._has_refused = False
         failure = change if self._has_refused else self._retry_imports()
         self._update("files", change, is_outage=False)
-        self._update("import", failure and f"the broker cannot load its code: {failure}", is_outage=True)
-        return []
+        outage = None if failure is None else f"the broker cannot load its code: {failure}"
+        self._update("import", outage, is_outage=True)
 
     def _update(self, subject: str, message: str | None, *, is_outage: bool) -> None:
         if message:
@@ -81,7 +83,8 @@ class Installation:
     def _read_version() -> bytes | None:
         """Return the contents of the file with the version. They are empty if it is missing, and None if unknown."""
         try:
-            return bytes(vars(_version)["__spec__"].loader.get_data(_version.__file__))  # also from a zip file
+            loader = vars(_version)["__spec__"].loader  # unlike `open`, it also reads from a zip file
+            return bytes(loader.get_data(_version.__file__))
         except (FileNotFoundError, NotADirectoryError):
             return b""
         except (OSError, AttributeError):  # for example, no file descriptor is free

@@ -1,4 +1,4 @@
-"""Starts child interpreters, and ends those that hang.
+"""Starts child interpreters. `child_watchdog.py` ends those that hang.
 
 A child runs the same code as its parent. It gets the parent's `sys.path`, which launchers such as pex and shiv set
 themselves, and exits if it finds another version there. It also exits when its input ends.
@@ -11,19 +11,12 @@ import os
 import signal
 import subprocess
 import sys
-import threading
-import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping, Sequence
 from importlib import import_module
 from typing import Any, Final
 
 from ottla._version import __version__
 
-CHECK_SECONDS = 5.0  # not `Final`: tests lower it
-SILENT_CHECKS: Final = 9
-"""A child is hung after this many checks without a sign of life. They are counted instead of seconds, so that a pause
-of the whole machine ends no child."""
 HAS_INTERPRETER: Final = bool(sys.executable) and not getattr(sys, "frozen", False)
 
 _PYTHON: Final = sys.executable
@@ -39,14 +32,17 @@ def interpreter(environment: Mapping[str, str]) -> tuple[str, dict[str, str]]:
         raise OSError("this application is frozen or embedded, and has no Python interpreter to start")
     # On Windows, the `python.exe` of a virtual environment starts the interpreter as a further process.
     python: str = getattr(sys, "_base_executable", _PYTHON) if sys.platform == "win32" else _PYTHON
-    return python, {**environment, **({} if python == _PYTHON else {"__PYVENV_LAUNCHER__": _PYTHON})}
+    if python == _PYTHON:
+        return python, dict(environment)
+    return python, {**environment, "__PYVENV_LAUNCHER__": _PYTHON}
 
 
 def program(module: str) -> list[str]:
     """Return the interpreter's arguments that call `module.main` with those that follow."""
     path = [*map(str, sys.path), _IMPORT_ROOT]
     take_path = f"sys.path[:] = [sys.argv.pop(1) for _ in range({len(path)})]"  # one argument could get too long
-    return ["-P", "-c", f"import sys; {take_path}; from {__name__} import run; run({module!a}, {__version__!a})", *path]
+    code = f"import sys; {take_path}; from {__name__} import run; run({module!a}, {__version__!a})"
+    return ["-P", "-c", code, *path]
 
 
 def run(module: str, version: str) -> None:
@@ -85,63 +81,10 @@ def start(arguments: Sequence[str], *, is_background: bool = False, **options: A
             signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
-def cpu_seconds(process_id: int) -> float | None:
-    """Return the CPU time that a process has used, or None if it is unknown, as on systems other than Linux."""
-    if sys.platform == "linux":
-        with suppress(OSError):
-            return time.clock_gettime(~process_id << 3 | 2)  # the id from `clock_getcpuclockid`, which Python lacks
-    return None
-
-
-class Watchdog:
-    """Kills a child that stays silent while its parent waits for it. The first wait begins with the child's start."""
-
-    def __init__(self, kill: Callable[[], None], progress: Callable[[], object] = lambda: None) -> None:
-        """Each change in the result of `progress` counts as a sign of life."""
-        self._kill = kill
-        self._progress = progress
-        self._last_progress: object = None
-        self._silent_checks = 0
-        self._is_awaited = True
-        self.has_killed = False
-
-    def reset(self, *, is_awaited: bool = True) -> None:
-        """Note a sign of life, or a new request."""
-        self._silent_checks, self._is_awaited = 0, is_awaited
-
-    def check(self) -> None:
-        """Call this every `CHECK_SECONDS`."""
-        if (progress := self._progress()) != self._last_progress:
-            self._last_progress, self._silent_checks = progress, 0
-        self._silent_checks += self._is_awaited
-        if self._silent_checks > SILENT_CHECKS:
-            self.has_killed = True
-            self._kill()
-
-    @contextmanager
-    def on_thread(self) -> Iterator[None]:
-        """Check within the context, for a parent that blocks on its child."""
-        ended, self.has_killed = threading.Event(), False
-        self.reset()
-
-        def watch() -> None:
-            while not ended.wait(CHECK_SECONDS):
-                self.check()
-
-        thread = threading.Thread(target=watch, name="ottla-watchdog", daemon=True)
-        thread.start()
-        try:
-            yield
-        finally:
-            ended.set()
-            thread.join()
-
-    def describe_exit(self, status: int) -> str:
-        """Return why the child has ended, as the rest of a sentence about it."""
-        if self.has_killed:
-            return f"did not respond for {SILENT_CHECKS * CHECK_SECONDS:g} s, and was killed"
-        return {
-            _OUT_OF_MEMORY: "ran out of memory (MemoryError)",
-            _OTHER_VERSION: f"found another version than {__version__} in {_IMPORT_ROOT}; restart its parent",
-            -9: "exited with status -9 (SIGKILL), which the system sends if memory runs out",
-        }.get(status, f"exited with status {status}")
+def describe_exit(status: int) -> str:
+    """Return what a child's exit status means, as the rest of a sentence about the child."""
+    return {
+        _OUT_OF_MEMORY: "ran out of memory (MemoryError)",
+        _OTHER_VERSION: f"found another version than {__version__} in {_IMPORT_ROOT}; restart its parent",
+        -9: "exited with status -9 (SIGKILL), which the system sends if memory runs out",
+    }.get(status, f"exited with status {status}")

@@ -12,7 +12,7 @@ from contextlib import closing
 
 import pytest
 
-from ottla import launcher
+from ottla import child_watchdog, launcher
 from ottla.storage import worker as module
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.worker import MIN_CHILD_BYTES, Worker
@@ -180,9 +180,9 @@ def test_a_child_that_computes_slowly_is_not_hung(worker, tmp_path):
     with ThreadPoolExecutor(1) as thread:
         step = thread.submit(task.step)
         wait_until((tmp_path / "a").exists)
-        for _ in range(2 * launcher.SILENT_CHECKS):
-            used = launcher.cpu_seconds(child.process.pid)
-            wait_until(lambda used=used: step.done() or launcher.cpu_seconds(child.process.pid) != used)
+        for _ in range(2 * child_watchdog.SILENT_CHECKS):
+            used = child_watchdog.cpu_seconds(child.process.pid)
+            wait_until(lambda used=used: step.done() or child_watchdog.cpu_seconds(child.process.pid) != used)
             child._watchdog.check()
         (tmp_path / "a").unlink()
     assert step.result() == child.process.pid
@@ -202,13 +202,13 @@ def test_a_shutdown_does_not_wait_for_a_child_that_hangs_while_it_starts(worker,
 def test_a_child_that_waits_for_the_broker_is_not_hung(worker, tmp_path):
     """As during the I/O throttle, or while the broker syncs its output."""
     first = run_once(worker, tmp_path / "a")
-    for _ in range(3 * launcher.SILENT_CHECKS):
+    for _ in range(3 * child_watchdog.SILENT_CHECKS):
         worker.running_child()._watchdog.check()
     assert run_once(worker, tmp_path / "a") == first
 
 
 def test_a_child_that_hangs_while_it_starts_is_not_used(worker, tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(launcher, "CHECK_SECONDS", 0.001)
+    monkeypatch.setattr(child_watchdog, "CHECK_SECONDS", 0.001)
     monkeypatch.setattr(launcher, "program", lambda _: ["-c", "input()"])
     assert run_once(worker, tmp_path / "a") == os.getpid()
     assert "did not respond" in caplog.text

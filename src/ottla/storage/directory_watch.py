@@ -16,6 +16,7 @@ from ottla.engine import Offload
 from ottla.errors import KafkaStorageError
 from ottla.health import Problem, ProblemKind
 from ottla.storage.flush.flusher import Flushable
+from ottla.storage.fs.file_names import log_directory_of
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.storage.manager import LogManager
@@ -69,7 +70,9 @@ class DirectoryWatch:
     @staticmethod
     def _inspect(directory: LocalLogDirectory, logs: list[PartitionLog], suspects: list[PartitionLog]) -> None:
         suspects += filter(_has_lost_segment, logs)
-        directory.find_loss()  # last, so that a lost directory is not mistaken for lost segments
+        # This comes last. If the directory were removed after its check and before that of the segments, each log
+        # would report a lost segment instead of the lost directory.
+        directory.find_loss()
 
     def _on_checked(self, directory: LocalLogDirectory, suspects: list[PartitionLog], _: BaseException | None) -> None:
         if directory not in self._watched:
@@ -88,15 +91,15 @@ class DirectoryWatch:
         assert directory.loss is not None
         self._logs.health.report(Problem(ProblemKind.DIRECTORY, directory.path, directory.loss, is_outage=True), _log)
         failure = KafkaStorageError(f"the log directory {directory.path} is lost")
-        formats = self._logs.formats.loaded()
-        for log in (*self._logs.loader.opened.values(), *(log for one in formats for log in one.opened())):
+        in_other_formats = [log for log_format in self._logs.formats.loaded() for log in log_format.opened()]
+        for log in (*self._logs.loader.opened.values(), *in_other_formats):
             if _is_in(directory, log):
                 log.fail(failure)
         self._on_loss(directory)
 
 
 def _is_in(directory: LocalLogDirectory, log: Flushable) -> bool:
-    return log.directory.rpartition("/")[0] == directory.path
+    return log_directory_of(log.directory) == directory.path
 
 
 def _has_lost_segment(log: PartitionLog) -> bool:

@@ -50,7 +50,7 @@ from ottla.storage.flush.flusher import Flusher, flush_concurrency
 from ottla.storage.formats import LogFormats, segment_suffix
 from ottla.storage.fs.delayed_delete import DeletionQueue
 from ottla.storage.fs.file_cache import OpenFiles, SegmentSpan
-from ottla.storage.fs.file_names import is_log_file
+from ottla.storage.fs.file_names import is_log_file, log_directory_of
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.journal.journals import Journals
 from ottla.storage.loader import LogLoader
@@ -457,7 +457,7 @@ class LogManager:
             return
         if load is not None and not self._background.is_stopping:
             loaded = self._new_ticket()
-            what = "a read from disk in " + log.directory.rpartition("/")[0]
+            what = "a read from disk in " + log_directory_of(log.directory)
             self._background.submit(AwaitedWork(what, load), lambda _: loaded.settle())
             raise Pending(loaded)
 

@@ -19,7 +19,7 @@ from functools import partial
 from threading import Lock
 from typing import Any, BinaryIO, Final, Generic, Protocol, TypeVar, cast
 
-from ottla import launcher
+from ottla import child_watchdog, launcher
 from ottla.storage.fs.files import File, FileSystem, LocalFileSystem
 from ottla.system import enlarge_pipe
 
@@ -114,7 +114,8 @@ class _WorkerProcess:
         enlarge_pipe(self._requests.fileno())
         enlarge_pipe(self._responses.fileno())
         # At its low priority, one step over well-compressed records can take minutes on a busy machine.
-        self._watchdog = launcher.Watchdog(self.process.kill, partial(launcher.cpu_seconds, self.process.pid))
+        cpu_seconds = partial(child_watchdog.cpu_seconds, self.process.pid)
+        self._watchdog = child_watchdog.Watchdog(self.process.kill, cpu_seconds)
         self._watching = ExitStack()
         self._watching.enter_context(self._watchdog.on_thread())
 

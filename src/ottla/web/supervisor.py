@@ -16,7 +16,7 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Final, NoReturn
 
-from ottla import launcher
+from ottla import child_watchdog, launcher
 from ottla.health import Health, Problem, ProblemKind
 from ottla.web.link import Calls, serve_calls
 
@@ -66,7 +66,7 @@ async def run_child(
 ) -> str:
     """Run `module` once with `sockets`, serve its calls and return why it ended. Raises `OSError`."""
     process, link = _start(launcher.program(module), sockets)
-    watchdog = launcher.Watchdog(process.kill)
+    watchdog = child_watchdog.Watchdog(process.kill)
 
     async def note_heartbeat() -> None:
         watchdog.reset()
@@ -74,7 +74,7 @@ async def run_child(
 
     async def watch() -> None:
         while True:
-            await asyncio.sleep(launcher.CHECK_SECONDS)
+            await asyncio.sleep(child_watchdog.CHECK_SECONDS)
             watchdog.check()
 
     watching = asyncio.create_task(watch())

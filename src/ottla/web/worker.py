@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from itertools import islice
 from typing import Any
 
-from ottla.launcher import CHECK_SECONDS
+from ottla.child_watchdog import CHECK_SECONDS
 from ottla.system import new_selector
 from ottla.web.link import BrokerLink
 

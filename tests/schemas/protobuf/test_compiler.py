@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
-from ottla import launcher
+from ottla import child_watchdog
 from ottla.schemas.model import InvalidSchema
 from ottla.schemas.protobuf.built_in import built_in_texts
 from ottla.schemas.protobuf.protoc import Protoc
@@ -200,7 +200,7 @@ def test_confluents_options_need_no_import():
 def test_a_protoc_that_hangs_is_replaced(protoc, monkeypatch):
     protoc._running_child().send_signal(signal.SIGSTOP)
     with monkeypatch.context() as patch:
-        patch.setattr(launcher, "CHECK_SECONDS", 0.001)
+        patch.setattr(child_watchdog, "CHECK_SECONDS", 0.001)
         with pytest.raises(OSError, match="did not respond"):
             protoc.compile(CITY, {})
     assert protoc.compile(CITY, {})[-1].package == "geo"

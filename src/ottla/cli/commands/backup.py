@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from ottla.byte_progress import Advance, StartProgress
 from ottla.cli.common.options import examples, json_option
 from ottla.cli.common.output import Refused, count_text, print_json, print_line, run_blocking, say, say_error, warn
 from ottla.cli.common.progress import transfer_progress
@@ -23,7 +24,7 @@ from ottla.cli.serve_config import read_config
 from ottla.clock import SystemClock
 from ottla.config.broker_config import BrokerConfig
 from ottla.storage.backup.create import BackupWriter
-from ottla.storage.backup.files import Advance, BackupError, LocalBackupFiles, StartProgress
+from ottla.storage.backup.files import BackupError, LocalBackupFiles
 from ottla.storage.backup.manifest import BackupManifest, directories_in, read_manifest
 from ottla.storage.backup.restore import Damaged, adopt_snapshot, restore_in_place
 from ottla.storage.backup.restore import restore as restore_backup

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from typing import TYPE_CHECKING, Protocol
+
+from ottla.byte_progress import Advance, StartProgress
 
 if TYPE_CHECKING:
     from rich.progress import Progress as RichProgress
@@ -56,10 +58,10 @@ def progress_bar(total: int) -> Progress:
 
 
 @contextmanager
-def transfer_progress() -> Iterator[Callable[[int], Callable[[int], None]]]:
+def transfer_progress() -> Iterator[StartProgress]:
     """Yield a function that takes a total in bytes, starts a bar if stderr is a terminal, and returns its `advance`."""
 
-    def start(total_bytes: int) -> Callable[[int], None]:
+    def start(total_bytes: int) -> Advance:
         if not sys.stderr.isatty():
             return no_progress().advance
         from rich.console import Console

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from typing import Final, NamedTuple, TypeAlias
+from collections.abc import Iterator
+from typing import Final, NamedTuple
 
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.metadata.state import MetadataState
@@ -15,10 +15,6 @@ from ottla.cluster.errors import ClusterError
 from ottla.cluster.schema import IMPORTING
 from ottla.cluster.services import Services
 from ottla.model import TopicPartition
-
-Advance: TypeAlias = Callable[[int], None]
-StartProgress: TypeAlias = Callable[[int], Advance]
-"""Receives the total number of bytes, and returns a function that receives each completed amount."""
 
 SCAN_SECONDS: Final = 600.0
 CONCURRENT_TRANSFERS: Final = 4

@@ -9,6 +9,7 @@ import asyncio
 from contextlib import closing
 
 from ottla.broker.runtime.loop import LoopOffload
+from ottla.byte_progress import StartProgress
 from ottla.clock import SystemClock
 from ottla.cluster.data.manifest import Manifest
 from ottla.cluster.data.restore import download_tails, open_log
@@ -18,7 +19,7 @@ from ottla.cluster.database import DatabaseSession
 from ottla.cluster.errors import ClusterError, StoreError
 from ottla.cluster.schema import IMPORTING
 from ottla.cluster.services import Services
-from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, Catalog, StartProgress, named_partitions, read_catalog
+from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, Catalog, named_partitions, read_catalog
 from ottla.cluster.tools.check import check_rows, raise_first
 from ottla.cluster.tools.export_directory import exporting_to, write_broker_files
 from ottla.cluster.tools.migration import Migrated

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import NamedTuple
 
+from ottla.byte_progress import Advance, StartProgress
 from ottla.cluster.control.halt import check_active
 from ottla.cluster.control.startup import rule_out_copy
 from ottla.cluster.data.segments import BLOCK_BYTES
@@ -20,7 +21,7 @@ from ottla.cluster.schema import ACTIVE
 from ottla.cluster.services import Services, format_version, mark_store, open_store
 from ottla.cluster.store import PART_BYTES, Store
 from ottla.cluster.store_owner import Claimant, is_known, read_claim, verify_owner
-from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, SCAN_SECONDS, Advance, StartProgress
+from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, SCAN_SECONDS
 from ottla.cluster.tools.check import inspect_cluster, raise_first
 from ottla.cluster.tools.stopped import fence_stopped_brokers
 from ottla.records.crc32c import crc32c

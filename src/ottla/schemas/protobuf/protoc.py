@@ -24,7 +24,7 @@ import grpc_tools  # type: ignore[import-untyped]
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 from google.protobuf.message import DecodeError
 
-from ottla import launcher
+from ottla import child_watchdog, launcher
 from ottla.schemas.model import InvalidSchema
 
 MAX_CPU_SECONDS: Final = 3.0
@@ -55,7 +55,7 @@ class Protoc:
         self._lock = threading.Lock()
         self._child: subprocess.Popen[bytes] | None = None
         self._job = contextlib.ExitStack()
-        self._watchdog = launcher.Watchdog(self._kill)
+        self._watchdog = child_watchdog.Watchdog(self._kill)
 
     def compile(self, schema: str | FileDescriptorProto, imports: Mapping[str, str]) -> list[FileDescriptorProto]:
         """Return the descriptors of a schema's imports, each after its own imports, and last that of the schema.

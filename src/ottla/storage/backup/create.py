@@ -13,6 +13,7 @@ from contextlib import ExitStack, closing, suppress
 from typing import NamedTuple
 
 from ottla._version import __version__
+from ottla.byte_progress import StartProgress
 from ottla.clock import Clock
 from ottla.model import METADATA_PARTITION, TopicId, TopicPartition, format_uuid
 from ottla.storage.backup.copier import Copier
@@ -22,7 +23,6 @@ from ottla.storage.backup.files import (
     DIRECTORY_FILES,
     BackupError,
     BackupFiles,
-    StartProgress,
     check_space,
     check_stored,
     filling,

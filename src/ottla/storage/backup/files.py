@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import Final, Protocol
 
@@ -34,11 +34,6 @@ _LEFTOVER: Final = rf"\.lock|\.ottla-.*|\.(?:kafka|jafka)_cleanshutdown|{STATE_F
 """What `rm -r DIR/*`, or an interruption at the very start, leaves in a directory."""
 _NO_MODES: Final = frozenset({errno.EPERM, errno.EACCES, errno.ENOSYS, errno.ENOTSUP})
 """How `chmod` fails on the top of someone else's volume, and on file systems without modes."""
-
-Advance = Callable[[int], None]
-"""Adds bytes to a progress bar."""
-StartProgress = Callable[[int], Advance]
-"""Starts a progress bar for a total in bytes."""
 
 
 class BackupError(Exception):

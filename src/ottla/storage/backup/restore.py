@@ -6,11 +6,11 @@ import hashlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
 
+from ottla.byte_progress import Advance
 from ottla.model import METADATA_PARTITION
 from ottla.storage.backup.damage import DamageCheck
 from ottla.storage.backup.files import (
     MANIFEST_FILE,
-    Advance,
     BackupError,
     BackupFiles,
     check_stored,

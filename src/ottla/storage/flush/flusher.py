@@ -40,6 +40,7 @@ from ottla.errors import KafkaError, KafkaStorageError
 from ottla.health import Health, Problem, ProblemKind
 from ottla.model import METADATA_PARTITION, TopicPartition
 from ottla.storage.fs.file_cache import SegmentFile
+from ottla.storage.fs.file_names import log_directory_of
 from ottla.storage.fs.files import File, FileSystem, is_out_of_descriptors
 from ottla.storage.fs.rename_lock import RenameLock
 from ottla.system import SyncNotStarted
@@ -341,7 +342,7 @@ class Flusher:
         self._begin_soon()
 
     def _disk_of(self, log: Flushable) -> _Disk:
-        path = log.directory.rpartition("/")[0]
+        path = log_directory_of(log.directory)
         disk = self._disks.get(path)
         if disk is None:
             disk = self._disks[path] = _Disk(path)

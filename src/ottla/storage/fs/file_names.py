@@ -133,6 +133,11 @@ def file_offsets(names: Iterable[str], suffix: str) -> list[int]:
     return sorted([int(stem) for stem in stems if stem.isascii() and stem.isdecimal() and stem <= _MAX_STEM])
 
 
+def log_directory_of(log_path: str) -> str:
+    """Return the entry of `log.dirs` that contains a log, such as `/data` for `/data/orders-0`."""
+    return log_path.rpartition("/")[0]
+
+
 def directory_mode(path: str) -> int:
     """Return the mode of a new directory. The metadata log's is private, because it holds credentials."""
     return 0o700 if os.path.basename(path) == f"{METADATA_TOPIC}-0" else 0o777

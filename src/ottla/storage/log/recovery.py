@@ -29,7 +29,7 @@ from ottla.errors import KafkaError, KafkaStorageError
 from ottla.model import METADATA_TOPIC, TopicPartition
 from ottla.storage.flush.failure_marker import mark_failed_flush, write_again, write_file_again
 from ottla.storage.fs.file_cache import OpenFiles
-from ottla.storage.fs.file_names import CORRUPT_MARKER, LOG_SUFFIX, PARTITION_METADATA, file_offsets
+from ottla.storage.fs.file_names import CORRUPT_MARKER, LOG_SUFFIX, PARTITION_METADATA, file_offsets, log_directory_of
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log import derived, tail
 from ottla.storage.log.boundaries import ends_early, find_lost_marker
@@ -277,7 +277,7 @@ def _sync_segments(log: LoadingLog, segments: list[Segment]) -> None:
 
 
 def _directory_and_parent(log: LoadingLog) -> list[str]:
-    return [log.directory, log.directory.rpartition("/")[0]]
+    return [log.directory, log_directory_of(log.directory)]
 
 
 # ---- checking the trusted segments' boundaries
