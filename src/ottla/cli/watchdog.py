@@ -69,7 +69,8 @@ class LoopWatchdog:
         while not self._loop.is_closed():
             self._health.waits.tick()
             self._health.check_waits()
-            self._stopping_seconds += TICK_SECONDS * self._is_stopping()
+            if self._is_stopping():
+                self._stopping_seconds += TICK_SECONDS
             if self._stopping_seconds > SHUTDOWN_SECONDS:
                 for wait in (*self._waits.overdue(), *self._health.waits.overdue()):
                     if wait.what != WRITING:

@@ -55,11 +55,14 @@ class ConnectionPool:
         self._lifetime = lifetime
         self._on_disconnected = on_disconnected
         self._connections: dict[tuple[int, str], Connection] = {}
+        """By node id and channel. The channel is empty, except for a connection reserved for long requests."""
         self._bootstrap_connection: Connection | None = None
         self._entrance = self._bootstrap[0]
         self._brokers_check_identity = False
         self._reached: set[str] = set()
+        """The addresses of the brokers to which a connection has ever succeeded."""
         self._warned: set[str] = set()
+        """The badly advertised addresses that have been logged."""
         self._opening: dict[tuple[int, str], asyncio.Task[Connection]] = {}
         self._bootstrapping: asyncio.Task[Connection] | None = None
         backoff = Backoff(settings.reconnect_backoff_ms, settings.reconnect_backoff_max_ms)
@@ -123,15 +126,18 @@ class ConnectionPool:
         return task
 
     async def _open(self, key: tuple[int, str]) -> Connection:
-        broker = self.brokers.get(key[0])
+        node_id, _ = key
+        broker = self.brokers.get(node_id)
         if broker is None:
-            raise LeaderNotAvailable(f"broker {key[0]} is not in the cluster's metadata")
+            raise LeaderNotAvailable(f"broker {node_id} is not in the cluster's metadata")
         cluster_id = self.cluster_id
         connection = await self._dial(broker)
-        now_at = self.brokers.get(key[0])
+        # A metadata refresh during the dial may have moved the broker. `update_brokers` could not close this connection
+        # then, so it would stay in the pool and lead to the old address.
+        now_at = self.brokers.get(node_id)
         if now_at is None or (now_at.host, now_at.port, self.cluster_id) != (broker.host, broker.port, cluster_id):
             connection.abandon()
-            raise ConnectionLost(str(broker), f"broker {key[0]} changed its address")
+            raise ConnectionLost(str(broker), f"broker {node_id} changed its address")
         connection.on_lost = lambda lost: self._forget(key, lost)
         self._connections[key] = connection
         return connection
@@ -146,7 +152,8 @@ class ConnectionPool:
             connection = await self._dialer.connect(host, port, identity)
         except ConnectionLost as error:
             is_up = self._bootstrap_connection is not None and self._bootstrap_connection.is_open
-            if is_up and len(self.brokers) == 1 and (host, port) != self._entrance and str(broker) not in self._reached:
+            is_unproven_address = (host, port) != self._entrance and str(broker) not in self._reached
+            if is_up and len(self.brokers) == 1 and is_unproven_address:
                 raise self._badly_advertised(error) from error
             if self._settings.use_bootstrap_address and not is_redirected:
                 reason = f"{error.reason}; use_bootstrap_address has no effect with {len(self.brokers)} brokers"
@@ -268,7 +275,8 @@ class ConnectionPool:
     def connect_to_another_broker(self) -> None:
         """Open a further source of metadata in the background, because the last refreshes have not helped."""
         others = [node_id for node_id in sorted(self.brokers) if self.open_connection_to(node_id) is None]
-        if len(self.brokers) > 1 and others and len(self.brokers) - len(others) < METADATA_SOURCES:
+        connected_count = len(self.brokers) - len(others)
+        if len(self.brokers) > 1 and others and connected_count < METADATA_SOURCES:
             self._open_soon((random.choice(others), ""))
 
 

@@ -67,5 +67,13 @@ async def ip_addresses_of(host: str, port: int) -> list[str]:
             return [host]
     loop = asyncio.get_running_loop()
     rows = await loop.run_in_executor(THREAD_PER_CALL, socket.getaddrinfo, host, port, 0, socket.SOCK_STREAM)
-    found = (f"{row[4][0]}%{row[4][-1]}" if len(row[4]) == 4 and row[4][-1] else str(row[4][0]) for row in rows)
-    return list(dict.fromkeys(found))  # a link-local IPv6 address needs its interface
+    addresses = [_ip_address_of(socket_address) for *_, socket_address in rows]
+    return list(dict.fromkeys(addresses))
+
+
+def _ip_address_of(socket_address: tuple[Any, ...]) -> str:
+    """A link-local IPv6 address can be reached only with its interface, as in `fe80::1%2`."""
+    match socket_address:
+        case (address, _port, _flow, interface) if interface:
+            return f"{address}%{interface}"
+    return str(socket_address[0])

@@ -11,5 +11,8 @@ _FORMULA: Final = re.compile(r'((?:\A|[;\t\r\n])[ "]*+)(?=[^\S\t\r\n]*+[-+=@\uff
 
 
 def without_formulas(cell: str) -> str:
-    """Return a cell of CSV in which an apostrophe precedes whatever a spreadsheet could take for a formula."""
+    """Return a cell of CSV in which an apostrophe precedes whatever a spreadsheet could take for a formula.
+
+    `=A1` becomes `'=A1`, and `x;@y` becomes `x;'@y`. A negative number such as `-1.5` stays as it is.
+    """
     return cell if _NUMBER.fullmatch(cell) else _FORMULA.sub(r"\1'", cell)

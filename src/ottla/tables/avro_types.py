@@ -43,9 +43,8 @@ def decimal_scale(node: Any) -> int | None:
 
 def is_variable_decimal(node: Any) -> bool:
     """Return whether this is Debezium's record of a scale and digits, as for PostgreSQL's plain `numeric`."""
-    is_named = "io.debezium.data.VariableScaleDecimal" in (
-        getattr(node, "fullname", ""),
-        node.props.get("connect.name"),
-    )
-    parts = [(field.name, field.type.type) for field in getattr(node, "fields", ())] if is_named else []
+    names = (getattr(node, "fullname", ""), node.props.get("connect.name"))
+    if "io.debezium.data.VariableScaleDecimal" not in names:
+        return False
+    parts = [(field.name, field.type.type) for field in getattr(node, "fields", ())]
     return parts == [("scale", "int"), ("value", "bytes")]

@@ -37,7 +37,7 @@ class TopicScan:
         schema: The columns. A field that has had no value yet is null or a struct without fields.
         has_fields: Whether the values' fields are columns. Otherwise they are the column `value`.
         open_paths: The fields whose types further records may change.
-        given_paths: Those whose types the user has set.
+        given_paths: The fields whose types the user has set.
         unknown_names: The names in the options that no field has.
     """
 
@@ -120,7 +120,7 @@ class TopicScan:
 
     def retrying(self, read: Callable[[], T]) -> T:
         """Call a function that reads all batches. It is repeated if a record needs a look further."""
-        if self.options.keeps_errors:  # nothing would raise
+        if self.options.keeps_errors:  # a mismatch then becomes an `_error`, and would never cause a look further
             self.resolve()
         while True:
             try:

@@ -31,7 +31,7 @@ def spelling_for(kind: SchemaType, schema: Any, *, is_export: bool) -> Spelling:
 
 
 class _Avro(Spelling):
-    """`node` is None for a field that the schema lacks, which its encoder reports."""
+    """`node` is None for a field that the schema lacks. It is printed as usual, and the encoder then refuses it."""
 
     bytes_are_latin1 = True
 
@@ -65,9 +65,9 @@ class _Avro(Spelling):
                 return json_texts(array)
             except Unfit:
                 pass
-        if stored.id != array.type.id or (getattr(stored, "tz", None) is None) != (
-            getattr(array.type, "tz", None) is None
-        ):
+        is_stored_local = getattr(stored, "tz", None) is None
+        is_column_local = getattr(array.type, "tz", None) is None
+        if stored.id != array.type.id or is_stored_local != is_column_local:
             return None
         return json_texts(array.cast(stored).view(pa.int32() if stored.bit_width == 32 else pa.int64()))
 
@@ -108,7 +108,7 @@ class _Protobuf(Spelling):
         self._is_export = is_export
 
     def omits_null(self, name: str) -> bool:
-        """Null would set a `google.protobuf.Value`."""
+        """An unset `google.protobuf.Value` is null in an export. Printing that null would set the field."""
         return self._is_export
 
     def texts(self, array: pa.Array) -> list[str] | None:

@@ -21,7 +21,8 @@ class ReservedPorts:
 
     def reserve(self, listeners: Iterable[ProtocolListener]) -> None:
         """Reserve the ports that can be bound now. That excludes any on which a socket listens."""
-        for host, port in {(one.host, one.port) for one in listeners} - self._placeholders.keys():
+        addresses = {(listener.host, listener.port) for listener in listeners}
+        for host, port in addresses - self._placeholders.keys():
             placeholder = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
             allow_rebinding(placeholder)
             try:
@@ -38,4 +39,5 @@ class ReservedPorts:
 
     def release(self) -> None:
         while self._placeholders:
-            self._placeholders.popitem()[1].close()
+            _, placeholder = self._placeholders.popitem()
+            placeholder.close()

@@ -36,9 +36,11 @@ class Threads:
         self._executor = ThreadPoolExecutor(MAX_THREADS, thread_name_prefix="ottla-blocking")
         self._queue: deque[_Job] = deque()
         self._counted: set[_Job] = set()
+        """The running jobs that count against `THREADS`."""
         self._admitted: defaultdict[str, int] = defaultdict(int)
         """The number of queued and running jobs of each kind."""
         self._held_back: defaultdict[str, deque[_Job]] = defaultdict(deque)
+        """The jobs that wait because their kind has reached `MAX_JOBS_OF_KIND`."""
         self._has_progressed = False
         self._is_watching = False
 
@@ -55,16 +57,19 @@ class Threads:
     def close(self) -> None:
         """Run the queued jobs, and wait for all."""
         while self._held_back:
-            self._queue += self._held_back.popitem()[1]
+            _, jobs = self._held_back.popitem()
+            self._queue += jobs
         self._start_all()
         self._executor.shutdown(wait=True)
 
     def _start_queued(self) -> None:
         while self._queue and len(self._counted) < THREADS:
-            self._counted.add(job := self._queue.popleft())
+            job = self._queue.popleft()
+            self._counted.add(job)
             self._executor.submit(self._run, job)
         if self._queue and not self._is_watching:
-            self._is_watching, self._has_progressed = True, False
+            self._is_watching = True
+            self._has_progressed = False
             self._loop.call_later(STUCK_SECONDS, self._check_progress)
 
     def _check_progress(self) -> None:

@@ -153,7 +153,8 @@ def restore(
     The first start of the broker then skips the producer ids and leader epochs that clients may still hold, and refuses
     to run without the retention settings of the original. The command names the topics whose records have expired.
     """
-    if in_place + snapshot + (data is not None or properties is not None) > 1:
+    has_data_directory = data is not None or properties is not None
+    if [in_place, snapshot, has_data_directory].count(True) > 1:
         raise click.UsageError("--in-place, --snapshot and a data directory exclude each other")
 
     def work() -> int:
@@ -181,7 +182,8 @@ def restore(
             details = {"data": paths, "settings": settings, "expired_topics": [one.topic for one in expired or ()]}
             print_json({**_describe(directory, manifest, damage), **details})
         place = "in place" if paths == [path] else f"as {','.join(paths)}"
-        say(f"restored {directory if manifest is None else _summarize(directory, manifest)} {place}")
+        source = directory if manifest is None else _summarize(directory, manifest)
+        say(f"restored {source} {place}")
         for finding in damage:
             warn(f"{finding.path}: {finding.problem}")
         if damage:
@@ -288,7 +290,10 @@ def _write_backup(path: str, config: BrokerConfig) -> BackupWriter:
 
 
 def _send(command: str) -> None:
-    """It has no deadline, because a slow upload is healthy; the job sets one. Its output is no data of ours."""
+    """Run the command of --send. It has no deadline, because a slow upload is healthy.
+
+    Its output goes to stderr. On stdout it would follow the JSON of --json, which could then not be parsed.
+    """
     sys.stdout.flush()
     code = subprocess.run(command, shell=True, stdout=_STANDARD_ERROR, check=False).returncode
     if code:
@@ -353,7 +358,9 @@ def _summarize(directory: str, manifest: BackupManifest) -> str:
     age = count_text(int(hours // 24), "day") if hours >= _HOURS_IN_TWO_DAYS else count_text(int(hours), "hour")
     taken = f"{datetime.fromtimestamp(manifest.time_ms / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
     details = f"{_size(manifest.size_bytes)}, taken {taken}"
-    return f"{directory} ({details}{f', {age} ago' if hours else ''})"
+    if hours:
+        details += f", {age} ago"
+    return f"{directory} ({details})"
 
 
 def _size(size_bytes: int) -> str:

@@ -44,7 +44,9 @@ class QueuedOutput(io.TextIOBase):
         self._queue: deque[bytes] = deque()
         self._queued_bytes = self._dropped_lines = 0
         self._is_idle = True
-        self._allowed_seconds, self._allowed_at = MAX_WAIT_SECONDS, time.monotonic()
+        self._allowed_seconds = MAX_WAIT_SECONDS
+        """How long callers could still wait at `_allowed_at`. Waiting uses it up, and it regrows at `WAIT_SHARE`."""
+        self._allowed_at = time.monotonic()
         Thread(target=self._run, name="ottla-output", daemon=True).start()
         atexit.register(self.drain)
 
@@ -53,17 +55,24 @@ class QueuedOutput(io.TextIOBase):
 
     def write(self, text: str) -> int:
         with self._changed:
-            self._queue.append(self._encode(text))
-            self._queued_bytes += len(self._queue[-1])
+            data = self._encode(text)
+            self._queue.append(data)
+            self._queued_bytes += len(data)
             self._drop_beyond(MAX_QUEUED_BYTES)
             was_idle, self._is_idle = self._is_idle, False
             self._changed.notify_all()
             if was_idle:
-                now = time.monotonic()
-                seconds = min(MAX_WAIT_SECONDS, self._allowed_seconds + WAIT_SHARE * (now - self._allowed_at))
-                self._wait_until_idle(seconds)
-                self._allowed_seconds, self._allowed_at = seconds - (time.monotonic() - now), now
+                self._wait_within_allowance()
         return len(text)
+
+    def _wait_within_allowance(self) -> None:
+        began_at = time.monotonic()
+        earned_seconds = WAIT_SHARE * (began_at - self._allowed_at)
+        allowed_seconds = min(MAX_WAIT_SECONDS, self._allowed_seconds + earned_seconds)
+        self._wait_until_idle(allowed_seconds)
+        waited_seconds = time.monotonic() - began_at
+        self._allowed_seconds = allowed_seconds - waited_seconds
+        self._allowed_at = began_at
 
     def drain(self) -> None:
         """Wait a short while for the queue to be written. Call it before an exit."""
@@ -92,14 +101,19 @@ class QueuedOutput(io.TextIOBase):
                 self._is_idle = not self._queue
                 self._changed.notify_all()
                 self._changed.wait_for(lambda: self._queue)
-                dropped, self._dropped_lines, batch = self._dropped_lines, 0, bytearray()
+                unreported_lines, self._dropped_lines = self._dropped_lines, 0
+                batch = bytearray()
                 while self._queue and len(batch) < BATCH_BYTES:
                     batch += self._take_oldest()
             with self.waits.begin(WRITING, limit_seconds=HANG_SECONDS):
-                is_told = not dropped or not self._write(self._encode(self._describe_drop(dropped)))
+                if unreported_lines:
+                    notice = self._encode(self._describe_drop(unreported_lines))
+                    unwritten = self._write(notice)
+                    if not unwritten:
+                        unreported_lines = 0
                 lost_lines = self._write(batch).count(b"\n")
             with self._changed:
-                self._dropped_lines += lost_lines + (0 if is_told else dropped)
+                self._dropped_lines += lost_lines + unreported_lines
 
     def _write(self, data: bytes | bytearray) -> bytes | bytearray:
         """Return what an error has left unwritten, as on a full disk or a closed pipe."""

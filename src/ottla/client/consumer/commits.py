@@ -129,6 +129,7 @@ class Commits:
         """What the coordinator is known to have stored for each partition."""
         self._commit_lock = asyncio.Lock()
         self._calls = 0
+        """Counts the commits that a caller awaits. A background commit that was prepared before one is dropped."""
         self._keeps_own_offsets = False
         """Whether the application manages the offsets of the partitions that it assigns itself."""
         self._polls_before_assign = 0
@@ -238,7 +239,8 @@ class Commits:
         """
         metadata = GroupMetadataWithEpochs(self._settings.group_id, self._committer)
         metadata.hold_back = self._hold_back_in_transaction
-        metadata.with_epoch, metadata.cluster_id = self._with_epoch, self._cluster.cluster_id
+        metadata.with_epoch = self._with_epoch
+        metadata.cluster_id = self._cluster.cluster_id
         return metadata
 
     # ---- holding back the application's offsets
@@ -447,7 +449,8 @@ class Commits:
                 finished_list.MAX_LENGTH,
                 errors[next(iter(refused))],
             )
-        self._refused_length = min([self._refused_length, *(len(one.metadata) for one in refused.values())])
+        for one in refused.values():
+            self._refused_length = min(self._refused_length, len(one.metadata))
         return {partition: one._replace(metadata="") for partition, one in refused.items()}
 
     async def _commit_once(self, commit: Commit) -> dict[TopicPartition, KafkaError]:
@@ -456,7 +459,8 @@ class Commits:
         Raises if a partition was taken away since the call, even if it has returned: another member may have committed
         a later offset in between, and the coordinator would let this commit overwrite it.
         """
-        membership, (offsets, states, topic_ids) = self._member.membership, commit
+        membership = self._member.membership
+        offsets, states, topic_ids = commit
         if offsets and membership is not None and (removal := membership.removal) is not None:
             raise type(removal)(f"cannot commit: {removal}")
         for partition in offsets:
@@ -470,7 +474,8 @@ class Commits:
                 self._stored[partition] = offsets[partition]
                 if (state := self._subscription.states.get(partition)) is not None:
                     state.commit_outage = None
-                self.committed_at, self._last_commit_seconds = asyncio.get_running_loop().time(), LAST_COMMIT_SECONDS
+                self.committed_at = asyncio.get_running_loop().time()
+                self._last_commit_seconds = LAST_COMMIT_SECONDS
             is_still_owned = partition in states and states[partition] is self._subscription.states.get(partition)
             if isinstance(error, UnknownMemberId) and is_still_owned and membership is not None:
                 membership.reject(error)
@@ -558,7 +563,9 @@ class Commits:
 
     async def _commit_quietly(self, commit: Commit, calls: int) -> None:
         try:
-            if calls == self._calls:  # else a later commit has overtaken this task
+            # The application may have committed between the creation of this task and its start. These older offsets
+            # would then overwrite its newer ones.
+            if calls == self._calls:
                 await self._commit(commit)
         except KafkaError as error:
             self._warn_uncommitted(error)
@@ -580,7 +587,8 @@ class Commits:
         """Make the last automatic commit of partitions that the application has assigned itself."""
         if self._timer is not None:
             self._timer.cancel()
-            self._timer, self.is_due = None, False
+            self._timer = None
+            self.is_due = False
             try:
                 await self.auto_commit(list(self._subscription.states), is_last=True)
             finally:

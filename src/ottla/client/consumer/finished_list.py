@@ -30,6 +30,7 @@ from ottla.model import ZERO_TOPIC_ID, TopicId
 PREFIX: Final = FINISHED_LIST_PREFIX
 MAX_LENGTH: Final = 4096
 """The default of the broker's `offset.metadata.max.bytes`."""
+_CHECKSUM_BYTES: Final = 4
 
 
 class FinishedRun(NamedTuple):
@@ -51,13 +52,18 @@ class CommitPlace(NamedTuple):
 
     def checksum(self, payload: bytes) -> bytes:
         place = f"{self.topic_id.hex()} {self.partition} {self.offset} {self.group_id}"
-        return zlib.crc32(payload, zlib.crc32(place.encode())).to_bytes(4)
+        return zlib.crc32(payload, zlib.crc32(place.encode())).to_bytes(_CHECKSUM_BYTES)
 
 
 def encode(place: CommitPlace, runs: Sequence[FinishedRun]) -> str:
-    """Return the text for as many of the runs as fit. They are in order, and none starts before the offset."""
+    """Return the text for as many of the runs as fit. They are in order, and none starts before the offset.
+
+    The text stores lengths. At offset 100, the runs 103 to 105 and 110 to 111 of leader epoch 7 are stored as
+    `[newest_ms, [[7, [3, 2, 5, 1]]]]`, which is compressed, preceded by the checksum and encoded in Base64.
+    """
     while runs and place.topic_id != ZERO_TOPIC_ID:
-        epochs, position = [], place.offset
+        epochs = []
+        position = place.offset
         for leader_epoch, group in groupby(runs, lambda run: run.leader_epoch):
             lengths: list[int] = []  # of a gap, a run, a gap and so on
             for run in group:
@@ -66,7 +72,8 @@ def encode(place: CommitPlace, runs: Sequence[FinishedRun]) -> str:
                 position = run.end
             epochs.append((leader_epoch, lengths))
         newest_ms = max(run.newest_ms for run in runs)
-        payload = zlib.compress(json.dumps((newest_ms, epochs), separators=(",", ":")).encode())
+        document = json.dumps((newest_ms, epochs), separators=(",", ":"))
+        payload = zlib.compress(document.encode())
         text = PREFIX + b64encode(place.checksum(payload) + payload).decode()
         if len(text) <= MAX_LENGTH:
             return text
@@ -78,16 +85,19 @@ def decode(place: CommitPlace, text: str) -> list[FinishedRun]:
     """Return the runs of a text that `encode` has written for this place, and none for any other text."""
     if not text.startswith(PREFIX):
         return []
-    runs, position = [], place.offset
+    runs = []
+    position = place.offset
     try:
         data = b64decode(text.removeprefix(PREFIX), validate=True)
-        if data[:4] != place.checksum(data[4:]):
+        checksum, payload = data[:_CHECKSUM_BYTES], data[_CHECKSUM_BYTES:]
+        if checksum != place.checksum(payload):
             return []
-        newest_ms, epochs = json.loads(zlib.decompress(data[4:]))
+        newest_ms, epochs = json.loads(zlib.decompress(payload))
         for leader_epoch, lengths in epochs:
             for gap, length in zip(lengths[::2], lengths[1::2], strict=True):
-                runs.append(FinishedRun(position + gap, position + gap + length, leader_epoch, newest_ms))
-                position += gap + length
+                start = position + gap
+                position = start + length
+                runs.append(FinishedRun(start, position, leader_epoch, newest_ms))
     except (ValueError, TypeError, zlib.error):
         return []
     return runs

@@ -331,8 +331,10 @@ class Processing:
         if window.discard_count != state.discard_count:
             window.discard_count = state.discard_count
             self._schedule.note_jump(window)
-            runs = finished_list.decode(self._place(state, state.position), state.finished_list_at(state.position))
-            window.inheritance, state.finished_list = finished_list.Inheritance(runs), NO_FINISHED_LIST
+            text = state.finished_list_at(state.position)
+            runs = finished_list.decode(self._place(state, state.position), text)
+            window.inheritance = finished_list.Inheritance(runs)
+            state.finished_list = NO_FINISHED_LIST
 
     def _place(self, state: PartitionState, offset: int) -> finished_list.CommitPlace:
         group_id = "" if self._poller.group is None else self._poller.group.group_id
@@ -384,15 +386,24 @@ class Processing:
             return
         self._loop.call_later(CHECK_SECONDS, self._watch)
         self._watch_membership()
-        now, earlier, self._oldest = self._loop.time(), self._oldest, {}
-        for window in self._windows.values():
-            if (job := self._schedule.oldest(window)) is not None and job.attempts and window.parked is None:
-                since = earlier[window][1] if window in earlier and earlier[window][0] is job else now
-                self._oldest[window] = job, since
-                self._report_if_stuck(job, now - since)
+        self._watch_oldest_records()
         for state in self.held:
             self._schedule.recheck(self._windows[state])
             self._notify()
+
+    def _watch_oldest_records(self) -> None:
+        """Time each partition's oldest started record, from the first check that has found it to be the oldest."""
+        now = self._loop.time()
+        earlier, self._oldest = self._oldest, {}
+        for window in self._windows.values():
+            job = self._schedule.oldest(window)
+            if job is None or not job.attempts or window.parked is not None:
+                continue
+            earlier_job, since = earlier.get(window, (job, now))
+            if earlier_job is not job:
+                since = now
+            self._oldest[window] = job, since
+            self._report_if_stuck(job, now - since)
 
     def _watch_membership(self) -> None:
         """Polls do not reveal an outage to a member that has no partitions, or that starts no records."""
@@ -423,7 +434,8 @@ class Processing:
     def _report_if_stuck(self, job: Job, seconds: float) -> None:
         window, now = job.window, self._loop.time()
         is_blocking = window.is_full and self._schedule.active < self._schedule.concurrency
-        if seconds >= (FULL_SECONDS if is_blocking else STUCK_SECONDS) and now - window.reported_at >= STUCK_SECONDS:
+        limit_seconds = FULL_SECONDS if is_blocking else STUCK_SECONDS
+        if seconds >= limit_seconds and now - window.reported_at >= STUCK_SECONDS:
             window.reported_at = now
             limit = "; the partition is not read on, because max_pending_records or max_buffered_bytes is reached"
             _log.warning(

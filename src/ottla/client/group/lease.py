@@ -32,7 +32,11 @@ class MemberLease:
         """Set while work depends on the lease. Only then does the member send extra requests for it."""
         self._on_renewal: Callable[[], object] | None = None
         self._session_seconds = self._rebalance_seconds = 0.0
-        self._until = self._sent_at = self._settled_at = -math.inf
+        self._until = -math.inf
+        self._sent_at = -math.inf
+        """When the latest request that the coordinator has accepted was sent."""
+        self._settled_at = -math.inf
+        """The same for the latest one outside a rebalance. A rebalance that waits for this member began after it."""
         self._confirmed_at: float | None = None
 
     @staticmethod
@@ -73,6 +77,8 @@ class MemberLease:
         self._until = self._sent_at = self._settled_at = -math.inf
 
     def _update(self) -> None:
-        self._until = min(self._sent_at + self._session_seconds, self._settled_at + self._rebalance_seconds)
+        session_end = self._sent_at + self._session_seconds
+        rebalance_end = self._settled_at + self._rebalance_seconds
+        self._until = min(session_end, rebalance_end)
         if self._on_renewal is not None:
             self._on_renewal()

@@ -3,6 +3,14 @@
 This takes inline bytes out of the database and shortens restores. Rows that have an object already are left alone,
 because sealing will upload their records a second time, unless they are so fragmented that a restore would be slow.
 If the database is the store, packing takes nothing out of it, so inline rows of large runs are left alone too.
+
+    Row             Packed
+    inline          always; in the database store, only if one of its runs is below `LARGE_INLINE_RUN_BYTES`
+    with an object  if its live runs are below `SMALL_OBJECT_BYTES` in total, or `SMALL_RUN_BYTES` on average
+    a pack          never again
+
+For example, three rows hold the runs `A:0-9 B:0-4`, `A:10-19` and `B:5-7 A:20-29`, given as partition and offsets.
+Their pack is one row with the two runs `A:0-29 B:0-7`, unless a segment was rolled in between.
 """
 
 from __future__ import annotations
@@ -46,8 +54,9 @@ class _Pack:
 
     @property
     def is_full(self) -> bool:
-        """The counts leave space for what was committed after the pack became due."""
-        full_bytes = min(max(self._min_bytes, len(self._groups) * LARGE_INLINE_RUN_BYTES), PACK_BYTES)
+        """More rows are committed between a pack becoming due and being chosen, so it takes twice the due counts."""
+        large_runs_bytes = len(self._groups) * LARGE_INLINE_RUN_BYTES  # a large run for each partition
+        full_bytes = min(max(self._min_bytes, large_runs_bytes), PACK_BYTES)
         return self._size_bytes >= full_bytes or len(self.seqs) >= 2 * PACK_ROWS or self._run_count >= 2 * PACK_RUNS
 
     def add(self, seq: int, runs: Sequence[Run]) -> None:
@@ -56,7 +65,8 @@ class _Pack:
         for run in runs:
             self._size_bytes += run.size_bytes
             groups = self._groups.setdefault(run.key, [])
-            if groups and run.position and groups[-1][-1].end_offset == run.base_offset:
+            begins_segment = run.position == 0
+            if groups and not begins_segment and groups[-1][-1].end_offset == run.base_offset:
                 groups[-1].append(run)
             else:
                 groups.append([run])
@@ -72,8 +82,10 @@ def _merge(runs: Sequence[Run], directory: str) -> tuple[Run, bytes]:
     path = log_path(directory, first.segment_base)
     data = read_exactly(path, first.position, last.position + last.size_bytes - first.position)
     view = memoryview(data)
-    if any(crc32c(view[run.position - first.position :][: run.size_bytes]) != run.checksum for run in runs):
-        raise corrupt_cache(path)
+    for run in runs:
+        start = run.position - first.position
+        if crc32c(view[start : start + run.size_bytes]) != run.checksum:
+            raise corrupt_cache(path)
     merged = last._replace(
         position=first.position, base_offset=first.base_offset, size_bytes=len(data), checksum=crc32c(data)
     )
@@ -107,7 +119,9 @@ class Packer:
     async def pack(self, partitions: Iterable[LedPartition]) -> None:
         """Pack the rows committed so far."""
         directories = {partition.key: partition.log.directory for partition in partitions}
-        end_seq, end_runs, end_bytes = self._writer.confirmed_seq, self._writer.appended_runs, self._writer.inline_bytes
+        end_seq = self._writer.confirmed_seq
+        end_runs = self._writer.appended_runs
+        end_bytes = self._writer.inline_bytes
         while self._visited_seq < end_seq:
             pack = await self._choose(directories, end_seq)
             if pack.seqs:
@@ -142,7 +156,8 @@ class Packer:
             for seq, runs in page.items():
                 pack.last_seq = min(seq, end_seq)
                 is_wanted = self._is_worth_packing(seq, runs, is_inline=seq in inline_seqs)
-                if runs and seq <= end_seq and is_wanted and all(run.key in directories for run in runs):
+                are_all_led = all(run.key in directories for run in runs)
+                if runs and seq <= end_seq and is_wanted and are_all_led:
                     pack.add(seq, runs)
                     if pack.is_full:
                         return pack

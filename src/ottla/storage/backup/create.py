@@ -172,7 +172,8 @@ class BackupWriter:
         def omit(name: str, error: Exception) -> None:
             self._copier.omitted[prefix + name] = str(error)
 
-        paths = [directory.partition_path(partition) for partition in (METADATA_PARTITION, *directory.partitions(omit))]
+        partitions = [METADATA_PARTITION, *directory.partitions(omit)]
+        paths = [directory.partition_path(partition) for partition in partitions]
         for suffix in (DELETE_SUFFIX, FUTURE_SUFFIX, STRAY_SUFFIX):
             paths += directory.discarded(suffix)
         return [path for path in paths if self._files.is_directory(path)]
@@ -219,7 +220,8 @@ class BackupWriter:
 
     def _copy_partition(self, directory: LocalLogDirectory, log: LogCut, target: str) -> Pausing[None]:
         """Copy a log from wherever it is. The hold keeps its files, but deleting its topic renames its directory."""
-        partition, topic_id = TopicPartition(log.topic, log.partition), TopicId(bytes.fromhex(log.topic_id))
+        partition = TopicPartition(log.topic, log.partition)
+        topic_id = TopicId(bytes.fromhex(log.topic_id))
         if not log.is_created:
             self._copier.write(f"{target}/{PARTITION_METADATA}", format_partition_metadata(topic_id).encode())
             return
@@ -227,7 +229,8 @@ class BackupWriter:
         yield from self._copy_log(log, path, target)
         if partition == METADATA_PARTITION or not self._has_left(path, topic_id):
             return
-        self._copier.forget(target)  # it may have files of a new topic that has taken the name
+        # The topic was deleted during the copy. If a new topic has taken its name, some copied files are that one's.
+        self._copier.forget(target)
         if log.is_stray:  # a stray log is renamed when a new topic takes its name, and backups omit such directories
             return
         deleted_path = directory.discarded_path(partition, topic_id, DELETE_SUFFIX)
@@ -290,7 +293,8 @@ class BackupWriter:
         """Make all durable. The state of the top directory changes last, and makes this a backup."""
         manifest, copier = self.manifest, self._copier
         sync_all(self._files, [copier.path(name) for name in manifest.files])
-        marked = [*filter(None, prefixes(manifest.directories)), ""]
+        subdirectories = [prefix for prefix in prefixes(manifest.directories) if prefix]
+        marked = [*subdirectories, ""]  # the empty prefix is the top directory
         state = f"{CopyState.BACKUP}\n".encode()
         state_entry = StoredFile(len(state), manifest.time_ms, hashlib.sha256(state).hexdigest())
         manifest.files.update({prefix + STATE_FILE: state_entry for prefix in marked})

@@ -136,7 +136,8 @@ def write_chunks(files: BackupFiles, path: str, chunks: Iterable[bytes]) -> Iter
     with naming(path), closing(files.open(path, create=True)) as file:
         for count, chunk in enumerate(chunks, 1):
             file.append(chunk)
-            if count * CHUNK_BYTES % _SYNC_BYTES == 0:
+            written_bytes = count * CHUNK_BYTES
+            if written_bytes % _SYNC_BYTES == 0:
                 file.sync()
             yield chunk
 
@@ -144,8 +145,9 @@ def write_chunks(files: BackupFiles, path: str, chunks: Iterable[bytes]) -> Iter
 def check_space(files: BackupFiles, directory: str, size_bytes: int) -> None:
     """Keep a large copy from filling a volume, which may be the broker's."""
     if size_bytes > max(spare_bytes(files, directory), CHUNK_BYTES):
+        _, free_bytes = files.volume_bytes(directory)
         raise BackupError(
-            f"the volume of {directory} has {files.volume_bytes(directory)[1]} bytes free, and {size_bytes} more would "
+            f"the volume of {directory} has {free_bytes} bytes free, and {size_bytes} more would "
             "nearly fill it; free some space, or choose another volume"
         )
 
@@ -202,7 +204,10 @@ def own_names(files: BackupFiles, directory: str) -> list[str]:
 
 
 def is_inside(path: str, directory: str) -> bool:
-    return os.path.join(os.path.realpath(path), "").startswith(os.path.join(os.path.realpath(directory), ""))
+    """True for `directory` itself too. Both get a final separator, or `/data2` would be inside `/data`."""
+    inner = os.path.join(os.path.realpath(path), "")
+    outer = os.path.join(os.path.realpath(directory), "")
+    return inner.startswith(outer)
 
 
 def lock_directory(files: BackupFiles, directory: str) -> Lock:
@@ -227,8 +232,9 @@ def filling(files: BackupFiles, directories: Sequence[str], state: CopyState) ->
         try:
             yield
         except BaseException:
-            with suppress(OSError):  # they stay marked
-                for path in [one for one in directories if read_state(files, one) == state]:
+            with suppress(OSError):  # they stay marked as incomplete, so the next attempt empties them
+                incomplete = [path for path in directories if read_state(files, path) == state]
+                for path in incomplete:
                     _empty(files, path)
             raise
 
@@ -249,8 +255,9 @@ def _is_unfinished(files: BackupFiles, directory: str, name: str) -> bool:
         return name.removesuffix(".tmp") in (*DIRECTORY_FILES, STATE_FILE, MANIFEST_FILE) or name.startswith(JOURNAL)
     names = own_names(files, path)
     if name.isdecimal():  # one of several log directories, unless it is a backup or data of its own
-        is_part = MANIFEST_FILE not in names and (META_PROPERTIES not in names or STATE_FILE in names)
-        return is_part and all(_is_unfinished(files, path, one) for one in names)
+        is_backup = MANIFEST_FILE in names
+        is_broker_data = META_PROPERTIES in names and STATE_FILE not in names
+        return not is_backup and not is_broker_data and all(_is_unfinished(files, path, one) for one in names)
     return all(map(is_kept_after_stop, names))
 
 

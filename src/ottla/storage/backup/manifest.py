@@ -88,10 +88,12 @@ def read_manifest(filesystem: FileSystem, backup: str) -> BackupManifest:
 
 def _parse_entry(name: str, fields: Mapping[str, Any]) -> StoredFile:
     entry = StoredFile(*(fields[key] for key in StoredFile._fields))
-    if re.search(_UNSAFE_PATH, name) or list(map(type, entry)) != [int, int, str]:
+    has_right_types = [type(value) for value in entry] == [int, int, str]
+    if re.search(_UNSAFE_PATH, name) or not has_right_types:
         raise ValueError(f"its entry {name!r} is invalid")
     return entry
 
 
 def _checksum(fields: Mapping[str, object]) -> str:
-    return hashlib.sha256(json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()).hexdigest()
+    canonical = json.dumps(fields, sort_keys=True, separators=(",", ":"))
+    return hashlib.sha256(canonical.encode()).hexdigest()

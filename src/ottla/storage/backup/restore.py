@@ -47,7 +47,7 @@ def verify(
 
     Returns the records that were already corrupt or missing when the backup was created.
     """
-    directories = {name[:at] for name in manifest.files for at, letter in enumerate(name) if letter == "/"}
+    directories = {parent for name in manifest.files for parent in _parents_of(name)}
     extra = [name for name in _walk(files, backup, "", directories) if name not in manifest.files]
     findings = [Finding(f"{backup}/{name}", "is not in the manifest") for name in extra if name != MANIFEST_FILE]
     damage = DamageCheck(files.read_only_view(), backup, manifest)
@@ -60,6 +60,11 @@ def verify(
     if findings:
         raise Damaged(backup, manifest, sorted(findings))
     return damage.finish(manifest.omitted)
+
+
+def _parents_of(name: str) -> list[str]:
+    """Return `0` and `0/orders-0` for `0/orders-0/partition.metadata`."""
+    return [name[:at] for at, letter in enumerate(name) if letter == "/"]
 
 
 def _walk(files: BackupFiles, backup: str, prefix: str, directories: set[str]) -> Iterator[str]:
@@ -76,9 +81,12 @@ def _check_file(files: BackupFiles, path: str, entry: StoredFile, target: str | 
         return "is missing"
     if (size_bytes := files.size(path)) != entry.size_bytes:
         return f"has changed: it has {size_bytes} bytes (expected {entry.size_bytes})"
-    digest, chunks = hashlib.sha256(), read_chunks(files, path, size_bytes)
+    digest = hashlib.sha256()
+    chunks = read_chunks(files, path, size_bytes)
+    if target is not None:
+        chunks = write_chunks(files, target, chunks)
     try:
-        for chunk in chunks if target is None else write_chunks(files, target, chunks):
+        for chunk in chunks:
             digest.update(chunk)
             advance(len(chunk))
     except OSError as error:
@@ -98,7 +106,8 @@ def restore(
             "list as many as --data DIR,DIR, in the order in which they were backed up"
         )
     for number, path in enumerate(directories):
-        if any(is_inside(path, other) for other in (backup, *directories[:number], *directories[number + 1 :])):
+        others = (backup, *directories[:number], *directories[number + 1 :])
+        if any(is_inside(path, other) for other in others):
             raise BackupError(f"{path} is inside the backup or another log directory; choose another place")
     targets = _targets(manifest, directories)
     with filling(files, directories, CopyState.INCOMPLETE_RESTORE):

@@ -83,7 +83,8 @@ def forget_restore(filesystem: FileSystem, directories: Sequence[str]) -> None:
 
 
 def write_kept_topics(filesystem: FileSystem, directory: str, topics: Iterable[str]) -> None:
-    filesystem.replace(f"{directory}/{KEEP_EXPIRED_FILE}", "".join(f"{topic}\n" for topic in topics).encode())
+    text = "".join(f"{topic}\n" for topic in topics)
+    filesystem.replace(f"{directory}/{KEEP_EXPIRED_FILE}", text.encode())
 
 
 def read_kept_topics(filesystem: FileSystem, directory: str) -> list[str]:
@@ -162,8 +163,8 @@ def _find_explicit(config: BrokerConfig, synonyms: Iterable[str]) -> str | None:
 
 def _amount(value: Value, unit: int) -> float:
     """Return a number that is larger for a value that keeps more."""
-    if isinstance(value, bool):  # whether the cleaner runs
+    if isinstance(value, bool):  # log.cleaner.enable, which keeps more if it is off
         return not value
-    if isinstance(value, int):
+    if isinstance(value, int):  # a time, which is unlimited if negative
         return float("inf") if value < 0 else value * unit
-    return isinstance(value, tuple) and "delete" not in value
+    return isinstance(value, tuple) and "delete" not in value  # log.cleanup.policy

@@ -83,5 +83,8 @@ def hold_directory(lock_path: str) -> int | None:
 
 def check_not_lost(path: str) -> None:
     """Raise `OSError` for a path in a directory whose lock this process has lost."""
-    if _lost and f"{path}/".startswith(tuple(_lost.copy().values())):
+    if not _lost:
+        return
+    lost_prefixes = tuple(_lost.copy().values())  # copied, because another thread may add or release a lock
+    if f"{path}/".startswith(lost_prefixes):
         raise OSError(errno.ESTALE, "the broker has lost this log directory", path)
