@@ -133,6 +133,26 @@ def test_repeating_the_installation_changes_nothing(production):
     assert describe() == before
 
 
+@pytest.mark.parametrize(
+    ("lines", "reason"),
+    [
+        (f"ExecStart={OTTLA} serve {SETTINGS} --data /var/lib/ottla", "more than one ExecStart"),
+        ("EnvironmentFile=/etc/ottla/missing.env", "Failed to load environment files"),
+        (f"ExecStart=\nExecStart={OTTLA} serve /home/ann/server.properties", "cannot read /home/ann"),
+    ],
+    ids=["second command", "missing environment", "home directory"],
+)
+def test_the_script_stops_at_a_drop_in_that_would_prevent_a_start(production, lines, reason):
+    drop_in = "/etc/systemd/system/ottla.service.d/test.conf"
+    production.run("install -D -m 644 /dev/null /home/ann/server.properties")
+    production.write(drop_in, f"[Service]\n{lines}\n")
+    failed = production.attempt("contrib/install")
+    production.run(f"rm {drop_in}")
+    assert "the service was left as it is" in failed.stderr
+    assert reason in failed.stderr
+    assert "already running" in production.run("contrib/install 2>&1")
+
+
 def test_a_reboot_keeps_the_records_and_starts_everything(production):
     produce(production, "before-reboot")
     production.reboot()
