@@ -9,23 +9,26 @@ from __future__ import annotations
 import argparse
 import hashlib
 import json
+import re
 import shutil
 import subprocess
 import sys
 from collections import Counter
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final
+
+import pytest
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 SOURCE: Final = Path("src/ottla")
 READ_BY_TESTS: Final = ["benchmarks", "contrib", "docs", "examples", "tools", "README.md"]
-NOTICED: Final = ("killed", "timeout", "segfault")
 
 SETTINGS: Final = {
     "source_paths": ["src"],
     "also_copy": READ_BY_TESTS,
     "process_isolation": "forkserver",  # tests leave threads behind, which a forked worker would lack
-    "pytest_add_cli_args": ["-p", "no:cacheprovider"],
+    "pytest_add_cli_args": ["-p", "no:cacheprovider", "-p", "tools.mutate"],
     "use_git_change_detection": False,
     "timeout_multiplier": 3,
     "timeout_constant": 10,
@@ -35,6 +38,23 @@ SETTINGS: Final = {
 }
 
 
+# `mutmut show` takes one name, and each start of mutmut costs seconds.
+SHOW_ALL: Final = """
+import sys
+from mutmut.__main__ import cli
+for name in sys.argv[1:]:
+    cli(["show", name], standalone_mode=False)
+"""
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Run the fastest tests first, because the first failure ends a mutant's run. mutmut's pytest loads this hook."""
+    statistics = Path("mutmut-stats.json")
+    if statistics.exists():
+        seconds = json.loads(statistics.read_text())["duration_by_test"]
+        items.sort(key=lambda item: seconds.get(item.nodeid, 0))
+
+
 def nearest_tests(file: Path) -> Path:
     """Return the directory of tests that mirrors the file's package, or that of the nearest package above it."""
     packages = file.relative_to(SOURCE).parents
@@ -42,8 +62,8 @@ def nearest_tests(file: Path) -> Path:
 
 
 def copy_project(directory: Path, files: list[Path], tests: list[Path]) -> None:
-    shutil.rmtree(directory, ignore_errors=True)
-    directory.mkdir(parents=True)
+    # Python never looks again at an entry of its path that was missing at its start, and would import the originals.
+    (directory / "mutants/src").mkdir(parents=True)
     for name in ("src", "tests", *READ_BY_TESTS):
         if (ROOT / name).is_dir():
             shutil.copytree(ROOT / name, directory / name, ignore=shutil.ignore_patterns("__pycache__", "*.so"))
@@ -55,7 +75,7 @@ def copy_project(directory: Path, files: list[Path], tests: list[Path]) -> None:
     (directory / "pyproject.toml").write_text("\n".join([project, "[tool.mutmut]", *lines, ""]))
 
 
-def mutmut(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+def sandboxed_python(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     sandbox = [
         *("bwrap", "--ro-bind", "/", "/", "--dev", "/dev", "--proc", "/proc", "--tmpfs", "/tmp"),
         *("--ro-bind", ROOT, ROOT, "--ro-bind", sys.prefix, sys.prefix),  # they may be in /tmp
@@ -63,8 +83,12 @@ def mutmut(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]
         *("--unshare-net", "--unshare-pid", "--die-with-parent"),
         *("--setenv", "PYTHONPATH", directory / "mutants/src"),  # for the brokers that tests start
     ]
-    command = [*sandbox, sys.executable, "-m", "mutmut", *arguments]
+    command = [*sandbox, sys.executable, *arguments]
     return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+
+
+def mutmut(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    return sandboxed_python(directory, "-m", "mutmut", *arguments)
 
 
 def read_results(directory: Path) -> dict[str, str]:
@@ -73,14 +97,24 @@ def read_results(directory: Path) -> dict[str, str]:
     return dict(line.strip().split(": ") for line in lines if "__mutmut_" in line)
 
 
-def draw_sample(names: list[str], count: int | None) -> list[str]:
+def draw_sample(names: set[str], count: int | None) -> list[str]:
     """Choose by a hash of the names, so that a run with more tests tries the same mutants."""
     return sorted(names, key=lambda name: hashlib.sha256(name.encode()).digest())[:count]
 
 
-def describe(directory: Path, name: str) -> str:
-    diff = mutmut(directory, "show", name).stdout.splitlines()
+def named_in(report: Path) -> set[str]:
+    return set(re.findall(r"\S+__mutmut_\d+", report.read_text()))
+
+
+def describe(directory: Path, names: list[str]) -> str:
+    diff = sandboxed_python(directory, "-c", SHOW_ALL, *names).stdout.splitlines()
     return "\n".join(line for line in diff if not line.startswith(("---", "+++", "@@")))
+
+
+def fail(run: subprocess.CompletedProcess[str]) -> int:
+    print(run.stdout[-10_000:], file=sys.stderr)
+    print("mutmut failed; the tests must pass without a mutant", file=sys.stderr)
+    return 1
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -88,6 +122,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("files", nargs="+", type=Path, help=f"source files in {SOURCE}")
     parser.add_argument("--tests", nargs="+", type=Path, help="by default, the tests of the files' packages")
     parser.add_argument("--sample", type=int, help="try only this many mutants")
+    parser.add_argument("--again", type=Path, metavar="REPORT", help="try only the mutants that an earlier run printed")
     parser.add_argument("--workers", default="2")
     options = parser.parse_args()
     for file in options.files:
@@ -98,31 +133,44 @@ def parse_arguments() -> argparse.Namespace:
     return options
 
 
-def main() -> int:
-    options = parse_arguments()
-    directory = ROOT / "build/mutate"
+def try_mutants(directory: Path, options: argparse.Namespace) -> int:
     copy_project(directory, options.files, options.tests or sorted({nearest_tests(file) for file in options.files}))
 
     print("Finding the tests of each function", file=sys.stderr)
-    mutmut(
-        directory, "run", "none"
-    )  # mutmut has no command that only makes the mutants; this one then finds none to try
-    sample = draw_sample(list(read_results(directory)), options.sample)
+    # mutmut has no command that only makes the mutants. This one makes them, and then fails to find one named "none".
+    preparation = mutmut(directory, "run", "--max-children", options.workers, "none")
+    if not (directory / "mutants/mutmut-stats.json").exists():
+        return fail(preparation)
+
+    candidates = set(read_results(directory))
+    if options.again:
+        candidates &= named_in(options.again)
+    sample = draw_sample(candidates, options.sample)
+    if not sample:  # without a name, mutmut would try them all
+        print("There is no mutant to try", file=sys.stderr)
+        return 1
+
     print(f"Trying {len(sample)} mutants", file=sys.stderr)
     run = mutmut(directory, "run", "--max-children", options.workers, *sample)
     if run.returncode:
-        print(run.stdout[-10_000:], "mutmut failed; the tests must pass without a mutant", sep="\n", file=sys.stderr)
-        return 1
+        return fail(run)
 
     results = read_results(directory)
-    unnoticed = sorted(name for name in sample if results[name] not in NOTICED)
-    for name in unnoticed:
-        print(describe(directory, name))
+    # A timeout is printed too: on a busy machine, it may be a survivor whose tests were slow.
+    unnoticed = sorted(name for name in sample if results[name] != "killed")
+    print(describe(directory, unnoticed))
     counts = Counter(results[name] for name in sample)
-    print(
-        f"{len(sample)} of {len(results)} mutants:", ", ".join(f"{count} {status}" for status, count in counts.items())
-    )
+    summary = ", ".join(f"{count} {status}" for status, count in counts.most_common())
+    print(f"{len(sample)} of {len(results)} mutants: {summary}")
     return 1 if unnoticed else 0
+
+
+def main() -> int:
+    options = parse_arguments()
+    build = ROOT / "build"
+    build.mkdir(exist_ok=True)
+    with TemporaryDirectory(prefix="mutate-", dir=build) as directory:
+        return try_mutants(Path(directory), options)
 
 
 if __name__ == "__main__":
