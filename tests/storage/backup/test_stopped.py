@@ -1,0 +1,96 @@
+"""The edges of a stopped broker's backup, and of making a snapshot of its directory a restored one."""
+
+import errno
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from ottla.storage.backup.files import LocalBackupFiles
+from ottla.storage.backup.state import RETENTION_FILE, STATE_FILE
+from ottla.storage.logdir.directory import BOOT_ID, CLUSTER_CACHE_MARKER
+from ottla.testing import EmbeddedBroker
+from tests.cli.harness import Ottla
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
+    copy = tmp_path_factory.mktemp("original") / "data"
+    with EmbeddedBroker() as broker:
+        broker.create_topic("orders", 1)
+        broker.produce("orders", "record")
+        broker.stop()
+        shutil.copytree(broker.directory, copy)
+    return copy
+
+
+@pytest.fixture
+def ottla(capsys, monkeypatch, tmp_path, original):
+    monkeypatch.chdir(tmp_path)
+    shutil.copytree(original, "data")
+    return Ottla(capsys, monkeypatch)
+
+
+@pytest.mark.parametrize(
+    ("stored", "configured", "expected"),
+    [
+        ("log.retention.ms=-1\n", "log.retention.hours=999\n", "log.retention.ms=-1\n"),
+        (None, "log.retention.hours=999\n", "log.retention.hours=999\n"),
+        (None, "", None),
+    ],
+)
+def test_the_properties_stand_in_for_a_retention_that_the_broker_has_not_stored(ottla, stored, configured, expected):
+    Path("data", RETENTION_FILE).unlink(missing_ok=True)
+    if stored is not None:
+        Path("data", RETENTION_FILE).write_bytes(stored.encode())
+    Path("server.properties").write_text(f"log.dirs=data\n{configured}")
+    assert ottla("backup", "create", "backup", "server.properties").code == 0
+    copied = Path("backup", RETENTION_FILE)
+    assert (copied.read_text() if copied.exists() else None) == expected
+
+
+def test_a_partition_that_cannot_be_listed_is_named_with_the_reason(ottla, monkeypatch):
+    list_directory = LocalBackupFiles.list
+
+    def fail_for_orders(files, path):
+        if Path(path).parts[-2:] == ("data", "orders-0"):
+            raise OSError(errno.EIO, "bad sector")
+        return list_directory(files, path)
+
+    monkeypatch.setattr(LocalBackupFiles, "list", fail_for_orders)
+    result = ottla("backup", "create", "backup", "--data", "data", "--json")
+    findings = json.loads(result.out)["findings"]
+    assert result.code == 1
+    assert [one["path"] for one in findings if "bad sector" in one["problem"]] == ["backup/orders-0"]
+
+
+def test_a_record_that_was_corrupt_before_the_backup_is_named_by_every_check(ottla):
+    segment = Path(f"data/orders-0/{0:020}.log")
+    segment.write_bytes(segment.read_bytes().replace(b"record", b"rotten"))
+    for words in (["create", "backup", "--data", "data"], ["verify", "backup"]):
+        result = ottla("backup", *words, "--json")
+        assert result.code == 1
+        assert f"backup/orders-0/{segment.name}" in [one["path"] for one in json.loads(result.out)["findings"]]
+
+
+def test_a_snapshot_is_recovered_as_after_a_power_cut(ottla):
+    """With the boot id, the broker would take the snapshot's unsynced sectors for corruption."""
+    Path("data", BOOT_ID).write_text("this boot")
+    assert ottla("backup", "restore", "data", "--snapshot").code == 0
+    assert not Path("data", BOOT_ID).exists()
+    assert Path("data", STATE_FILE).read_text() == "restored\n"
+
+
+@pytest.mark.parametrize(
+    "harm",
+    [
+        pytest.param(lambda: Path("data/meta.properties").unlink(), id="no identity"),
+        pytest.param(lambda: shutil.rmtree("data/__cluster_metadata-0"), id="no metadata"),
+        pytest.param(lambda: Path("data", CLUSTER_CACHE_MARKER).touch(), id="a cluster's cache"),
+    ],
+)
+def test_only_a_brokers_own_data_is_taken_for_a_snapshot(ottla, harm):
+    harm()
+    assert ottla("backup", "restore", "data", "--snapshot").code == 1
+    assert not Path("data", STATE_FILE).exists()
