@@ -109,3 +109,39 @@ def test_the_caps_usage_falls_by_what_it_deletes(logs, tmp_path):
     harness.advance(PASS_SECONDS)
     assert bases(tmp_path) == list(range(10, 30))
     assert harness.manager.cap_usage.size_bytes == 20 * batch_bytes
+
+
+def test_the_cap_waits_for_a_backup_up_to_its_allowance(logs, tmp_path):
+    harness = logs(HOURLY, *[START_WALL_MS] * 21, properties={SETTING: str(20 * len(make_batch()))})
+    harness.manager.hold.begin()
+    harness.advance(PASS_SECONDS)
+    assert bases(tmp_path) == list(range(21))
+
+    harness.manager.hold.end()
+    harness.offload.run_all()
+    assert bases(tmp_path) == list(range(1, 21))
+
+
+def test_a_segment_without_a_usable_timestamp_is_young_again_after_an_append(logs, tmp_path):
+    """The append comes between the scan, which sees the file's old time, and the decision."""
+    future_ms = START_WALL_MS + 1000 * HOUR_MS
+    harness = logs(HOURLY, future_ms)
+    old_seconds = (START_WALL_MS - 2 * HOUR_MS) / 1000
+    os.utime(tmp_path / f"t-0/{0:020}.log", (old_seconds, old_seconds))
+
+    harness.manager._maintenance._retention_manager().apply_retention()
+    scan, decide = harness.offload.work.popleft()
+    scan()
+    harness.manager.begin_append(TP, make_batch(timestamp_ms=future_ms), leader_epoch=0)
+    harness.offload.run_all()
+    decide(None)
+    harness.offload.run_all()
+    assert bases(tmp_path) == [0]
+
+
+def test_a_long_run_of_expired_segments_is_removed_in_steps(logs, tmp_path, monkeypatch):
+    monkeypatch.setattr("ottla.storage.cleanup.retention._SEGMENTS_PER_STEP", 2)
+    harness = logs(HOURLY, *[START_WALL_MS - 2 * HOUR_MS] * 5, START_WALL_MS)
+    harness.advance(PASS_SECONDS)
+    assert bases(tmp_path) == [5]
+    assert not harness.manager.log(TP).is_deleting
