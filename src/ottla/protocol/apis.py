@@ -6,6 +6,7 @@ Message classes are imported on first use to keep startup short.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping
 from enum import IntEnum
 from importlib import import_module
@@ -111,7 +112,7 @@ class Api:
     compact lengths and tagged fields.
     """
 
-    __slots__ = ("_messages", "announced", "flexible_from", "key", "max_version", "min_version", "name")
+    __slots__ = ("announced", "flexible_from", "key", "max_version", "min_version", "module", "name")
 
     def __init__(
         self,
@@ -128,15 +129,11 @@ class Api:
         self.max_version = max_version
         self.flexible_from = flexible_from
         self.announced = announced or (min_version, max_version)
-        self._messages: dict[str, type[Message]] = {}
+        self.module = f"ottla.protocol.messages.{key.name.lower()}"
+        """Name of the module that declares the request and the response."""
 
     def __repr__(self) -> str:
         return f"Api({self.name}, {self.min_version}-{self.max_version})"
-
-    @property
-    def module(self) -> str:
-        """Name of the module that declares the request and the response."""
-        return f"ottla.protocol.messages.{self.key.name.lower()}"
 
     @property
     def request(self) -> type[Message]:
@@ -147,9 +144,11 @@ class Api:
         return self._message("Response")
 
     def _message(self, kind: str) -> type[Message]:
-        found = self._messages.get(kind)
-        if found is None:
-            found = self._messages[kind] = getattr(import_module(self.module), self.name + kind)
+        """The class is not cached: pyfakefs unloads modules, and their next import defines new classes."""
+        name = self.name + kind
+        found: type[Message] | None = getattr(sys.modules.get(self.module), name, None)
+        if found is None:  # this also waits for another thread that is importing the module
+            found = getattr(import_module(self.module), name)
         return found
 
     def response_header_version(self, api_version: int) -> int:
