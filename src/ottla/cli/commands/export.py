@@ -25,7 +25,7 @@ _OTHER_FORMATS: Final = (".json", ".jsonl", ".ndjson", ".tsv", ".txt", ".xls", "
     epilog=examples(
         "ottla export orders orders.parquet",
         "ottla export orders today.parquet --from @-1d --overwrite",
-        "ottla export orders orders.csv",
+        "ottla export orders report.csv",
     )
 )
 @click.argument("topic")
