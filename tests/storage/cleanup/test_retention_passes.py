@@ -145,3 +145,29 @@ def test_a_long_run_of_expired_segments_is_removed_in_steps(logs, tmp_path, monk
     harness.advance(PASS_SECONDS)
     assert bases(tmp_path) == [5]
     assert not harness.manager.log(TP).is_deleting
+
+
+def test_the_cap_takes_whole_segments_from_an_unopened_log_beside_one_without_files(logs, tmp_path):
+    config = HOURLY._replace(retention_ms=-1)
+    first = LogHarness(tmp_path, config)
+    first.manager.create(TP, TOPIC_ID, config)
+    for _ in range(30):
+        first.manager.log(TP).roll()
+        first.manager.begin_append(TP, make_batch(3), leader_epoch=0)
+        first.offload.run_all()
+    first.stop()
+
+    harness = logs(config, properties={SETTING: str(20 * len(make_batch(3)))})
+    harness.manager.create(TP._replace(partition=1), TOPIC_ID, config)
+    harness.advance(PASS_SECONDS)
+    assert bases(tmp_path) == list(range(30, 90, 3))
+
+
+def test_a_cap_that_was_removed_deletes_nothing(logs, tmp_path):
+    harness = logs(HOURLY, *[START_WALL_MS] * 3, properties={SETTING: str(1 << 20)})
+    harness.advance(PASS_SECONDS)
+    cap = harness.manager._maintenance._size_cap
+    cap.configure(-1)
+    cap.check()
+    harness.offload.run_all()
+    assert bases(tmp_path) == [0, 1, 2]

@@ -106,3 +106,25 @@ def test_the_work_of_a_recovery_begins_with_the_last_flushed_batch(tmp_path, seg
     assert bytes_to_validate(files, str(tmp_path), recovery_point) == count * 2 * BATCH_BYTES
     (tmp_path / "corrupt").touch()
     assert bytes_to_validate(files, str(tmp_path), recovery_point) == 6 * BATCH_BYTES
+
+
+@pytest.mark.parametrize("point", [CLEAN, KILLED], ids=["clean", "killed"])
+def test_a_restart_does_not_postpone_the_roll_of_a_segment(tmp_path, point):
+    """Retention would otherwise never reach the records of a quiet log whose broker restarts often."""
+    config = LogConfig(segment_ms=1000)
+    log = open_log(tmp_path, config)
+    for timestamp_ms in (5000, 5900):
+        log.append(make_batch(timestamp_ms=timestamp_ms), 0)
+    log.close()
+    log = open_log(tmp_path, config, point=point)
+    for timestamp_ms in (6000, 6001):
+        log.append(make_batch(timestamp_ms=timestamp_ms), 0)
+    assert bases(tmp_path) == [0, 3]
+
+
+def test_the_segments_before_the_last_flushed_batch_are_trusted(tmp_path, segments):
+    corrupt = segments[1].read_bytes().replace(b"value", b"other")
+    segments[1].write_bytes(corrupt)
+    assert open_log(tmp_path, CONFIG, point=KILLED._replace(recovery_point=5)).log_end_offset == 6
+    with pytest.raises(KafkaStorageError):
+        open_log(tmp_path, CONFIG, point=KILLED._replace(recovery_point=4))
