@@ -8,7 +8,7 @@ from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log.crash import LastRun, Shutdown
 from ottla.storage.log.loading import LoadPoint
 from ottla.storage.log.recovery import bytes_to_validate
-from tests.storage.harness import CLEAN, UNCLEAN, make_batch, open_log
+from tests.storage.harness import CLEAN, UNCLEAN, make_batch, make_host, open_log
 
 BATCH_BYTES = len(make_batch())
 CONFIG = LogConfig(internal_segment_bytes=2 * BATCH_BYTES)
@@ -128,3 +128,13 @@ def test_the_segments_before_the_last_flushed_batch_are_trusted(tmp_path, segmen
     assert open_log(tmp_path, CONFIG, point=KILLED._replace(recovery_point=5)).log_end_offset == 6
     with pytest.raises(KafkaStorageError):
         open_log(tmp_path, CONFIG, point=KILLED._replace(recovery_point=4))
+
+
+@pytest.mark.parametrize(("shutdown", "flushed_offset"), [(Shutdown.KILL, 5), (Shutdown.POWER_CUT, 6)])
+def test_a_sync_of_the_volume_does_not_vouch_for_records_whose_fsync_may_have_failed(
+    tmp_path, segments, shutdown, flushed_offset
+):
+    """A failed fsync leaves them in the page cache as if they were written. After a reboot they come from the disk."""
+    point = LoadPoint(LastRun(shutdown, is_volume_synced=True), recovery_point=5)
+    host, _ = make_host(fsync=True)
+    assert open_log(tmp_path, CONFIG, host=host, point=point).flushed_offset == flushed_offset
