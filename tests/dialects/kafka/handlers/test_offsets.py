@@ -10,7 +10,7 @@ import pytest
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.dialects.kafka.handlers import fetch, list_offsets
 from ottla.dialects.kafka.pending_rows import PendingRows
-from ottla.engine import Pending
+from ottla.engine import Pending, Ticket
 from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
 from tests.dialects.kafka.handlers.harness import HandlerHarness
@@ -53,7 +53,8 @@ def test_a_leader_epoch_below_minus_one_is_ignored_by_fetch_but_fenced_by_list_o
 
 
 def test_a_search_that_has_paused_continues_only_within_a_time_slice(harness: HandlerHarness) -> None:
-    attempts, ticket = [], SimpleNamespace(on_done=lambda callback: callback(), error=None)
+    attempts = []
+    ticket = Ticket(SimpleNamespace(call_soon=lambda callback: callback()), -1, -1, -1, -1, is_durable=True)
 
     def attempt() -> None:
         attempts.append(None)
