@@ -36,8 +36,8 @@ def stop_time_during_requests(monkeypatch):
     @asynccontextmanager
     async def counted_request(*arguments, **options):
         with busy():
-            async with request(*arguments, **options):
-                yield
+            async with request(*arguments, **options) as wait:
+                yield wait
 
     monkeypatch.setattr(DatabaseSession, "use", counted_use)
     monkeypatch.setattr(ObjectStore, "_request", counted_request)
