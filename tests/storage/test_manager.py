@@ -14,9 +14,9 @@ from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import ZERO_TOPIC_ID, AppendOrigin, TopicId, TopicPartition
 from ottla.records.batch import split_batches
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
+from ottla.storage.fs.file_names import MOVED_MARKER
 from ottla.storage.logdir.directory import DirectoryError
 from ottla.storage.manager import LogManager
-from ottla.storage.partitions.future_log import COMPLETE_MARKER
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.disks import FaultyDisk
@@ -170,7 +170,7 @@ def test_finding_logs_changes_nothing(tmp_path: Path) -> None:
     manager.close()
     future = tmp_path / f"t-0.{'0' * 32}-future"
     (tmp_path / "t-0").rename(future)
-    (future / COMPLETE_MARKER).touch()
+    (future / MOVED_MARKER).touch()
     names = sorted(tmp_path.rglob("*"))
     manager = make_manager(tmp_path)
     manager.open()

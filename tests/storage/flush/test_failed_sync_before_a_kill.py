@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from ottla.errors import KafkaStorageError
-from ottla.storage.flush.failure_marker import MARK
+from ottla.storage.fs.file_names import FLUSH_FAILED_MARKER
 from tests.simulation.loop import DAY
 from tests.simulation.scripted import simulated
 
@@ -21,7 +21,7 @@ async def restart(world, *, is_recorded=False):
     """Kill the broker, by default as if that happened before it could record the failure."""
     world.machine.kill()
     for path in world.machine.disk.contents():
-        if path.endswith(MARK) and not is_recorded:
+        if path.endswith(FLUSH_FAILED_MARKER) and not is_recorded:
             world.machine.disk.remove(path)
     assert await world.machine.start() is None
 

@@ -10,7 +10,7 @@ import pytest
 from ottla.config.log_config import LogConfig
 from ottla.engine import ReadLimit
 from ottla.errors import KafkaStorageError
-from ottla.storage.flush.failure_marker import MARK
+from ottla.storage.fs.file_names import FLUSH_FAILED_MARKER
 from ottla.storage.manager import LogManager
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
@@ -49,7 +49,7 @@ def test_records_behind_a_failed_flush_survive_the_power_cut_after_the_restart(s
     manager, offload = begin(left)
     assert manager.offsets(TP).high_watermark == 6
     assert all(append(manager, offload, 2))
-    assert not left.exists(f"{DATA}/{TP}/{MARK}")
+    assert not left.exists(f"{DATA}/{TP}/{FLUSH_FAILED_MARKER}")
 
     again, _ = begin(left.cut_power(Random(seed)))
 
@@ -65,7 +65,7 @@ def test_a_log_that_still_cannot_be_synced_stays_closed() -> None:
     with pytest.raises(KafkaStorageError, match="cannot be opened"):
         manager.offsets(TP)
     manager.close()
-    assert left.exists(f"{DATA}/{TP}/{MARK}")
+    assert left.exists(f"{DATA}/{TP}/{FLUSH_FAILED_MARKER}")
     assert not left.exists(f"{DATA}/.kafka_cleanshutdown")
 
 

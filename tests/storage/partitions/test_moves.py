@@ -19,8 +19,9 @@ from ottla.errors import (
     OutOfOrderSequenceNumber,
 )
 from ottla.model import TopicId, TopicPartition
+from ottla.storage.fs.file_names import MOVED_MARKER
 from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.partitions.future_log import COMPLETE_MARKER, FutureLog
+from ottla.storage.partitions.future_log import FutureLog
 from ottla.storage.partitions.moves import RATE
 from ottla.storage.tools.repair import repair_partition
 from tests.storage.disks import FaultyDisk, SimulatedPartition
@@ -434,7 +435,7 @@ def test_a_complete_future_log_without_an_original_is_promoted(tmp_path: Path) -
     again = crash(both)
     assert again.names() == (["delete"], ["t-0"])
     assert again.read() == expected
-    assert not (both.there / "t-0" / COMPLETE_MARKER).exists()
+    assert not (both.there / "t-0" / MOVED_MARKER).exists()
 
 
 def test_a_copy_whose_original_is_on_another_disk_is_left_alone(tmp_path: Path) -> None:
@@ -467,16 +468,16 @@ def test_a_resumed_copy_is_no_longer_marked_complete(tmp_path):
     both.append(3)
     future = both.there / f"t-0.{'1f' * 16}-future"
     shutil.copytree(both.here / "t-0", future)
-    (future / COMPLETE_MARKER).touch()
+    (future / MOVED_MARKER).touch()
     assert crash(both).futures()
-    assert not (future / COMPLETE_MARKER).exists()
+    assert not (future / MOVED_MARKER).exists()
 
 
 def test_a_resumed_copy_loses_its_marker_durably_before_its_last_segment():
     log = SimulatedPartition()
     log.append(b"acknowledged")
     log.disk.make_directory(future := "/future")
-    log.disk.write(marker := f"{future}/{COMPLETE_MARKER}", b"")
+    log.disk.write(marker := f"{future}/{MOVED_MARKER}", b"")
     log.disk.write(segment := f"{future}/{0:020d}.log", b"")
     FutureLog(disk := FaultyDisk(log.disk), future).resume(log.manager.log(TP))
     assert disk.paths("sync_directory", "remove")[:3] == [marker, future, segment]
@@ -485,7 +486,7 @@ def test_a_resumed_copy_loses_its_marker_durably_before_its_last_segment():
 def test_repair_keeps_the_marker_of_a_moved_log_until_its_name_is_durable():
     log = SimulatedPartition()
     log.append(b"acknowledged")
-    log.disk.write(marker := f"{log.directory}/{COMPLETE_MARKER}", b"")
+    log.disk.write(marker := f"{log.directory}/{MOVED_MARKER}", b"")
     repair_partition(disk := FaultyDisk(log.disk.kill()), log.directory)
     assert disk.paths("sync_directory", "remove")[:2] == ["/data", marker]
 
@@ -510,4 +511,4 @@ def test_a_finished_move_removes_its_marker(tmp_path):
     both.move()
     both.run()
     assert both.names() == (["delete"], ["t-0"])
-    assert not (both.there / "t-0" / COMPLETE_MARKER).exists()
+    assert not (both.there / "t-0" / MOVED_MARKER).exists()

@@ -14,7 +14,14 @@ from posixpath import basename, dirname
 
 from ottla.errors import KafkaStorageError
 from ottla.storage.backup.manifest import BackupManifest, directories_in
-from ottla.storage.fs.file_names import CORRUPT_MARKER, JAFKA_SUFFIX, LOG_SUFFIX, OFFSET_DIGITS, file_offsets
+from ottla.storage.fs.file_names import (
+    CORRUPT_MARKER,
+    JAFKA_SUFFIX,
+    LOG_SUFFIX,
+    OFFSET_DIGITS,
+    file_offsets,
+    log_directory_of,
+)
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.jafka.scan import invalid_ranges
 from ottla.storage.kraft.snapshots import check_batches, parse_snapshot_name
@@ -114,7 +121,7 @@ class DamageCheck:
 
     def _has_crashed(self, log_path: str) -> bool:
         """True if this is the log as a crash has left it. A crash does not excuse corruption that was known."""
-        was_clean = self._filesystem.exists(f"{log_path.rpartition('/')[0]}/{CLEAN_SHUTDOWN}")
+        was_clean = self._filesystem.exists(f"{log_directory_of(log_path)}/{CLEAN_SHUTDOWN}")
         return not (self._is_online or was_clean or self._filesystem.exists(f"{log_path}/{CORRUPT_MARKER}"))
 
     def _recovery_point(self, log_path: str) -> int:

@@ -23,7 +23,6 @@ from ottla.retries import Retries
 from ottla.storage.fs.file_names import FLUSH_FAILED_MARKER, LEADER_EPOCHS, PARTITION_METADATA
 from ottla.storage.fs.files import File, FileSystem, is_out_of_space
 
-MARK: Final = FLUSH_FAILED_MARKER
 _DISPENSABLE_FILE: Final = LEADER_EPOCHS
 _RETRY_SECONDS: Final = 10.0
 _COPY_BYTES: Final = 1 << 20
@@ -33,7 +32,7 @@ _log = logging.getLogger(__name__)
 
 def mark_failed_flush(filesystem: FileSystem, directory: str, flushed_offset: int) -> bool:
     """Record that data from `flushed_offset` on may not be on disk, whatever later syncs say. Returns success."""
-    mark = f"{directory}/{MARK}"
+    mark = f"{directory}/{FLUSH_FAILED_MARKER}"
     try:
         filesystem.write(mark, b"%d\n" % flushed_offset)
     except OSError as error:
@@ -65,7 +64,7 @@ def rewrite_unflushed(filesystem: FileSystem, directory: str, log_paths: Sequenc
 
     `log_paths` holds base offsets and paths in order. Raises `OSError`, in which case the marker stays.
     """
-    mark = f"{directory}/{MARK}"
+    mark = f"{directory}/{FLUSH_FAILED_MARKER}"
     text = filesystem.read(mark).decode("ascii", "replace").strip()
     flushed_offset = int(text) if text.isdecimal() else 0
     ends = [base_offset for base_offset, _ in log_paths[1:]]

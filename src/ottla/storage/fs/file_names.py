@@ -45,6 +45,7 @@ CORRUPT_MARKER: Final = "corrupt"
 CUT_MARKER: Final = "cut"
 """An empty file that a repair leaves in the metadata log's directory when it discards records. Kafka ignores it."""
 MOVED_MARKER: Final = "moved.tmp"
+"""Marks a complete, durable future log. Recovery deletes it because of its suffix."""
 PROBE_NAME: Final = "probe.tmp"
 
 _MAX_STEM: Final = f"{2**63 - 1:020d}"

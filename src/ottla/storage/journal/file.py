@@ -8,6 +8,7 @@ from typing import Final
 
 from ottla.model import METADATA_PARTITION, TopicId, TopicPartition
 from ottla.random_ids import random_uuid
+from ottla.storage.fs.file_names import QUORUM_STATE
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.journal.layout import FILE_NAME, HEADER_BYTES, Header, encode_header
 from ottla.storage.logdir import quorum_state
@@ -86,7 +87,7 @@ def read_quorum_epoch(filesystem: FileSystem, directories: Sequence[LocalLogDire
     Kafka and every release of Ottla raise it at startup, before they modify a partition.
     """
     for directory in directories:
-        path = f"{directory.partition_path(METADATA_PARTITION)}/{quorum_state.FILE_NAME}"
+        path = f"{directory.partition_path(METADATA_PARTITION)}/{QUORUM_STATE}"
         with suppress(quorum_state.CorruptQuorumState):  # no broker starts on it
             if (state := quorum_state.read_quorum_state(filesystem, path)) is not None:
                 return state.leader_epoch

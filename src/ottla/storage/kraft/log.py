@@ -32,8 +32,7 @@ from ottla.model import METADATA_PARTITION, METADATA_TOPIC, AppendOrigin
 from ottla.records.batch import RecordBatch
 from ottla.records.builder import BatchBuilder
 from ottla.records.control import ControlType, kraft_control_batch
-from ottla.storage.flush.failure_marker import MARK
-from ottla.storage.fs.file_names import CUT_MARKER
+from ottla.storage.fs.file_names import CUT_MARKER, FLUSH_FAILED_MARKER, QUORUM_STATE
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.kraft.recovery_point import MetadataRecoveryPoint, read_durable_offset
 from ottla.storage.kraft.segments import Corruption, MetadataSegments
@@ -46,7 +45,7 @@ from ottla.storage.log.crash import CrashDamage, LastRun, Remains, TailFacts, Ta
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import Segment
 from ottla.storage.logdir.directory import DirectoryError, LocalLogDirectory
-from ottla.storage.logdir.quorum_state import FILE_NAME, QuorumState, read_quorum_state, write_quorum_state
+from ottla.storage.logdir.quorum_state import QuorumState, read_quorum_state, write_quorum_state
 from ottla.storage.manager import LogManager
 
 _log = logging.getLogger(__name__)
@@ -207,7 +206,7 @@ class MetadataLog:
 
     @property
     def _quorum_state_path(self) -> str:
-        return f"{self._path}/{FILE_NAME}"
+        return f"{self._path}/{QUORUM_STATE}"
 
     # -- format and start -----------------------------------------------------------------------------------------
 
@@ -312,7 +311,7 @@ class MetadataLog:
         if not self._has_recovery_point:
             return CrashDamage.NONE
         shutdown = last_shutdown(self.directory, is_clean=self.directory.was_clean)
-        return LastRun(shutdown, had_failed_fsync=self._filesystem.exists(f"{self._path}/{MARK}")).damage
+        return LastRun(shutdown, had_failed_fsync=self._filesystem.exists(f"{self._path}/{FLUSH_FAILED_MARKER}")).damage
 
     @property
     def _has_recovery_point(self) -> bool:

@@ -14,12 +14,10 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ottla.records.crc32c import crc32c
-from ottla.storage.fs.file_names import RECOVERY_POINT, SNAPSHOT_SUFFIX, file_offsets
+from ottla.storage.fs.file_names import QUORUM_STATE, RECOVERY_POINT, SNAPSHOT_SUFFIX, file_offsets
 from ottla.storage.fs.files import FileSystem, is_out_of_descriptors
-from ottla.storage.logdir.quorum_state import FILE_NAME as QUORUM_STATE
 from ottla.storage.logdir.quorum_state import CorruptQuorumState, read_quorum_state
 
-FILE_NAME: Final = RECOVERY_POINT
 _ENTRY: Final = struct.Struct(">qi")
 _CRC: Final = struct.Struct(">I")
 _ENTRY_BYTES: Final = _ENTRY.size + _CRC.size
@@ -40,7 +38,7 @@ class MetadataRecoveryPoint:
     __slots__ = ("_count", "_filesystem", "_leader_epoch", "_offset", "path")
 
     def __init__(self, filesystem: FileSystem, directory: str) -> None:
-        self.path = f"{directory}/{FILE_NAME}"
+        self.path = f"{directory}/{RECOVERY_POINT}"
         self._filesystem = filesystem
         self._leader_epoch = 0
         self._offset = -1

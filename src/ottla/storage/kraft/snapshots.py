@@ -16,12 +16,10 @@ from ottla.records.batch import RecordBatch, split_batches
 from ottla.records.builder import BatchBuilder
 from ottla.records.control import ControlType, kraft_control_batch
 from ottla.records.record import Record
-from ottla.storage.fs.file_names import METADATA_SNAPSHOT_SUFFIX, TEMPORARY_SUFFIX
+from ottla.storage.fs.file_names import METADATA_SNAPSHOT_SUFFIX, OFFSET_DIGITS, TEMPORARY_SUFFIX
 from ottla.storage.fs.files import FileSystem
 
-_SUFFIX: Final = METADATA_SNAPSHOT_SUFFIX
 _UNFINISHED_SUFFIX: Final = METADATA_SNAPSHOT_SUFFIX + TEMPORARY_SUFFIX
-_OFFSET_DIGITS: Final = 20
 _EPOCH_DIGITS: Final = 10
 _BATCH_BYTES: Final = 1 << 20
 _CONTROL_KEY: Final = struct.Struct(">hh")
@@ -46,14 +44,14 @@ class SnapshotId(NamedTuple):
 
     @property
     def file_name(self) -> str:
-        return f"{self.end_offset:0{_OFFSET_DIGITS}d}-{self.epoch:0{_EPOCH_DIGITS}d}{_SUFFIX}"
+        return f"{self.end_offset:0{OFFSET_DIGITS}d}-{self.epoch:0{_EPOCH_DIGITS}d}{METADATA_SNAPSHOT_SUFFIX}"
 
 
 def parse_snapshot_name(file_name: str) -> SnapshotId | None:
     """Parse a snapshot's file name. Returns None for other files."""
-    stem = file_name.removesuffix(_SUFFIX)
+    stem = file_name.removesuffix(METADATA_SNAPSHOT_SUFFIX)
     offset, _, epoch = stem.partition("-")
-    is_valid = len(offset) == _OFFSET_DIGITS and len(epoch) == _EPOCH_DIGITS and (offset + epoch).isdecimal()
+    is_valid = len(offset) == OFFSET_DIGITS and len(epoch) == _EPOCH_DIGITS and (offset + epoch).isdecimal()
     return SnapshotId(int(offset), int(epoch)) if is_valid and stem != file_name else None
 
 

@@ -10,8 +10,7 @@ from collections.abc import Callable
 from enum import Enum, auto
 from typing import NamedTuple
 
-from ottla.storage.flush.failure_marker import MARK
-from ottla.storage.fs.file_names import CORRUPT_MARKER
+from ottla.storage.fs.file_names import CORRUPT_MARKER, FLUSH_FAILED_MARKER
 from ottla.storage.logdir.directory import LocalLogDirectory
 
 
@@ -62,7 +61,7 @@ class LastRun(NamedTuple):
 
     def with_flag_files(self, has_file: Callable[[str], bool]) -> LastRun:
         """Add what the flag files in the partition's directory say."""
-        return self._replace(was_corrupt=has_file(CORRUPT_MARKER), had_failed_fsync=has_file(MARK))
+        return self._replace(was_corrupt=has_file(CORRUPT_MARKER), had_failed_fsync=has_file(FLUSH_FAILED_MARKER))
 
     @property
     def needs_validation(self) -> bool:

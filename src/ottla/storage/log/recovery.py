@@ -29,7 +29,14 @@ from ottla.errors import KafkaError, KafkaStorageError
 from ottla.model import METADATA_TOPIC, TopicPartition
 from ottla.storage.flush.failure_marker import mark_failed_flush, write_again, write_file_again
 from ottla.storage.fs.file_cache import OpenFiles
-from ottla.storage.fs.file_names import CORRUPT_MARKER, LOG_SUFFIX, PARTITION_METADATA, file_offsets, log_directory_of
+from ottla.storage.fs.file_names import (
+    CORRUPT_MARKER,
+    LOG_SUFFIX,
+    PARTITION_METADATA,
+    RESUME_POINTS,
+    file_offsets,
+    log_directory_of,
+)
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log import derived, tail
 from ottla.storage.log.boundaries import ends_early, find_lost_marker
@@ -40,7 +47,6 @@ from ottla.storage.log.loading import LoadingLog, LoadPoint, find_files, write_i
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import ProducerStates
 from ottla.storage.log.replay import replay_segment
-from ottla.storage.log.resume_points import FILE_NAME as RESUME_POINTS
 from ottla.storage.log.resume_points import ResumePoint, ResumeWriter, read_resume_point
 from ottla.storage.log.scan import NO_FOLLOWING
 from ottla.storage.log.segment import Segment, format_offset

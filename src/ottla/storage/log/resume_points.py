@@ -23,7 +23,6 @@ from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.producer_state import ProducerStates, decode_retained, encode_retained, encode_snapshot
 from ottla.storage.log.segment import Segment, SegmentPrefix
 
-FILE_NAME: Final = RESUME_POINTS
 INTERVAL_BYTES = 1024 * 1024  # not `Final`: the simulation lowers it
 _INTERVAL_BYTES_PER_PRODUCER = 16 * 1024  # not `Final`: the simulation lowers it
 """Every point repeats all producers. This keeps them to about 1% of the segment."""
@@ -73,7 +72,7 @@ class ResumePoint:
 
 def read_resume_point(filesystem: FileSystem, directory: str) -> ResumePoint | None:
     """Return the last point before any that is torn, corrupt or of another version. Raises `OSError`."""
-    data = filesystem.read(f"{directory}/{FILE_NAME}")
+    data = filesystem.read(f"{directory}/{RESUME_POINTS}")
     history: list[_Parts] = []
     point: ResumePoint | None = None
     at = 0
@@ -126,7 +125,7 @@ class ResumeWriter:
         if not self._taken:
             return
         point, self._taken = self._taken, b""
-        path = f"{directory}/{FILE_NAME}"
+        path = f"{directory}/{RESUME_POINTS}"
         with suppress(OSError):
             if self._is_new_file:
                 self._filesystem.remove(path)

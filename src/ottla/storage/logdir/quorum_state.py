@@ -13,7 +13,6 @@ from ottla.model import format_uuid
 from ottla.storage.fs.file_names import QUORUM_STATE
 from ottla.storage.fs.files import FileSystem
 
-FILE_NAME: Final = QUORUM_STATE
 NO_NODE: Final = -1
 
 
@@ -57,7 +56,7 @@ def parse_quorum_state(text: str) -> QuorumState:
             current_voters=None if voters is None else tuple(int(voter["voterId"]) for voter in voters),
         )
     except (json.JSONDecodeError, KeyError, TypeError, ValueError) as error:
-        raise CorruptQuorumState(f"{FILE_NAME} cannot be read: {error}") from error
+        raise CorruptQuorumState(f"{QUORUM_STATE} cannot be read: {error}") from error
 
 
 def format_quorum_state(state: QuorumState) -> str:

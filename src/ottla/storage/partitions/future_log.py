@@ -48,8 +48,6 @@ CHUNK_BYTES: Final = 4 * 1024 * 1024
 """The maximum size of one copy step."""
 REMAINDER_BYTES: Final = 256 * 1024
 """The maximum remainder that is copied on the event loop during the switch."""
-COMPLETE_MARKER: Final = MOVED_MARKER
-"""Marks a complete, durable future log. Recovery deletes it because of its suffix."""
 SIDE_SUFFIXES: Final = (OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, SNAPSHOT_SUFFIX)
 ACTIVE_SIDE_SUFFIXES: Final = (TXN_INDEX_SUFFIX, SNAPSHOT_SUFFIX)
 """The other indexes of an active segment are in memory."""
@@ -97,7 +95,7 @@ class FutureLog:
 
     def resume(self, log: PartitionLog) -> None:
         """Resume an interrupted copy, or restart it if its segments differ, as Kafka's do. Raises `OSError`."""
-        self._filesystem.remove(f"{self.path}/{COMPLETE_MARKER}")  # it is about to lose its last segment
+        self._filesystem.remove(f"{self.path}/{MOVED_MARKER}")  # it is about to lose its last segment
         self._filesystem.sync_directory(self.path)
         segments = {segment.base_offset: segment for segment in log.segments[:-1]}
         found = segment_bases(self._filesystem, self.path)
@@ -231,10 +229,10 @@ def _recover(
     """Resolve one partition's future logs. Returns the one to resume, if any."""
 
     def rank(future: FoundFuture) -> tuple[bool, int]:
-        return filesystem.exists(f"{future.path}/{COMPLETE_MARKER}"), find_log_end(filesystem, future.path)
+        return filesystem.exists(f"{future.path}/{MOVED_MARKER}"), find_log_end(filesystem, future.path)
 
     *others, best = sorted(futures, key=rank)
-    if source is None and not filesystem.exists(f"{best.path}/{COMPLETE_MARKER}"):
+    if source is None and not filesystem.exists(f"{best.path}/{MOVED_MARKER}"):
         _log.warning("ignoring %s: it is incomplete and its original log is missing", best.path)
         return None
     is_obsolete = source is best.directory
@@ -267,10 +265,10 @@ def _make_durable(filesystem: FileSystem, future: FoundFuture, original: str) ->
     try:
         mark_complete(filesystem, future.directory, future.path)
     except OSError as error:
-        if not is_out_of_space(error) or {COMPLETE_MARKER, LEADER_EPOCHS}.isdisjoint(names):
+        if not is_out_of_space(error) or {MOVED_MARKER, LEADER_EPOCHS}.isdisjoint(names):
             raise
-        if COMPLETE_MARKER not in names:  # a rename needs no space, and recovery rebuilds the epochs
-            filesystem.rename(f"{future.path}/{LEADER_EPOCHS}", f"{future.path}/{COMPLETE_MARKER}")
+        if MOVED_MARKER not in names:  # a rename needs no space, and recovery rebuilds the epochs
+            filesystem.rename(f"{future.path}/{LEADER_EPOCHS}", f"{future.path}/{MOVED_MARKER}")
         filesystem.sync_directory(future.path)
 
 
@@ -278,7 +276,7 @@ def mark_complete(filesystem: FileSystem, directory: LocalLogDirectory, path: st
     """Sync the names of a future log whose files are synced, and mark it complete. Raises `OSError`."""
     filesystem.sync_directory(path)
     filesystem.sync_directory(directory.path)
-    filesystem.replace(f"{path}/{COMPLETE_MARKER}", b"")
+    filesystem.replace(f"{path}/{MOVED_MARKER}", b"")
 
 
 def _rename_for_deletion(filesystem: FileSystem, directory: LocalLogDirectory, path: str, target: str) -> None:

@@ -28,7 +28,7 @@ from ottla.retries import RETRY_SECONDS
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.flush.flusher import FlushWork
 from ottla.storage.fs.delayed_delete import DeletionQueue
-from ottla.storage.fs.file_names import LEADER_EPOCHS, PARTITION_METADATA
+from ottla.storage.fs.file_names import LEADER_EPOCHS, MOVED_MARKER, PARTITION_METADATA
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.fs.rename_lock import RenameLock
 from ottla.storage.log.context import LogContext
@@ -37,7 +37,6 @@ from ottla.storage.logdir.checkpoint_files import format_partition_metadata
 from ottla.storage.logdir.directory import DELETE_SUFFIX, FUTURE_SUFFIX, LocalLogDirectory
 from ottla.storage.partitions.future_log import (
     CHUNK_BYTES,
-    COMPLETE_MARKER,
     Chunk,
     FoundFuture,
     FutureLog,
@@ -408,7 +407,7 @@ class LogMoves:
 def _remove_marker(filesystem: FileSystem, move: Move) -> None:
     """Remove the marker once the rename is durable: a future log without one would be ignored. Raises `OSError`."""
     filesystem.sync_directory(move.destination.path)
-    filesystem.remove(f"{move.destination.partition_path(move.partition)}/{COMPLETE_MARKER}")
+    filesystem.remove(f"{move.destination.partition_path(move.partition)}/{MOVED_MARKER}")
 
 
 def _ignore_error(_: BaseException | None) -> None:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from ottla.engine import StateRecord
 from ottla.model import METADATA_PARTITION, TopicId, TopicPartition
 from ottla.records.control import ControlType
-from ottla.storage.fs.file_names import PARTITION_METADATA
+from ottla.storage.fs.file_names import PARTITION_METADATA, QUORUM_STATE
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.kraft.snapshots import ControlBodies, MetadataSnapshots, SnapshotId
 from ottla.storage.log.partition_log import PartitionLog
@@ -26,7 +26,7 @@ from ottla.storage.logdir.directory import (
     MetaProperties,
     format_meta_properties,
 )
-from ottla.storage.logdir.quorum_state import FILE_NAME, QuorumState, write_quorum_state
+from ottla.storage.logdir.quorum_state import QuorumState, write_quorum_state
 
 
 class ExportedMetadata(NamedTuple):
@@ -73,4 +73,4 @@ def _write_metadata(path: str, metadata: ExportedMetadata) -> None:
     snapshots.voters = metadata.voters
     records = (StateRecord(None, value) for value in metadata.values)
     snapshots.write(snapshot, records, contained_ms=metadata.timestamp_ms, now_ms=metadata.timestamp_ms)
-    write_quorum_state(filesystem, f"{path}/{FILE_NAME}", QuorumState(leader_epoch=snapshot.epoch))
+    write_quorum_state(filesystem, f"{path}/{QUORUM_STATE}", QuorumState(leader_epoch=snapshot.epoch))

@@ -14,21 +14,26 @@ from ottla.config.log_config import LogConfig
 from ottla.engine import Sync
 from ottla.model import METADATA_TOPIC, TopicPartition
 from ottla.storage.fs.file_cache import OpenFiles
-from ottla.storage.fs.file_names import JAFKA_SUFFIX, LOG_SUFFIX, SNAPSHOT_SUFFIX, file_offsets
+from ottla.storage.fs.file_names import (
+    JAFKA_SUFFIX,
+    LOG_SUFFIX,
+    MOVED_MARKER,
+    RECOVERY_POINT,
+    RESUME_POINTS,
+    SNAPSHOT_SUFFIX,
+    file_offsets,
+)
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.jafka.log import JafkaLogSettings
 from ottla.storage.jafka.topic_log import JafkaTopicLog
-from ottla.storage.kraft.recovery_point import FILE_NAME as METADATA_RECOVERY_POINT
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import clear_marker, read_marked_offset, write_marker
 from ottla.storage.log.crash import LastRun, Shutdown
 from ottla.storage.log.loading import LoadPoint
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.recovery import load_log
-from ottla.storage.log.resume_points import FILE_NAME as RESUME_POINTS
 from ottla.storage.log.segment import format_offset
 from ottla.storage.log.swap import finish_swaps
-from ottla.storage.partitions.future_log import COMPLETE_MARKER
 from ottla.storage.tools.finding import Finding
 from ottla.storage.tools.gaps import find_gaps
 from ottla.storage.tools.repair_jafka import repair_jafka_segments
@@ -73,7 +78,7 @@ def repair_partition(
     `cuts_metadata`. A dry run needs an overlay file system. Raises `KafkaStorageError`, `OSError`.
     """
     partition = partition_of(path)
-    if filesystem.exists(f"{path}/{COMPLETE_MARKER}"):  # a moved log needs it until its name is durable
+    if filesystem.exists(f"{path}/{MOVED_MARKER}"):  # a moved log needs it until its name is durable
         filesystem.sync_directory(path.rpartition("/")[0])
     finish_swaps(filesystem, path)
     found = list(verify_partition(filesystem, path, was_running=was_running))
@@ -103,7 +108,7 @@ def _repair_metadata(filesystem: FileSystem, path: str, found: list[Finding], *,
     clear_marker(filesystem, path)
     _rebuild(filesystem, partition_of(path), path, found)
     if plan.cause is not None:  # last, so that a broker still refuses a log whose repair was interrupted
-        filesystem.remove(f"{path}/{METADATA_RECOVERY_POINT}")
+        filesystem.remove(f"{path}/{RECOVERY_POINT}")
         filesystem.sync_directory(path)
     return removed + [finding for finding in found if finding not in planned]
 

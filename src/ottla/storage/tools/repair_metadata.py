@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from ottla.errors import KafkaStorageError
 from ottla.records.batch import RecordBatch
-from ottla.storage.fs.file_names import CUT_MARKER, LOG_SUFFIX, OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX
+from ottla.storage.fs.file_names import CUT_MARKER, LOG_SUFFIX, OFFSET_INDEX_SUFFIX, QUORUM_STATE, TIME_INDEX_SUFFIX
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.kraft.recovery_point import read_durable_offset
 from ottla.storage.kraft.segments import MetadataSegments, continues, describe_offsets
@@ -21,7 +21,6 @@ from ottla.storage.kraft.snapshots import SnapshotId, parse_snapshot_name, read_
 from ottla.storage.log.corruption import removed_path
 from ottla.storage.log.scan import NO_FOLLOWING, Invalid, SegmentScanner
 from ottla.storage.logdir.directory import CLEAN_SHUTDOWN
-from ottla.storage.logdir.quorum_state import FILE_NAME as QUORUM_STATE
 from ottla.storage.logdir.quorum_state import CorruptQuorumState, read_quorum_state
 from ottla.storage.tools.finding import Finding
 from ottla.storage.tools.repair_segments import Edit, apply_edits
