@@ -19,7 +19,7 @@ from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.segments import BLOCK_BYTES, block_count
 from ottla.engine import AbortedTransaction, Pending, ReadLimit, ReadResult, TimestampOffset
 from ottla.model import MAX_TIMESTAMP
-from ottla.storage.remote import RemoteSegment, SealedSegment, find_aborted, offset_for_timestamp
+from ottla.storage.remote import RemoteSegment, SealedSegment, find_aborted, is_newer, offset_for_timestamp
 
 INDEX_MEMORY_BYTES: Final = 32 << 20
 _SEGMENT_OVERHEAD_BYTES: Final = 4096
@@ -93,19 +93,16 @@ class ColdReader:
         start = partition.log.log_start_offset
         best = offset_for_timestamp(partition.log, MAX_TIMESTAMP)
 
-        def is_better(timestamp_ms: int, offset: int) -> bool:
-            return best is None or (timestamp_ms, -offset) > (best.timestamp_ms, -best.offset)
-
         def search(candidates: Iterable[Page | SealedSegment]) -> None:
             nonlocal best
             for one in sorted(candidates, key=lambda one: -one.max_timestamp_ms):
-                if not is_better(one.max_timestamp_ms, one.base_offset):
+                if not is_newer(one.max_timestamp_ms, one.base_offset, than=best):
                     break
                 if isinstance(one, Page):
                     search(self._pager.rows(partition, one))
                 elif one.base_offset < partition.local_start:
                     found = self._open(partition, one).find_max_timestamp(start)
-                    if found is not None and is_better(found.timestamp_ms, found.offset):
+                    if found is not None and is_newer(found.timestamp_ms, found.offset, than=best):
                         best = found
 
         search([*self._pager.remote_pages(partition, start), *partition.sealed])

@@ -203,20 +203,21 @@ def _earliest_epoch(log: PartitionLog) -> int:
     return entries[0].epoch
 
 
+def is_newer(timestamp_ms: int, offset: int, *, than: TimestampOffset | None) -> bool:
+    """Return whether a record wins the search for the largest timestamp. Of two with the same, the first one does."""
+    return than is None or (timestamp_ms, -offset) > (than.timestamp_ms, -than.offset)
+
+
 def _find_newest_in_log(log: PartitionLog) -> TimestampOffset | None:
     """Return the log's first record with the largest timestamp."""
     newest: TimestampOffset | None = None
-
-    def is_better(timestamp_ms: int, offset: int) -> bool:
-        return newest is None or (timestamp_ms, -offset) > (newest.timestamp_ms, -newest.offset)
-
     for segment in sorted(_segments_with_timestamps(log), key=lambda segment: -segment.max_timestamp_ms):
-        if not is_better(segment.max_timestamp_ms, segment.base_offset):
+        if not is_newer(segment.max_timestamp_ms, segment.base_offset, than=newest):
             break
         if segment.next_offset > log.log_start_offset:
             log.open_indexes(segment)
             found = find_max_timestamp(segment, log.log_start_offset)
-            if found is not None and is_better(found.timestamp_ms, found.offset):
+            if found is not None and is_newer(found.timestamp_ms, found.offset, than=newest):
                 newest = found
     return newest
 

@@ -17,7 +17,7 @@ from ottla.storage.kraft.snapshots import ControlBodies
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import Segment
-from ottla.storage.log.timestamp_search import SearchPaused, offset_for_timestamp
+from ottla.storage.log.timestamp_search import SearchPaused, is_newer, offset_for_timestamp
 from ottla.storage.manager import LogManager, describe_producer, marker_batch
 from ottla.storage.remote.checkpoint import CorruptStoredLog, check_checkpoint, take_checkpoint
 from ottla.storage.remote.compaction import SegmentCompaction, adopt_cleaned
@@ -67,6 +67,7 @@ __all__ = [
     "find_expired",
     "finish_exported_directory",
     "finish_exported_log",
+    "is_newer",
     "log_path",
     "marker_batch",
     "may_delete_early",
