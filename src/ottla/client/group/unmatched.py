@@ -12,8 +12,6 @@ from typing import Final
 from ottla.client.cluster import Cluster
 from ottla.client.logs import client_logger
 from ottla.errors import KafkaError, UnknownTopicOrPartition
-from ottla.regexes.engines import compile_regex
-from ottla.regexes.translation import InvalidPattern
 
 PATTERN_MEMORY_BYTES: Final = 1 << 20
 
@@ -40,6 +38,8 @@ def log_unmatched_pattern(pattern: str, names: Sequence[str], *, is_re2: bool) -
     A program may well subscribe before its topics exist, so that alone is no warning. But it is one if the pattern
     would match as other clients or a shell read it: librdkafka and kafka-python take "^orders" for "orders-eu".
     """
+    from ottla.regexes.translation import InvalidPattern  # few programs subscribe to a pattern
+
     try:
         matches_whole = _matcher(pattern, is_re2=is_re2, is_whole=True)
         matches_part = _matcher(pattern, is_re2=is_re2, is_whole=False)
@@ -61,6 +61,8 @@ def log_unmatched_pattern(pattern: str, names: Sequence[str], *, is_re2: bool) -
 
 def _matcher(pattern: str, *, is_re2: bool, is_whole: bool) -> Callable[[str], object]:
     if is_re2:
+        from ottla.regexes.engines import compile_regex
+
         return compile_regex(pattern, PATTERN_MEMORY_BYTES, is_whole=is_whole).matches
     compiled = re.compile(pattern)
     return compiled.fullmatch if is_whole else compiled.search
