@@ -160,7 +160,7 @@ class Connection(asyncio.BufferedProtocol):
         self._reauthenticate_at = math.inf
         self._reauthentication: asyncio.Task[None] | None = None
         self._postponed: deque[tuple[Callable[[], None], Receiver]] = deque()
-        """Requests that wait for re-authentication: how to send each, and who is told if that fails."""
+        """Requests that wait for re-authentication: the function that sends each, and the receiver of its result."""
         self._last_response_key: int | None = None
         self._used_at = self._loop.time()
         self._queued_bytes = 0

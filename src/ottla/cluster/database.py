@@ -221,9 +221,8 @@ class DatabaseSession:
         if self._connection is None or self._connection.is_closed():
             self.database.sessions.add(self)
             self._connection, self._stated_seconds = await self.database.connect(), TIMEOUT_SECONDS
-            with self._guard(
-                self._connection, self.database.url.connect_seconds
-            ):  # the server may have closed it already
+            # The server may have closed it already.
+            with self._guard(self._connection, self.database.url.connect_seconds):
                 self._connection.add_log_listener(self._on_warning)
                 self.process_id = await self._connection.fetchval("select pg_backend_pid()")
         return self._connection

@@ -1,4 +1,4 @@
-"""Which topics of a restored directory retention will cut as soon as a broker starts on it."""
+"""Finds the topics of a restored directory that will lose records to retention when a broker starts on it."""
 
 from __future__ import annotations
 
