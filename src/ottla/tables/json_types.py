@@ -30,100 +30,164 @@ NOT_FINITE_NAMES: Final = frozenset(NOT_FINITE.values())
 """JSON has no such numbers, so Ottla, Jackson and Protobuf write them as strings."""
 
 _NUMBERS: Final = frozenset({int, float, Number})
+_INT64: Final = range(-(2**63), 2**63)
 _DOUBLE_DIGITS: Final = 17
+_MAP_SAVING: Final = 4
+"""Fields are similar if one type for all of them has at most a quarter of their leaves."""
 
 
 class Inference:
     """What has been seen in one place of the documents. `map_share` is `MAP_SHARE`, or 0 to keep all structs."""
 
     def __init__(self, depth: int = 0, *, map_share: float = 0) -> None:
-        self._depth, self._map_share = depth, map_share
+        self._depth = depth
+        self._map_share = map_share
         self._kinds: set[type] = set()
-        self._fields: dict[str, Inference] | None = {} if depth < MAX_DEPTH else None
-        self._items: Inference | None = None
-        self._objects = self._members = 0
+        """The Python types of the values that are not null."""
         self._has_text = False
-        self._fit_int64 = self._fit_double = self._are_finite = True
-        self._whole_digits, self._scale = 1, 0
+        """Whether there is a string other than `NOT_FINITE_NAMES`."""
+        self._items: Inference | None = None
+        """What has been seen in the arrays."""
+        self._fields: dict[str, Inference] | None = {} if depth < MAX_DEPTH else None
+        """What has been seen in the objects, by name. None once they cannot be a struct."""
+        self._objects = 0
+        """The number of objects that are not empty."""
+        self._members = 0
+        self._fit_int64 = True
+        self._fit_double = True
+        self._are_finite = True
+        self._whole_digits = 1
+        self._scale = 0
 
     def add(self, values: list[Any]) -> None:
         by_kind = defaultdict(list)
         for value in values:
             if value is not None:
                 by_kind[type(value)].append(value)
-        self._kinds.update(by_kind)
+        self._kinds.update(by_kind)  # now, because each lookup below adds its key
         self._has_text = self._has_text or not NOT_FINITE_NAMES.issuperset(by_kind[str])
         self._add_numbers(by_kind[int], by_kind[float] + by_kind[Number])
-        if by_kind[list] and self._depth < MAX_DEPTH:
-            self._items = self._items or Inference(self._depth + 1, map_share=self._map_share)
-            self._items.add(list(chain.from_iterable(by_kind[list])))
-        if self._fields is not None:
-            members = defaultdict(list)
-            for name, item in chain.from_iterable(value.items() for value in by_kind[dict]):
-                members[name].append(item)
-            if len(self._fields.keys() | members.keys()) > MAX_FIELDS or not all(map(_is_name, members)):
-                self._fields = None
-                return
-            self._objects += sum(map(bool, by_kind[dict]))
-            self._members += sum(map(len, by_kind[dict]))
-            for name, items in members.items():
-                self._fields.setdefault(name, Inference(self._depth + 1, map_share=self._map_share)).add(items)
+        self._add_arrays(by_kind[list])
+        self._add_objects(by_kind[dict])
 
     def _add_numbers(self, integers: list[int], others: list[float]) -> None:
-        extremes = [min(integers), max(integers)] if integers else []
-        self._fit_int64 = self._fit_int64 and not others and all(-(2**63) <= one < 2**63 for one in extremes)
-        self._fit_double = self._fit_double and all(map(is_double, [*extremes, *others]))
-        for number in map(exact, [*extremes, *others]):
+        extremes = [min(integers), max(integers)] if integers else []  # they stand for all integers between them
+        if others or not all(extreme in _INT64 for extreme in extremes):
+            self._fit_int64 = False
+        numbers = [*extremes, *others]
+        self._fit_double = self._fit_double and all(map(is_double, numbers))
+        for number in map(exact, numbers):
             if number.is_finite():
                 self._scale = max(self._scale, -int(number.as_tuple().exponent))
                 self._whole_digits = max(self._whole_digits, number.adjusted() + 1)
             else:
                 self._are_finite = False
 
+    def _add_arrays(self, arrays: list[list[Any]]) -> None:
+        if not arrays or self._depth >= MAX_DEPTH:
+            return
+        if self._items is None:
+            self._items = self._new_inner()
+        self._items.add(list(chain.from_iterable(arrays)))
+
+    def _add_objects(self, objects: list[dict[str, Any]]) -> None:
+        if self._fields is None:
+            return
+        by_name = defaultdict(list)
+        for members in objects:
+            for name, value in members.items():
+                by_name[name].append(value)
+        all_names = self._fields.keys() | by_name.keys()
+        if len(all_names) > MAX_FIELDS or not all(map(_is_name, by_name)):
+            self._fields = None
+            return
+        self._objects += len(objects) - objects.count({})
+        self._members += sum(map(len, objects))
+        for name, values in by_name.items():
+            if name not in self._fields:
+                self._fields[name] = self._new_inner()
+            self._fields[name].add(values)
+
+    def _new_inner(self) -> Inference:
+        return Inference(self._depth + 1, map_share=self._map_share)
+
     def type(self, *, only_objects: bool = False) -> pa.DataType:
         """Return a type that holds all values, or all objects among them."""
         kinds = {dict} if only_objects else self._kinds
-        if kinds & _NUMBERS and kinds <= {str, *_NUMBERS} and not self._has_text:
-            if self._fit_int64 and str not in kinds:
-                return pa.int64()
-            if self._fit_double:
-                return pa.float64()
-            return decimal_for(self._whole_digits, self._scale) if self._are_finite and str not in kinds else JSON
+        if not kinds:
+            return pa.null()
+        if kinds == {str}:
+            return pa.string()
+        if kinds == {bool}:
+            return pa.bool_()
+        if kinds <= {str, *_NUMBERS} and not self._has_text:
+            return self._number_type(has_names=str in kinds)
         if kinds == {list} and self._items is not None:
             return pa.list_(self._items.type())
         if kinds == {dict} and self._fields is not None:
             return self._object_type(self._fields)
-        return pa.string() if kinds == {str} else pa.bool_() if kinds == {bool} else JSON if kinds else pa.null()
+        return JSON
+
+    def _number_type(self, *, has_names: bool) -> pa.DataType:
+        """`has_names` says that some numbers are `NOT_FINITE_NAMES`, which only a double can hold."""
+        if self._fit_int64 and not has_names:
+            return pa.int64()
+        if self._fit_double:
+            return pa.float64()
+        if self._are_finite and not has_names:
+            return decimal_for(self._whole_digits, self._scale)
+        return JSON
 
     def _object_type(self, fields: dict[str, Inference]) -> pa.DataType:
-        """A struct would give each row of a map the keys of all others. The top level stays columns."""
-        kind = pa.struct({name: field.type() for name, field in fields.items()})
-        is_sparse = self._depth > 0 and self._members < self._map_share * self._objects * len(fields)
-        if not is_sparse or (item := _common_member(kind)) is None:
-            return kind
-        would_round = any(leaf == pa.float64() for _, leaf in leaves_of(item)) and self._has_long_number()
-        return kind if would_round else pa.map_(pa.string(), item)
+        """Return a struct, or a map if each object has few of all names. The top level stays columns.
+
+        Take `{"u1": 3}` in one record and `{"u2": 5}` in the next. A struct would give each row a null for every id.
+        """
+        struct = pa.struct({name: field.type() for name, field in fields.items()})
+        is_sparse = self._members < self._map_share * self._objects * len(fields)
+        if self._depth == 0 or not is_sparse:
+            return struct
+        item = _common_member(struct)
+        if item is None:
+            return struct
+        # If one member has fractions and another a long integer, their common type is a double, which would round it.
+        has_double = any(leaf == pa.float64() for _, leaf in leaves_of(item))
+        if has_double and self._has_long_number():
+            return struct
+        return pa.map_(pa.string(), item)
 
     def _has_long_number(self) -> bool:
-        inner = filter(None, [self._items, *(self._fields or {}).values()])
-        return not self._fit_double or any(one._has_long_number() for one in inner)
+        """Return whether a number at any depth is too long for a double."""
+        if not self._fit_double:
+            return True
+        if self._items is not None and self._items._has_long_number():
+            return True
+        return self._fields is not None and any(field._has_long_number() for field in self._fields.values())
 
 
 def _is_name(name: str) -> bool:
     """Arrow's interfaces end a name at a zero byte and need UTF-8, and DuckDB has no empty names."""
-    return bool(name) and "\0" not in name and name.encode(errors="ignore").decode() == name
+    is_utf8 = name.encode(errors="ignore").decode() == name  # JSON can spell a lone surrogate
+    return is_utf8 and name != "" and "\0" not in name
 
 
 def is_double(number: int | float) -> bool:
     """Return whether a double keeps a number. Programs print one with up to 17 digits, and round a tie either way."""
     if not isinstance(number, Number):
         return type(number) is not int or abs(number) <= EXACT_INTEGERS
-    if (shortest := float.__repr__(number)) == number.text or (written := Decimal(number.text)) == Decimal(shortest):
+    shortest = float.__repr__(number)
+    if shortest == number.text:
+        return True
+    written = Decimal(number.text)
+    if written == Decimal(shortest):  # the same number in another form, such as 1.50 or 15e-1
         return True
     if not math.isfinite(number):
         return False
-    last_place = Decimal(1).scaleb(written.adjusted() + 1 - min(len(written.as_tuple().digits), _DOUBLE_DIGITS))
-    return written % last_place == 0 and 2 * abs(written - Decimal(number)) <= last_place
+    # 0.10000000000000001 is the double 0.1, printed with 17 digits: it is within half a unit of its last place.
+    digits = min(len(written.as_tuple().digits), _DOUBLE_DIGITS)
+    last_place = Decimal(1).scaleb(written.adjusted() + 1 - digits)
+    has_further_digits = written % last_place != 0
+    return not has_further_digits and 2 * abs(written - Decimal(number)) <= last_place
 
 
 def bounded(kind: pa.DataType, limit: int) -> pa.DataType:
@@ -138,17 +202,26 @@ def bounded(kind: pa.DataType, limit: int) -> pa.DataType:
         return pa.map_(pa.string(), bounded(item, limit))
     if len(kind) > limit:
         return JSON
-    fields = {field.name: field.type for field in kind}
-    for done, name in enumerate(sorted(fields, key=lambda name: _count(fields[name]))):  # small ones leave their share
-        fields[name] = bounded(fields[name], limit // (len(fields) - done))
-        limit -= _count(fields[name])
+    return _with_bounded_fields(kind, limit)
+
+
+def _with_bounded_fields(struct: pa.DataType, limit: int) -> pa.DataType:
+    """Share `limit` equally among the fields. The small ones come first, and leave what they do not need."""
+    fields = {field.name: field.type for field in struct}
+    smallest_first = sorted(fields, key=lambda name: _count(fields[name]))
+    leaves_left = limit
+    for done, name in enumerate(smallest_first):
+        share = leaves_left // (len(fields) - done)
+        fields[name] = bounded(fields[name], share)
+        leaves_left -= _count(fields[name])
     return pa.struct(fields)
 
 
-def _common_member(kind: pa.DataType) -> pa.DataType | None:
+def _common_member(struct: pa.DataType) -> pa.DataType | None:
     """Return a type for all fields of a struct, if they are similar."""
-    item = reduce(merged, (field.type for field in kind))
-    return item if item != JSON and 4 * _count(item) <= _count(kind) else None
+    item = reduce(merged, (field.type for field in struct))
+    is_similar = item != JSON and _MAP_SAVING * _count(item) <= _count(struct)
+    return item if is_similar else None
 
 
 def _count(kind: pa.DataType) -> int:

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import closing
 from dataclasses import replace
-from typing import Any, Final, Self, TypeVar
+from typing import Final, Self, TypeVar
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from ottla.model import NO_TIMESTAMP_MS
+from ottla.records.record import Record
 from ottla.search.fetching import Ranges, count
 from ottla.tables.choosing import path_to, with_type
 from ottla.tables.columns import ReadAs, converted, is_open, leaves_of, mapped, replaced
@@ -26,6 +27,7 @@ _HEADERS: Final = pa.list_(pa.struct({"key": pa.string(), "value": pa.binary()})
 RECORD_COLUMNS: Final = ("_partition", "_offset", "_timestamp", "_key", "_headers", "_tombstone")
 ERROR_COLUMNS: Final = {"_error": pa.string(), "_raw": pa.binary(), "_raw_key": pa.binary()}
 _RESERVED: Final = frozenset({*RECORD_COLUMNS, *ERROR_COLUMNS})
+_MAX_LISTED_NAMES: Final = 50
 
 T = TypeVar("T")
 
@@ -39,15 +41,21 @@ class TopicScan:
         open_paths: The fields whose types further records may change.
         given_paths: The fields whose types the user has set.
         unknown_names: The names in the options that no field has.
+        listed_names: The first of the columns that can be chosen, for the message about such a name.
     """
 
     def __init__(
         self, source: TopicSource, ranges: Ranges, decoders: Mapping[str, PartDecoder], options: ScanOptions
     ) -> None:
-        self.source, self.ranges, self.decoders, self.options = source, ranges, decoders, options
+        self.source = source
         self.topic = source.topic
+        self.ranges = ranges
+        self.decoders = decoders
+        self.options = options
         self._is_resolved = all(decoder.has_seen_all for decoder in decoders.values())
+        """Whether the open fields have been checked against the whole range."""
         self._added: dict[str, pa.DataType] = {}
+        """The fields that have a type in the options, but are in no record."""
         self._arrange()
 
     @classmethod
@@ -60,13 +68,13 @@ class TopicScan:
 
     def paths_of(self, kind: pa.DataType) -> list[Path]:
         """Return the fields of the keys and values that have this type without the user having set it."""
-        return [
-            path
-            for path, leaf in leaves_of(pa.struct(self.schema))
-            if leaf == kind
-            and (path[0] == "_key" or (path[0] not in _RESERVED and self.options.schema is None))
-            and not self._is_given(path)
-        ]
+        paths = [path for path, leaf in leaves_of(pa.struct(self.schema)) if leaf == kind]
+        return [path for path in paths if self._is_learnt(path[0]) and not self._is_given(path)]
+
+    def _is_learnt(self, column: str) -> bool:
+        """Return whether a column's type comes from the records."""
+        is_value = column not in _RESERVED
+        return column == "_key" or (is_value and self.options.schema is None)
 
     def _is_given(self, path: Path) -> bool:
         return any(path[: len(given)] == given for given in self.given_paths)
@@ -75,15 +83,19 @@ class TopicScan:
         """Read all rows before any is used, since the last one may turn a column back into text."""
         if self.unknown_names:
             self.look_further(widens=True)
-        scan = self
-        if not count(self.ranges):  # a query must still find its types when no records are new
-            last = {key: offsets[-SAMPLE_OFFSETS:] for key, offsets in self.source.resolve(None, None, None).items()}
-            scan = TopicScan(self.source, last, self.decoders, replace(self.options, keeps_errors=True))
-        self.options = replace(self.options, inferred=scan.retrying(scan._string_types))
+        scan = self if count(self.ranges) else self._scan_of_last_records()
+        inferred = scan.retrying(scan._string_types)
+        self.options = replace(self.options, inferred=inferred)
         self._arrange()
 
+    def _scan_of_last_records(self) -> TopicScan:
+        """A query over an empty range still needs its types, or a comparison of a column with a number would fail."""
+        logs = self.source.resolve(None, None, None)
+        ends = {key: offsets[-SAMPLE_OFFSETS:] for key, offsets in logs.items()}
+        return TopicScan(self.source, ends, self.decoders, replace(self.options, keeps_errors=True))
+
     def _string_types(self) -> dict[Path, Reading]:
-        inferences = list(map(StringInference, self.paths_of(pa.string())))
+        inferences = [StringInference(path) for path in self.paths_of(pa.string())]
         for batch in self.batches():
             for inference in inferences:
                 inference.add(batch)
@@ -94,24 +106,30 @@ class TopicScan:
         if self.unknown_names:
             self.look_further(widens=True)
         if self.has_fields:
-            self._added = {name: self.options.types[name] for name in self.unknown_names if name in self.options.types}
-            self._added = {name: kind for name, kind in self._added.items() if "." not in name and name[:1] != "_"}
+            types = self.options.types
+            self._added = {name: types[name] for name in self.unknown_names if name in types and _may_be_added(name)}
             self._arrange()
         if self.unknown_names:
             raise TableError(f"{self.topic!r} has no field {self.unknown_names[0]!r}; it has {self.listed_names}")
 
     def resolve(self) -> bool:
         """Give the open fields the types of the whole range, and return whether a column has changed."""
-        return bool(self.open_paths) and not self._is_resolved and self.look_further()
+        if self._is_resolved or not self.open_paths:
+            return False
+        return self.look_further()
 
     def look_further(self, *, widens: bool = False) -> bool:
-        """Take types from the whole range, and return whether a column has changed."""
+        """Take types from the whole range, and return whether a column has changed.
+
+        Only open fields change, unless the argument or the option `widens` allows it for all.
+        """
         widens = widens or (self.options.widens and not self.options.keeps_errors)
         if not widens and (self._is_resolved or not self.open_paths):
             return False
         before = self.schema
-        learn(self.source, [self.ranges], [decoder for decoder in self._in_use if not decoder.has_seen_all])
-        for decoder in self._in_use:
+        behind = [decoder for decoder in self._learners if not decoder.has_seen_all]
+        learn(self.source, [self.ranges], behind)
+        for decoder in self._learners:
             decoder.has_seen_all = True
             decoder.settle(only_open=not widens)
         self._is_resolved = True
@@ -132,57 +150,90 @@ class TopicScan:
                 self._is_resolved = True
                 return result
 
+    # ---- the columns
+
     def _arrange(self) -> None:
         """Derive the columns, and what each part is read as, from the decoders' types and the options.
 
         With the values `{"id": 1, "note": null}` and the type double for `id`, the columns are `id`, `note` and
         `RECORD_COLUMNS`. `id` is given, and `note` is open.
         """
-        options, key, value = self.options, self.decoders["key"], self.decoders["value"]
-        kind = value.type if options.schema is None else replaced(options.schema, {})
-        self.has_fields = (
-            pa.types.is_struct(kind)
-            and (kind.num_fields > 0 or options.schema is not None)
-            and _RESERVED.isdisjoint(map(str.lower, kind.names))
-        )
-        fields = {one.name: one.type for one in kind} | self._added if self.has_fields else {"value": kind}
-        row, given, self.unknown_names = pa.struct(fields | {"_key": key.type}), set[Path](), []
-        for name, wanted in options.types.items():
-            if (path := path_to(row, name)) is None:
+        options = self.options
+        value_type = self.decoders["value"].type if options.schema is None else replaced(options.schema, {})
+        self.has_fields = _fields_can_be_columns(value_type, is_given=options.schema is not None)
+        if self.has_fields:
+            fields = {field.name: field.type for field in value_type} | self._added
+        else:
+            fields = {"value": value_type}
+
+        self.unknown_names: list[str] = []
+        row = self._apply_given_types(pa.struct(fields | {"_key": self.decoders["key"].type}))
+        available = {name: row[name].type for name in fields} | _record_columns(row["_key"].type)
+        self.listed_names = ", ".join(list(available)[:_MAX_LISTED_NAMES])
+        errors = ERROR_COLUMNS if options.keeps_errors else {}
+        columns = self._choose_columns(available, errors)
+        self.schema: pa.Schema = pa.schema(mapped(pa.struct(columns | errors), self._inferred_type))
+
+        self._targets = self._targets_for(columns)
+        learnt_parts = [part for part in self._targets if part == "key" or options.schema is None]
+        self.open_paths = [path for part in learnt_parts for path in self._open_paths_of(part) if path[0] in columns]
+        searched_parts = ["key", "value"] if self.unknown_names else learnt_parts  # a name may turn up in either
+        self._learners = [self.decoders[part] for part in searched_parts]
+
+    def _apply_given_types(self, row: pa.DataType) -> pa.DataType:
+        """Return the row with the types of the options. Sets `given_paths`, and adds to `unknown_names`."""
+        given: set[Path] = set()
+        for name, wanted in self.options.types.items():
+            path = path_to(row, name)
+            if path is None:
                 self.unknown_names.append(name)
             else:
                 row = with_type(row, path, wanted)
                 given.add(path)
-        kinds = (pa.int32(), pa.int64(), _TIMESTAMP, row["_key"].type, _HEADERS, pa.bool_())
-        columns = {name: row[name].type for name in fields} | dict(zip(RECORD_COLUMNS, kinds, strict=True))
-        errors = ERROR_COLUMNS if options.keeps_errors else {}
-        self.listed_names = ", ".join(list(columns)[:50])
-        if options.columns is not None:
-            self.unknown_names += [name for name in options.columns if name not in columns | errors]
-            names = [name for name in options.columns if name in columns]
-            columns = {name: columns[name] for name in names or ["_offset"]}  # a table needs a column
-        self.schema: pa.Schema = pa.schema(mapped(pa.struct(columns | errors), self._inferred_type))
         self.given_paths = frozenset(given)
+        return row
 
-        def target(name: str) -> ReadAs:
-            return ReadAs(columns[name], frozenset(path[1:] for path in given if path[0] == name))
-
-        self._targets = {"key": target("_key")} if "_key" in columns else {}
-        if chosen := {name: kind for name, kind in columns.items() if name in fields}:
-            whole = ReadAs(pa.struct(chosen), self.given_paths, is_partial=options.columns is not None)
-            self._targets["value"] = whole if self.has_fields else target("value")
-        learning = [part for part in self._targets if part == "key" or options.schema is None]
-        self._in_use = [self.decoders[part] for part in ("key", "value") if part in learning or self.unknown_names]
-        starts: dict[str, Path] = {"key": ("_key",), "value": () if self.has_fields else ("value",)}
-        self.open_paths = [
-            path
-            for part in learning
-            for path, leaf in leaves_of(self.decoders[part].learnt_type, starts[part])
-            if (is_open(leaf) or self.decoders[part].may_be_text) and path[0] in columns and not self._is_given(path)
-        ]
+    def _choose_columns(self, available: dict[str, pa.DataType], errors: Collection[str]) -> dict[str, pa.DataType]:
+        """Return the columns that the options name, in their order. Adds to `unknown_names`."""
+        wanted = self.options.columns
+        if wanted is None:
+            return available
+        self.unknown_names += [name for name in wanted if name not in available and name not in errors]
+        chosen = {name: available[name] for name in wanted if name in available}
+        return chosen or {"_offset": available["_offset"]}  # a table needs a column
 
     def _inferred_type(self, path: Path, leaf: pa.DataType) -> pa.DataType:
-        return self.options.inferred.get(path, Reading(leaf)).type if leaf == pa.string() else leaf
+        reading = self.options.inferred.get(path)
+        return reading.type if reading is not None and leaf == pa.string() else leaf
+
+    def _targets_for(self, columns: Mapping[str, pa.DataType]) -> dict[str, ReadAs]:
+        """Return what the "key" and the "value" are read as. A part without a column is not decoded at all."""
+        targets = {}
+        if "_key" in columns:
+            targets["key"] = self._column_target("_key", columns["_key"])
+        fields = {name: kind for name, kind in columns.items() if name not in RECORD_COLUMNS}
+        if fields and self.has_fields:
+            targets["value"] = ReadAs(pa.struct(fields), self.given_paths, is_partial=self.options.columns is not None)
+        elif fields:
+            targets["value"] = self._column_target("value", columns["value"])
+        return targets
+
+    def _column_target(self, column: str, kind: pa.DataType) -> ReadAs:
+        """For a part that is a single column. Its decoder's paths do not begin with the column's name."""
+        given = frozenset(path[1:] for path in self.given_paths if path[0] == column)
+        return ReadAs(kind, given)
+
+    def _open_paths_of(self, part: str) -> list[Path]:
+        decoder = self.decoders[part]
+        root: Path = ()
+        if part == "key":
+            root = ("_key",)
+        elif not self.has_fields:
+            root = ("value",)
+        paths = [path for path, leaf in leaves_of(decoder.learnt_type, root) if is_open(leaf) or decoder.may_be_text]
+        return [path for path in paths if not self._is_given(path)]
+
+    # ---- the rows
 
     def batches(self, schema: pa.Schema | None = None, raw: Collection[str] = ()) -> Iterator[pa.RecordBatch]:
         """Yield the rows. Raises `RecordMismatch`.
@@ -192,42 +243,95 @@ class TopicScan:
             raw: Those of `_raw` and `_raw_key` that are filled in every row.
         """
         schema = self.schema if schema is None else schema
-        inferred = self.options.inferred
         with closing(self.source.read(self.ranges)) as chunks:
             for chunk in latest_of(chunks) if self.options.latest else chunks:
                 found = self._batch(chunk, raw)
-                columns = [
-                    converted(found[one.name], ReadAs(one.type, inferred=inferred), {}, (one.name,)) for one in schema
-                ]
+                columns = [self._converted(found[field.name], field) for field in schema]
                 yield pa.record_batch(columns, schema.names)
 
+    def _converted(self, column: pa.Array, field: pa.Field) -> pa.Array:
+        target = ReadAs(field.type, inferred=self.options.inferred)
+        return converted(column, target, {}, (field.name,))
+
     def _batch(self, chunk: RecordChunk, raw: Collection[str]) -> dict[str, pa.Array]:
-        records, stops_early = chunk.records, not self.options.keeps_errors
-        parts, problems = {}, dict[int, str]()
+        """Return the columns of some records by name, before the strings get their inferred types."""
+        records = chunk.records
+        parts, problems = self._decode(chunk)
+        columns = _metadata_of(chunk)
+        if "key" in parts:
+            columns["_key"] = parts["key"]
+        if "value" in parts:
+            values = parts["value"]
+            if self.has_fields:
+                columns |= zip(values.type.names, values.flatten(), strict=True)
+            else:
+                columns["value"] = values
+        if self.options.keeps_errors:
+            columns |= _error_columns(records, problems)
+        if "_raw" in raw:
+            columns["_raw"] = pa.array([record.value for record in records], pa.binary())
+        if "_raw_key" in raw:
+            columns["_raw_key"] = pa.array([record.key for record in records], pa.binary())
+        return columns
+
+    def _decode(self, chunk: RecordChunk) -> tuple[dict[str, pa.Array], dict[int, str]]:
+        """Return the keys and values by part, and the problems by position. Raises `RecordMismatch`."""
+        stops_early = not self.options.keeps_errors
+        parts: dict[str, pa.Array] = {}
+        problems: dict[int, str] = {}
         for part, target in self._targets.items():
-            parts[part], found = self.decoders[part].decode(records, target, stops_early=stops_early)
+            parts[part], found = self.decoders[part].decode(chunk.records, target, stops_early=stops_early)
             problems |= {at: f"the {part} does not fit: {problem}" for at, problem in found.items()}
         if problems and stops_early:
             first = min(problems)
-            raise RecordMismatch(self.topic, chunk.partitions[first], records[first].offset, problems[first])
-        timestamps = pa.array([record.timestamp for record in records], pa.int64())
-        columns = {
-            "value": (values := parts.get("value")),
-            "_partition": pa.array(chunk.partitions, pa.int32()),
-            "_offset": pa.array([record.offset for record in records], pa.int64()),
-            "_timestamp": pc.if_else(pc.equal(timestamps, NO_TIMESTAMP_MS), None, timestamps).cast(_TIMESTAMP),
-            "_key": parts.get("key"),
-            "_headers": pa.array([record.headers for record in records], _HEADERS),
-            "_tombstone": pa.array([record.value is None for record in records], pa.bool_()),
-        }
-        if self.has_fields and values is not None:
-            columns |= zip(values.type.names, values.flatten(), strict=True)
-        if not stops_early:
-            errors: list[list[Any]] = [[None] * len(records) for _ in ERROR_COLUMNS]
-            for at, problem in problems.items():
-                text = problem.encode(errors="backslashreplace")
-                errors[0][at], errors[1][at], errors[2][at] = text, records[at].value, records[at].key
-            columns |= zip(ERROR_COLUMNS, map(pa.array, errors, ERROR_COLUMNS.values()), strict=True)
-        for name in raw:
-            columns[name] = pa.array([one.key if name == "_raw_key" else one.value for one in records], pa.binary())
-        return columns
+            raise RecordMismatch(self.topic, chunk.partitions[first], chunk.records[first].offset, problems[first])
+        return parts, problems
+
+
+def _may_be_added(name: str) -> bool:
+    """A name with a dot may be a path, and one with a leading underscore a misspelled column of the record."""
+    return "." not in name and not name.startswith("_")
+
+
+def _fields_can_be_columns(value_type: pa.DataType, *, is_given: bool) -> bool:
+    """Not if one is named like a column of the record, in any case, because SQL ignores the case of names."""
+    if not pa.types.is_struct(value_type):
+        return False
+    has_clash = any(name.lower() in _RESERVED for name in value_type.names)
+    return not has_clash and (is_given or value_type.num_fields > 0)
+
+
+def _record_columns(key_type: pa.DataType) -> dict[str, pa.DataType]:
+    """Return the types of `RECORD_COLUMNS`."""
+    return {
+        "_partition": pa.int32(),
+        "_offset": pa.int64(),
+        "_timestamp": _TIMESTAMP,
+        "_key": key_type,
+        "_headers": _HEADERS,
+        "_tombstone": pa.bool_(),
+    }
+
+
+def _metadata_of(chunk: RecordChunk) -> dict[str, pa.Array]:
+    """Return the columns that need no decoder."""
+    records = chunk.records
+    timestamps = pa.array([record.timestamp for record in records], pa.int64())
+    is_missing = pc.equal(timestamps, NO_TIMESTAMP_MS)
+    return {
+        "_partition": pa.array(chunk.partitions, pa.int32()),
+        "_offset": pa.array([record.offset for record in records], pa.int64()),
+        "_timestamp": pc.if_else(is_missing, None, timestamps).cast(_TIMESTAMP),
+        "_headers": pa.array([record.headers for record in records], _HEADERS),
+        "_tombstone": pa.array([record.value is None for record in records], pa.bool_()),
+    }
+
+
+def _error_columns(records: list[Record], problems: Mapping[int, str]) -> dict[str, pa.Array]:
+    """Return `ERROR_COLUMNS`, which are null for the records without a problem."""
+    cells: dict[str, list[bytes | None]] = {name: [None] * len(records) for name in ERROR_COLUMNS}
+    for at, problem in problems.items():
+        cells["_error"][at] = problem.encode(errors="backslashreplace")  # it may quote a lone surrogate
+        cells["_raw"][at] = records[at].value
+        cells["_raw_key"][at] = records[at].key
+    return {name: pa.array(cells[name], kind) for name, kind in ERROR_COLUMNS.items()}
