@@ -110,7 +110,7 @@ class PositionIndex:
         if len(self) > 1 and self[-2].position > segment_start:
             del self._entries[-2 * ENTRY_BYTES : -ENTRY_BYTES]
 
-    def cut(self, position: int) -> None:
+    def remove_after(self, position: int) -> None:
         """Remove the entries after a position, except the first. Must not be called after `forget_inner`."""
         count = max(self._count_up_to(position), 1)
         if count < len(self):

@@ -140,7 +140,7 @@ class JafkaLog(ABC):
             last.size = end - last.start
             if self._context.syncs_appends:  # otherwise a crash could mix old and new data
                 last.file.sync(last.file.get())
-        self._positions.cut(end)
+        self._positions.remove_after(end)
         self._sync_directory()
 
     def _sync_directory(self) -> None:

@@ -57,7 +57,7 @@ class JafkaMirror(JafkaLog):
         end = self._segments[-1].end
         if not positions:
             positions.begin_at(Flushed(end, self._first_kafka_offset, self._context.clock.wall_ms()))
-        positions.cut(end)
+        positions.remove_after(end)
         found = positions.last
         self._truncate(found.position)
         if self._segments[-1].end != found.position:

@@ -113,7 +113,7 @@ class JafkaTopicLog(JafkaLog):
         if last.end < self._positions.last.position:  # the index shows that the missing messages were complete
             problem = f"{last.path} ends at position {last.end} (expected at least {self._positions.last.position})"
             self._require_torn(last.end, Remains.COMPLETE, problem, is_followed=False)
-        self._positions.cut(self._check_indexed(last) if self._last_run.needs_validation else last.end)
+        self._positions.remove_after(self._check_indexed(last) if self._last_run.needs_validation else last.end)
         if self._needs_sync:
             self._sync_directory()
         known = self._positions.last

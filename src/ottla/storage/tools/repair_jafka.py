@@ -47,7 +47,7 @@ def _replace(file: File, start: int, invalid: InvalidRange, positions: PositionI
     count = _indexed_count(file, start, invalid, positions)
     if count is None and is_tail:
         file.truncate(invalid.position)
-        positions.cut(start + invalid.position)
+        positions.remove_after(start + invalid.position)
         return "incomplete message"
     if (
         count is None
@@ -58,7 +58,7 @@ def _replace(file: File, start: int, invalid: InvalidRange, positions: PositionI
     note = ""
     if count is None or count < 1:
         count = max(size_bytes // ENTRY_BYTES, 1)
-        positions.cut(start + invalid.position)
+        positions.remove_after(start + invalid.position)
         note = "; their true number is unknown, so later Kafka offsets may have changed"
     file.pwrite(_placeholders(count, size_bytes), invalid.position)
     return f"corrupt messages are replaced by {count} placeholder(s){note}"
