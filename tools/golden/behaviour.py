@@ -7,8 +7,10 @@ with `"$any"` for what differs between the runs.
 from __future__ import annotations
 
 import asyncio
+import sys
 import tempfile
 from collections.abc import Iterator
+from itertools import count
 from pathlib import Path
 
 from tests.behaviour.recorded_broker import RECORDED_WITH
@@ -19,6 +21,9 @@ from tests.interop.brokers import KafkaBroker
 from tools.golden.files import Folder, differences
 
 RUNS = 3
+COORDINATOR_SECONDS = 120
+PROGRESS_STEP = 25
+"""A line is printed after this many scenarios."""
 OWN_ADDRESSES = ("listeners", "advertised.listeners", "controller.quorum.bootstrap.servers", "log.dirs")
 
 
@@ -32,7 +37,8 @@ def record_behaviour(home: Path, folder: Folder) -> Iterator[str]:
         with tempfile.TemporaryDirectory() as directory:
             kafka = KafkaBroker(Path(directory), *settings, home=home)
             try:
-                kafka.start()
+                _report(f"starting Kafka with auto.create.topics.enable={str(auto_create).lower()}")
+                _start(kafka)
                 wanted = [scenario for scenario in scenarios if scenario.auto_create_topics is auto_create]
                 rewritten |= asyncio.run(_record(wanted, int(kafka.address.rpartition(":")[2])))
             finally:
@@ -59,27 +65,50 @@ def record_behaviour(home: Path, folder: Folder) -> Iterator[str]:
         folder.write(f"{area}.jsonl.gz", recordings)
 
 
+def _report(text: str) -> None:
+    print(f"ottla: {text}", file=sys.stderr, flush=True)
+
+
+def _start(kafka: KafkaBroker) -> None:
+    try:
+        kafka.start()
+    except AssertionError as error:  # it has exited or timed out, and the text ends with its output
+        raise SystemExit(f"{error}\nottla: Kafka did not start; its output is above") from None
+
+
 async def _record(scenarios: list[Scenario], port: int) -> dict[str, list[Json]]:
     """Return the new steps of the scenarios with which no run agreed."""
     for key_type in COORDINATORS:
-        async with asyncio.timeout(120):
-            while not await await_coordinator("127.0.0.1", port, key_type):
-                await asyncio.sleep(1)
+        await _wait_for_coordinator(port, key_type)
     runs: dict[str, list[list[Json]]] = {scenario.name: [] for scenario in scenarios}
 
     class Recorded(Recording):
         async def replay(self, scenario: Scenario) -> str | None:
             await super().replay(scenario)
             runs.setdefault(scenario.name, []).append(self.steps)
+            if (done := next(finished)) % PROGRESS_STEP == 0:
+                _report(f"{done} of {len(scenarios)} scenarios")
             return None if self.steps == scenario.steps else "differs"
 
-    for _ in range(RUNS):
+    for number in range(1, RUNS + 1):
+        if scenarios:
+            _report(f"run {number} of at most {RUNS}, with {len(scenarios)} scenarios")
+        finished = count(1)
         outcomes = await replay_all(scenarios, "127.0.0.1", port, at_once=8, new_run=Recorded)
         scenarios = [outcome.scenario for outcome in outcomes if outcome.difference]
     for outcome in outcomes:
         if outcome.difference not in (None, "differs"):
             raise SystemExit(f"ottla: {outcome.scenario.name} could not be sent: {outcome.difference}")
     return {scenario.name: list(map(_common, *runs[scenario.name])) for scenario in scenarios}
+
+
+async def _wait_for_coordinator(port: int, key_type: int) -> None:
+    try:
+        async with asyncio.timeout(COORDINATOR_SECONDS):
+            while not await await_coordinator("127.0.0.1", port, key_type):
+                await asyncio.sleep(1)
+    except TimeoutError:
+        raise SystemExit(f"ottla: Kafka has no coordinator of type {key_type} after {COORDINATOR_SECONDS} s") from None
 
 
 class Recording(Run):
