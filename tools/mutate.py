@@ -81,6 +81,7 @@ def sandboxed_python(directory: Path, *arguments: str) -> subprocess.CompletedPr
         *("--ro-bind", ROOT, ROOT, "--ro-bind", sys.prefix, sys.prefix),  # they may be in /tmp
         *("--bind", directory, directory, "--chdir", directory),
         *("--unshare-net", "--unshare-pid", "--die-with-parent"),
+        "--new-session",  # a signal to its process group would otherwise reach `make` too
         *("--setenv", "PYTHONPATH", directory / "mutants/src"),  # for the brokers that tests start
     ]
     command = [*sandbox, sys.executable, *arguments]
