@@ -3,7 +3,6 @@
 import json
 import os
 import shutil
-import socket
 import sys
 import threading
 import time
@@ -15,10 +14,8 @@ from ottla.client import GroupSettings, IsolationLevel, ProducerSettings, TopicP
 from ottla.storage.backup import manifest
 from ottla.testing.cluster import broker_in_thread
 from tests.cli.harness import Ottla
-from tests.dialects.jafka import harness as jafka
 from tests.support.polling import wait_until
-from tests.support.ports import find_free_port
-from tests.support.process import SECONDS, command, refused, started
+from tests.support.process import command, refused, started
 from tests.support.web import request, serve_with_http
 
 FOREVER = "log.retention.hours=-1"
@@ -132,29 +129,6 @@ def test_an_exactly_once_pipeline_resumes_on_a_restored_online_backup(ottla, tmp
         assert end > 5
         assert [one for one in values(broker.address, "output") if one != b"start"] == [b"%d" % n for n in range(end)]
         assert len(values(broker.address, "bulk")) == 3
-
-
-@pytest.mark.soak
-def test_jafka_clients_find_their_positions_again(ottla):
-    """Both in a topic of their own, and in the copy that a Kafka topic gets for them."""
-    port = find_free_port()
-    settings = f"listeners=PLAINTEXT://127.0.0.1:0,JAFKA://127.0.0.1:{port}", "ottla.jafka.flush.messages=1"
-
-    def read(topic, request=b""):
-        with socket.create_connection(("127.0.0.1", port), SECONDS) as connection, connection.makefile("rb") as file:
-            connection.sendall(request + jafka.fetch(topic, 0, 0))
-            return file.read(int.from_bytes(file.read(4)))
-
-    with started("data", *settings) as broker, sync.Producer(broker.address) as producer:
-        producer.send("kafka", b"converted")
-        read("own", jafka.produce("own", 0, jafka.message(b"native")))
-        wait_until(lambda: b"native" in read("own") and b"converted" in read("kafka"))
-        before = read("own"), read("kafka")
-        assert ottla("backup", "create", "backup", "--data", "data").code == 0
-    assert all(Path("backup", one, "jafka.positions").stat().st_size for one in ("own-0", "kafka-0"))
-    assert ottla("backup", "restore", "backup", "--in-place").code == 0
-    with started("backup", *settings):
-        assert (read("own"), read("kafka")) == before
 
 
 def test_a_directory_that_changes_without_a_lock_is_no_backup(ottla, original, monkeypatch):

@@ -2,16 +2,20 @@
 
 import json
 import shutil
+import socket
 import time
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from ottla.client import ProducerSettings, TopicPartition, sync
 from tests.cli.harness import Ottla
+from tests.dialects.jafka import harness as jafka
 from tests.support.acls import AS_SUPER_USER
 from tests.support.polling import wait_until
-from tests.support.process import started
+from tests.support.ports import find_free_port
+from tests.support.process import SECONDS, started
 
 SETTINGS = {
     **AS_SUPER_USER,
@@ -22,6 +26,7 @@ SETTINGS = {
     "log.initial.task.delay.ms": 0,
     "log.retention.check.interval.ms": 100,
     "log.cleaner.backoff.ms": 100,
+    "ottla.jafka.flush.messages": 1,
 }
 TOPICS = {
     "rolled": {"segment.ms": "1"},
@@ -62,11 +67,29 @@ def ottla(capsys, monkeypatch, tmp_path):
     return run
 
 
+@contextmanager
 def serving(directories):
-    return started(directories, *(f"{name}={value}" for name, value in SETTINGS.items()))
+    """Yield the broker's address, and the port of its Jafka listener."""
+    port = find_free_port()
+    settings = SETTINGS | {"listeners": f"PLAINTEXT://127.0.0.1:0,JAFKA://127.0.0.1:{port}"}
+    with started(directories, *(f"{name}={value}" for name, value in settings.items())) as broker:
+        yield broker.address, port
 
 
-def make_history(ottla, address):
+def ask_jafka(port, request):
+    with socket.create_connection(("127.0.0.1", port), SECONDS) as connection, connection.makefile("rb") as file:
+        connection.sendall(request)
+        return file.read(int.from_bytes(file.read(4)))
+
+
+def fetch_mirror(port, *, last):
+    """Return what Jafka's clients get of `trimmed`, once that ends with this value."""
+    request = jafka.fetch("trimmed", 0, 0)
+    wait_until(lambda: ask_jafka(port, request).endswith(jafka.message(last)))
+    return ask_jafka(port, request)
+
+
+def make_history(ottla, address, jafka_port):
     """The log of `expired` loses all its segments, so that only a snapshot still knows its producer."""
     with sync.Admin(address) as admin, sync.Producer(address) as producer:
         admin.create_topic("recreated")
@@ -85,6 +108,8 @@ def make_history(ottla, address):
             plain.send("jafka", b"%d" % number)
             for topic in [topic for topic in TOPICS if topic != "jafka"]:
                 producer.send(topic, b"%d" % number, key=b"key", timestamp_ms=first_ms + 10 * number)
+        # Jafka's clients get a mirror of this log. If it were converted again after the trim, its offsets would differ.
+        fetch_mirror(jafka_port, last=b"3")
         admin.delete_records({TopicPartition("trimmed", 0): 2})
         admin.groups.commit("billing", {TopicPartition("rolled", 0): 3, TopicPartition("trimmed", 0): 1})
     for line in (
@@ -106,10 +131,13 @@ def leave_transactions(writer):
         end()
 
 
-def view(ottla, address):
+def view(ottla, address, jafka_port):
     """Return all that a client can see, except what a restore changes on purpose: leader epochs and new ids."""
     found = {line: ottla(f"{line} --json -b {address}").splitlines() for line in COMMANDS}
     found = {line: [json.loads(document) for document in documents] for line, documents in found.items()}
+    for topic in ("jafka", "trimmed"):
+        found[f"Jafka's end of {topic}"] = ask_jafka(jafka_port, jafka.offsets(topic, 0, -1))
+        found[f"Jafka's fetch from {topic}"] = ask_jafka(jafka_port, jafka.fetch(topic, 0, 0))
     keys = [TopicPartition(topic, 0) for topic in TOPICS]
     with sync.Admin(address) as admin:
         found["producers"] = admin.replicas.producers(keys)
@@ -122,10 +150,10 @@ def view(ottla, address):
 
 def test_a_restored_broker_shows_all_that_the_original_showed(ottla):
     settings = ProducerSettings(transactional_id="writer", transaction_timeout_ms=900_000)
-    with serving("a,b") as original, sync.Producer(original.address, settings=settings) as writer:
-        make_history(ottla, original.address)
+    with serving("a,b") as (address, jafka_port), sync.Producer(address, settings=settings) as writer:
+        make_history(ottla, address, jafka_port)
         leave_transactions(writer)
-        expected = view(ottla, original.address)
+        expected = view(ottla, address, jafka_port)
         ottla("backup create of-a-running-broker --data a,b")
         for name in "ab":  # nothing writes now, so this is what a kill leaves
             shutil.copytree(name, f"killed/{name}", ignore=shutil.ignore_patterns(".lock"))
@@ -133,8 +161,13 @@ def test_a_restored_broker_shows_all_that_the_original_showed(ottla):
     ottla("backup create of-a-killed-broker --data killed/a,killed/b")
     assert expected["producers"][TopicPartition("expired", 0)]
     assert expected["consume atomic --until end --committed"] != expected["consume atomic --until end"]
+    assert expected["Jafka's fetch from jafka"].endswith(jafka.message(b"3"))
 
-    for backup in ("of-a-running-broker", "of-a-killed-broker"):
-        ottla(f"backup restore {backup} --data {backup}-a,{backup}-b")
-        with serving(f"{backup}-a,{backup}-b") as restored:
-            assert view(ottla, restored.address) == expected, backup
+    ottla("backup restore of-a-running-broker --data first,second")
+    ottla("backup restore of-a-killed-broker --in-place")
+    for directories in ("first,second", "of-a-killed-broker/0,of-a-killed-broker/1"):
+        with serving(directories) as (address, jafka_port), sync.Producer(address) as producer:
+            assert view(ottla, address, jafka_port) == expected, directories
+            producer.send("trimmed", b"next")  # the mirror must go on from where it was, and repeat nothing
+            continued = expected["Jafka's fetch from trimmed"] + jafka.message(b"next")
+            assert fetch_mirror(jafka_port, last=b"next") == continued, directories
