@@ -3,6 +3,7 @@
 import errno
 import json
 import shutil
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,8 @@ from ottla.storage.backup.state import RETENTION_FILE, STATE_FILE
 from ottla.storage.logdir.directory import BOOT_ID, CLUSTER_CACHE_MARKER
 from ottla.testing import EmbeddedBroker
 from tests.cli.harness import Ottla
+from tests.support.power_cut import cut_power, read_values
+from tests.support.process import started
 
 
 @pytest.fixture(scope="module")
@@ -48,6 +51,33 @@ def test_the_properties_stand_in_for_a_retention_that_the_broker_has_not_stored(
     assert ottla("backup", "create", "backup", "server.properties").code == 0
     copied = Path("backup", RETENTION_FILE)
     assert (copied.read_text() if copied.exists() else None) == expected
+
+
+def test_records_that_a_power_cut_left_only_in_the_journal_are_restored(ottla, tmp_path):
+    values = cut_power(tmp_path / "crashed")
+    assert ottla("backup", "create", "backup", "--data", "crashed").code == 0
+    assert ottla("backup", "restore", "backup", "--data", "restored").code == 0
+    with started("restored") as broker:
+        assert read_values(broker.address) == values
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_a_journal_that_was_set_aside_is_copied(ottla, is_running):
+    """It may have the only copy of records whose partition was missing at a start."""
+    name = f"ottla-journal.{'0' * 32}.unapplied"
+    with started("data") if is_running else nullcontext():
+        Path("data", name).write_bytes(b"records")
+        assert ottla("backup", "create", "backup", "--data", "data").code == 0
+    assert Path("backup", name).read_bytes() == b"records"
+
+
+@pytest.mark.parametrize("suffix", ["-delete", "-future", "-stray"])
+def test_a_renamed_log_is_copied(ottla, suffix):
+    """The next start may need it: a crash can interrupt a move, or come before a deletion is durable."""
+    renamed = Path(shutil.copytree("data/orders-0", f"data/orders-0.{'1' * 32}{suffix}"))
+    assert ottla("backup", "create", "backup", "--data", "data").code == 0
+    segment = f"{renamed.name}/{0:020}.log"
+    assert Path("backup", segment).read_bytes() == Path("data", segment).read_bytes()
 
 
 def test_a_partition_that_cannot_be_listed_is_named_with_the_reason(ottla, monkeypatch):
