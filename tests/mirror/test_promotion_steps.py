@@ -6,7 +6,7 @@ import pytest
 
 from ottla.client.admin import Admin
 from ottla.errors import InvalidUpdateVersion, NotLeaderOrFollower
-from ottla.mirror import promotion
+from ottla.mirror import comparison, promotion
 from ottla.mirror.promotion import Promotion
 from ottla.mirror.side import Side
 from ottla.model import IsolationLevel
@@ -106,6 +106,36 @@ def test_the_final_offsets_wait_until_each_leader_has_stopped_copying(orders, mo
     before(monkeypatch, "_finish_with_source", lambda: left_at_finish.append(len(delays)))
     orders.promote()
     assert left_at_finish == [0]
+
+
+def test_a_leader_that_never_stops_copying_leaves_the_mirrors_read_only(orders, monkeypatch):
+    orders.copy()
+    wait_for_leaders = Promotion._wait_for_leaders
+
+    async def wait_in_vain(running, partitions, _):
+        monkeypatch.setattr(running._target.cluster, "deadline", lambda: 0)
+        await wait_for_leaders(running, partitions, lambda _: False)
+
+    monkeypatch.setattr(Promotion, "_wait_for_leaders", wait_in_vain)
+    result = orders.try_to_promote()
+    assert result.code != 0
+    assert "the target does not confirm orders-0; run the command again" in result.err
+    assert is_mirror(orders)
+
+
+def test_a_leader_that_moves_during_the_check_does_not_fail_the_promotion(orders, monkeypatch):
+    orders.copy()
+    find_resume_points, failures = comparison.find_resume_points, [NotLeaderOrFollower()] * 2
+
+    async def find_after_failures(source, target, pairs, **options):
+        if failures:
+            return {ORDERS: failures.pop()}
+        return await find_resume_points(source, target, pairs, **options)
+
+    monkeypatch.setattr(comparison, "RETRY_SECONDS", 0)
+    monkeypatch.setattr(comparison, "find_resume_points", find_after_failures)
+    orders.promote()
+    assert not failures
 
 
 @pytest.mark.parametrize(("conflicts", "is_promoted"), [(2, True), (3, False)])

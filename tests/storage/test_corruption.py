@@ -256,6 +256,24 @@ def test_a_transaction_whose_batches_and_marker_were_removed_does_not_reopen(end
     assert log.read_committed() == expected != {}
 
 
+def test_a_removed_transaction_is_not_taken_for_the_next_one_of_its_producer():
+    log = SimulatedPartition()
+    log.append_transactional(1, b"deleted")
+    log.manager.log(TP).roll()  # the snapshot at offset 1 lists the transaction as open
+    log.manager.delete_records(TP, 1)
+    log.advance(600)
+    log.append(b"plain")
+    log.end_transaction(1, commit=True)
+    log.manager.log(TP).roll()
+    log.append_transactional(1, b"next")
+    log.end_transaction(1, commit=True)
+    log.stop()
+    path, position, _ = log.locate(2)
+    log.disk.write(path, log.disk.read(path)[:position])  # as compaction removes a marker without batches
+    log.start()
+    assert (log.read_committed(), log.problems()) == ({1: b"plain", 3: b"next"}, set())
+
+
 def test_a_marker_that_is_lost_after_retention_took_the_first_batch_exposes_nothing():
     log = SimulatedPartition()
     for _ in range(2):

@@ -202,6 +202,7 @@ async def test_a_registry_that_fails_is_awaited_and_shown_in_the_status(script, 
         assert consumer.status().problems["registry"].endswith(str(error))
         delays = [later - earlier for earlier, later in pairwise(times)]
         assert (delays[0] < 0.2, 23 < delays[-1] < 31) == (True, True)
+        assert len(delays) >= 9  # each is only twice the one before
         deserializer.is_up = True
         await asyncio.wait_for(task, 35)
         assert consumer.status().is_healthy

@@ -508,6 +508,13 @@ async def test_a_stuck_key_lets_others_continue_up_to_the_limit_and_is_logged(sc
 
 
 @staged
+async def test_a_slow_record_at_the_limit_is_not_logged_while_no_worker_is_idle(script):
+    await fill(script, distinct(4))
+    await process(member(), Handler(default=20), order="partition", max_pending_records=2)
+    assert (await committed(), script.warnings) == ([4], [])
+
+
+@staged
 async def test_a_record_that_is_retried_for_ever_is_logged_each_minute(script):
     await fill(script, distinct(1))
     async with processing(member(), Handler(errors={0: OSError()}), on_error=lambda _: Retry()):

@@ -118,6 +118,28 @@ def test_a_window_is_full_from_its_limit_until_less_than_half_is_left(limit):
     assert states == [False, False, False, True, True, True, False, False]
 
 
+def test_the_reader_hears_of_room_as_soon_as_a_record_makes_it():
+    states = []
+    schedule = Schedule("none", 100, 4, 1 << 20, lambda: states.append(partition.window.is_full), lambda: True)
+    partition = Partition(schedule)
+    partition.read(0, 1, 2, 3)
+    partition.finish(0, 1)
+    assert states == []
+    partition.finish(2)
+    assert states == [False]
+
+
+def test_records_are_wanted_until_each_worker_has_a_second_one():
+    notices = []
+    partition = Partition(Schedule("none", 2, 100, 1 << 20, lambda: notices.append("read on"), lambda: True))
+    partition.read(0, 1, 2)
+    assert partition.schedule.wants_records()
+    partition.read(3)
+    assert (partition.schedule.wants_records(), notices) == (False, [])
+    partition.finish(3)
+    assert notices == ["read on"]
+
+
 def test_the_memory_of_a_revoked_partition_goes_to_the_others():
     kept = Partition(max_bytes=8 * OVERHEAD_BYTES)
     revoked, schedule = Partition(kept.schedule, 1), kept.schedule

@@ -72,6 +72,26 @@ def test_process_skips_no_record_that_has_replaced_a_finished_one(cluster, is_wo
     assert b"".join(handled) == (b"abCDE" if is_working else b"aCDE")
 
 
+def test_process_commits_no_offset_beyond_a_truncation_while_a_lost_record_is_in_its_handler(cluster):
+    """The next owner would skip the records that the new leader writes below that offset."""
+
+    async def stick_at_the_last(record):
+        await asyncio.sleep(1000 if record.offset == 3 else 0)
+
+    async def work():
+        async with group_consumer() as consumer:
+            await consumer.assign([T0])
+            task = asyncio.create_task(consumer.process(stick_at_the_last, drain_timeout_ms=0))
+            await asyncio.sleep(10)
+            assert cluster.committed[0][0] == 3
+            elect_unclean(cluster, b"a", b"")
+            await asyncio.sleep(20)
+            assert cluster.committed[0][0] == 1
+        await task
+
+    cluster.run(work)
+
+
 def test_a_truncation_is_noticed_while_the_prefetched_records_are_unread(cluster, caplog):
     async def work():
         async with a_consumer() as consumer:

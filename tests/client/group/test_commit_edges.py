@@ -135,6 +135,21 @@ def test_only_an_offset_among_the_fetched_records_gets_their_epoch(cluster, offs
     assert cluster.committed[0] == (offset, leader_epoch)
 
 
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_a_former_member_commits_the_partitions_that_it_assigns_itself_as_a_non_member(cluster, protocol):
+    async def work():
+        async with a_member(group_protocol=protocol, enable_auto_commit=False) as consumer:
+            await consumer.subscribe(TOPIC)
+            await values(consumer, 1)
+            await consumer.unsubscribe()
+            await consumer.assign([T0])
+            await consumer.commit({T0: 2})
+
+    cluster.run(work)
+    ((_, request),) = cluster.sent(OffsetCommitRequest)
+    assert (request.member_id, request.generation_id_or_member_epoch) == ("", -1)
+
+
 def test_an_offset_gets_its_epoch_while_stale_metadata_lacks_the_topic(cluster):
     def without_the_topic(broker, request):
         response = broker.usual(request)

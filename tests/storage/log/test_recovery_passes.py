@@ -72,6 +72,27 @@ def test_the_next_append_replaces_an_incomplete_last_batch(tmp_path, segments, p
     assert open_log(tmp_path, CONFIG, point=KILLED).log_end_offset == 6
 
 
+def test_an_incomplete_batch_is_saved_if_a_clean_shutdown_cannot_explain_it(tmp_path, segments):
+    shorten(segments[2], 2 * BATCH_BYTES - 1)
+    incomplete = segments[2].read_bytes()[BATCH_BYTES:]
+    open_log(tmp_path, CONFIG, point=CLEAN._replace(recovery_point=6))
+    assert [path.read_bytes() for path in tmp_path.glob("*.removed")] == [incomplete]
+
+
+def test_an_offset_is_not_used_again_because_corruption_has_lowered_that_of_the_last_batch(tmp_path):
+    """A batch's checksum does not cover its base offset, so only the index still has the right one."""
+    config = LogConfig(index_interval_bytes=1)
+    log = open_log(tmp_path, config)
+    for _ in range(4):
+        log.append(make_batch(), 0)
+    log.close()
+    (segment,) = tmp_path.glob("*.log")
+    with segment.open("r+b") as file:
+        file.seek(3 * BATCH_BYTES)
+        file.write((1).to_bytes(8))
+    assert open_log(tmp_path, config).log_end_offset == 4
+
+
 @pytest.mark.parametrize("point", [CLEAN, KILLED], ids=["clean", "killed"])
 @pytest.mark.parametrize(("start", "kept", "end"), [(3, [0, 2, 4], 6), (6, [0, 2, 4], 6), (7, [7], 7)])
 def test_a_log_restarts_empty_only_if_it_ends_before_its_start(tmp_path, segments, point, start, kept, end):
