@@ -150,6 +150,21 @@ def test_a_former_member_commits_the_partitions_that_it_assigns_itself_as_a_non_
     assert (request.member_id, request.generation_id_or_member_epoch) == ("", -1)
 
 
+@pytest.mark.parametrize(("brokers", "leader_epoch"), [(1, -1), (2, 0)])
+def test_the_target_of_a_seek_is_committed_with_an_epoch_only_if_the_partition_has_replicas(brokers, leader_epoch):
+    async def work():
+        async with a_member(enable_auto_commit=False) as consumer:
+            await consumer.subscribe(TOPIC)
+            await values(consumer, 3)
+            consumer.seek(T0, 1)
+            await consumer.commit()
+
+    cluster = GroupCluster(brokers=brokers)
+    cluster.fill(0, b"a", b"b", b"c")
+    cluster.run(work)
+    assert cluster.committed[0] == (1, leader_epoch)
+
+
 def test_an_offset_gets_its_epoch_while_stale_metadata_lacks_the_topic(cluster):
     def without_the_topic(broker, request):
         response = broker.usual(request)
