@@ -95,7 +95,7 @@ async def test_a_broker_dies_between_the_steps_of_a_write(cluster, proxy, step):
 def resend_under_new_number(patch):
     commit = LeaseWriter._commit
 
-    async def resend(self, attempt):
+    async def resend(self, attempt, numbers=1):
         replies = []
 
         async def observed(seq):
@@ -103,7 +103,7 @@ def resend_under_new_number(patch):
             return replies[-1]
 
         while not replies:
-            await commit(self, observed)
+            await commit(self, observed, numbers)
 
     patch.setattr(LeaseWriter, "_commit", resend)
 
@@ -230,7 +230,7 @@ async def test_a_delayed_commit_cannot_take_the_number_of_one_that_passes_it_in_
     with pytest.raises(DatabaseFull):
         await lease_writer._commit(attempt)
     assert numbers == [1, 1]
-    assert await cluster.sql(writer._APPEND, node.lease, 1, b"", None, b"") is None
+    assert await cluster.sql(writer._APPEND, node.lease, 1, [b""], [None], b"") is None
     await node.write(b"next")
 
 
@@ -239,7 +239,7 @@ async def test_a_number_is_not_skipped_while_a_delayed_commit_is_taking_it(clust
     node = await cluster.start(TP)
     lease_writer = node.log.leadership.writer
     async with lease_writer._services.database.session().transaction() as delayed:
-        await delayed.execute(writer._APPEND, node.lease, 1, b"", None, b"")
+        await delayed.execute(writer._APPEND, node.lease, 1, [b""], [None], b"")
         skipping = asyncio.create_task(lease_writer._skip_number(1))
         await cluster.until_exists("pg_locks where not granted")
     assert not await skipping, "the records would be committed again"

@@ -121,7 +121,7 @@ async def test_a_delayed_copy_of_a_commit_has_no_effect(cluster, is_collected):
         await cluster.sql("delete from partition where number = 1")
         await node.jobs.collector.collect()
         assert await cluster.count("wal") == 0
-    assert await cluster.sql(writer._APPEND, node.lease, 1, b"", None, b"") is None
+    assert await cluster.sql(writer._APPEND, node.lease, 1, [b""], [None], b"") is None
     await node.write(b"next")
     assert node.events == []
 

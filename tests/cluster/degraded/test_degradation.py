@@ -10,8 +10,6 @@ SAMPLE = {
     "stall-6s-alone": Point(stall_seconds=6, seconds=6, lease_ms=3000, brokers=1),
 }
 """The points that CI runs. They last just long enough for a lease to expire."""
-DUPLICATES_FROM_SECONDS = 8
-"""With such commits, a write can take as long as its producer waits."""
 
 
 @pytest.mark.parametrize("name", SAMPLE)
@@ -26,6 +24,4 @@ def test_a_short_degradation_does_no_harm(tmp_path, postgres, name):
 def test_a_degradation_does_no_harm_and_stops_no_client(tmp_path, postgres, seaweedfs, name):
     outcome = run_point(tmp_path, postgres, seaweedfs, POINTS[name])
     assert outcome.acknowledged and outcome.replayed, outcome
-    if POINTS[name].commit_seconds >= DUPLICATES_FROM_SECONDS and outcome.harm.keys() == {"duplicates"}:
-        pytest.xfail(f"a known limit, which docs/cluster-operations.md states: {outcome}")
     assert not outcome.harm, outcome

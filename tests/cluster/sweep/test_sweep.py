@@ -104,7 +104,7 @@ def overtake_uploads(patch):
 def resend_under_a_new_number(patch):
     commit = writer.LeaseWriter._commit
 
-    async def commit_until_confirmed(self, attempt):
+    async def commit_until_confirmed(self, attempt, numbers=1):
         confirmations = []
 
         async def observed(seq):
@@ -112,7 +112,7 @@ def resend_under_a_new_number(patch):
             return confirmations[-1]
 
         while not confirmations:
-            await commit(self, observed)
+            await commit(self, observed, numbers)
 
     patch.setattr(writer.LeaseWriter, "_commit", commit_until_confirmed)
 
@@ -122,8 +122,9 @@ def trust_uploads(patch):
 
 
 def acknowledge_a_failed_seal(patch):
-    async def complete(self, flush, _, committed):
-        self._complete_upload(flush, committed)
+    async def complete(self, flush):
+        self._remove_object(flush)
+        self._complete(flush)
 
     patch.setattr(Committer, "_flush_object", complete)
 

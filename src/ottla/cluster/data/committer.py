@@ -1,13 +1,13 @@
 """Makes appends durable: one WAL row per flush, however many partitions it covers.
 
 Records go into the row itself while the inline budget lasts, the smallest partitions first. The others are uploaded as
-an object before their row is committed. Flushes overlap, but one that shares a partition with an earlier flush commits
-after it, so each partition's runs commit in offset order.
+an object before their row is committed. Uploads overlap, but a flush is not ready before the earlier ones with which it
+shares a partition, so each partition's runs commit in offset order.
 
 If the database is the store, a large flush of one partition gets no row. It is committed by sealing its segment.
 
 A producer repeats a request that is not committed within its timeout, and without idempotence both copies are stored.
-So while commits are slow, records take as few as possible, and wait before they are accepted instead of afterwards.
+So each commit takes all flushes that are ready. With a commit for each, a slow database would build up a queue.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from ottla.cluster.data.sealer import Sealer
 from ottla.cluster.data.tasks import Tasks, new_ticket
 from ottla.cluster.data.uploader import UPLOAD, upload
 from ottla.cluster.data.wal import Run, encode_directory
-from ottla.cluster.data.writer import LeaseWriter
+from ottla.cluster.data.writer import LeaseWriter, WalRow
 from ottla.cluster.errors import StoreError
 from ottla.cluster.store import StoredObject
 from ottla.engine import Ticket
@@ -47,8 +47,6 @@ MAX_REFILL_SECONDS: Final = 0.003
 MAX_UPLOADS: Final = 4
 MAX_UNCOMMITTED_BYTES: Final = 64 << 20
 SLOW_COMMIT_SECONDS: Final = 1.0
-MAX_QUEUE_SECONDS: Final = 8.0
-"""Producers wait while several flushes are ready whose commits will take longer than this in all."""
 
 
 class _Queue:
@@ -83,6 +81,13 @@ class _Flush:
         self.directory = encode_directory(runs)
         self.payload = b"".join(parts)
         self.size_bytes = len(self.payload)
+        self.stored: StoredObject | None = None
+        """The object that holds the payload, once it is uploaded."""
+        self.committed = asyncio.Event()
+
+    @property
+    def row(self) -> WalRow:
+        return WalRow(self.directory, self.stored or self.payload)
 
 
 class Committer:
@@ -103,21 +108,21 @@ class Committer:
         self._undecided = _Queue()
         self._for_store = _Queue()
         self._behind_upload = _Queue()
-        """These can go inline once their object has committed, which is sooner than another upload would end."""
+        """These can go inline in the commit of their object, which is sooner than another upload would end."""
         self._undecided_batches = 0
         self._urgent: set[LedPartition] = set()
-        self._last_object: dict[LedPartition, asyncio.Event] = {}
-        """The commit of each partition's latest uncommitted object."""
+        self._objects: list[_Flush] = []
+        """The flushes that go to the store and are in no commit yet, oldest first."""
+        self._last_object: dict[LedPartition, _Flush] = {}
+        """The latest of them for each partition."""
         self._uploads = 0
-        self._ready_flushes = 0
-        """Those that wait only for commits."""
-        self._inline_wanted = asyncio.Event()
+        self._commit_wanted = asyncio.Event()
         self._upload_wanted = asyncio.Event()
         self._upload_wanted_at = 0.0
         self._is_held = False
         self._max_accepted_bytes = math.inf
         self._backpressure: Ticket | None = None
-        tasks.spawn(self._flush_inline())
+        tasks.spawn(self._commit_flushes())
         tasks.spawn(self._start_uploads())
 
     def add(self, partition: LedPartition, size_bytes: int, batches: int, is_urgent: bool) -> None:
@@ -134,7 +139,7 @@ class Committer:
         else:
             self._undecided.add(partition, size_bytes)
             self._undecided_batches += batches
-            self._inline_wanted.set()
+            self._commit_wanted.set()
 
     def forget(self, partition: LedPartition) -> None:
         """Drop the unflushed bytes of a deleted partition."""
@@ -159,24 +164,28 @@ class Committer:
 
     def close(self) -> None:
         self._is_held, self._max_accepted_bytes = False, math.inf
-        self._ready_flushes = 0
         self._release(self.uncommitted_bytes)
 
-    # ---- inline
-
-    async def _flush_inline(self) -> None:
-        while await self._inline_wanted.wait():
+    async def _commit_flushes(self) -> None:
+        """Objects come first in a commit, because the inline records may continue their partitions."""
+        while await self._commit_wanted.wait():
             await self._wait_for_burst()
-            self._inline_wanted.clear()
+            uploaded = self._take_uploaded()
+            self._commit_wanted.clear()
             batches, self._undecided_batches = self._undecided_batches, 0
             if chosen := self._choose_inline():
-                flush, started_at = self._take(chosen), self._loop.time()
-                await self._commit(flush, flush.payload)
+                flushes, started_at = [*uploaded, self._take(chosen)], self._loop.time()
+                await self._writer.append([flush.row for flush in flushes])
                 seconds = self._loop.time() - started_at
                 self.budget.note_commit(seconds)
                 in_flight = batches + self._undecided_batches
-                self._complete(flush)
+                self._complete(*flushes)
                 await self._wait_for_refill(in_flight, min(seconds / 2, MAX_REFILL_SECONDS))
+            elif uploaded:
+                await self._writer.append([flush.row for flush in uploaded])
+                self._complete(*uploaded)
+
+    # ---- inline
 
     async def _wait_for_refill(self, batches: int, seconds: float) -> None:
         """Give the producers that were just acknowledged time to have as many batches in flight as before.
@@ -187,12 +196,13 @@ class Committer:
             with suppress(TimeoutError):
                 async with asyncio.timeout(seconds):
                     while self._undecided_batches < batches and self._may_wait():
-                        self._inline_wanted.clear()
-                        await self._inline_wanted.wait()
-            self._inline_wanted.set()
+                        self._commit_wanted.clear()
+                        await self._commit_wanted.wait()
+            self._commit_wanted.set()
 
     def _may_wait(self) -> bool:
-        return self._undecided.total_bytes <= BURST_BYTES and not self._urgent
+        has_upload_ended = len(self._objects) > self._uploads
+        return self._undecided.total_bytes <= BURST_BYTES and not self._urgent and not has_upload_ended
 
     async def _wait_for_burst(self) -> None:
         """Let a request for many partitions finish. Otherwise each of its time slices would get its own commit."""
@@ -259,15 +269,15 @@ class Committer:
     def _start_upload(self, chosen: list[LedPartition], *, is_direct: bool) -> None:
         for partition in chosen:
             self._for_store.pop(partition)
-        earlier = {self._last_object[partition] for partition in chosen if partition in self._last_object}
-        flush, committed = self._take(chosen), asyncio.Event()
-        self._last_object.update(dict.fromkeys(flush.ends, committed))
+        flush = self._take(chosen)
+        self._objects.append(flush)
+        self._last_object.update(dict.fromkeys(flush.ends, flush))
         self._uploads += 1
         if is_direct:
             chosen[0].log.roll()
-            self._tasks.spawn(self._flush_segment(flush, committed))
+            self._tasks.spawn(self._flush_segment(flush))
         else:
-            self._tasks.spawn(self._flush_object(flush, earlier, committed))
+            self._tasks.spawn(self._flush_object(flush))
 
     def _choose_upload(self) -> tuple[list[LedPartition], bool]:
         """Return the partitions of the next upload, and whether that is a single one which is sealed directly."""
@@ -284,40 +294,51 @@ class Committer:
                 total_bytes += size_bytes
         return chosen, False
 
-    async def _flush_segment(self, flush: _Flush, committed: asyncio.Event) -> None:
+    async def _flush_segment(self, flush: _Flush) -> None:
         ((partition, end_offset),) = flush.ends.items()
         with suppress(StoreError), self._services.database.retrying(UPLOAD):
             await self.sealer.seal_up_to(partition, end_offset)
         if partition.sealed_end < end_offset:  # the ordinary path retries, and continues during a handover
-            await self._flush_object(flush, (), committed)
+            await self._flush_object(flush)
         else:
             self._writer.direct_bytes += flush.size_bytes
             self._end_upload()
-            self._complete_upload(flush, committed)
+            self._remove_object(flush)
+            self._complete(flush)
 
-    async def _flush_object(self, flush: _Flush, earlier: Iterable[asyncio.Event], committed: asyncio.Event) -> None:
+    async def _flush_object(self, flush: _Flush) -> None:
         with self._writer.new_object() as key:
             await upload(self._services, key, flush.payload)
-            flush.payload = b""
+            flush.payload, flush.stored = b"", StoredObject(key, flush.size_bytes)
             self._end_upload()
-            # An earlier inline flush is ahead of this one in the writer's queue.
-            await self._commit(flush, StoredObject(key, flush.size_bytes), earlier)
-        self._complete_upload(flush, committed)
+            await flush.committed.wait()
 
     def _end_upload(self) -> None:
         self._uploads -= 1
         self._upload_wanted.set()
+        self._commit_wanted.set()
 
-    def _complete_upload(self, flush: _Flush, committed: asyncio.Event) -> None:
-        committed.set()
+    def _take_uploaded(self) -> list[_Flush]:
+        """Return the uploaded flushes that wait for no earlier upload, oldest first."""
+        ready: list[_Flush] = []
+        waiting: set[LedPartition] = set()
+        for flush in list(self._objects):
+            if flush.stored is not None and waiting.isdisjoint(flush.ends):
+                self._remove_object(flush)
+                ready.append(flush)
+            else:
+                waiting.update(flush.ends)
+        return ready
+
+    def _remove_object(self, flush: _Flush) -> None:
+        """Let the records behind a flush follow it."""
+        self._objects.remove(flush)
         self._upload_wanted.set()
         for partition in flush.ends:
-            if self._last_object[partition] is committed:
+            if self._last_object[partition] is flush:
                 del self._last_object[partition]
                 if size_bytes := self._behind_upload.pop(partition):
                     self._undecided.add(partition, size_bytes)
-                    self._inline_wanted.set()
-        self._complete(flush)
 
     # ---- accounting
 
@@ -325,26 +346,18 @@ class Committer:
         self._urgent.difference_update(partitions)
         return _Flush(partitions)
 
-    async def _commit(
-        self, flush: _Flush, payload: bytes | StoredObject, earlier: Iterable[asyncio.Event] = ()
-    ) -> None:
-        self._ready_flushes += 1
-        for commit in earlier:
-            await commit.wait()
-        await self._writer.append(flush.directory, payload)
-        self._ready_flushes -= 1
-
-    def _complete(self, flush: _Flush) -> None:
-        for partition, end_offset in flush.ends.items():
-            partition.mark_committed(end_offset)
-        self._release(flush.size_bytes)
+    def _complete(self, *flushes: _Flush) -> None:
+        for flush in flushes:
+            for partition, end_offset in flush.ends.items():
+                partition.mark_committed(end_offset)
+            flush.committed.set()
+            self._release(flush.size_bytes)
 
     def _is_full(self) -> bool:
         return (
             self._is_held
             or self.uncommitted_bytes > MAX_UNCOMMITTED_BYTES
             or self.accepted_bytes >= self._max_accepted_bytes
-            or (self._ready_flushes > 1 and self._ready_flushes * self._writer.commit_seconds > MAX_QUEUE_SECONDS)
         )
 
     def _release(self, size_bytes: int) -> None:

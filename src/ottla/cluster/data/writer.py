@@ -3,8 +3,9 @@
 Each commit locks the broker's lease row, and proceeds if the row is not fenced and the commit has the next number. The
 lock orders it with a concurrent fence, and the number makes it safe to send again.
 
-A WAL row carries its number itself. Updating the lease row instead would leave a row version per commit, all of which
-every later commit must visit while a backup holds its snapshot. A trigger brings `lease.seq` up to date on any update.
+A WAL row carries its number itself, so a commit of several rows takes as many numbers. Updating the lease row instead
+would leave a row version per commit, all of which every later commit must visit while a backup holds its snapshot. A
+trigger brings `lease.seq` up to date on any update.
 
 A renewal and a commit lock the same row, so with a slow database each would take twice as long if they took turns.
 Commits therefore renew the lease themselves: a WAL row whenever that is due, and the others always.
@@ -14,10 +15,10 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from time import perf_counter
-from typing import Final
+from typing import Final, NamedTuple, TypeVar
 from uuid import UUID
 
 from ottla.cluster.data.tasks import LoggedBackoff
@@ -29,13 +30,18 @@ from ottla.cluster.ownership import RENEW_EVERY
 from ottla.cluster.services import Services
 from ottla.cluster.store import StoredObject
 
+T = TypeVar("T")
+
 PAUSE_FACTOR: Final = 3
 """Work that gives way to commits pauses this many times as long as it ran."""
 MAX_PAUSE_SECONDS: Final = 2.0
 
 _IS_NEXT: Final = "id = $1 and not fenced and last_commit(id, seq) = $2::bigint - 1"
 _ADVANCE: Final = f"update lease set seq = $2, object_floor = $3, beat = beat + 1 where {_IS_NEXT} returning id"
-_INSERT: Final = "insert into wal select id, $2, $3, $4, $5 from held on conflict do nothing returning seq"
+_INSERT: Final = """insert into wal select id, $2 + place - 1, directory, key, case when key is null then $5::bytea end
+    from held, unnest($3::bytea[], $4::text[]) with ordinality as new (directory, key, place)
+    on conflict do nothing returning seq"""
+"""The inline bytes are in no array, which the server would copy and might spill to its disk."""
 _APPEND: Final = f"with held as (select id from lease where {_IS_NEXT} for no key update) {_INSERT}"
 _RENEW_AND_APPEND: Final = f"with held as (update lease set beat = beat + 1 where {_IS_NEXT} returning id) {_INSERT}"
 _CONFIRM: Final = "select id from lease where id = $1 and not fenced and last_commit(id, seq) >= $2 for no key update"
@@ -43,6 +49,11 @@ _CONFIRM: Final = "select id from lease where id = $1 and not fenced and last_co
 _TOUCH: Final = "update lease set seq = seq where id = $1 returning seq, fenced"
 """A read could see a commit that the standby lacks. This update waits until everything before it is replicated."""
 _CAUSES: Final = "was an asynchronous standby promoted, or a backup restored?"
+
+
+class WalRow(NamedTuple):
+    directory: bytes
+    payload: bytes | StoredObject
 
 
 class LeaseWriter:
@@ -62,7 +73,8 @@ class LeaseWriter:
         self._services = services
         self._session = services.database.session()
         self._lock = asyncio.Lock()
-        self._append_order = asyncio.Lock()
+        self._change_turn = asyncio.Lock()
+        """Lets one change at a time wait for `_lock`, so that records never queue behind several."""
         self._next_object = 0
         self._open_objects: set[int] = set()
         self._renewal_seconds = services.database.lease_ms / 1000 * RENEW_EVERY or math.inf
@@ -90,20 +102,26 @@ class LeaseWriter:
     def object_floor(self) -> int:
         return min(self._open_objects, default=self._next_object)
 
-    async def append(self, directory: bytes, payload: bytes | StoredObject) -> None:
-        """Commit a WAL row after those of earlier calls. An inline payload takes one round trip."""
-        upload, inline = (None, payload) if isinstance(payload, bytes) else (payload, None)
+    async def append(self, rows: Sequence[WalRow]) -> None:
+        """Commit WAL rows together, of which at most one is inline. Calls must not overlap."""
+        directories = [row.directory for row in rows]
+        keys = [None if isinstance(row.payload, bytes) else row.payload.key for row in rows]
+        uploads = [row.payload for row in rows if not isinstance(row.payload, bytes)]
+        inline = b"".join(row.payload for row in rows if isinstance(row.payload, bytes))
 
         async def attempt(seq: int) -> bool:
             async with self._session.use() as connection:
-                await self._check_upload(connection, upload)
-                key = None if upload is None else upload.key
-                return bool(await connection.fetch(self._next_append(), self.lease, seq, directory, key, inline))
+                for upload in uploads:
+                    await self._check_upload(connection, upload)
+                return bool(await connection.fetch(self._next_append(), self.lease, seq, directories, keys, inline))
 
-        async with self._append_order:
-            await self._commit_in_turn(attempt, lambda: True)
-        self.appended_runs += len(directory) // RUN_BYTES
-        self.inline_bytes += len(inline or b"")
+        async def commit() -> None:
+            async with self._lock:
+                await self._commit(attempt, len(rows))
+
+        await self._retry_while_full(commit)
+        self.appended_runs += sum(map(len, directories)) // RUN_BYTES
+        self.inline_bytes += len(inline)
 
     async def change(
         self,
@@ -125,7 +143,14 @@ class LeaseWriter:
                 await statements(connection)
             return True
 
-        return await self._commit_in_turn(attempt, is_valid)
+        async def commit() -> bool:
+            async with self._change_turn, self._lock:
+                if not is_valid():
+                    return False
+                await self._commit(attempt)
+                return True
+
+        return await self._retry_while_full(commit)
 
     @asynccontextmanager
     async def giving_way(self, *, unless: Callable[[], bool] = lambda: False) -> AsyncIterator[None]:
@@ -159,23 +184,19 @@ class LeaseWriter:
             await self._has_committed(connection, self.confirmed_seq)  # the uploads of a fenced lease are collected
             raise CommitsLost(f"the database has lost the object {upload.key}; {_CAUSES}")
 
-    async def _commit_in_turn(self, attempt: Callable[[int], Awaitable[bool]], is_valid: Callable[[], bool]) -> bool:
+    async def _retry_while_full(self, commit: Callable[[], Awaitable[T]]) -> T:
         """While the database is full, let other commits pass, such as those of retention, which may still fit."""
         backoff = LoggedBackoff("a commit")
         with self._services.database.retrying("a commit to the database") as note_failure:
             while True:
                 try:
-                    async with self._lock:
-                        if not is_valid():
-                            return False
-                        await self._commit(attempt)
-                        return True
+                    return await commit()
                 except DatabaseFull as error:
                     note_failure(error)
                     await backoff.wait(error)
 
-    async def _commit(self, attempt: Callable[[int], Awaitable[bool]]) -> None:
-        """Raises `DatabaseFull` if the commit did not take effect and no longer can."""
+    async def _commit(self, attempt: Callable[[int], Awaitable[bool]], numbers: int = 1) -> None:
+        """Commit under the next `numbers` numbers. Raises `DatabaseFull` if that did not happen and no longer can."""
         seq = self.confirmed_seq + 1
         backoff = LoggedBackoff("a commit")
         is_unknown = False
@@ -190,7 +211,7 @@ class LeaseWriter:
                     note_failure(error)
                     await backoff.wait(error)
                 is_unknown = True
-        self.confirmed_seq = seq
+        self.confirmed_seq += numbers
         self._services.database.confirmed_commits += 1
         self._services.database.on_commit(self._last_commit_seconds)
 
