@@ -527,8 +527,10 @@ class Member(Application, RebalanceListener):
         commits, sent, epoch = [], {}, request.generation_id_or_member_epoch
         for topic in request.topics:
             topic_id = self._topic_id(topic)
+            # A member may commit to a new topic before the operator has learnt of its creation.
+            name = topic.name or names.get(topic_id) or self.consumer._cluster.topic_name(topic_id)
             for row in topic.partitions:
-                partition = TopicPartition(topic.name or names.get(topic_id), row.partition_index)
+                partition = TopicPartition(name, row.partition_index)
                 log = topic_id, row.partition_index
                 offset = self.stage.surviving(log, row.committed_offset, row.committed_leader_epoch)
                 commits.append(self._check_commit(partition, log, offset, epoch))
