@@ -6,8 +6,7 @@ import pytest
 
 from ottla import client
 from ottla.client import sync
-from ottla.client.connection import format_address
-from ottla.client.metadata import parse_bootstrap
+from ottla.client.metadata import format_address, parse_bootstrap
 
 
 @pytest.mark.parametrize(

@@ -16,8 +16,8 @@ from ottla.client import (
     ShareConsumer,
     TopicPartition,
 )
-from ottla.client.connection import Dialer, open_connection
 from ottla.client.consumer.fetch_session import FetchPosition, FetchSessionHandler, forgotten_rows
+from ottla.client.dialer import Dialer, open_connection
 from ottla.client.errors import ConnectionLost
 from ottla.client.retry import Backoff
 from ottla.errors import RequestTimedOut

@@ -4,11 +4,9 @@ import asyncio
 
 import pytest
 
-from ottla.client import Admin, Consumer, Producer
+from ottla.client import Admin, Consumer, Producer, dialer
 from ottla.client.admin import NewTopic
 from ottla.client.cluster import Cluster
-from ottla.client.connection import Connection
-from ottla.client.consumer.fetcher import Fetcher
 from ottla.client.errors import BufferFull
 from ottla.protocol.apis import ApiKey
 from ottla.testing.cluster import running_broker
@@ -63,27 +61,28 @@ async def round_trip(names, *, subscribes):
 
 @pytest.mark.parametrize("versions", [KAFKA_2_7, KAFKA_2_1])
 def test_topics_stay_apart_on_brokers_without_topic_ids(monkeypatch, versions):
-    learn_versions = Connection.learn_versions
+    learn_versions = dialer.learn_versions
 
-    async def learn_old_versions(connection, identity):
-        await learn_versions(connection, identity)
+    async def learn_old_versions(connection, *arguments):
+        await learn_versions(connection, *arguments)
         connection.versions.update({key: (0, version) for key, version in versions.items()})
 
-    monkeypatch.setattr(Connection, "learn_versions", learn_old_versions)
+    monkeypatch.setattr(dialer, "learn_versions", learn_old_versions)
     asyncio.run(round_trip(["a", "b", "c"], subscribes=True))
 
 
 @pytest.mark.parametrize("subscribes", [False, True])
 def test_work_is_linear_in_the_number_of_topics(monkeypatch, subscribes):
     topics, scans = [], []
-    update, kick = Cluster.update, Fetcher.kick
+    update = Cluster.update
     monkeypatch.setattr(
         Cluster, "update", lambda self, response: topics.extend(response.topics) or update(self, response)
     )
-    monkeypatch.setattr(Fetcher, "kick", lambda self: scans.append(self) or kick(self))
+    brokers = Cluster.brokers.fget  # the fetcher may be compiled, but it reads this in each scan of the partitions
+    monkeypatch.setattr(Cluster, "brokers", property(lambda self: scans.append(self) or brokers(self)))
     asyncio.run(round_trip([f"t{number}" for number in range(100)], subscribes=subscribes))
     assert len(topics) <= 500
-    assert len(scans) <= 30
+    assert 0 < len(scans) <= 30
 
 
 def test_acks_0_blocks_when_the_broker_stops_reading():

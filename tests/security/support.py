@@ -4,7 +4,7 @@ import asyncio
 import functools
 from contextlib import asynccontextmanager
 
-from ottla.client.connection import open_connection
+from ottla.client.dialer import open_connection
 from ottla.client.properties import ClientProperties
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.create_delegation_token import CreateDelegationTokenRequest, CreateDelegationTokenResponse

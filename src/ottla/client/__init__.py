@@ -16,11 +16,11 @@ from ottla.model import IsolationLevel, TopicPartition
 if TYPE_CHECKING:
     from ottla.client.admin.admin import Admin
     from ottla.client.cluster import ClusterSettings
-    from ottla.client.connection import ConnectionSettings
+    from ottla.client.connection_settings import ConnectionSettings
     from ottla.client.consumer.consumer import Consumer
     from ottla.client.consumer.dead_letters import DeadLetters
     from ottla.client.consumer.failures import FailedRecord, Retry, Skip
-    from ottla.client.consumer.fetcher import FetchSettings
+    from ottla.client.consumer.fetch_settings import FetchSettings
     from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
     from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
     from ottla.client.group.membership import GroupSettings, RebalanceListener
@@ -80,7 +80,7 @@ _MODULES: Final = {
     "BrokerAddress": "metadata",
     "ClientProperties": "properties",
     "ClusterSettings": "cluster",
-    "ConnectionSettings": "connection",
+    "ConnectionSettings": "connection_settings",
     "Consumer": "consumer.consumer",
     "ConsumerBatch": "consumer.records",
     "ConsumerCollector": "metrics",
@@ -91,7 +91,7 @@ _MODULES: Final = {
     "Delivery": "producer.delivery",
     "Deserializer": "serializers",
     "FailedRecord": "consumer.failures",
-    "FetchSettings": "consumer.fetcher",
+    "FetchSettings": "consumer.fetch_settings",
     "GroupMetadata": "group.offsets",
     "GroupSettings": "group.membership",
     "MemberIdentity": "group.offsets",

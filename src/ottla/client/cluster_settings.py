@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
-from ottla.client.connection import ConnectionSettings
+from ottla.client.connection_settings import ConnectionSettings
 from ottla.client.validation import NON_NEGATIVE, check_settings
 
 DEFAULT_API_TIMEOUT_MS: Final = 60_000

@@ -1,47 +1,40 @@
-"""Connections to brokers: an asyncio protocol around the sans-IO `ClientConnection`.
+"""A connection to a broker: an asyncio protocol around the sans-IO `ClientConnection`. `dialer.py` opens it.
 
-A connection negotiates API versions when it opens (KIP-35, KIP-511), checks that it has reached the intended broker
-(KIP-1242), matches responses to requests in order, and delays requests while the broker throttles it (KIP-219). It
-closes on a timeout or an invalid response. `Dialer` adds reconnect backoff (KIP-144). Broker selection and retries
-belong to `cluster`.
+A connection matches responses to requests in order, and delays requests while the broker throttles it (KIP-219). It
+closes on a timeout or an invalid response. Broker selection and retries belong to `cluster`.
 
 A broker serves a connection's requests one after another, and none while it throttles the client. So a request's
 timeout starts again with each response to an earlier request, and when throttling ends.
+
+Nothing here is a coroutine function, because cancelling a compiled one emits a `DeprecationWarning` since Python 3.12.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-import random
 import socket
 import ssl as tls  # gevent warns of names that were imported from `ssl` before it patches that
-from collections import defaultdict, deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
-from ottla._version import __version__
-from ottla.client.errors import ConnectionLost, raise_error
+from ottla.client.errors import ConnectionLost
 from ottla.client.logs import client_logger
-from ottla.client.retry import Backoff
-from ottla.client.threads import ip_addresses_of
 from ottla.client.trace import trace_request
-from ottla.client.validation import NON_NEGATIVE, POSITIVE, POSITIVE_INT32, check_settings
-from ottla.errors import KafkaError, RebootstrapRequired, UnsupportedVersion
+from ottla.errors import UnsupportedVersion
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import DecodeError, Message
 from ottla.protocol.connection import ClientConnection, InvalidFrame, ReceivedResponse
-from ottla.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
-from ottla.system import hosts_to_try
+from ottla.protocol.messages.api_versions import ApiVersionsResponse
 
-SOFTWARE_NAME: Final = "ottla-python"
-API_VERSIONS_AT_MOST: Final = 4
-"""Version 5 carries the cluster's id and the node's, which a bootstrapping client does not know."""
+if TYPE_CHECKING:
+    from ottla.client.connection_settings import ConnectionSettings
+
 IDENTITY_FROM: Final = 5
+"""The first version of ApiVersions that names the intended cluster and broker."""
 
 MUTING_FROM: Final = 2
 """From this ApiVersions version on, brokers respond at once and expect the client to apply the throttle time."""
@@ -52,6 +45,8 @@ MAX_RESPONSE_BYTES: Final = 256 * 1024 * 1024
 _REAUTHENTICATE_AT: Final = 0.85
 """The fraction of a SASL session's lifetime after which the next request renews it."""
 _SASL_APIS: Final = (ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE)
+_JOINED_BYTES: Final = 16 * 1024
+"""Copying a smaller request costs less than asyncio's gathered write."""
 _CLOSE_TIMEOUT_SECONDS: Final = 1.0
 _DRAIN_POLL_SECONDS: Final = 0.002
 _MIN_IDLE_MS: Final = 1_000
@@ -65,65 +60,22 @@ _log = client_logger(__name__)
 
 M = TypeVar("M", bound=Message)
 
+Buffers = list[bytes | memoryview]
 Receiver = Callable[[Message | Exception], None]
 """Takes the response to a request, or the reason why none will come. It is called once, and must not raise."""
 
 
-@dataclass(frozen=True, slots=True)
-class ConnectionSettings:
-    """Settings for each broker connection.
-
-    Attributes:
-        client_id: The name that brokers use in logs and quotas.
-        request_timeout_ms: How long to wait for a response before closing the connection.
-        connect_timeout_ms: How long to wait for each IP address to accept a connection, and then for its first
-            response.
-        ssl: The TLS context, or None for plaintext.
-        authenticate: Awaited on each new connection, after version negotiation and before any other request, and
-            again before a SASL session expires. See `ottla.client.security`.
-        resolve: Maps a broker's host and port to those to connect to, as for a tunnel. TLS verifies the original host.
-        connections_max_idle_ms: A connection that has been unused for this long is replaced before the next request,
-            because a gateway may have dropped it without notice. Azure's does after 240 s. 0 means no limit.
-        socket_keepalive_enable: Whether to send TCP keepalive probes after a minute of silence. They keep a gateway
-            from dropping a connection on which a request is waiting.
-    """
-
-    client_id: str | None = "ottla"
-    request_timeout_ms: int = 30_000
-    connect_timeout_ms: int = 10_000
-    ssl: tls.SSLContext | None = None
-    authenticate: Callable[[Connection], Awaitable[None]] | None = None
-    resolve: Callable[[str, int], Awaitable[tuple[str, int]]] | None = None
-    connections_max_idle_ms: int = 180_000
-    socket_keepalive_enable: bool = True
-
-    def __post_init__(self) -> None:
-        ssl: object = self.ssl
-        if isinstance(ssl, bool):  # as in asyncio
-            object.__setattr__(self, "ssl", tls.create_default_context() if ssl else None)
-        check_settings(
-            self, request_timeout_ms=POSITIVE_INT32, connect_timeout_ms=POSITIVE, connections_max_idle_ms=NON_NEGATIVE
-        )
-
-
-class ExpectedBroker(NamedTuple):
-    """The broker that a connection must reach. An advertised address may lead elsewhere, as behind a remapped port."""
-
-    cluster_id: str
-    node_id: int
-    is_checked_by_broker: bool
-    """Whether the cluster has `Connection.checks_identity`, which needs no further request and precedes the login."""
-
-
-@dataclass(slots=True)
 class _Waiting:
     """A request that awaits its response."""
 
-    receive: Receiver
-    api_key: ApiKey
-    timeout_seconds: float
-    counts_from: float
-    """The earliest loop time at which the timeout starts."""
+    __slots__ = ("api_key", "counts_from", "receive", "timeout_seconds")
+
+    def __init__(self, receive: Receiver, api_key: ApiKey, timeout_seconds: float, counts_from: float) -> None:
+        self.receive = receive
+        self.api_key = api_key
+        self.timeout_seconds = timeout_seconds
+        self.counts_from = counts_from
+        """The earliest loop time at which the timeout starts."""
 
 
 class Connection(asyncio.BufferedProtocol):
@@ -142,6 +94,7 @@ class Connection(asyncio.BufferedProtocol):
         """The loop time until which the broker has throttled this connection."""
         self.silent_since: float | None = None
         """If a timeout has closed the connection, the loop time at which the broker's silence began."""
+        self.request_timeout_ms = settings.request_timeout_ms
         self._settings = settings
         self._loop = asyncio.get_running_loop()
         self._machine = ClientConnection(settings.client_id, MAX_RESPONSE_BYTES)
@@ -151,18 +104,21 @@ class Connection(asyncio.BufferedProtocol):
         """One timer serves all requests. It is due no later than the first timeout, and outlives a response."""
         self._timeout_check_at = math.inf
         self._lost: asyncio.Future[None] = self._loop.create_future()
+        self._close_timer: asyncio.TimerHandle | None = None
         self._reason: str | None = None
         self._silent_seconds = 0.0
         self._heard_at = 0.0
-        self._held: list[Sequence[bytes | memoryview]] | None = None
+        self._held: list[Buffers] | None = None
         """Requests delayed by throttling; None when the connection is not throttled."""
         self._unmute_timer: asyncio.TimerHandle | None = None
         self._reauthenticate_at = math.inf
-        self._reauthentication: asyncio.Task[None] | None = None
+        self._reauthentication: asyncio.Future[None] | None = None
         self._postponed: deque[tuple[Callable[[], None], Receiver]] = deque()
         """Requests that wait for re-authentication: the function that sends each, and the receiver of its result."""
         self._last_response_key: int | None = None
         self._used_at = self._loop.time()
+        max_idle_ms = settings.connections_max_idle_ms
+        self._max_idle_seconds = max(max_idle_ms, _MIN_IDLE_MS) / 1000 if max_idle_ms else math.inf
         self._queued_bytes = 0
         self._draining: deque[tuple[asyncio.Future[None], int, float]] = deque()
         """Requests without a response: the future, the request's end in the byte stream, and its deadline."""
@@ -178,12 +134,10 @@ class Connection(asyncio.BufferedProtocol):
         """
         if not self.is_open:
             return False
-        limit_ms = self._settings.connections_max_idle_ms
-        if limit_ms and not (self._waiting or self._postponed or self._draining):
-            idle_ms = (self._loop.time() - self._used_at) * 1000
-            if idle_ms >= limit_ms and idle_ms >= _MIN_IDLE_MS:
-                self._abort("the connection was idle for longer than connections.max.idle.ms")
-                return False
+        is_in_use = self._waiting or self._postponed or self._draining
+        if not is_in_use and self._loop.time() - self._used_at >= self._max_idle_seconds:
+            self._abort("the connection was idle for longer than connections.max.idle.ms")
+            return False
         return True
 
     def heard_until(self) -> float:
@@ -194,10 +148,6 @@ class Connection(asyncio.BufferedProtocol):
     def in_flight(self) -> int:
         """The number of requests that await a response."""
         return len(self._waiting) + len(self._postponed)
-
-    @property
-    def request_timeout_ms(self) -> int:
-        return self._settings.request_timeout_ms
 
     @property
     def checks_identity(self) -> bool:
@@ -242,7 +192,7 @@ class Connection(asyncio.BufferedProtocol):
     def _send(
         self, api_key: ApiKey, request: Message, api_version: int, timeout_ms: int | None, receive: Receiver
     ) -> None:
-        seconds = (self._settings.request_timeout_ms if timeout_ms is None else timeout_ms) / 1000
+        seconds = (self.request_timeout_ms if timeout_ms is None else timeout_ms) / 1000
         correlation_id, buffers = self._machine.send(api_key, api_version, request)
         receive = trace_request(self.address, api_key, api_version, correlation_id, buffers, receive)
         counts_from = self._loop.time()
@@ -274,7 +224,7 @@ class Connection(asyncio.BufferedProtocol):
         self._write(buffers)
         if not self._draining:
             self._loop.call_soon(self._poll_drain)
-        deadline = max(self._loop.time(), self.muted_until) + self._settings.request_timeout_ms / 1000
+        deadline = max(self._loop.time(), self.muted_until) + self.request_timeout_ms / 1000
         self._draining.append((sent, self._queued_bytes, deadline))
 
     def _poll_drain(self) -> None:
@@ -289,32 +239,31 @@ class Connection(asyncio.BufferedProtocol):
             self._used_at = self._loop.time()
         if self._draining and self._draining[0][2] <= self._loop.time():
             self.on_timeout()
-            self._abort(f"the broker did not read a request within {self._settings.request_timeout_ms / 1000:g} s")
+            self._abort(f"the broker did not read a request within {self.request_timeout_ms / 1000:g} s")
         elif self._draining:
             self._loop.call_later(_DRAIN_POLL_SECONDS, self._poll_drain)
 
-    async def call(self, api_key: ApiKey, request: Message, response_type: type[M], timeout_ms: int | None = None) -> M:
-        """Send a request in the highest common version and return its response."""
-        response = await self.send(api_key, request, self.version_for(api_key), timeout_ms)
-        assert isinstance(response, response_type)
-        return response
+    def call(
+        self, api_key: ApiKey, request: Message, response_type: type[M], timeout_ms: int | None = None
+    ) -> asyncio.Future[M]:
+        """Like `send`, in the highest common version."""
+        assert API[api_key].response is response_type
+        return cast("asyncio.Future[M]", self.send(api_key, request, self.version_for(api_key), timeout_ms))
 
-    async def close(self) -> None:
-        """Close the connection. Unsent requests are dropped, so an unresponsive broker cannot block this call."""
-        if self._transport is None or self._lost.done():
-            return
-        try:
-            if self.is_open and not self._transport.get_write_buffer_size():
-                self._transport.close()
-                await asyncio.wait([self._lost], timeout=_CLOSE_TIMEOUT_SECONDS)  # TLS waits for the peer
-        finally:
-            if not self._lost.done():
-                self._transport.abort()
-        await asyncio.shield(self._lost)
+    def close(self) -> asyncio.Future[None]:
+        """Close the connection. Unsent requests are dropped, so an unresponsive broker cannot delay the result."""
+        closed = asyncio.shield(self._lost)
+        if self.is_open and self._transport is not None and not self._transport.get_write_buffer_size():
+            self._transport.close()
+            self._close_timer = self._loop.call_later(_CLOSE_TIMEOUT_SECONDS, self.abandon)  # TLS waits for the peer
+            closed.add_done_callback(lambda _: self.abandon())  # if the caller is cancelled, the loop may end next
+        else:
+            self.abandon()
+        return closed
 
     def abandon(self) -> None:
         """Close without waiting; requests in flight end with `ConnectionLost`."""
-        if self._transport is not None:
+        if self._transport is not None and not self._lost.done():
             self._transport.abort()
 
     # ---- asyncio callbacks
@@ -338,7 +287,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._reason is None:
-            self._reason = "the broker closed the connection" if exc is None else _reason(exc)
+            self._reason = "the broker closed the connection" if exc is None else describe_socket_error(exc)
             if not isinstance(exc, tls.SSLError):
                 self._reason += self._security_hint()
         if self.on_lost is not None:  # first, so that the receivers find the pool without this connection
@@ -349,8 +298,9 @@ class Connection(asyncio.BufferedProtocol):
         while self._draining:
             self._draining.popleft()[0].set_exception(self._lost_because())
         waiting, self._waiting = self._waiting, deque()
-        if self._timeout_timer is not None:
-            self._timeout_timer.cancel()
+        for timer in (self._timeout_timer, self._close_timer):
+            if timer is not None:
+                timer.cancel()
         for request in waiting:
             request.receive(self._lost_because())
         self._send_postponed()  # which fails them
@@ -394,18 +344,18 @@ class Connection(asyncio.BufferedProtocol):
     def _postpone(self, send: Callable[[], None], receive: Receiver) -> None:
         self._postponed.append((send, receive))
         if self._reauthentication is None:
-            self._reauthentication = self._loop.create_task(self._reauthenticate())
+            assert self._settings.authenticate is not None
+            self._reauthentication = asyncio.ensure_future(self._settings.authenticate(self))
+            self._reauthentication.add_done_callback(self._end_reauthentication)
 
-    async def _reauthenticate(self) -> None:
-        assert self._settings.authenticate is not None
-        try:
-            await self._settings.authenticate(self)
-        except Exception as error:  # callers reconnect, and a permanent failure is raised by that login
-            if self.is_open:
-                self._abort(f"re-authentication failed: {error}")
-        else:
+    def _end_reauthentication(self, login: asyncio.Future[None]) -> None:
+        """After a failure, callers reconnect. If the failure is permanent, that login raises it."""
+        failure = "it was cancelled" if login.cancelled() else login.exception()
+        if failure is None:
             self._reauthentication = None
             self._send_postponed()
+        elif self.is_open:
+            self._abort(f"re-authentication failed: {failure}")
 
     def _send_postponed(self) -> None:
         while self._postponed:
@@ -444,20 +394,25 @@ class Connection(asyncio.BufferedProtocol):
             for buffers in held:
                 self._transport.writelines(buffers)
 
-    def _drop_held(self) -> Sequence[Sequence[bytes | memoryview]]:
+    def _drop_held(self) -> Sequence[Buffers]:
         held, self._held = self._held or (), None
         if self._unmute_timer is not None:
             self._unmute_timer.cancel()
             self._unmute_timer = None
         return held
 
-    def _write(self, buffers: Sequence[bytes | memoryview]) -> None:
+    def _write(self, buffers: Buffers) -> None:
         assert self._transport is not None
-        self._queued_bytes += sum(map(len, buffers))
-        if self._held is None:
-            self._transport.writelines(buffers)
-        else:
+        size_bytes = 0
+        for buffer in buffers:
+            size_bytes += len(buffer)
+        self._queued_bytes += size_bytes
+        if self._held is not None:
             self._held.append(buffers)
+        elif size_bytes < _JOINED_BYTES:
+            self._transport.write(b"".join(buffers))
+        else:
+            self._transport.writelines(buffers)
 
     # ---- timeouts
 
@@ -498,40 +453,6 @@ class Connection(asyncio.BufferedProtocol):
         """Return a new exception for each waiter, because raising a shared one would keep extending its traceback."""
         return ConnectionLost(self.address, self._reason or "the connection was closed", self._silent_seconds)
 
-    # ---- opening
-
-    async def learn_versions(self, identity: ExpectedBroker | None = None) -> None:
-        """Negotiate API versions, retrying once if the broker does not support our ApiVersions version."""
-        version = API_VERSIONS_AT_MOST if identity is None else IDENTITY_FROM
-        response = await self._request_versions(version, identity)
-        if identity is not None and response.error_code == RebootstrapRequired.code:
-            expected = f"broker {identity.node_id} of cluster {identity.cluster_id}"
-            raise ConnectionLost(self.address, f"it leads to another cluster or broker, not to {expected}")
-        if response.error_code == UnsupportedVersion.code:
-            ranges = _ranges(response)
-            version = min(ranges.get(ApiKey.API_VERSIONS, (0, 0))[1], version)
-            response = await self._request_versions(version)
-        raise_error(response.error_code)
-        self.api_versions = response
-        self.versions = dict(_ranges(response))
-
-    async def check_cluster(self, cluster_id: str) -> None:
-        """Raise `ConnectionLost` if the broker's metadata names another cluster."""
-        found = (await self.call(ApiKey.METADATA, MetadataRequest(topics=[]), MetadataResponse)).cluster_id
-        if found is not None and found != cluster_id:
-            raise ConnectionLost(self.address, f"it leads to another cluster, {found}, not to {cluster_id}")
-
-    async def _request_versions(self, version: int, identity: ExpectedBroker | None = None) -> ApiVersionsResponse:
-        request = ApiVersionsRequest()
-        if identity is not None:
-            request.cluster_id, request.node_id = identity.cluster_id, identity.node_id
-        if version >= 3:
-            request.client_software_name = SOFTWARE_NAME
-            request.client_software_version = __version__
-        response = await self.send(ApiKey.API_VERSIONS, request, version, self._settings.connect_timeout_ms)
-        assert isinstance(response, ApiVersionsResponse)
-        return response
-
 
 def _resolve(future: asyncio.Future[Any], result: Message | Exception) -> None:
     if future.done():  # the caller has stopped waiting
@@ -542,96 +463,6 @@ def _resolve(future: asyncio.Future[Any], result: Message | Exception) -> None:
         future.set_result(result)
 
 
-async def open_connection(
-    host: str,
-    port: int,
-    settings: ConnectionSettings,
-    identity: ExpectedBroker | None = None,
-    *,
-    failed_at: dict[str, float] | None = None,
-    tries_all: bool = False,
-) -> Connection:
-    """Connect, learn the broker's versions and authenticate.
-
-    A host may have several IP addresses, as a load balancer has one in each zone. If one cannot be reached, the next is
-    tried. Any other failure may have used up the time limit, so it ends the call, unless `tries_all` is set.
-
-    `failed_at` has the loop time at which each IP address last failed. Those are tried last. New failures are added,
-    including a request that times out later.
-
-    Raises `ConnectionLost`, also if the broker does not have this `identity`, and what `authenticate` raises.
-    """
-    address, loop = format_address(host, port), asyncio.get_running_loop()
-    failures = {} if failed_at is None else failed_at
-    async with _connecting(address, settings):
-        target_host, target_port = (host, port) if settings.resolve is None else await settings.resolve(host, port)
-        found = [ip for name in hosts_to_try(target_host) for ip in await ip_addresses_of(name, target_port)]
-
-    def note_failure(ip: str) -> None:
-        failures[ip] = loop.time()
-
-    errors: list[ConnectionLost] = []
-    for ip in sorted(found, key=lambda ip: failures.get(ip, -math.inf)):
-        try:
-            async with _connecting(address, settings):
-                _, connection = await loop.create_connection(
-                    lambda: Connection(address, settings),
-                    ip,
-                    target_port,
-                    ssl=settings.ssl,
-                    server_hostname=host if settings.ssl is not None else None,
-                )
-            await _greet(connection, settings, identity)
-        except ConnectionLost as error:
-            is_unreachable = _is_unreachable(error.__cause__)
-            errors.insert(len(errors) if is_unreachable else 0, error)  # a broker that was reached tells more
-            if not is_unreachable:
-                note_failure(ip)
-                if not tries_all:
-                    break
-        else:
-            connection.on_timeout = partial(note_failure, ip)
-            return connection
-    raise errors[0]
-
-
-def _is_unreachable(cause: BaseException | None) -> bool:
-    """Return whether an IP address has refused the connection, or there is no route to it."""
-    return isinstance(cause, OSError) and not isinstance(cause, tls.SSLError | ConnectionResetError)
-
-
-@asynccontextmanager
-async def _connecting(address: str, settings: ConnectionSettings) -> AsyncIterator[None]:
-    """Limit a lookup or the opening of a socket to `connect_timeout_ms`, and raise its errors as `ConnectionLost`."""
-    seconds = settings.connect_timeout_ms / 1000
-    try:
-        async with asyncio.timeout(seconds):
-            yield
-    except TimeoutError:
-        raise ConnectionLost(address, f"no connection within {seconds:g} s", seconds) from None
-    except OSError as error:
-        if settings.ssl is not None and isinstance(error, ConnectionResetError):
-            raise ConnectionLost(address, "closed during the TLS handshake (does the listener use TLS?)") from error
-        raise ConnectionLost(address, _reason(error)) from error
-    except UnicodeError as error:  # configured and advertised host names are not validated earlier
-        raise ConnectionLost(address, "invalid host name") from error
-    except (ValueError, OverflowError) as error:
-        raise ConnectionLost(address, f"invalid address ({error})") from error
-
-
-async def _greet(connection: Connection, settings: ConnectionSettings, identity: ExpectedBroker | None) -> None:
-    """Make a new connection ready for requests, or close it."""
-    try:
-        await connection.learn_versions(identity if identity and identity.is_checked_by_broker else None)
-        if settings.authenticate is not None:
-            await settings.authenticate(connection)
-        if identity is not None and not (identity.is_checked_by_broker and connection.checks_identity):
-            await connection.check_cluster(identity.cluster_id)
-    except BaseException:
-        await connection.close()
-        raise
-
-
 def _enable_keepalive(endpoint: socket.socket) -> None:
     with suppress(OSError):  # the peer may have closed it already
         endpoint.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -640,16 +471,7 @@ def _enable_keepalive(endpoint: socket.socket) -> None:
                 endpoint.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), _KEEPALIVE_SECONDS)
 
 
-def format_address(host: str, port: int) -> str:
-    """HOST:PORT, with brackets around an IPv6 address."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
-def _ranges(response: ApiVersionsResponse) -> Mapping[int, tuple[int, int]]:
-    return {row.api_key: (row.min_version, row.max_version) for row in response.api_keys}
-
-
-def _reason(error: Exception) -> str:
+def describe_socket_error(error: Exception) -> str:
     """Return a short description of a socket error."""
     if isinstance(error, tls.SSLError):
         from ottla.security.tls.contexts import describe_error
@@ -660,46 +482,3 @@ def _reason(error: Exception) -> str:
     if isinstance(error, OSError) and error.strerror:
         return error.strerror[0].lower() + error.strerror[1:]
     return str(error) or type(error).__name__
-
-
-class Dialer:
-    """Opens connections, with exponential backoff per address."""
-
-    __slots__ = ("_backoff", "_failed_ips", "_failures", "_retry_at", "_settings")
-
-    def __init__(self, settings: ConnectionSettings, backoff: Backoff) -> None:
-        self._settings = settings
-        self._backoff = backoff
-        self._failures: dict[str, int] = {}
-        self._retry_at: dict[str, float] = {}
-        self._failed_ips: defaultdict[str, dict[str, float]] = defaultdict(dict)
-
-    def note_failure(self, address: str) -> None:
-        """Delay the next connection to an address, and rank it behind the others until it succeeds."""
-        failures = self._failures[address] = self._failures.get(address, 0) + 1
-        delay = self._backoff.delay_seconds(failures, random.random)
-        self._retry_at[address] = asyncio.get_running_loop().time() + delay
-
-    def rank(self, address: str) -> float:
-        """Return a sort key that puts an address last if it has failed most recently."""
-        return self._retry_at.get(address, -math.inf)
-
-    async def connect(
-        self, host: str, port: int, identity: ExpectedBroker | None = None, *, tries_all: bool = False
-    ) -> Connection:
-        """Call `open_connection` after any pending backoff."""
-        address = format_address(host, port)
-        loop = asyncio.get_running_loop()
-        wait = self._retry_at.get(address, 0.0) - loop.time()
-        if wait > 0:
-            await asyncio.sleep(wait)
-        try:
-            connection = await open_connection(
-                host, port, self._settings, identity, failed_at=self._failed_ips[address], tries_all=tries_all
-            )
-        except KafkaError:
-            self.note_failure(address)
-            raise
-        self._failures.pop(address, None)
-        self._retry_at.pop(address, None)
-        return connection

@@ -28,7 +28,9 @@ class Fetched(NamedTuple):
 
 def without_session(positions: Mapping[TopicPartition, FetchPosition]) -> SessionRequest:
     """Return the plan of a fetch that the broker does not cache."""
-    return SessionRequest(0, _NO_SESSION, list(positions.items()), ())
+    plan = SessionRequest(0, _NO_SESSION)
+    plan.positions += positions.items()
+    return plan
 
 
 async def send_fetch(

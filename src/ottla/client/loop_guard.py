@@ -21,6 +21,14 @@ class LoopGuard:
         """The loop, or None before the first use and after a reset."""
         return self._loop
 
+    def running_loop(self) -> asyncio.AbstractEventLoop:
+        """Return the loop to code that runs on it. Asking asyncio would cost a system call on Python 3.11."""
+        return asyncio.get_running_loop() if self._loop is None else self._loop
+
+    def now(self) -> float:
+        """Return the loop time."""
+        return self.running_loop().time()
+
     def reset(self) -> None:
         """Let the next loop take over."""
         self._loop = self._hook = None

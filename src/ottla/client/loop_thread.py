@@ -197,7 +197,7 @@ class _Call(Generic[T]):
         self._tasks = tasks
         self._callbacks = callbacks
         self._task: asyncio.Task[None] | None = None
-        self._result: Any = None
+        self._result: T
         self._error: BaseException | None = None
         self._is_done = False
         self._is_abandoned = False
@@ -214,7 +214,7 @@ class _Call(Generic[T]):
 
     def result(self) -> T:
         if self._error is None:
-            return cast("T", self._result)
+            return self._result
         try:
             raise self._error
         finally:
@@ -223,7 +223,7 @@ class _Call(Generic[T]):
     # ---- on the loop
 
     def start(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._task = loop.create_task(self._run())
+        self._task = asyncio.Task(self._run(), loop=loop)
         self._task.add_done_callback(self._cancelled_early)
         self._tasks.add(self._task)
         if self._callbacks is not None:

@@ -6,7 +6,6 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
-from ottla.client.connection import format_address
 from ottla.model import NO_LEADER_EPOCH, TopicId, TopicPartition
 from ottla.protocol.messages.metadata import MetadataResponse, MetadataResponseTopic
 
@@ -43,6 +42,11 @@ class TopicInfo(NamedTuple):
     topic_id: TopicId
     is_internal: bool
     partitions: Sequence[PartitionInfo]
+
+
+def format_address(host: str, port: int) -> str:
+    """HOST:PORT, with brackets around an IPv6 address."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def parse_bootstrap(bootstrap: str | Iterable[str]) -> list[tuple[str, int]]:

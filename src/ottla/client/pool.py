@@ -17,11 +17,13 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from ottla.client.cluster_settings import ClusterSettings
-from ottla.client.connection import Connection, ConnectionSettings, Dialer, ExpectedBroker, format_address
+from ottla.client.connection import Connection
+from ottla.client.connection_settings import ConnectionSettings
+from ottla.client.dialer import Dialer, ExpectedBroker
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
 from ottla.client.lifetime import Lifetime, mark_seen
 from ottla.client.logs import client_logger
-from ottla.client.metadata import BrokerAddress, parse_bootstrap
+from ottla.client.metadata import BrokerAddress, format_address, parse_bootstrap
 from ottla.client.retry import REFUSED_LOGIN, Backoff
 from ottla.config.values import ConfigError
 from ottla.errors import KafkaError, LeaderNotAvailable

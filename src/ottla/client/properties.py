@@ -32,7 +32,7 @@ from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
 from ottla.model import IsolationLevel
 
 if TYPE_CHECKING:
-    from ottla.client.consumer.fetcher import FetchSettings
+    from ottla.client.consumer.fetch_settings import FetchSettings
     from ottla.client.group.membership import GroupSettings
     from ottla.client.producer.producer import ProducerSettings
     from ottla.client.registry.client import RegistryClient
@@ -406,7 +406,7 @@ class ClientProperties:
 
     def fetch_settings(self, defaults: FetchSettings | None = None) -> FetchSettings:
         """Return a consumer's `settings`."""
-        from ottla.client.consumer.fetcher import FetchSettings
+        from ottla.client.consumer.fetch_settings import FetchSettings
 
         return replace(defaults or FetchSettings(), **self._fields("fetch"))
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from ottla.client.cluster import ClusterSettings
 from ottla.client.cluster_settings import TOOL_CALL_TIMEOUT_MS
-from ottla.client.connection import ConnectionSettings
+from ottla.client.connection_settings import ConnectionSettings
 from ottla.client.registry.settings import RegistrySettings
 from ottla.web.logins import LoginListener
 

@@ -112,7 +112,17 @@ class Api:
     compact lengths and tagged fields.
     """
 
-    __slots__ = ("announced", "flexible_from", "key", "max_version", "min_version", "module", "name")
+    __slots__ = (
+        "_request_name",
+        "_response_name",
+        "announced",
+        "flexible_from",
+        "key",
+        "max_version",
+        "min_version",
+        "module",
+        "name",
+    )
 
     def __init__(
         self,
@@ -125,6 +135,8 @@ class Api:
     ) -> None:
         self.key = key
         self.name = name
+        self._request_name = f"{name}Request"
+        self._response_name = f"{name}Response"
         self.min_version = min_version
         self.max_version = max_version
         self.flexible_from = flexible_from
@@ -137,15 +149,14 @@ class Api:
 
     @property
     def request(self) -> type[Message]:
-        return self._message("Request")
+        return self._message(self._request_name)
 
     @property
     def response(self) -> type[Message]:
-        return self._message("Response")
+        return self._message(self._response_name)
 
-    def _message(self, kind: str) -> type[Message]:
+    def _message(self, name: str) -> type[Message]:
         """The class is not cached: pyfakefs unloads modules, and their next import defines new classes."""
-        name = self.name + kind
         found: type[Message] | None = getattr(sys.modules.get(self.module), name, None)
         if found is None:  # this also waits for another thread that is importing the module
             found = getattr(import_module(self.module), name)

@@ -19,12 +19,12 @@ from __future__ import annotations
 from collections import deque
 from mmap import ACCESS_COPY, mmap
 from struct import Struct
-from typing import Final, NamedTuple, cast
+from typing import Final, cast
 
 from librt.strings import read_i32_be
 from mypy_extensions import i64
 
-from ottla.protocol.apis import API, ApiKey
+from ottla.protocol.apis import API, Api, ApiKey
 from ottla.protocol.codec import Message, decode
 from ottla.protocol.headers import RequestHeader, decode_response_header, encode_request_frame
 
@@ -288,21 +288,27 @@ class FrameReader:
         return int(wanted)
 
 
-class InFlight(NamedTuple):
+class InFlight:
     """A request awaiting its response."""
 
-    correlation_id: int
-    api_key: int
-    api_version: int
+    __slots__ = ("api", "api_version", "correlation_id")
+
+    def __init__(self, correlation_id: int, api: Api, api_version: int) -> None:
+        self.correlation_id = correlation_id
+        self.api = api
+        self.api_version = api_version
 
 
-class ReceivedResponse(NamedTuple):
+class ReceivedResponse:
     """A decoded response. It owns the memory of its records."""
 
-    correlation_id: int
-    api_key: int
-    api_version: int
-    message: Message
+    __slots__ = ("api_key", "api_version", "correlation_id", "message")
+
+    def __init__(self, correlation_id: int, api_key: int, api_version: int, message: Message) -> None:
+        self.correlation_id = correlation_id
+        self.api_key = api_key
+        self.api_version = api_version
+        self.message = message
 
 
 class ClientConnection:
@@ -336,7 +342,7 @@ class ClientConnection:
         parts = encode_request_frame(RequestHeader(api_key, api_version, correlation_id, self._client_id), request)
         self._next_correlation_id = (correlation_id + 1) & 0x7FFFFFFF
         if expects_response:
-            self._in_flight.append(InFlight(correlation_id, api_key, api_version))
+            self._in_flight.append(InFlight(correlation_id, API[api_key], api_version))
         return correlation_id, cast("list[bytes | memoryview]", parts)
 
     def get_buffer(self) -> memoryview:
@@ -369,13 +375,11 @@ class ClientConnection:
         if not self._in_flight:
             raise InvalidFrame("received a response with no request in flight")
         in_flight = self._in_flight.popleft()
-        api = API[in_flight.api_key]
+        api = in_flight.api
         correlation_id, body_at = decode_response_header(frame, api.response_header_version(in_flight.api_version))
         if correlation_id != in_flight.correlation_id:
             raise InvalidFrame(f"response has correlation id {correlation_id} (expected {in_flight.correlation_id})")
         version = in_flight.api_version
-        if in_flight.api_key == ApiKey.API_VERSIONS and bytes(frame[body_at : body_at + 2]) == b"\x00\x23":
+        if api.key is ApiKey.API_VERSIONS and bytes(frame[body_at : body_at + 2]) == b"\x00\x23":
             version = 0  # UNSUPPORTED_VERSION is always written in the layout of version 0 (KIP-511)
-        return ReceivedResponse(
-            correlation_id, in_flight.api_key, version, decode(api.response, version, frame, body_at)
-        )
+        return ReceivedResponse(correlation_id, api.key, version, decode(api.response, version, frame, body_at))

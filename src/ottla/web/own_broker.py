@@ -7,7 +7,7 @@ from dataclasses import replace
 from ssl import SSLContext
 
 from ottla.client.cluster import ClusterSettings
-from ottla.client.connection import format_address
+from ottla.client.metadata import format_address
 from ottla.web.link import ListenerTarget
 from ottla.web.logins import MECHANISMS, LoginListener
 

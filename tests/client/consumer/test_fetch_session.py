@@ -65,10 +65,12 @@ def test_a_broker_without_sessions_gets_full_requests() -> None:
 def test_a_reset_starts_a_new_session_with_a_full_request() -> None:
     session = established(FetchSessionHandler())
     session.reset()
-    assert session.plan({A: at(5)})[:2] == (42, 0)
+    plan = session.plan({A: at(5)})
+    assert (plan.session_id, plan.session_epoch) == (42, 0)
 
     session.reset(is_forgotten=True)
-    assert session.plan({A: at(5)})[:2] == (0, 0)
+    plan = session.plan({A: at(5)})
+    assert (plan.session_id, plan.session_epoch) == (0, 0)
 
 
 def test_the_session_epoch_wraps_to_1() -> None:

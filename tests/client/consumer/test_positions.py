@@ -182,7 +182,7 @@ def history(*starts):
 
 def test_cutting_the_epoch_history_forgets_the_later_epochs():
     epochs = history((0, 1), (5, 2), (8, 3))
-    epochs.cut(8)
+    epochs.forget_from(8)
     assert (epochs.latest, epochs.before(5)) == (2, 1)
 
 

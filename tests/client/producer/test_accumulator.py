@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from ottla.client.loop_guard import LoopGuard
 from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
 from ottla.client.producer.batching import PartitionQueue, restamped
 from ottla.client.producer.delivery import Delivery
@@ -39,7 +40,7 @@ def a_queue() -> PartitionQueue:
 def test_records_share_a_batch_until_it_is_full() -> None:
     async def work() -> None:
         due: list[None] = []
-        accumulator, queue = Accumulator(SETTINGS, lambda: due.append(None)), a_queue()
+        accumulator, queue = Accumulator(SETTINGS, LoopGuard(), lambda: due.append(None)), a_queue()
         for _ in range(3):
             assert accumulator.append(queue, 5, None, b"x" * 400, ()) is not None
         assert (len(queue.waiting), queue.length, len(due)) == (1, 2, 1)
@@ -54,7 +55,7 @@ def test_records_share_a_batch_until_it_is_full() -> None:
 
 def test_a_flush_makes_open_batches_due() -> None:
     async def work() -> None:
-        accumulator, queue = Accumulator(SETTINGS, lambda: None), a_queue()
+        accumulator, queue = Accumulator(SETTINGS, LoopGuard(), lambda: None), a_queue()
         accumulator.append(queue, 5, None, b"x", ())
         accumulator.flush()
         assert list(accumulator.due) == [queue]
@@ -66,7 +67,7 @@ def test_a_flush_makes_open_batches_due() -> None:
 
 def test_without_linger_a_batch_is_due_when_the_loop_turns() -> None:
     async def work() -> None:
-        accumulator, queue = Accumulator(SETTINGS._replace(linger_ms=0), lambda: None), a_queue()
+        accumulator, queue = Accumulator(SETTINGS._replace(linger_ms=0), LoopGuard(), lambda: None), a_queue()
         accumulator.append(queue, 5, None, b"x", ())
         was_due = queue.has_due
         await asyncio.sleep(0)
@@ -81,7 +82,7 @@ def test_without_linger_a_batch_is_due_when_the_loop_turns() -> None:
 
 def test_memory_is_bounded_and_given_back() -> None:
     async def work() -> None:
-        accumulator = Accumulator(SETTINGS, lambda: None)
+        accumulator = Accumulator(SETTINGS, LoopGuard(), lambda: None)
         queues = [PartitionQueue(TopicPartition("t", number)) for number in range(3)]
         assert accumulator.append(queues[0], 5, None, b"x", ()) is not None
         assert accumulator.append(queues[1], 5, None, b"x", ()) is not None
@@ -102,7 +103,7 @@ def test_memory_is_bounded_and_given_back() -> None:
 
 def test_a_record_larger_than_a_request_is_refused() -> None:
     async def work() -> None:
-        accumulator = Accumulator(SETTINGS, lambda: None)
+        accumulator = Accumulator(SETTINGS, LoopGuard(), lambda: None)
         with pytest.raises(MessageTooLarge, match="t-0"):
             accumulator.append(a_queue(), 5, None, b"x" * 5000, ())
 
@@ -111,7 +112,7 @@ def test_a_record_larger_than_a_request_is_refused() -> None:
 
 def test_repeated_refusals_do_not_accumulate_tracebacks() -> None:
     async def work() -> None:
-        accumulator = Accumulator(SETTINGS, lambda: None)
+        accumulator = Accumulator(SETTINGS, LoopGuard(), lambda: None)
         accumulator.refuse(InvalidProducerEpoch())
         for _ in range(20):
             with pytest.raises(InvalidProducerEpoch) as refusal:
@@ -123,7 +124,7 @@ def test_repeated_refusals_do_not_accumulate_tracebacks() -> None:
 
 def test_a_delivery_resolves_to_its_records_offset_and_timestamp() -> None:
     async def work() -> None:
-        accumulator, queue = Accumulator(SETTINGS, lambda: None), a_queue()
+        accumulator, queue = Accumulator(SETTINGS, LoopGuard(), lambda: None), a_queue()
         accumulator.append(queue, 5, None, b"x", ())
         delivery = Delivery(accumulator.append(queue, 6, None, b"y", ()), 1, 6)
         assert not delivery.is_done
@@ -138,7 +139,7 @@ def test_a_delivery_resolves_to_its_records_offset_and_timestamp() -> None:
 
 def test_a_failed_batch_raises_for_each_of_its_records() -> None:
     async def work() -> None:
-        accumulator, queue = Accumulator(SETTINGS, lambda: None), a_queue()
+        accumulator, queue = Accumulator(SETTINGS, LoopGuard(), lambda: None), a_queue()
         deliveries = [Delivery(accumulator.append(queue, 5, None, b"x", ()), index, 5) for index in range(2)]
         assert queue.open is not None
         accumulator.settle(queue.open, NotLeaderOrFollower("gone"))
@@ -153,7 +154,7 @@ def test_a_failed_batch_raises_for_each_of_its_records() -> None:
 
 def test_a_batch_is_stamped_again_for_another_producer_epoch() -> None:
     async def work() -> None:
-        accumulator, queue = Accumulator(SETTINGS, lambda: None), a_queue()
+        accumulator, queue = Accumulator(SETTINGS, LoopGuard(), lambda: None), a_queue()
         accumulator.append(queue, 5, b"k", b"v", ())
         assert queue.open is not None
         before = queue.open.seal(7, 0, 33)

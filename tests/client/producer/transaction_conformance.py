@@ -7,7 +7,6 @@ from contextlib import suppress
 import pytest
 
 from ottla.client import ClusterSettings, GroupSettings, Producer, ProducerSettings, TopicPartition, sync
-from ottla.client.connection import Connection
 from ottla.client.errors import CommitOutcomeUnknown, ConnectionLost, TransactionAborted
 from ottla.client.producer import transactions
 from ottla.errors import (
@@ -24,15 +23,12 @@ from tests.client.reading import committed_values
 
 
 def lose_responses(monkeypatch, should_lose):
-    submit = Connection.submit
+    """Report the chosen responses as lost. The connection may be compiled, so this wraps its receivers in the trace."""
 
-    def lossy_submit(connection, api_key, request, version, receive, timeout_ms=None):
-        def lose(result):
-            receive(ConnectionLost(connection.address, "response dropped") if should_lose(api_key) else result)
+    def trace_request(address, api_key, version, correlation_id, buffers, receive):
+        return lambda result: receive(ConnectionLost(address, "response dropped") if should_lose(api_key) else result)
 
-        submit(connection, api_key, request, version, lose, timeout_ms)
-
-    monkeypatch.setattr(Connection, "submit", lossy_submit)
+    monkeypatch.setattr("ottla.client.connection.trace_request", trace_request)
 
 
 class TransactionConformance:

@@ -190,11 +190,13 @@ class Socket(asyncio.Transport):
         application.sockets.append(self)
 
     def writelines(self, buffers):
+        self.write(b"".join(buffers))
+
+    def write(self, frame):
         """The client writes one request at a time."""
         self.is_forgotten |= not self._requests and self._world.loop.now - self._active_at >= FORGET_SECONDS
         if self._is_closed or self.is_forgotten:
             return
-        frame = b"".join(buffers)
         header, position = decode_request_header(memoryview(frame)[4:])
         if self._network.is_silent(self, header.api_key):
             self.is_forgotten = True

@@ -13,7 +13,7 @@ from ottla.cli.common.options import F, parse_settings, with_options
 from ottla.cli.common.output import describe_os_error, warn
 from ottla.client.cluster import ClusterSettings
 from ottla.client.cluster_settings import TOOL_CALL_TIMEOUT_MS
-from ottla.client.connection import ConnectionSettings
+from ottla.client.connection_settings import ConnectionSettings
 from ottla.client.profiles import read_profile
 from ottla.client.properties import ClientProperties
 from ottla.config.properties import read_properties, syntax_warnings

@@ -21,9 +21,10 @@ from ottla.cli.common.options import (
     json_option,
 )
 from ottla.cli.common.output import DONE, FAILED, UNREACHABLE, count_text, print_json, print_line, run, say_error
-from ottla.client.connection import ConnectionSettings, ExpectedBroker, format_address, open_connection
+from ottla.client.connection_settings import ConnectionSettings
+from ottla.client.dialer import ExpectedBroker, open_connection
 from ottla.client.errors import ConnectionLost
-from ottla.client.metadata import parse_bootstrap
+from ottla.client.metadata import format_address, parse_bootstrap
 from ottla.client.pool import USE_BOOTSTRAP_ADVICE
 from ottla.errors import KafkaError
 from ottla.protocol.apis import API, ApiKey

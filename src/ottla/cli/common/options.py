@@ -382,7 +382,7 @@ def cluster_settings(*, allow_auto_create_topics: bool = False, patience_ms: int
     """Return the running command's cluster settings. The default timeout is short because a user is waiting."""
     from ottla.cli.common.client_config import client_properties
     from ottla.client.cluster_settings import TOOL_CALL_TIMEOUT_MS, ClusterSettings
-    from ottla.client.connection import ConnectionSettings
+    from ottla.client.connection_settings import ConnectionSettings
 
     properties = client_properties()
     has_timeout = patience_ms is not None or properties.get("default.api.timeout.ms") is not None

@@ -27,7 +27,7 @@ from ottla.cli.kafka_topics.describe import print_topics
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin, NewTopic
 from ottla.client.admin.controller import ask_controller, only
 from ottla.client.cluster import ClusterSettings
-from ottla.client.connection import ConnectionSettings
+from ottla.client.connection_settings import ConnectionSettings
 from ottla.client.errors import ClusterUnreachable, ConnectionLost, raise_error
 from ottla.client.metadata import TopicInfo
 from ottla.client.profiles import read_profile

@@ -32,7 +32,8 @@ from ottla.client.consumer.dead_letters import DeadLetters
 from ottla.client.consumer.failures import FailedRecord
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.fetch_collector import FetchCollector
-from ottla.client.consumer.fetcher import Fetcher, FetchSettings
+from ottla.client.consumer.fetch_settings import FetchSettings
+from ottla.client.consumer.fetcher import Fetcher
 from ottla.client.consumer.health import find_problems, is_unreadable
 from ottla.client.consumer.poller import Poller, check_position
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
@@ -520,7 +521,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             self._check_open()
             self._fetcher.kick_soon()
             self._buffer.raise_error_of(partition)
-            await self._buffer.wait_until(None)
+            await self._poller.wait_for_change(None)
         return self._reported_position(state)
 
     def _reported_position(self, state: PartitionState) -> int:

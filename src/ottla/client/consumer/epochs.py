@@ -66,7 +66,7 @@ class EpochHistory:
                 offset = starts.pop().offset
             self._starts = [*starts, EpochStart(offset, leader_epoch)]
 
-    def cut(self, offset: int) -> None:
+    def forget_from(self, offset: int) -> None:
         """Forget the records from `offset` on."""
         if self._starts:
             kept = [start for start in self._starts if start.offset < offset]

@@ -7,17 +7,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
-from contextlib import suppress
-from typing import NamedTuple
 
 from ottla.client.consumer.subscription import PartitionState
 from ottla.client.errors import LogTruncated, about_partition
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
 from ottla.records.batch import RecordBatch
-from ottla.records.legacy import LegacyBatch
-from ottla.records.reading import Aborted, ReadProblem, RecordReader
+from ottla.records.reading import Aborted, Batches, ReadProblem, RecordReader
 from ottla.records.record import Record
 
 
@@ -29,7 +25,7 @@ class FetchedPartition:
     def __init__(
         self,
         state: PartitionState,
-        batches: Sequence[RecordBatch | LegacyBatch],
+        batches: Batches,
         *,
         aborted: Aborted | None,
         check_crcs: bool,
@@ -73,10 +69,13 @@ class FetchedPartition:
     def more_records(self, leader_epoch: int) -> list[Record]:
         """Like `next_records`, but return nothing at a corrupt batch, or if records of another epoch may follow."""
         last = self._batches[-1]
-        if self.leader_epoch == leader_epoch and isinstance(last, RecordBatch):
-            with suppress(KafkaError):  # `next_records` raises it again
-                return self.next_records() if last.partition_leader_epoch == leader_epoch else []
-        return []
+        is_one_epoch = (
+            isinstance(last, RecordBatch) and last.partition_leader_epoch == self.leader_epoch == leader_epoch
+        )
+        try:
+            return self.next_records() if is_one_epoch else []
+        except KafkaError:  # the next call of `next_records` raises it again
+            return []
 
 
 def describe_problem(partition: TopicPartition, problem: ReadProblem) -> KafkaError:
@@ -88,12 +87,15 @@ def describe_problem(partition: TopicPartition, problem: ReadProblem) -> KafkaEr
     return type(problem.error)(text)
 
 
-class Failure(NamedTuple):
+class Failure:
     """An error for a poll to raise. It is dropped if the application seeks or the partition recovers first."""
 
-    state: PartitionState
-    discard_count: int
-    error: KafkaError
+    __slots__ = ("discard_count", "error", "state")
+
+    def __init__(self, state: PartitionState, error: KafkaError) -> None:
+        self.state = state
+        self.discard_count = state.discard_count
+        self.error = error
 
     @property
     def is_outdated(self) -> bool:
@@ -105,7 +107,8 @@ class FetchBuffer:
 
     def __init__(self) -> None:
         self._arrived: deque[FetchedPartition | Failure] = deque()
-        self._waiters: list[asyncio.Future[bool]] = []
+        self.waiters: list[asyncio.Future[bool]] = []
+        """One future for each call that waits for a change."""
         self._fatal_error: BaseException | None = None
 
     # ---- called by the fetcher
@@ -121,13 +124,8 @@ class FetchBuffer:
             isinstance(item, Failure) and item.state is state and not item.is_outdated for item in self._arrived
         )
         if not is_queued:
-            self._arrived.append(Failure(state, state.discard_count, about_partition(state.partition, error)))
+            self._arrived.append(Failure(state, about_partition(state.partition, error)))
             self.wake()
-
-    def end(self, task: asyncio.Task[None]) -> None:
-        """Pass a task's unexpected exception on to the application."""
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self.fail(error)
 
     def fail(self, error: BaseException) -> None:
         """Stop fetching because of an unexpected exception, which every poll then raises."""
@@ -145,6 +143,8 @@ class FetchBuffer:
         """Return the oldest data of an unpaused partition, or raise an error queued before it."""
         if self._fatal_error is not None:
             raise self._fatal_error
+        if not self._arrived:
+            return None
         held: list[FetchedPartition] = []
         try:
             while self._arrived:
@@ -159,7 +159,8 @@ class FetchBuffer:
                 held.append(item)
             return None
         finally:
-            self._arrived.extendleft(reversed(held))
+            if held:
+                self._arrived.extendleft(reversed(held))
 
     def put_back(self, fetched: FetchedPartition) -> None:
         """Requeue the remaining data of a paused partition."""
@@ -176,24 +177,6 @@ class FetchBuffer:
 
     def wake(self) -> None:
         """Wake pending polls."""
-        for waiter in self._waiters:
-            _end_wait(waiter, True)
-
-    async def wait_until(self, deadline: float | None) -> bool:
-        """Wait for a change. Return False if the loop time `deadline` passes first."""
-        loop = asyncio.get_running_loop()
-        waiter: asyncio.Future[bool] = loop.create_future()
-        timer = None if deadline is None else loop.call_at(deadline, _end_wait, waiter, False)
-        self._waiters.append(waiter)
-        try:
-            has_changed = await waiter
-        finally:
-            self._waiters.remove(waiter)
-            if timer is not None:
-                timer.cancel()
-        return has_changed and (deadline is None or loop.time() < deadline)
-
-
-def _end_wait(waiter: asyncio.Future[bool], has_changed: bool) -> None:
-    if not waiter.done():
-        waiter.set_result(has_changed)
+        for waiter in self.waiters:
+            if not waiter.done():
+                waiter.set_result(True)

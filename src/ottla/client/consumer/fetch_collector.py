@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Final
 
 from ottla.client.consumer.fetch_buffer import FetchBuffer, FetchedPartition
@@ -36,19 +35,39 @@ Reading the clock for every record would cost a tenth of a fast loop.
 class OpenBatch:
     """A decoded batch whose records from `index` on have not been returned."""
 
-    __slots__ = ("batch", "index", "last_index", "partition", "rows", "state", "topic")
+    __slots__ = (
+        "high_watermark",
+        "index",
+        "last_index",
+        "leader_epoch",
+        "next_offset",
+        "partition",
+        "rows",
+        "state",
+        "topic",
+    )
 
-    def __init__(self, state: PartitionState, batch: ConsumerBatch) -> None:
-        self.state = state
-        self.batch = batch
-        self.rows = list(batch.records)  # compiled code indexes a list directly
-        self.topic, self.partition = batch.partition
+    def __init__(self, fetched: FetchedPartition, rows: list[Record]) -> None:
+        """`rows` are the records that `fetched` has just decoded."""
+        self.state = fetched.state
+        self.next_offset = fetched.next_offset
+        self.leader_epoch = fetched.leader_epoch
+        self.high_watermark = fetched.state.high_watermark
+        self.rows = rows
+        self.topic, self.partition = fetched.partition
         self.index = 0
-        self.last_index = len(batch.records) - 1
+        self.last_index = len(rows) - 1
+
+    def extend(self, added: list[Record], next_offset: int) -> None:
+        """Append later records of the same leader epoch, and drop those that were returned."""
+        self.rows = self.rows[self.index :] + added
+        self.index = 0
+        self.last_index = len(self.rows) - 1
+        self.next_offset = next_offset
 
     def count_before(self, end: int) -> int:
         """Return how many of the remaining records are below the offset `end`."""
-        if self.batch.next_offset <= end:
+        if self.next_offset <= end:
             return self.last_index + 1 - self.index
         return bisect_left(self.rows, end, self.index, key=_offset_of) - self.index
 
@@ -95,12 +114,12 @@ class FetchCollector:
         opened = self._open()
         if opened is None:
             return None
-        state, batch, start = opened.state, opened.batch, opened.index
-        self.last_returned = (state, state.seek_count, batch.records[start].offset)
+        state, start = opened.state, opened.index
+        self.last_returned = (state, state.seek_count, opened.rows[start].offset)
         count = min(max_records, opened.count_before(end))
         self._advance(opened, count)
         records = self.last_batch = WatchedRecords(opened.rows[start : opened.index])
-        return ConsumerBatch(batch.partition, records, state.position, batch.leader_epoch, batch.high_watermark)
+        return ConsumerBatch(state.partition, records, state.position, opened.leader_epoch, opened.high_watermark)
 
     def take_record(self, deserialize: object = True) -> ConsumerRecord | None:
         """Return the next record. If a deserializer raises, the position stays at that record until the next call.
@@ -136,7 +155,7 @@ class FetchCollector:
         if opened.index <= opened.last_index:
             opened.state.position = opened.rows[opened.index - 1].offset + 1
         else:
-            opened.state.position = opened.batch.next_offset
+            opened.state.position = opened.next_offset
             self._opened = None
 
     def peek_record(self) -> Record | None:
@@ -204,12 +223,9 @@ class FetchCollector:
     def _open_next(self) -> OpenBatch | None:
         while (fetched := self._usable_fetched()) is not None:
             records = fetched.next_records()
-            state = fetched.state
             if records:
-                batch = ConsumerBatch(
-                    state.partition, records, fetched.next_offset, fetched.leader_epoch, state.high_watermark
-                )
-                return OpenBatch(state, batch)
+                return OpenBatch(fetched, records)
+            state = fetched.state
             state.position = state.drained_offset = fetched.next_offset
             self._fetched = None
             self._kick()
@@ -236,18 +252,16 @@ class FetchCollector:
         opened, fetched = self._open(), self._fetched
         if opened is None or fetched is None or fetched.state is not opened.state or fetched.is_outdated:
             return
-        batch = opened.batch
         missing = (wanted or self._loan_records + 1) - (opened.last_index + 1 - opened.index)
         added: list[Record] = []
-        next_offset = batch.next_offset
+        next_offset = opened.next_offset
         size = _size_of(opened.rows[opened.index :]) if max_bytes and missing > 0 else 0
-        while len(added) < missing and size <= max_bytes and (more := fetched.more_records(batch.leader_epoch)):
+        while len(added) < missing and size <= max_bytes and (more := fetched.more_records(opened.leader_epoch)):
             added += more
             size += _size_of(more) if max_bytes else 0
             next_offset = fetched.next_offset
         if added:
-            joined = replace(batch, records=[*batch.records[opened.index :], *added], next_offset=next_offset)
-            self._opened = OpenBatch(opened.state, joined)
+            opened.extend(added, next_offset)
 
     def lend(self, end: int, preparations: Preparations | None) -> Loan | None:
         """Lend the open batch's next records below `end`, as many as the application is likely to take.

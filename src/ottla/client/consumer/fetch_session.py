@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from ottla.model import TopicId, TopicPartition
-from ottla.protocol.messages.fetch import FetchPartition, FetchTopic, ForgottenTopic
+from ottla.protocol.flat.fetch import new_fetch_partition, new_fetch_topic
+from ottla.protocol.messages.fetch import FetchTopic, ForgottenTopic
 
 FULL_EPOCH: Final = 0
 """The epoch of a full fetch, which creates a session."""
@@ -23,13 +23,16 @@ class FetchPosition(NamedTuple):
     max_bytes: int
 
 
-class SessionRequest(NamedTuple):
+class SessionRequest:
     """The session part of a Fetch request. `forgotten` are partitions with the topic id they were named under."""
 
-    session_id: int
-    session_epoch: int
-    positions: Sequence[tuple[TopicPartition, FetchPosition]]
-    forgotten: Sequence[tuple[TopicPartition, TopicId]]
+    __slots__ = ("forgotten", "positions", "session_epoch", "session_id")
+
+    def __init__(self, session_id: int, session_epoch: int) -> None:
+        self.session_id = session_id
+        self.session_epoch = session_epoch
+        self.positions: list[tuple[TopicPartition, FetchPosition]] = []
+        self.forgotten: list[tuple[TopicPartition, TopicId]] = []
 
 
 class FetchSessionHandler:
@@ -44,22 +47,23 @@ class FetchSessionHandler:
         self.topic_names: dict[TopicId, str] = {}
         """Of the topics that the session has named, for responses that have only ids."""
 
-    def plan(self, wanted: Mapping[TopicPartition, FetchPosition]) -> SessionRequest:
+    def plan(self, wanted: dict[TopicPartition, FetchPosition]) -> SessionRequest:
         """Return the changes that make the session fetch exactly `wanted`."""
         known = self._known
         self._known = dict(wanted)
         if self._epoch == FULL_EPOCH:
             known, self.topic_names = {}, {}
-        changed, forgotten = [], []
+        plan = SessionRequest(self._id, self._epoch)
         for partition, position in wanted.items():
             before = known.pop(partition, None)
             if before is not position and before != position:
-                changed.append((partition, position))
+                plan.positions.append((partition, position))
                 self.topic_names[position.topic_id] = partition.topic
                 if before is not None and before.topic_id != position.topic_id:
-                    forgotten.append((partition, before.topic_id))
-        forgotten += [(partition, position.topic_id) for partition, position in known.items()]
-        return SessionRequest(self._id, self._epoch, changed, forgotten)
+                    plan.forgotten.append((partition, before.topic_id))
+        for partition, position in known.items():
+            plan.forgotten.append((partition, position.topic_id))
+        return plan
 
     def accept(self, session_id: int) -> None:
         """Advance after a successful response. Id 0 means that the broker created no session."""
@@ -82,9 +86,9 @@ def topic_rows(plan: SessionRequest) -> list[FetchTopic]:
     topics: list[FetchTopic] = []
     for partition, position in plan.positions:
         if not topics or topics[-1].topic != partition.topic:
-            topics.append(FetchTopic(topic=partition.topic, topic_id=position.topic_id, partitions=[]))
+            topics.append(new_fetch_topic(topic=partition.topic, topic_id=position.topic_id, partitions=[]))
         topics[-1].partitions.append(
-            FetchPartition(
+            new_fetch_partition(
                 partition=partition.partition,
                 current_leader_epoch=position.leader_epoch,
                 fetch_offset=position.offset,

@@ -6,14 +6,15 @@ poll of the idle ones.
 
 A broker returns a batch above that limit only for the first partition that has records (KIP-74). A request therefore
 names last the partitions that were served last. Within a fetch session the broker rotates them itself.
+
+Nothing here is a coroutine function, because cancelling a compiled one emits a `DeprecationWarning` since Python 3.12.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Coroutine, Mapping
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from itertools import count
 from typing import Any, Final
@@ -30,6 +31,7 @@ from ottla.client.consumer.fetch_session import (
     forgotten_rows,
     topic_rows,
 )
+from ottla.client.consumer.fetch_settings import FetchSettings
 from ottla.client.consumer.offset_fetcher import OffsetFetcher
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.list_offsets import OffsetAndTimestamp
@@ -37,7 +39,6 @@ from ottla.client.logs import client_logger
 from ottla.client.metadata import BrokerAddress
 from ottla.client.outage import outage_from
 from ottla.client.time_limits import Countdown
-from ottla.client.validation import NON_NEGATIVE_INT32, POSITIVE, check_settings
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import (
     FetchSessionIdNotFound,
@@ -51,6 +52,7 @@ from ottla.errors import (
 from ottla.model import NO_LEADER_EPOCH, ZERO_TOPIC_ID, IsolationLevel, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
+from ottla.protocol.flat.fetch import new_fetch_request
 from ottla.protocol.messages.fetch import FetchRequest, FetchResponse, PartitionData
 from ottla.records.batch import RecordBatch
 from ottla.records.reading import Aborted, Batches, split_readable
@@ -62,62 +64,25 @@ OTHER_TOPIC_SECONDS: Final = 1.0
 """How often the metadata is refreshed while it has another topic id than the group's assignment."""
 WITHOUT_RACK_SECONDS: Final = 15.0
 """After a follower fails, fetches name no rack for this long. The leader would otherwise name that follower again."""
-END_LOOKUP_SECONDS: Final = 5.0
 STALLED_FETCHES: Final = 100
 """A warning is logged if this many responses have no records at all, although a partition is not at its end."""
 
 _log = client_logger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class FetchSettings:
-    """Fetch settings, with the names and defaults of Kafka's consumer.
-
-    Attributes:
-        fetch_min_bytes: The broker waits for this much data before responding.
-        fetch_max_wait_ms: The limit of that wait.
-        fetch_max_bytes: The size limit of a response.
-        max_partition_fetch_bytes: The size limit per partition in a response.
-        max_buffered_bytes: Fetching stops while unpaused partitions have this much buffered. Not a Kafka setting.
-        isolation_level: READ_COMMITTED hides open and aborted transactions.
-        auto_offset_reset: Where to start without a valid position: "earliest", "latest", "none" (raise an error), or an
-            ISO 8601 age such as "by_duration:P7D" (KIP-1106).
-        check_crcs: Whether to verify batch checksums.
-        client_rack: Lets the leader select a nearby replica to read from.
-    """
-
-    fetch_min_bytes: int = 1
-    fetch_max_wait_ms: int = 500
-    fetch_max_bytes: int = 52_428_800
-    max_partition_fetch_bytes: int = 1_048_576
-    max_buffered_bytes: int = 67_108_864
-    isolation_level: IsolationLevel = IsolationLevel.READ_UNCOMMITTED
-    auto_offset_reset: str = "latest"
-    check_crcs: bool = True
-    client_rack: str = ""
-
-    def __post_init__(self) -> None:
-        check_settings(
-            self,
-            fetch_min_bytes=NON_NEGATIVE_INT32,
-            fetch_max_wait_ms=NON_NEGATIVE_INT32,
-            fetch_max_bytes=NON_NEGATIVE_INT32,
-            max_partition_fetch_bytes=NON_NEGATIVE_INT32,
-            max_buffered_bytes=POSITIVE,
-        )
-
-
-@dataclass(slots=True)
 class PartitionFetch:
     """One partition's part of a Fetch request. It is repeated until the partition moves on."""
 
-    state: PartitionState
-    position: FetchPosition
-    discard_count: int
-    is_at_follower: bool
-    node_id: int
-    is_idle: bool = False
-    """Whether a response has shown that the log ends at this position. Later ones that omit it need no check."""
+    __slots__ = ("discard_count", "is_at_follower", "is_idle", "node_id", "position", "state")
+
+    def __init__(self, state: PartitionState, position: FetchPosition, node_id: int) -> None:
+        self.state = state
+        self.position = position
+        self.node_id = node_id
+        self.discard_count = state.discard_count
+        self.is_at_follower = state.preferred_replica is not None
+        self.is_idle = False
+        """Whether a response has shown that the log ends at this position. Later ones that omit it need no check."""
 
     @property
     def is_current(self) -> bool:
@@ -130,12 +95,22 @@ class PartitionFetch:
         )
 
     @property
+    def has_only_advanced(self) -> bool:
+        """True if the partition has moved on only by fetching, so that its broker and its epoch need no new check."""
+        state, position = self.state, self.position
+        return (
+            state.discard_count == self.discard_count
+            and state.topic_id == position.topic_id
+            and state.leader_epoch == position.leader_epoch
+        )
+
+    @property
     def lacks_high_watermark(self) -> bool:
         """True if the known high watermark is missing or below the fetched offset, and thus outdated."""
         return self.state.high_watermark < self.position.offset and self.is_current
 
 
-Attempts = Mapping[TopicPartition, PartitionFetch]
+Attempts = dict[TopicPartition, PartitionFetch]
 """The partitions of one Fetch request."""
 
 
@@ -152,17 +127,19 @@ class Fetcher:
         on_retry: Callable[[KafkaError], object] | None,
     ) -> None:
         self._cluster = cluster
+        self._loop_guard = cluster.loop_guard
         self._subscription = subscription
         self._settings = settings
+        self._max_partition_bytes = max(settings.max_partition_fetch_bytes, 1)
         self._buffer = buffer
         self._errors = FetchErrors(cluster, reset, buffer, on_retry)
-        self._offsets = OffsetFetcher(cluster, subscription, settings.isolation_level, reset, buffer, self._errors)
+        self.offsets = OffsetFetcher(cluster, subscription, settings.isolation_level, reset, buffer, self._errors)
         self._sessions: defaultdict[int, tuple[Connection | None, FetchSessionHandler]] = defaultdict(
             lambda: (None, FetchSessionHandler())
         )
         self._fetching: set[int] = set()
         """The brokers that owe a response, or to which a task of `_connecting` opens the connection for a fetch."""
-        self._connecting: dict[int, asyncio.Task[None]] = {}
+        self._connecting: dict[int, asyncio.Task[Connection]] = {}
         self._finding_positions: dict[int, asyncio.Task[None]] = {}
         """By leader, so that a frozen broker delays only its own partitions."""
         self._wake_timer: asyncio.TimerHandle | None = None
@@ -177,35 +154,32 @@ class Fetcher:
         self._last_turn: dict[TopicPartition, int] = {}
         """Orders the partitions by when they last got records."""
         self.responded_at: float | None = None
-        """The loop time of the last Fetch response, or of the last lookup by `follow_ends`."""
+        """The loop time of the last Fetch response, or of the last lookup that `note_end` was given."""
 
-    async def close(self) -> None:
+    def close(self) -> Awaitable[object]:
         """Stop fetching. Brokers evict the unused fetch sessions themselves."""
         self._is_closed = True
         if self._wake_timer is not None:
             self._wake_timer.cancel()
-        tasks = [*self._connecting.values(), *self._finding_positions.values()]
+        tasks: list[asyncio.Task[Any]] = [*self._connecting.values(), *self._finding_positions.values()]
         for task in tasks:
             task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        return asyncio.gather(*tasks, return_exceptions=True)
 
-    async def follow_ends(self) -> None:
-        """Keep the status current until cancelled. Unread records and pauses hold back the fetches that would do so."""
-        while True:
-            await asyncio.sleep(END_LOOKUP_SECONDS)
-            is_held_back = self._awaits_drain or any(state.is_paused for state in self._subscription.states.values())
-            if is_held_back:
-                for state, end in (await self._offsets.look_up_ends()).items():
-                    self._note_end(state, end)
+    @property
+    def is_held_back(self) -> bool:
+        """Whether unread records or a pause delay the fetches, so that the known ends of the logs become outdated."""
+        return self._awaits_drain or any(state.is_paused for state in self._subscription.states.values())
 
-    def _note_end(self, state: PartitionState, end: OffsetAndTimestamp | KafkaError) -> None:
+    def note_end(self, state: PartitionState, end: OffsetAndTimestamp | KafkaError) -> None:
+        """Update a partition's status with the result of a lookup."""
         if isinstance(end, KafkaError):
             state.read_outage = outage_from(end).after(state.read_outage)
             self._cluster.refresh_soon()  # the leader may have moved, and no fetch would find that out
             return
-        self.responded_at = now = asyncio.get_running_loop().time()
+        self.responded_at = now = self._loop_guard.now()
         state.looked_up_end = end.offset
-        is_fetched = state.retry_at > now or self._offsets.leader_of(state) in self._fetching
+        is_fetched = state.retry_at > now or self.offsets.leader_of(state) in self._fetching
         if state.is_paused or not is_fetched:  # otherwise the fetches decide, which may fail although lookups work
             state.read_outage = None
 
@@ -215,7 +189,7 @@ class Fetcher:
         """Schedule `kick`, so that consecutive seeks cause one fetch."""
         if not self._is_kicked:
             self._is_kicked = True
-            asyncio.get_running_loop().call_soon(self.kick)
+            self._loop_guard.running_loop().call_soon(self.kick)
 
     def on_drained(self) -> None:
         """Call `kick` if a fetch or a validation waits for the application to read buffered records.
@@ -230,45 +204,61 @@ class Fetcher:
         self._is_kicked = False
         if self._is_closed or self._buffer.has_ended:
             return
-        now = asyncio.get_running_loop().time()
+        now = self._loop_guard.now()
         self._check_basis()
-        due: defaultdict[int, dict[TopicPartition, PartitionFetch]] = defaultdict(dict)
+        self._awaits_drain = False
+        due: dict[int, Attempts] = {}
         full: set[int] = set()
         next_retry: float | None = None
-        to_find: set[int] = set()
-        must_drain = False
         buffered_bytes = 0
         for state in self._subscription.states.values():
             buffered_bytes += 0 if state.is_paused else state.buffered_bytes
             if state.retry_at > now:
                 next_retry = state.retry_at if next_retry is None else min(next_retry, state.retry_at)
                 continue
-            known = self._attempts.get(state)
-            if known is not None and not state.is_paused and known.is_current:
-                due[known.node_id][state.partition] = known
+            attempt = self._attempt_for(state, now)
+            if attempt is None or attempt.node_id in self._fetching:
                 continue
-            source = self._source_of(state, now)
-            if source is not None and not self._follow_topic(state, now):
-                must_drain = True
-            elif state.reset_timestamp_ms is not None or source is None:
-                to_find.add(self._offsets.leader_of(state))
-            elif self._offsets.must_validate(state):
-                if state.is_drained:
-                    to_find.add(self._offsets.leader_of(state))
-                must_drain = True
-            elif source not in self._fetching and not state.is_paused and state.has_position:
-                if state.buffered_bytes >= (self._settings.max_partition_fetch_bytes or 1):
-                    full.add(source)
-                else:
-                    due[source][state.partition] = self._new_attempt(state, source)
-        for leader in to_find - self._finding_positions.keys():
-            self._finding_positions[leader] = self._start(self._find_positions(leader))
+            if state.buffered_bytes >= self._max_partition_bytes:
+                full.add(attempt.node_id)
+            else:
+                due.setdefault(attempt.node_id, {})[state.partition] = attempt
         if next_retry is not None:
             self._wake_at(next_retry)
         has_space = buffered_bytes < self._settings.max_buffered_bytes
-        self._awaits_drain = must_drain or bool(full) or not has_space
-        for node_id in due.keys() - full - self._fetching if has_space else ():
-            self._fetch(node_id, due[node_id])
+        if full or not has_space:
+            self._awaits_drain = True
+        for node_id, attempts in due.items():
+            if has_space and node_id not in full:
+                self._fetch(node_id, attempts)
+
+    def _attempt_for(self, state: PartitionState, now: float) -> PartitionFetch | None:
+        """Return a partition's part of the next Fetch, or None if it cannot be fetched now."""
+        known = None if state.is_paused else self._attempts.get(state)
+        if known is not None and known.is_current:
+            return known
+        if known is not None and known.has_only_advanced:
+            return self._new_attempt(state, known.node_id, state.topic_id)
+        source = self._checked_source(state, now)
+        if source is None or source in self._fetching or state.is_paused or not state.has_position:
+            return None
+        state.leader_epoch = self._cluster.leader_epoch_of(state.partition)
+        return self._new_attempt(state, source, self._cluster.topics[state.partition.topic].topic_id)
+
+    def _checked_source(self, state: PartitionState, now: float) -> int | None:
+        """Return the broker to fetch from, or None while the position has to be looked up or validated."""
+        source = self._source_of(state, now)
+        if source is not None and not self._follow_topic(state, now):
+            self._awaits_drain = True
+        elif state.reset_timestamp_ms is not None or source is None:
+            self._find_positions(self.offsets.leader_of(state))
+        elif self.offsets.must_validate(state):
+            if state.is_drained:
+                self._find_positions(self.offsets.leader_of(state))
+            self._awaits_drain = True
+        else:
+            return source
+        return None
 
     def _check_basis(self) -> None:
         basis = (self._subscription.states, dict(self._cluster.brokers), dict(self._cluster.topics))
@@ -293,27 +283,10 @@ class Fetcher:
             self._errors.restart(state, topic_id)
         return state.topic_id == topic_id
 
-    def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = asyncio.get_running_loop().create_task(work)
-        task.add_done_callback(self._on_task_end)
-        return task
-
-    def _on_task_end(self, task: asyncio.Task[None]) -> None:
-        """Replace a task that the application has cancelled, perhaps before it could take a step and clean up."""
-        self._buffer.end(task)
-        if not task.cancelled():
-            return
-        for node_id in [node_id for node_id, other in self._connecting.items() if other is task]:
-            del self._connecting[node_id]
-            self._fetching.remove(node_id)
-        for leader in [leader for leader, other in self._finding_positions.items() if other is task]:
-            del self._finding_positions[leader]
-        self.kick_soon()
-
     def _wake_at(self, when: float) -> None:
         if self._wake_timer is not None:
             self._wake_timer.cancel()
-        self._wake_timer = asyncio.get_running_loop().call_at(when, self.kick)
+        self._wake_timer = self._loop_guard.running_loop().call_at(when, self.kick)
 
     def _source_of(self, state: PartitionState, now: float) -> int | None:
         """Return the preferred replica or the leader, or None if the leader is unknown."""
@@ -326,21 +299,25 @@ class Fetcher:
         state.preferred_replica = None
         return leader
 
-    def _new_attempt(self, state: PartitionState, node_id: int) -> PartitionFetch:
-        state.leader_epoch = leader_epoch = self._cluster.leader_epoch_of(state.partition)
-        topic_id = self._cluster.topics[state.partition.topic].topic_id
-        position = FetchPosition(topic_id, state.fetch_offset, leader_epoch, self._settings.max_partition_fetch_bytes)
-        attempt = PartitionFetch(state, position, state.discard_count, state.preferred_replica is not None, node_id)
+    def _new_attempt(self, state: PartitionState, node_id: int, topic_id: TopicId) -> PartitionFetch:
+        max_bytes = self._settings.max_partition_fetch_bytes
+        position = FetchPosition(topic_id, state.fetch_offset, state.leader_epoch, max_bytes)
+        attempt = PartitionFetch(state, position, node_id)
         if not attempt.is_at_follower:  # a preferred replica expires
             self._attempts[state] = attempt
         return attempt
 
-    async def _find_positions(self, leader: int) -> None:
-        try:
-            await self._offsets.find_positions(leader)
-        finally:
-            del self._finding_positions[leader]
-            self.kick()
+    def _find_positions(self, leader: int) -> None:
+        if leader not in self._finding_positions:
+            task = self._loop_guard.running_loop().create_task(self.offsets.find_positions(leader))
+            task.add_done_callback(partial(self._on_positions, leader))
+            self._finding_positions[leader] = task
+
+    def _on_positions(self, leader: int, task: asyncio.Task[None]) -> None:
+        del self._finding_positions[leader]
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._buffer.fail(error)
+        self.kick()
 
     # ---- fetching
 
@@ -349,24 +326,33 @@ class Fetcher:
         self._fetching.add(node_id)
         connection = self._cluster.open_connection_to(node_id, FETCH_CHANNEL)
         if connection is None:
-            self._connecting[node_id] = self._start(self._connect_and_send(node_id, attempts))
+            task = self._loop_guard.running_loop().create_task(self._cluster.connection_to(node_id, FETCH_CHANNEL))
+            self._connecting[node_id] = task
+            task.add_done_callback(partial(self._on_connection, node_id, attempts))
         else:
             self._send(node_id, connection, attempts)
 
-    async def _connect_and_send(self, node_id: int, attempts: Attempts) -> None:
-        try:
-            connection = await self._cluster.connection_to(node_id, FETCH_CHANNEL)
-        except KafkaError as error:
+    def _on_connection(self, node_id: int, attempts: Attempts, task: asyncio.Task[Connection]) -> None:
+        del self._connecting[node_id]
+        if task.cancelled():  # by `close`, or by an application that cancels all tasks
+            self._fetching.remove(node_id)
+            self.kick_soon()
+            return
+        error = task.exception()
+        if self._is_closed:
+            return
+        if error is None:
+            self._send(node_id, task.result(), attempts)
+        elif isinstance(error, KafkaError):
             self._fail(node_id, attempts, error)
         else:
-            self._send(node_id, connection, attempts)
-        del self._connecting[node_id]
+            self._buffer.fail(error)
 
     def _send(self, node_id: int, connection: Connection, attempts: Attempts) -> None:
         session = self._session(node_id, connection)
         plan = session.plan({partition: attempt.position for partition, attempt in attempts.items()})
         if plan.session_epoch == FULL_EPOCH:
-            plan = plan._replace(positions=sorted(plan.positions, key=lambda row: self._last_turn.get(row[0], 0)))
+            plan.positions.sort(key=self._turn_of)
         wait_ms = self._settings.fetch_max_wait_ms
         watch = self._cluster.watch(connection, wait_ms / 1000, partial(self._report, attempts))
         receive = partial(self._on_response, node_id, session, attempts, watch)
@@ -375,7 +361,10 @@ class Fetcher:
             timeout_ms = connection.request_timeout_ms + wait_ms
             connection.submit(ApiKey.FETCH, self._request(plan, version), version, receive, timeout_ms)
         except Exception as error:
-            asyncio.get_running_loop().call_soon(receive, error)  # not at once, because it ends with a `kick`
+            self._loop_guard.running_loop().call_soon(receive, error)  # not at once, because it ends with a `kick`
+
+    def _turn_of(self, row: tuple[TopicPartition, FetchPosition]) -> int:
+        return self._last_turn.get(row[0], 0)
 
     def _on_response(
         self,
@@ -394,7 +383,7 @@ class Fetcher:
             if isinstance(response, Exception):
                 raise response
             assert isinstance(response, FetchResponse)
-            self.responded_at = asyncio.get_running_loop().time()
+            self.responded_at = self._loop_guard.now()
             if not self._is_session_rejected(session, response):
                 self._handle_response(response, session, attempts)
             self._fetching.remove(node_id)
@@ -428,8 +417,8 @@ class Fetcher:
 
     def _request(self, plan: SessionRequest, version: int) -> FetchRequest:
         settings = self._settings
-        names_rack = settings.client_rack and asyncio.get_running_loop().time() >= self._without_rack_until
-        return FetchRequest(
+        names_rack = settings.client_rack and self._loop_guard.now() >= self._without_rack_until
+        return new_fetch_request(
             max_wait_ms=settings.fetch_max_wait_ms,
             min_bytes=settings.fetch_min_bytes,
             max_bytes=settings.fetch_max_bytes,
@@ -443,7 +432,7 @@ class Fetcher:
 
     def _is_session_rejected(self, session: FetchSessionHandler, response: FetchResponse) -> bool:
         """Update the session. Return True if the broker rejected it and a full fetch is needed."""
-        error = error_for_code(response.error_code)
+        error = error_for_code(response.error_code) if response.error_code else None
         if error is None:
             session.accept(response.session_id)
             return False
@@ -485,13 +474,14 @@ class Fetcher:
         attempt.is_idle = offset == state.high_watermark
         if is_response_empty and offset < end:
             if not state.empty_fetches:
-                state.empty_since = asyncio.get_running_loop().time()
+                state.empty_since = self._loop_guard.now()
             state.empty_fetches += 1
             if state.empty_fetches == STALLED_FETCHES:
                 _log.warning("%s", describe_stall(state, end))
 
     def _handle_partition(self, attempt: PartitionFetch, row: PartitionData, response: FetchResponse) -> None:
-        state, error = attempt.state, error_for_code(row.error_code)
+        state = attempt.state
+        error = error_for_code(row.error_code) if row.error_code else None
         replica = row.preferred_read_replica
         is_replica_unknown = replica >= 0 and replica not in self._cluster.brokers
         if error is None and is_replica_unknown:
@@ -506,7 +496,7 @@ class Fetcher:
             age_seconds = self._cluster.settings.metadata_max_age_ms / 1000
             state.preferred_replica = replica
             self._attempts.pop(state, None)
-            state.preferred_until = asyncio.get_running_loop().time() + age_seconds
+            state.preferred_until = self._loop_guard.now() + age_seconds
         state.failures = 0
         state.read_outage = None
         state.high_watermark = row.high_watermark
@@ -519,7 +509,7 @@ class Fetcher:
 
     def _leave_follower(self, state: PartitionState) -> None:
         state.preferred_replica = None
-        self._without_rack_until = asyncio.get_running_loop().time() + WITHOUT_RACK_SECONDS
+        self._without_rack_until = self._loop_guard.now() + WITHOUT_RACK_SECONDS
 
     def _buffer_records(self, state: PartitionState, row: PartitionData, records: memoryview) -> None:
         batches, problem = split_readable(records, with_legacy=True)
@@ -537,7 +527,8 @@ class Fetcher:
         if self._settings.isolation_level is IsolationLevel.READ_COMMITTED:
             aborted = Aborted([(entry.producer_id, entry.first_offset) for entry in row.aborted_transactions or ()])
         fetched = FetchedPartition(state, batches, aborted=aborted, check_crcs=self._settings.check_crcs)
-        state.buffered_bytes += sum(batch.size_in_bytes for batch in batches)
+        for batch in batches:
+            state.buffered_bytes += batch.size_in_bytes
         state.empty_fetches = 0
         _advance_fetch_offset(state, batches)
         self._last_turn[state.partition] = next(self._turns)

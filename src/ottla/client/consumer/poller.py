@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -103,7 +103,7 @@ class Poller:
         has_time = True
         while True:
             group = self.group
-            if group is not None and not self.is_closed:
+            if group is not None and not self.is_closed and not group.try_poll():
                 await group.at_poll()
             if self.is_closed:
                 if ends_on_close:
@@ -111,7 +111,7 @@ class Poller:
                 raise ClientClosed
             self._check_reader()
             if (result := take()) is not None:
-                self.set_reader()
+                self._note_reader()
                 return result
             if not has_time:
                 return None
@@ -120,12 +120,26 @@ class Poller:
                     check_position(state)
             if not self._subscription.states and (group is None or not group.is_subscribed):
                 raise NotAssigned("nothing is assigned to this consumer; call subscribe, assign or assign_topics first")
-            change = self._buffer.wait_until(deadline)
+            change = self.wait_for_change(deadline)
             has_time = await (change if group is None else group.wait(change))
 
-    async def borrow(self, backlog: Backlog | None, timeout_ms: int | None, *, prepares: bool) -> Borrowed | None:
+    async def wait_for_change(self, deadline: float | None) -> bool:
+        """Wait until the buffer or the assignment changes. Return False if the loop time `deadline` passes first."""
+        loop = self._cluster.loop_guard.running_loop()
+        waiter: asyncio.Future[bool] = loop.create_future()
+        timer = None if deadline is None else loop.call_at(deadline, _time_out, waiter)
+        self._buffer.waiters.append(waiter)
+        try:
+            has_changed = await waiter
+        finally:
+            self._buffer.waiters.remove(waiter)
+            if timer is not None:
+                timer.cancel()
+        return has_changed and (deadline is None or loop.time() < deadline)
+
+    def borrow(self, backlog: Backlog | None, timeout_ms: int | None, *, prepares: bool) -> Awaitable[Borrowed | None]:
         """Read a raw record for another thread, with a loan of those that follow it."""
-        return await self.next(partial(self._take_with_loan, prepares=prepares), timeout_ms, backlog)
+        return self.next(partial(self._take_with_loan, prepares=prepares), timeout_ms, backlog)
 
     async def iterate(self, take: Callable[[int], T | None], until_end_of: BacklogReader | None) -> AsyncIterator[T]:
         """Yield results until the consumer is closed or, if one is given, until the end of its backlog."""
@@ -140,10 +154,15 @@ class Poller:
             if backlog is not None:
                 backlog.close()
 
-    async def next(self, take: Callable[[int], T | None], timeout_ms: int | None, backlog: Backlog | None) -> T | None:
+    def next(
+        self, take: Callable[[int], T | None], timeout_ms: int | None, backlog: Backlog | None
+    ) -> Awaitable[T | None]:
         """Poll, telling `take` the offset to stop at. At the end of a backlog, auto-commit and return None."""
         if backlog is None:
-            return await self.poll(partial(take, NO_LIMIT), timeout_ms)
+            return self.poll(partial(take, NO_LIMIT), timeout_ms)
+        return self._next_of_backlog(take, backlog)
+
+    async def _next_of_backlog(self, take: Callable[[int], T | None], backlog: Backlog) -> T | None:
         result = await backlog.next(take)
         if result is None and self.group is not None and self.group.commits.auto_commits:
             self._collector.acknowledge()
@@ -215,7 +234,10 @@ class Poller:
         """Note that the current task polls."""
         self._cluster.check_loop()
         self._check_reader()
-        self.loop = asyncio.get_running_loop()
+        self._note_reader()
+
+    def _note_reader(self) -> None:
+        self.loop = self._cluster.loop_guard.running_loop()
         self.reader = asyncio.current_task(self.loop)
 
     def _check_reader(self) -> None:
@@ -251,6 +273,11 @@ class Poller:
             state, seek_count, offset = self._collector.last_returned
             if state.seek_count == seek_count:
                 warn_of_repeat(state.partition, offset, unreached, is_finished=is_finished)
+
+
+def _time_out(waiter: asyncio.Future[bool]) -> None:
+    if not waiter.done():
+        waiter.set_result(False)
 
 
 def check_position(state: PartitionState) -> None:

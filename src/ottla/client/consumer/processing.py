@@ -38,6 +38,7 @@ from ottla.model import TopicPartition
 
 if TYPE_CHECKING:
     from ottla.client.consumer.dead_letter_writer import DeadLetterWriter
+END_LOOKUP_SECONDS: Final = 5.0
 
 _log = client_logger(__name__)
 
@@ -145,7 +146,7 @@ class Processing:
             group.lease.watch(self._workers.dispatch)
         reader = poller.sole_reader = self._loop.create_task(self._read())
         reader.add_done_callback(self._on_reader_done)
-        end_lookups = self._loop.create_task(self._fetcher.follow_ends())
+        end_lookups = self._loop.create_task(self._follow_ends())
         self._watch()
         try:
             try:
@@ -168,6 +169,15 @@ class Processing:
             self._ended.set()
         self._report_errors(self._errors[1:])
         return self._errors[0] if self._errors else None
+
+    async def _follow_ends(self) -> None:
+        """Keep the status current until cancelled. Unread records and pauses hold back the fetches that would do so."""
+        fetcher = self._fetcher
+        while True:
+            await asyncio.sleep(END_LOOKUP_SECONDS)
+            if fetcher.is_held_back:
+                for state, end in (await fetcher.offsets.look_up_ends()).items():
+                    fetcher.note_end(state, end)
 
     async def _wind_down(self, reader: asyncio.Task[None]) -> None:
         try:
@@ -493,8 +503,8 @@ class Processing:
         windows = {self._window_of(states[partition]) for partition in partitions}
         await self._drain(windows, min(max_seconds, self._options.drain_timeout_ms / 1000))
 
-    async def _drain(self, windows: set[JobWindow], seconds: float) -> bool:
-        """Return whether all handlers have ended in time. The others are abandoned."""
+    async def _drain(self, windows: set[JobWindow], seconds: float) -> None:
+        """Wait for the running handlers of these windows, and abandon those that do not end in time."""
         self._schedule.close(windows)
         with suppress(TimeoutError):
             async with asyncio.timeout(None if math.isinf(seconds) else seconds):
@@ -510,7 +520,6 @@ class Processing:
                 describe(min(late, key=lambda job: job.number)),
             )
         self._abandon(windows)
-        return not late
 
     def _abandon(self, windows: Iterable[JobWindow]) -> None:
         """Let nothing more of these windows start or finish."""

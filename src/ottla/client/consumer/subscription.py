@@ -138,7 +138,7 @@ class PartitionState:
     def rewind(self, offset: int) -> None:
         """Discard fetched data and continue at `offset`. Unlike after a seek, a record in hand stays unfinished."""
         self.position = self.fetch_offset = self.drained_offset = offset
-        self.epochs.cut(offset)
+        self.epochs.forget_from(offset)
         self.finished_list = NO_FINISHED_LIST
         self.discard_count += 1
         self.buffered_bytes = 0

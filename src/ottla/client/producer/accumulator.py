@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from ottla.client.loop_guard import LoopGuard
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch, max_record_bytes
 from ottla.client.producer.delivery import Written
 from ottla.errors import KafkaError, MessageTooLarge
@@ -41,10 +42,11 @@ class AccumulatorSettings(NamedTuple):
 class Accumulator:
     """All incomplete batches of a producer. Calls `on_due` when a partition has a batch to send."""
 
-    def __init__(self, settings: AccumulatorSettings, on_due: Callable[[], None]) -> None:
+    def __init__(self, settings: AccumulatorSettings, loop_guard: LoopGuard, on_due: Callable[[], None]) -> None:
         self.on_lingered = on_due
         """Called instead of `on_due` at the end of the linger timer's callback, where the sender can run at once."""
         self._settings = settings
+        self._loop_guard = loop_guard
         self._batch_size = settings.batch_size
         self._on_due = on_due
         self._free_bytes = settings.buffer_memory
@@ -53,7 +55,6 @@ class Accumulator:
         self._memory_released = asyncio.Event()
         self._unsettled: dict[ProducerBatch, None] = {}
         self._refusal: KafkaError | None = None
-        self._loop_time: Callable[[], float] | None = None
         self._check_age_at = 0.0
         self.delivered_count = 0
         self.failed_count = 0
@@ -141,10 +142,10 @@ class Accumulator:
         reserved_bytes = max(min(settings.batch_size, FIRST_RESERVATION_BYTES), HEADER_BYTES + record_bytes)
         if not self._reserve(reserved_bytes, 0):
             return None
-        self._loop_time = loop_time = asyncio.get_running_loop().time
-        now = loop_time()
+        loop = self._loop_guard.running_loop()
+        now = loop.time()
         builder = BatchBuilder(codec=settings.codec, level=settings.level)
-        batch = ProducerBatch(queue, builder, reserved_bytes, self.deadline_for(now))
+        batch = ProducerBatch(queue, builder, reserved_bytes, self.deadline_for(now), loop)
         queue.open = batch
         self._unsettled[batch] = None
         self._linger(now, batch)
@@ -156,7 +157,7 @@ class Accumulator:
         Records expire with their batch. In an outage, or after the process was frozen, a new record would otherwise
         join a batch whose time is nearly or wholly used up. A timer would not do, because that record could precede it.
         """
-        if self._loop_time is None or (now := self._loop_time()) < self._check_age_at:
+        if not self._unsettled or (now := self._loop_guard.now()) < self._check_age_at:
             return
         step = self._settings.delivery_timeout_ms / 1000 / AGE_STEPS
         self._check_age_at = now + step
@@ -229,7 +230,8 @@ class Accumulator:
 
     def reject(self, topic: str, count: int, error: KafkaError) -> ProducerBatch:
         """Return a failed batch that stands for records that were accepted but never reached a partition."""
-        batch = ProducerBatch(PartitionQueue(TopicPartition(topic, -1)), BatchBuilder(), 0, 0.0)
+        queue = PartitionQueue(TopicPartition(topic, -1))
+        batch = ProducerBatch(queue, BatchBuilder(), 0, 0.0, self._loop_guard.running_loop())
         batch.count = count
         self.settle(batch, error)
         return batch
@@ -247,7 +249,7 @@ class Accumulator:
             self._start_timer()
 
     def _start_timer(self) -> None:
-        loop = asyncio.get_running_loop()
+        loop = self._loop_guard.running_loop()
         if self._settings.linger_ms <= 0:
             self._linger_timer = loop.call_soon(self._end_linger)
         else:
@@ -255,7 +257,7 @@ class Accumulator:
 
     def _end_linger(self) -> None:
         self._linger_timer = None
-        now = asyncio.get_running_loop().time() + 0.0005  # timers run up to their resolution early
+        now = self._loop_guard.now() + 0.0005  # timers run up to their resolution early
         lingering = self._lingering
         while lingering and (lingering[0][0] <= now or lingering[0][1].queue.open is not lingering[0][1]):
             batch = lingering.popleft()[1]

@@ -54,12 +54,19 @@ class ProducerBatch:
         "watched",
     )
 
-    def __init__(self, queue: PartitionQueue, builder: BatchBuilder, reserved_bytes: int, deadline: float) -> None:
+    def __init__(
+        self,
+        queue: PartitionQueue,
+        builder: BatchBuilder,
+        reserved_bytes: int,
+        deadline: float,
+        loop: asyncio.AbstractEventLoop,
+    ) -> None:
         self.queue = queue
         self.builder = builder
         self.reserved_bytes = reserved_bytes
         self.deadline = deadline
-        self.done: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        self.done: asyncio.Future[int] = loop.create_future()
         self.size_bytes = HEADER_BYTES
         self.count = 0
         self.attempts = 0
@@ -145,7 +152,7 @@ class ProducerBatch:
 
     def _part(self, records: Sequence[Record], reserved_bytes: int, codec: Codec, level: int | None) -> ProducerBatch:
         builder = BatchBuilder(codec=codec, level=level, is_transactional=self.builder.is_transactional)
-        part = ProducerBatch(self.queue, builder, reserved_bytes, self.deadline)
+        part = ProducerBatch(self.queue, builder, reserved_bytes, self.deadline, self.done.get_loop())
         for record in records:
             builder.append(record.timestamp, record.key, record.value, record.headers)
             part.size_bytes += max_record_bytes(record.key, record.value, record.headers)

@@ -6,7 +6,6 @@ nothing in flight.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Mapping, Sequence
 
 from ottla.client.cluster import Cluster
@@ -34,6 +33,7 @@ class BatchCompletion:
         on_failure: Callable[[ProducerBatch], None],
     ) -> None:
         self._cluster = cluster
+        self._loop_guard = cluster.loop_guard
         self._accumulator = accumulator
         self._sequencing = sequencing
         self._refresh = refresh
@@ -45,7 +45,7 @@ class BatchCompletion:
         """Complete a written batch. `base_offset` is -1 if unknown."""
         queue = batch.queue
         queue.acknowledge(batch)
-        now = asyncio.get_running_loop().time()
+        now = self._loop_guard.now()
         self._cluster.progress.note(now)
         for earlier, is_written in self._sequencing.on_written(batch, now):
             self._settle(earlier, NO_OFFSET if is_written else _outcome_unknown(queue))
@@ -68,7 +68,7 @@ class BatchCompletion:
         self._sequencing.on_failed_attempt(batch, error)
         if reaction_to(error) is Reaction.REFRESH and not has_moved:
             self._refresh()
-        now = asyncio.get_running_loop().time()
+        now = self._loop_guard.now()
         cause = Cause.PERMANENT if batch.done.done() or now >= batch.deadline else cause_of(error)
         match verdict := self._sequencing.judge(batch, cause):
             case FailureVerdict.RETRY | FailureVerdict.RETRY_IN_NEW_EPOCH:
@@ -111,7 +111,7 @@ class BatchCompletion:
 
         In-flight batches stay tracked until their response, which shows whether the sequence has a gap.
         """
-        now = asyncio.get_running_loop().time()
+        now = self._loop_guard.now()
         for batch in self._accumulator.unsettled:
             if batch.deadline > now:
                 break
@@ -125,7 +125,7 @@ class BatchCompletion:
 
         Batches in flight are left alone, because their responses may still arrive.
         """
-        deadline = self._accumulator.deadline_for(asyncio.get_running_loop().time() - patience_seconds)
+        deadline = self._accumulator.deadline_for(self._loop_guard.now() - patience_seconds)
         for batch in self._accumulator.unsettled:
             queue = batch.queue
             is_blocked = node_id in (None, self._cluster.leader_of(queue.partition)) and batch not in queue.in_flight

@@ -165,6 +165,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
                 codec=_codec(settings.compression_type, settings.compression_level),
                 level=settings.compression_level,
             ),
+            self._cluster.loop_guard,
             on_due=self._wake_sender,
         )
         is_idempotent = settings.enable_idempotence and acks == -1

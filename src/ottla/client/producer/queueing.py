@@ -15,9 +15,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from ottla.client.arguments import HeadersLike
 from ottla.client.errors import ClientClosed, DeliveryExpired, TransactionAborted
 from ottla.client.producer.batching import ProducerBatch
-from ottla.client.producer.delivery import Delivery
+from ottla.client.producer.delivery import Delivery, RecordMetadata
 from ottla.client.producer.inbox import Inbox, size_of
 from ottla.client.producer.producer import Producer
 from ottla.client.producer.router import OutgoingRecord
@@ -107,6 +108,17 @@ class QueueingProducer(Producer):
                 await self._within_cleanup_time(self.flush())
 
     # ---- calls that follow enqueued records
+
+    async def send_in_order(
+        self, topic: str, value: Any, key: Any, partition: int | None, headers: HeadersLike, timestamp_ms: int | None
+    ) -> RecordMetadata:
+        """Like `send_and_wait`, but behind the records that were enqueued for the topic."""
+        if self.inbox.records or self._backlogs:
+            await self.catch_up(topic)
+        delivery = await self.send(
+            topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
+        )
+        return await delivery
 
     async def flush(self) -> None:
         self.send_buffered()

@@ -36,11 +36,10 @@ from ottla.errors import (
 from ottla.model import NO_OFFSET, ZERO_TOPIC_ID, TopicId
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
+from ottla.protocol.flat.produce import new_partition_produce_data, new_produce_request, new_topic_produce_data
 from ottla.protocol.messages.produce import (
     NodeEndpoint,
-    PartitionProduceData,
     PartitionProduceResponse,
-    ProduceRequest,
     ProduceResponse,
     TopicProduceData,
 )
@@ -77,6 +76,7 @@ class Sender:
         on_failure: Callable[[ProducerBatch], None],
     ) -> None:
         self._cluster = cluster
+        self._loop_guard = cluster.loop_guard
         self._accumulator = accumulator
         self._settings = settings
         self.is_woken = False
@@ -103,7 +103,7 @@ class Sender:
         """Schedule a send pass."""
         if not self.is_woken and not self._is_closed:
             self.is_woken = True
-            asyncio.get_running_loop().call_soon(self._pump)
+            self._loop_guard.running_loop().call_soon(self._pump)
 
     def close(self) -> Awaitable[None]:
         """Stop sending and fail all incomplete batches."""
@@ -174,7 +174,7 @@ class Sender:
         """Return one request's batches for each available broker, and the time of the next retry."""
         requests: dict[Connection, list[ProducerBatch]] = {}
         sizes: defaultdict[Connection, int] = defaultdict(int)
-        now = asyncio.get_running_loop().time()
+        now = self._loop_guard.now()
         later: float | None = None
         for queue in list(self._accumulator.due):
             if not queue.has_due:
@@ -230,14 +230,14 @@ class Sender:
             if topic is None:
                 info = self._cluster.topics.get(name)
                 topic_id = info.topic_id if info is not None else ZERO_TOPIC_ID
-                topic = topics[name] = TopicProduceData(name=name, topic_id=topic_id, partition_data=[])
+                topic = topics[name] = new_topic_produce_data(name=name, topic_id=topic_id, partition_data=[])
             records = self._sequencing.sealed(batch, topic.topic_id)
-            topic.partition_data.append(PartitionProduceData(index=index, records=records))
+            topic.partition_data.append(new_partition_produce_data(index=index, records=records))
             batch.queue.mark_sent(batch)
-        request = ProduceRequest(
+        request = new_produce_request(
             transactional_id=self._settings.transactional_id,
             acks=self._settings.acks,
-            timeout_ms=self._cluster.settings.connection.request_timeout_ms,
+            timeout_ms=connection.request_timeout_ms,
             topic_data=list(topics.values()),
         )
         names = {TopicId(topic.topic_id): topic.name for topic in request.topic_data}
@@ -324,7 +324,7 @@ class Sender:
                 batch, UnknownServerError(f"{batch.queue.partition}: missing from the Produce response")
             )
             return
-        error = error_for_code(row.error_code, row.error_message)
+        error = error_for_code(row.error_code, row.error_message) if row.error_code else None
         if error is None:
             batch.log_append_time_ms = row.log_append_time_ms
             self._completion.succeed(batch, row.base_offset)
@@ -348,12 +348,12 @@ class Sender:
     def _wake_at(self, when: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_at(when, self.wake)
+        self._timer = self._loop_guard.running_loop().call_at(when, self.wake)
 
     def _watch_expiry(self) -> None:
         deadline = self._accumulator.earliest_deadline
         if deadline is not None:
-            self._expiry_timer = asyncio.get_running_loop().call_at(deadline + 0.001, self._expire)
+            self._expiry_timer = self._loop_guard.running_loop().call_at(deadline + 0.001, self._expire)
 
     def _expire(self) -> None:
         self._expiry_timer = None

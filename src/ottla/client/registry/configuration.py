@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
-from ottla.client.connection import ConnectionSettings
+from ottla.client.connection_settings import ConnectionSettings
 from ottla.client.property_rules import REGISTRY_PREFIX
 from ottla.client.registry.settings import RegistrySettings
 from ottla.client.security.configuration import apply_security

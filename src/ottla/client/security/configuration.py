@@ -6,7 +6,7 @@ import ssl
 from collections.abc import Mapping
 from dataclasses import replace
 
-from ottla.client.connection import ConnectionSettings
+from ottla.client.connection_settings import ConnectionSettings
 from ottla.client.security.sasl import SaslOAuthBearer, SaslPlain, SaslScram
 from ottla.config.values import ConfigError
 from ottla.security.sasl import jaas

@@ -243,16 +243,12 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
         timestamp_ms: int | None = None,
     ) -> RecordMetadata:
         """Send a record and wait for its acknowledgement. See `ottla.client.Producer.send_and_wait`."""
-        value_bytes, key_bytes, partition = self._run_user_code(topic, value, key, partition)
+        sent_value: Any = value
+        sent_key: Any = key
+        if not self._is_plain:
+            sent_value, sent_key, partition = self._run_user_code(topic, value, key, partition)
         pairs = as_headers(headers) if headers else ()
-
-        async def send() -> RecordMetadata:
-            await self._target.catch_up(topic)
-            return await self._target.send_and_wait(
-                topic, value_bytes, key=key_bytes, partition=partition, headers=pairs, timestamp_ms=timestamp_ms
-            )
-
-        return self._loop.run(send())
+        return self._loop.run(self._target.send_in_order(topic, sent_value, sent_key, partition, pairs, timestamp_ms))
 
     send_and_wait = send
     """The same as `send`."""

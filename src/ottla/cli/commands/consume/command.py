@@ -148,7 +148,7 @@ def consume(
     from ottla.cli.commands.consume.selecting import RecordSelector
     from ottla.cli.commands.consume.standalone import ReadRange, StandaloneReader
     from ottla.cli.common.client_config import client_properties, is_given
-    from ottla.client.consumer.fetcher import FetchSettings
+    from ottla.client.consumer.fetch_settings import FetchSettings
     from ottla.client.group.membership import GroupSettings
 
     if sum((template is not None, is_json, with_keys or with_headers)) > 1:

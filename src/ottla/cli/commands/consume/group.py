@@ -17,7 +17,7 @@ from ottla.cli.commands.consume.standalone import ReadRange
 from ottla.cli.common.formats import Writer
 from ottla.cli.common.output import DONE, count_text, describe_error, no_topic, say, warn
 from ottla.client.consumer.consumer import Consumer, poller_of
-from ottla.client.consumer.fetcher import FetchSettings
+from ottla.client.consumer.fetch_settings import FetchSettings
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.positions import Anchor

@@ -17,7 +17,7 @@ from ottla.cli.common.output import DONE, count_text, no_topic, say
 from ottla.cli.common.progress import Progress, no_progress, progress_bar
 from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.consumer import Consumer, partitions_of_topics, poller_of
-from ottla.client.consumer.fetcher import FetchSettings
+from ottla.client.consumer.fetch_settings import FetchSettings
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.positions import END, Anchor, Position, check_order, missed_starts, resolve
 from ottla.errors import KafkaError, UnknownTopicOrPartition

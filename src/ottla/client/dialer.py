@@ -1,0 +1,217 @@
+"""Opens connections to brokers.
+
+A new connection negotiates API versions (KIP-35, KIP-511), logs in, and checks that it has reached the intended broker
+(KIP-1242). `Dialer` adds reconnect backoff (KIP-144).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+import ssl as tls  # gevent warns of names that were imported from `ssl` before it patches that
+from collections import defaultdict
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Final, NamedTuple
+
+from ottla._version import __version__
+from ottla.client.connection import IDENTITY_FROM, Connection, describe_socket_error
+from ottla.client.connection_settings import ConnectionSettings
+from ottla.client.errors import ConnectionLost, raise_error
+from ottla.client.metadata import format_address
+from ottla.client.retry import Backoff
+from ottla.client.threads import ip_addresses_of
+from ottla.errors import KafkaError, RebootstrapRequired, UnsupportedVersion
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
+from ottla.system import hosts_to_try
+
+SOFTWARE_NAME: Final = "ottla-python"
+API_VERSIONS_AT_MOST: Final = 4
+"""Version 5 carries the cluster's id and the node's, which a bootstrapping client does not know."""
+
+
+class ExpectedBroker(NamedTuple):
+    """The broker that a connection must reach. An advertised address may lead elsewhere, as behind a remapped port."""
+
+    cluster_id: str
+    node_id: int
+    is_checked_by_broker: bool
+    """Whether the cluster has `Connection.checks_identity`, which needs no further request and precedes the login."""
+
+
+async def open_connection(
+    host: str,
+    port: int,
+    settings: ConnectionSettings,
+    identity: ExpectedBroker | None = None,
+    *,
+    failed_at: dict[str, float] | None = None,
+    tries_all: bool = False,
+) -> Connection:
+    """Connect, learn the broker's versions and authenticate.
+
+    A host may have several IP addresses, as a load balancer has one in each zone. If one cannot be reached, the next is
+    tried. Any other failure may have used up the time limit, so it ends the call, unless `tries_all` is set.
+
+    `failed_at` has the loop time at which each IP address last failed. Those are tried last. New failures are added,
+    including a request that times out later.
+
+    Raises `ConnectionLost`, also if the broker does not have this `identity`, and what `authenticate` raises.
+    """
+    address, loop = format_address(host, port), asyncio.get_running_loop()
+    failures = {} if failed_at is None else failed_at
+    async with _connecting(address, settings):
+        target_host, target_port = (host, port) if settings.resolve is None else await settings.resolve(host, port)
+        found = [ip for name in hosts_to_try(target_host) for ip in await ip_addresses_of(name, target_port)]
+
+    def note_failure(ip: str) -> None:
+        failures[ip] = loop.time()
+
+    errors: list[ConnectionLost] = []
+    for ip in sorted(found, key=lambda ip: failures.get(ip, -math.inf)):
+        try:
+            async with _connecting(address, settings):
+                _, connection = await loop.create_connection(
+                    lambda: Connection(address, settings),
+                    ip,
+                    target_port,
+                    ssl=settings.ssl,
+                    server_hostname=host if settings.ssl is not None else None,
+                )
+            await _greet(connection, settings, identity)
+        except ConnectionLost as error:
+            is_unreachable = _is_unreachable(error.__cause__)
+            errors.insert(len(errors) if is_unreachable else 0, error)  # a broker that was reached tells more
+            if not is_unreachable:
+                note_failure(ip)
+                if not tries_all:
+                    break
+        else:
+            connection.on_timeout = partial(note_failure, ip)
+            return connection
+    raise errors[0]
+
+
+def _is_unreachable(cause: BaseException | None) -> bool:
+    """Return whether an IP address has refused the connection, or there is no route to it."""
+    return isinstance(cause, OSError) and not isinstance(cause, tls.SSLError | ConnectionResetError)
+
+
+@asynccontextmanager
+async def _connecting(address: str, settings: ConnectionSettings) -> AsyncIterator[None]:
+    """Limit a lookup or the opening of a socket to `connect_timeout_ms`, and raise its errors as `ConnectionLost`."""
+    seconds = settings.connect_timeout_ms / 1000
+    try:
+        async with asyncio.timeout(seconds):
+            yield
+    except TimeoutError:
+        raise ConnectionLost(address, f"no connection within {seconds:g} s", seconds) from None
+    except OSError as error:
+        if settings.ssl is not None and isinstance(error, ConnectionResetError):
+            raise ConnectionLost(address, "closed during the TLS handshake (does the listener use TLS?)") from error
+        raise ConnectionLost(address, describe_socket_error(error)) from error
+    except UnicodeError as error:  # configured and advertised host names are not validated earlier
+        raise ConnectionLost(address, "invalid host name") from error
+    except (ValueError, OverflowError) as error:
+        raise ConnectionLost(address, f"invalid address ({error})") from error
+
+
+async def _greet(connection: Connection, settings: ConnectionSettings, identity: ExpectedBroker | None) -> None:
+    """Make a new connection ready for requests, or close it."""
+    try:
+        announced = identity if identity is not None and identity.is_checked_by_broker else None
+        await learn_versions(connection, announced, settings.connect_timeout_ms)
+        if settings.authenticate is not None:
+            await settings.authenticate(connection)
+        if identity is not None and not (identity.is_checked_by_broker and connection.checks_identity):
+            await _check_cluster(connection, identity.cluster_id)
+    except BaseException:
+        await connection.close()
+        raise
+
+
+async def learn_versions(connection: Connection, identity: ExpectedBroker | None, timeout_ms: int) -> None:
+    """Negotiate API versions, retrying once if the broker does not support our ApiVersions version."""
+    version = API_VERSIONS_AT_MOST if identity is None else IDENTITY_FROM
+    response = await _request_versions(connection, version, identity, timeout_ms)
+    if identity is not None and response.error_code == RebootstrapRequired.code:
+        expected = f"broker {identity.node_id} of cluster {identity.cluster_id}"
+        raise ConnectionLost(connection.address, f"it leads to another cluster or broker, not to {expected}")
+    if response.error_code == UnsupportedVersion.code:
+        version = min(_ranges(response).get(ApiKey.API_VERSIONS, (0, 0))[1], version)
+        response = await _request_versions(connection, version, None, timeout_ms)
+    raise_error(response.error_code)
+    connection.api_versions = response
+    connection.versions = _ranges(response)
+
+
+async def _request_versions(
+    connection: Connection, version: int, identity: ExpectedBroker | None, timeout_ms: int
+) -> ApiVersionsResponse:
+    request = ApiVersionsRequest()
+    if identity is not None:
+        request.cluster_id, request.node_id = identity.cluster_id, identity.node_id
+    if version >= 3:
+        request.client_software_name = SOFTWARE_NAME
+        request.client_software_version = __version__
+    response = await connection.send(ApiKey.API_VERSIONS, request, version, timeout_ms)
+    assert isinstance(response, ApiVersionsResponse)
+    return response
+
+
+def _ranges(response: ApiVersionsResponse) -> dict[int, tuple[int, int]]:
+    return {row.api_key: (row.min_version, row.max_version) for row in response.api_keys}
+
+
+async def _check_cluster(connection: Connection, cluster_id: str) -> None:
+    """Raise `ConnectionLost` if the broker's metadata names another cluster."""
+    found = (await connection.call(ApiKey.METADATA, MetadataRequest(topics=[]), MetadataResponse)).cluster_id
+    if found is not None and found != cluster_id:
+        raise ConnectionLost(connection.address, f"it leads to another cluster, {found}, not to {cluster_id}")
+
+
+class Dialer:
+    """Opens connections, with exponential backoff per address."""
+
+    __slots__ = ("_backoff", "_failed_ips", "_failures", "_retry_at", "_settings")
+
+    def __init__(self, settings: ConnectionSettings, backoff: Backoff) -> None:
+        self._settings = settings
+        self._backoff = backoff
+        self._failures: dict[str, int] = {}
+        self._retry_at: dict[str, float] = {}
+        self._failed_ips: defaultdict[str, dict[str, float]] = defaultdict(dict)
+
+    def note_failure(self, address: str) -> None:
+        """Delay the next connection to an address, and rank it behind the others until it succeeds."""
+        failures = self._failures[address] = self._failures.get(address, 0) + 1
+        delay = self._backoff.delay_seconds(failures, random.random)
+        self._retry_at[address] = asyncio.get_running_loop().time() + delay
+
+    def rank(self, address: str) -> float:
+        """Return a sort key that puts an address last if it has failed most recently."""
+        return self._retry_at.get(address, -math.inf)
+
+    async def connect(
+        self, host: str, port: int, identity: ExpectedBroker | None = None, *, tries_all: bool = False
+    ) -> Connection:
+        """Call `open_connection` after any pending backoff."""
+        address = format_address(host, port)
+        loop = asyncio.get_running_loop()
+        wait = self._retry_at.get(address, 0.0) - loop.time()
+        if wait > 0:
+            await asyncio.sleep(wait)
+        try:
+            connection = await open_connection(
+                host, port, self._settings, identity, failed_at=self._failed_ips[address], tries_all=tries_all
+            )
+        except KafkaError:
+            self.note_failure(address)
+            raise
+        self._failures.pop(address, None)
+        self._retry_at.pop(address, None)
+        return connection
