@@ -32,7 +32,7 @@ def batch(base_offset: int, count: int, *, producer_id: int = -1, control: Contr
 def fetched(*batches: RecordBatch, position: int = 0, aborted: Aborted | None = None) -> FetchedPartition:
     state = PartitionState(TopicPartition("t", 0))
     state.seek(position)
-    return FetchedPartition(state, batches, aborted=aborted, check_crcs=True)
+    return FetchedPartition(state, list(batches), aborted=aborted, check_crcs=True)
 
 
 def offsets(found: FetchedPartition) -> list[int]:

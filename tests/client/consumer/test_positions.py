@@ -167,7 +167,7 @@ def test_a_validated_position_has_no_failures_left(cluster):
             cluster.logs[0].move(2)
             await consumer._cluster.refresh()
             state.failures = 2
-            await consumer._fetcher._offsets.find_positions(cluster.logs[0].leader)
+            await consumer._fetcher.offsets.find_positions(cluster.logs[0].leader)
             assert (state.leader_epoch, state.failures) == (1, 0)
 
     cluster.run(work)
