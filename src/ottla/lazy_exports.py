@@ -12,13 +12,14 @@ def lazy_exports(package: str, modules: Mapping[str, str]) -> Callable[[str], ob
 
     Args:
         package: The package's `__name__`.
-        modules: For each exported name, the module that defines it, relative to the package.
+        modules: For each exported name, the module that defines it, relative to the package. A leading dot
+            names a sibling.
     """
 
     def get_attribute(name: str) -> object:
         if name not in modules:
             raise AttributeError(f"module {package!r} has no attribute {name!r}")
-        value: object = getattr(import_module(f"{package}.{modules[name]}"), name)
+        value: object = getattr(import_module(f".{modules[name]}", package), name)
         setattr(sys.modules[package], name, value)
         return value
 

@@ -367,6 +367,19 @@ def test_a_producer_survives_a_restart_of_the_broker(tmp_path: Any) -> None:
     asyncio.run(work())
 
 
+def test_an_admin_can_be_closed_on_one_loop_after_another() -> None:
+    """The second loop goes to the known broker, so the bootstrap connection is still that of the first."""
+
+    async def list_topics() -> None:
+        async with admin:
+            assert not await admin.list_topics()
+
+    with broker_in_thread() as running:
+        admin = Admin(running.address)
+        asyncio.run(list_topics())
+        asyncio.run(list_topics())
+
+
 def test_scripts_need_no_loop() -> None:
     with broker_in_thread() as running:
         with sync.Admin(running.address) as admin:

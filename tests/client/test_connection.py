@@ -83,6 +83,45 @@ def test_a_request_timeout_closes_the_connection() -> None:
     against(old_broker, work)
 
 
+def test_a_call_and_a_close_can_run_as_tasks() -> None:
+    async def work(connection: Connection) -> None:
+        call = asyncio.create_task(connection.call(ApiKey.METADATA, MetadataRequest(topics=[]), MetadataResponse))
+        await asyncio.create_task(connection.close())
+        with pytest.raises(ConnectionLost):
+            await call
+
+    against(old_broker, work)
+
+
+def test_a_login_that_raises_at_once_in_a_reauthentication_closes_the_connection() -> None:
+    tokens = ["the only one"]
+
+    def authenticate(connection: Connection) -> Awaitable[None]:
+        tokens.pop()
+        return asyncio.sleep(0)
+
+    async def work(connection: Connection) -> None:
+        connection.set_session_lifetime(1)
+        await asyncio.sleep(0.005)
+        with pytest.raises(ConnectionLost, match="re-authentication failed: pop from empty list"):
+            await connection.call(ApiKey.METADATA, MetadataRequest(topics=[]), MetadataResponse)
+
+    against(old_broker, work, ConnectionSettings(authenticate=authenticate))
+
+
+def test_a_read_that_is_interrupted_by_a_base_exception_fails_the_requests() -> None:
+    class Interruption(BaseException):
+        pass
+
+    async def work(connection: Connection) -> None:
+        response = connection.send(ApiKey.METADATA, MetadataRequest(topics=[]), 1)
+        connection._transport._force_close(Interruption())  # as asyncio does if a protocol's callback raises
+        with pytest.raises(ConnectionLost, match="Interruption"):
+            await asyncio.wait_for(response, 10)
+
+    against(old_broker, work, ConnectionSettings())
+
+
 def test_a_peer_with_another_protocol_is_reported_as_such() -> None:
     async def web_server(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n")

@@ -4,10 +4,11 @@ import asyncio
 
 import pytest
 
-from ottla.client import Admin, Consumer, Producer, dialer
+from ottla.client import Admin, Consumer, Producer
 from ottla.client.admin import NewTopic
 from ottla.client.cluster import Cluster
 from ottla.client.errors import BufferFull
+from ottla.client.negotiation import negotiate_versions
 from ottla.protocol.apis import ApiKey
 from ottla.testing.cluster import running_broker
 from tests.client.scripted import TOPIC, ScriptedCluster
@@ -61,13 +62,11 @@ async def round_trip(names, *, subscribes):
 
 @pytest.mark.parametrize("versions", [KAFKA_2_7, KAFKA_2_1])
 def test_topics_stay_apart_on_brokers_without_topic_ids(monkeypatch, versions):
-    learn_versions = dialer.learn_versions
-
     async def learn_old_versions(connection, *arguments):
-        await learn_versions(connection, *arguments)
+        await negotiate_versions(connection, *arguments)
         connection.versions.update({key: (0, version) for key, version in versions.items()})
 
-    monkeypatch.setattr(dialer, "learn_versions", learn_old_versions)
+    monkeypatch.setattr("ottla.client.connection.negotiate_versions", learn_old_versions)
     asyncio.run(round_trip(["a", "b", "c"], subscribes=True))
 
 

@@ -16,15 +16,18 @@ import math
 import socket
 import ssl as tls  # gevent warns of names that were imported from `ssl` before it patches that
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
+from ottla.client.coroutines import as_coroutine
 from ottla.client.errors import ConnectionLost
 from ottla.client.logs import client_logger
+from ottla.client.negotiation import IDENTITY_FROM, ExpectedBroker, negotiate_versions
 from ottla.client.trace import trace_request
 from ottla.errors import UnsupportedVersion
+from ottla.lazy_exports import lazy_exports
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import DecodeError, Message
 from ottla.protocol.connection import ClientConnection, InvalidFrame, ReceivedResponse
@@ -32,9 +35,6 @@ from ottla.protocol.messages.api_versions import ApiVersionsResponse
 
 if TYPE_CHECKING:
     from ottla.client.connection_settings import ConnectionSettings
-
-IDENTITY_FROM: Final = 5
-"""The first version of ApiVersions that names the intended cluster and broker."""
 
 MUTING_FROM: Final = 2
 """From this ApiVersions version on, brokers respond at once and expect the client to apply the throttle time."""
@@ -57,6 +57,12 @@ _LONG_THROTTLE_SECONDS: Final = 120
 """No time limit ends a call while it is throttled, so a longer throttle would look like a hang unless it is logged."""
 
 _log = client_logger(__name__)
+
+# Programs may import these from here. The first two modules import this one.
+__getattr__ = lazy_exports(
+    __name__,
+    {"ConnectionSettings": ".connection_settings", "open_connection": ".dialer", "format_address": ".metadata"},
+)
 
 M = TypeVar("M", bound=Message)
 
@@ -112,7 +118,7 @@ class Connection(asyncio.BufferedProtocol):
         """Requests delayed by throttling; None when the connection is not throttled."""
         self._unmute_timer: asyncio.TimerHandle | None = None
         self._reauthenticate_at = math.inf
-        self._reauthentication: asyncio.Future[None] | None = None
+        self._reauthentication: asyncio.Task[None] | None = None
         self._postponed: deque[tuple[Callable[[], None], Receiver]] = deque()
         """Requests that wait for re-authentication: the function that sends each, and the receiver of its result."""
         self._last_response_key: int | None = None
@@ -153,6 +159,10 @@ class Connection(asyncio.BufferedProtocol):
     def checks_identity(self) -> bool:
         """Whether the broker can refuse a connection that is meant for another."""
         return self.versions.get(ApiKey.API_VERSIONS, (0, 0))[1] >= IDENTITY_FROM
+
+    def learn_versions(self, identity: ExpectedBroker | None = None) -> Coroutine[Any, Any, None]:
+        """Ask the broker for its API versions. Raises `ConnectionLost` if it does not have this `identity`."""
+        return negotiate_versions(self, identity, self._settings.connect_timeout_ms)
 
     def version_for(self, api_key: ApiKey, at_most: int | None = None) -> int:
         """Return the highest version that both sides support. Raises `UnsupportedVersion` if there is none."""
@@ -245,13 +255,19 @@ class Connection(asyncio.BufferedProtocol):
 
     def call(
         self, api_key: ApiKey, request: Message, response_type: type[M], timeout_ms: int | None = None
-    ) -> asyncio.Future[M]:
-        """Like `send`, in the highest common version."""
+    ) -> Coroutine[Any, Any, M]:
+        """Send a request in the highest common version and return its response."""
         assert API[api_key].response is response_type
-        return cast("asyncio.Future[M]", self.send(api_key, request, self.version_for(api_key), timeout_ms))
+        return cast("Coroutine[Any, Any, M]", as_coroutine(partial(self._call, api_key, request, timeout_ms)))
 
-    def close(self) -> asyncio.Future[None]:
+    def _call(self, api_key: ApiKey, request: Message, timeout_ms: int | None) -> asyncio.Future[Message]:
+        return self.send(api_key, request, self.version_for(api_key), timeout_ms)
+
+    def close(self) -> Coroutine[Any, Any, None]:
         """Close the connection. Unsent requests are dropped, so an unresponsive broker cannot delay the result."""
+        return as_coroutine(self._close)
+
+    def _close(self) -> asyncio.Future[None]:
         closed = asyncio.shield(self._lost)
         if self.is_open and self._transport is not None and not self._transport.get_write_buffer_size():
             self._transport.close()
@@ -285,7 +301,8 @@ class Connection(asyncio.BufferedProtocol):
         except (InvalidFrame, DecodeError) as error:
             self._abort(f"the response is not in the Kafka protocol ({error})")
 
-    def connection_lost(self, exc: Exception | None) -> None:
+    def connection_lost(self, exc: BaseException | None) -> None:
+        """asyncio passes on whatever has interrupted a read, such as gevent's `Timeout`, which is no `Exception`."""
         if self._reason is None:
             self._reason = "the broker closed the connection" if exc is None else describe_socket_error(exc)
             if not isinstance(exc, tls.SSLError):
@@ -345,10 +362,10 @@ class Connection(asyncio.BufferedProtocol):
         self._postponed.append((send, receive))
         if self._reauthentication is None:
             assert self._settings.authenticate is not None
-            self._reauthentication = asyncio.ensure_future(self._settings.authenticate(self))
+            self._reauthentication = self._loop.create_task(as_coroutine(partial(self._settings.authenticate, self)))
             self._reauthentication.add_done_callback(self._end_reauthentication)
 
-    def _end_reauthentication(self, login: asyncio.Future[None]) -> None:
+    def _end_reauthentication(self, login: asyncio.Task[None]) -> None:
         """After a failure, callers reconnect. If the failure is permanent, that login raises it."""
         failure = "it was cancelled" if login.cancelled() else login.exception()
         if failure is None:
@@ -471,7 +488,7 @@ def _enable_keepalive(endpoint: socket.socket) -> None:
                 endpoint.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), _KEEPALIVE_SECONDS)
 
 
-def describe_socket_error(error: Exception) -> str:
+def describe_socket_error(error: BaseException) -> str:
     """Return a short description of a socket error."""
     if isinstance(error, tls.SSLError):
         from ottla.security.tls.contexts import describe_error

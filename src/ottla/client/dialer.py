@@ -1,7 +1,7 @@
 """Opens connections to brokers.
 
-A new connection negotiates API versions (KIP-35, KIP-511), logs in, and checks that it has reached the intended broker
-(KIP-1242). `Dialer` adds reconnect backoff (KIP-144).
+A new connection negotiates API versions, logs in, and checks that it has reached the intended broker.
+`Dialer` adds reconnect backoff (KIP-144).
 """
 
 from __future__ import annotations
@@ -14,33 +14,18 @@ from collections import defaultdict
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Final, NamedTuple
 
-from ottla._version import __version__
-from ottla.client.connection import IDENTITY_FROM, Connection, describe_socket_error
+from ottla.client.connection import Connection, describe_socket_error
 from ottla.client.connection_settings import ConnectionSettings
-from ottla.client.errors import ConnectionLost, raise_error
+from ottla.client.errors import ConnectionLost
 from ottla.client.metadata import format_address
+from ottla.client.negotiation import ExpectedBroker
 from ottla.client.retry import Backoff
 from ottla.client.threads import ip_addresses_of
-from ottla.errors import KafkaError, RebootstrapRequired, UnsupportedVersion
+from ottla.errors import KafkaError
 from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
 from ottla.system import hosts_to_try
-
-SOFTWARE_NAME: Final = "ottla-python"
-API_VERSIONS_AT_MOST: Final = 4
-"""Version 5 carries the cluster's id and the node's, which a bootstrapping client does not know."""
-
-
-class ExpectedBroker(NamedTuple):
-    """The broker that a connection must reach. An advertised address may lead elsewhere, as behind a remapped port."""
-
-    cluster_id: str
-    node_id: int
-    is_checked_by_broker: bool
-    """Whether the cluster has `Connection.checks_identity`, which needs no further request and precedes the login."""
 
 
 async def open_connection(
@@ -124,7 +109,7 @@ async def _greet(connection: Connection, settings: ConnectionSettings, identity:
     """Make a new connection ready for requests, or close it."""
     try:
         announced = identity if identity is not None and identity.is_checked_by_broker else None
-        await learn_versions(connection, announced, settings.connect_timeout_ms)
+        await connection.learn_versions(announced)
         if settings.authenticate is not None:
             await settings.authenticate(connection)
         if identity is not None and not (identity.is_checked_by_broker and connection.checks_identity):
@@ -132,39 +117,6 @@ async def _greet(connection: Connection, settings: ConnectionSettings, identity:
     except BaseException:
         await connection.close()
         raise
-
-
-async def learn_versions(connection: Connection, identity: ExpectedBroker | None, timeout_ms: int) -> None:
-    """Negotiate API versions, retrying once if the broker does not support our ApiVersions version."""
-    version = API_VERSIONS_AT_MOST if identity is None else IDENTITY_FROM
-    response = await _request_versions(connection, version, identity, timeout_ms)
-    if identity is not None and response.error_code == RebootstrapRequired.code:
-        expected = f"broker {identity.node_id} of cluster {identity.cluster_id}"
-        raise ConnectionLost(connection.address, f"it leads to another cluster or broker, not to {expected}")
-    if response.error_code == UnsupportedVersion.code:
-        version = min(_ranges(response).get(ApiKey.API_VERSIONS, (0, 0))[1], version)
-        response = await _request_versions(connection, version, None, timeout_ms)
-    raise_error(response.error_code)
-    connection.api_versions = response
-    connection.versions = _ranges(response)
-
-
-async def _request_versions(
-    connection: Connection, version: int, identity: ExpectedBroker | None, timeout_ms: int
-) -> ApiVersionsResponse:
-    request = ApiVersionsRequest()
-    if identity is not None:
-        request.cluster_id, request.node_id = identity.cluster_id, identity.node_id
-    if version >= 3:
-        request.client_software_name = SOFTWARE_NAME
-        request.client_software_version = __version__
-    response = await connection.send(ApiKey.API_VERSIONS, request, version, timeout_ms)
-    assert isinstance(response, ApiVersionsResponse)
-    return response
-
-
-def _ranges(response: ApiVersionsResponse) -> dict[int, tuple[int, int]]:
-    return {row.api_key: (row.min_version, row.max_version) for row in response.api_keys}
 
 
 async def _check_cluster(connection: Connection, cluster_id: str) -> None:

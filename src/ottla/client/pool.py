@@ -19,11 +19,12 @@ from typing import Final
 from ottla.client.cluster_settings import ClusterSettings
 from ottla.client.connection import Connection
 from ottla.client.connection_settings import ConnectionSettings
-from ottla.client.dialer import Dialer, ExpectedBroker
+from ottla.client.dialer import Dialer
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
 from ottla.client.lifetime import Lifetime, mark_seen
 from ottla.client.logs import client_logger
 from ottla.client.metadata import BrokerAddress, format_address, parse_bootstrap
+from ottla.client.negotiation import ExpectedBroker
 from ottla.client.retry import REFUSED_LOGIN, Backoff
 from ottla.config.values import ConfigError
 from ottla.errors import KafkaError, LeaderNotAvailable

@@ -38,7 +38,6 @@ from ottla.model import TopicPartition
 
 if TYPE_CHECKING:
     from ottla.client.consumer.dead_letter_writer import DeadLetterWriter
-END_LOOKUP_SECONDS: Final = 5.0
 
 _log = client_logger(__name__)
 
@@ -47,6 +46,7 @@ READ_RECORDS: Final = 500
 READ_BYTES: Final = 1 << 20
 """No further batch is decoded for them beyond this size, or beyond a quarter of a partition's share of the memory."""
 CHECK_SECONDS: Final = 1.0
+END_LOOKUP_SECONDS: Final = 5.0
 FULL_SECONDS: Final = 3.0
 """A record is reported after it has kept its partition at the limit for this long, while workers are idle."""
 STUCK_SECONDS: Final = 60.0
