@@ -109,7 +109,7 @@ def test_a_window_is_full_from_its_limit_until_less_than_half_is_left(limit):
     partition = Partition(**{limit: 4 if limit == "max_records" else 4 * record_bytes})
     states = []
     for offset in range(4):
-        partition.read(offset, key=b"key", value=b"value", headers=[("name", b"text")])
+        partition.read(offset, key=b"key", value=b"value", headers=(("name", b"text"),))
         states.append(partition.window.is_full)
     for offset in range(4):
         partition.finish(offset)
