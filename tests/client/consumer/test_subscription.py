@@ -24,6 +24,8 @@ def test_partitions_that_stay_keep_their_position_and_others_are_outdated() -> N
     assert gone.seek_count == 1
     with pytest.raises(NotAssigned, match="t-1"):
         subscription.state(B)
+    with pytest.raises(NotAssigned, match="t is not"):  # as from `lag("t")`, also when compiled
+        subscription.state("t")
 
 
 def test_lag_is_counted_from_the_position_or_the_log_start_and_never_negative() -> None:

@@ -7,7 +7,7 @@ request from a broker, and runs ahead of the position by the records that are bu
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ottla.client.arguments import Partitions, flatten_partitions
 from ottla.client.consumer.epochs import EpochHistory
@@ -212,8 +212,8 @@ class Subscription:
             old[partition].seek(NO_OFFSET)  # invalidates buffered and in-flight fetches
         return [state for partition, state in self._states.items() if partition not in old]
 
-    def state(self, partition: TopicPartition) -> PartitionState:
-        """Raises `NotAssigned`."""
+    def state(self, partition: Any) -> PartitionState:
+        """Raises `NotAssigned`, also for an application's argument that is no `TopicPartition` at all."""
         try:
             return self._states[partition]
         except KeyError:
