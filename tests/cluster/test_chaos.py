@@ -31,7 +31,7 @@ SETTINGS = (
     "transaction.state.log.num.partitions=6",
     "ottla.cluster.inline.bytes.per.second=3000000",
 )
-ALL_FAULTS = (
+QUICK_FAULTS = (
     "kill",
     "pause",
     "terminate",
@@ -42,11 +42,8 @@ ALL_FAULTS = (
     "refuse_connections",
     "expire_credentials",
     "break_cache",
-    "silence_connections",
-    "empty_object",
-    "restore_drill",
 )
-QUICK_FAULTS = ("pause", "break_store", "break_cache")
+ALL_FAULTS = (*QUICK_FAULTS, "silence_connections", "empty_object", "restore_drill")
 DATABASE_FAULTS = ("kill", "restart_database", "promote_standby")
 """The quick selection for a cluster whose objects are in the database."""
 ALL_DATABASE_FAULTS = tuple(

@@ -21,9 +21,9 @@ def test_the_broker_recovers_from_every_crash_in(name, step):
     check_sweep(name, f"--step={step}")
 
 
-@pytest.mark.soak
-def test_a_backup_at_any_point_restores_what_was_acknowledged():
-    check_sweep("--backups", "--step=1")
+@pytest.mark.parametrize("step", [CI_STEP, pytest.param(1, marks=pytest.mark.soak)])
+def test_a_backup_at_any_point_restores_what_was_acknowledged(step):
+    check_sweep("--backups", f"--step={step}")
 
 
 def test_a_swap_that_a_kill_left_unsynced_survives_a_power_cut_in_its_recovery():
