@@ -51,7 +51,7 @@ PLANTED_IN_CLIENT = {
     "process_keeps_its_read_ahead": Planted(PROCESSING, "state.rewind(offset)", "state.rewind(state.position)", 9),
     "process_ignores_its_lease": Planted("client/group/lease.py", "not self.is_needed or", "True or", 11),
     "process_commits_no_finished_list": Planted(PROCESSING, "offset), runs)", "offset), [])", 153),
-    "process_skips_one_record_too_many": Planted(FINISHED_LIST, "runs[0].end <= offset", "runs[0].end < offset", 65),
+    "process_skips_one_record_too_many": Planted(FINISHED_LIST, "runs[0].end <= offset", "runs[0].end < offset", 94),
     "process_ignores_keys": Planted("client/consumer/schedule.py", "record.key if by_key else lane", "lane", 9),
     "revocation_waits_for_no_handler": Planted(
         GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 37

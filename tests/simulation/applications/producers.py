@@ -68,10 +68,16 @@ class Writer(Application):
             partition = self.random.choice([one for topic in self.stage.writable for one in topic.partitions])
             self.in_progress.append(partition)
             key = self.random.choice((b"a", b"a", b"b", b"c", None)) if self.stage.has_keys else None
-            write = partition.new_write(self.loop.wall_ms(), key, self, transaction)
-            sent.append((partition, write, await send(producer, partition, write)))
+            event_ms = self._event_time_ms()
+            write = partition.new_write(event_ms or self.loop.wall_ms(), key, self, transaction)
+            sent.append((partition, write, await send(producer, partition, write, event_ms)))
             self.unconfirmed.append(write)
         return sent
+
+    def _event_time_ms(self):
+        """Records for `process` share timestamps. Rising ones would void a finished list that is off by one."""
+        now_ms = self.loop.wall_ms()
+        return now_ms - now_ms % 60_000 if self.stage.has_keys else None
 
     def on_exit(self, error):
         """A loss at the exit must show in the exception or in the log."""
@@ -129,8 +135,9 @@ def new_producer(application, **settings):
     return Producer(application.address, settings=chosen, cluster=application.cluster, clock=application.loop)
 
 
-async def send(producer, partition, write):
-    return await producer.send(partition.topic.name, b"%d" % write.serial, key=write.key, partition=partition.index)
+async def send(producer, partition, write, timestamp_ms=None):
+    topic, value = partition.topic.name, b"%d" % write.serial
+    return await producer.send(topic, value, key=write.key, partition=partition.index, timestamp_ms=timestamp_ms)
 
 
 def confirm(writes):

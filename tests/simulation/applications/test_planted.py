@@ -11,7 +11,7 @@ from tests.simulation.planted.catalog import SOURCE
 
 @pytest.mark.soak
 @pytest.mark.parametrize("name", PLANTED_IN_CLIENT)
-def test_a_seed_catches(name):
+def test_a_seed_of_ci_catches(name):
     command = [sys.executable, "-m", "tests.simulation.planted", name]
     result = subprocess.run(command, cwd=SOURCE.parent, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr

@@ -11,7 +11,8 @@ from importlib.machinery import SourceFileLoader
 from tests.simulation.applications.planted import PLANTED_IN_CLIENT
 from tests.simulation.planted.catalog import PLANTED, SOURCE
 
-SEEDS = range(1, 201)
+BROKER_SEEDS, CLIENT_SEEDS = range(1, 301), range(1, 101)
+"""Those of `.ci/run`."""
 MISTAKES = ("NameError", "AttributeError", "TypeError")
 """These show a badly planted fault rather than a good check."""
 
@@ -62,7 +63,8 @@ def main():
     else:
         from tests.simulation.applications.scenario import Scenario
 
-    for seed in dict.fromkeys([fault.seed, *SEEDS]):
+    seeds = BROKER_SEEDS if name in PLANTED else CLIENT_SEEDS
+    for seed in sorted(seeds, key=lambda seed: seed != fault.seed):
         failure, _ = check_seed(seed, argparse.Namespace(scenario=Scenario, trace=False, without=()))
         if failure is not None:
             print(f"{name}: seed {seed} {failure}")
