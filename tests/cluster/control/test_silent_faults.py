@@ -139,6 +139,27 @@ async def test_a_broker_that_loses_large_packets_of_the_database_yields(
     await stays_out_until_repaired(nodes, faulty, healthy, faulty.proxy, "16 KiB with the database", limits)
 
 
+@pytest.mark.parametrize(
+    ("hanging", "failing"), [("_store_fault", "_database_fault"), ("_database_fault", "_cache_fault")]
+)
+@clustered
+async def test_a_probe_that_hangs_does_not_delay_the_verdict_of_another(
+    nodes, database_store, frequent_checks, monkeypatch, hanging, failing
+):
+    faulty, healthy = await nodes.start_all(2)
+    await healthy.wire.create("t", partitions=2)
+    has_begun = asyncio.Event()
+
+    async def hang():
+        has_begun.set()
+        await asyncio.Future()
+
+    monkeypatch.setattr(faulty.control._monitor, hanging, hang)
+    await has_begun.wait()
+    monkeypatch.setattr(faulty.control._monitor, failing, AsyncMock(return_value="it is broken"))
+    await until(lambda: len(healthy.led("t")) == 2)
+
+
 @clustered
 async def test_a_broker_that_loses_large_packets_of_the_store_yields(nodes, seaweedfs, frequent_checks):
     proxy = nodes.cleanup.enter_context(Proxy(seaweedfs.port))

@@ -89,7 +89,7 @@ class _Pause:
 
 
 class Monitor:
-    """Keep `run_probes`, `run_peer_probes` and `run_reports` running.
+    """Keep all methods whose names begin with `run_` running.
 
     `session` takes reports and claims. `other_session` takes the probes of the database, which must not delay them.
     `probe_cache` runs on a thread and raises `OSError`.
@@ -156,14 +156,24 @@ class Monitor:
                     await self.claim_store()
 
     # -- probes --
+    # Each kind has its own task. A link that loses large packets makes several of them hang, and if they took turns,
+    # the failures that let the broker step aside would take over a minute.
 
-    async def run_probes(self) -> None:
-        """Raises `NotOwner`."""
+    async def run_database_probes(self) -> None:
         while True:
             await asyncio.sleep(self._interval)
             self._note(ProblemKind.DATABASE, await self._database_fault(), "probe")
+
+    async def run_store_probes(self) -> None:
+        """Raises `NotOwner`."""
+        while True:
+            await asyncio.sleep(self._interval)
             with suppress(DatabaseError):  # the lease keeper logs outages
                 self._note(ProblemKind.STORE, await self._store_fault())
+
+    async def run_cache_probes(self) -> None:
+        while True:
+            await asyncio.sleep(self._interval)
             self._note(ProblemKind.CACHE, await self._cache_fault())
 
     async def run_peer_probes(self) -> None:

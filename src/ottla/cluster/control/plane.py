@@ -177,7 +177,9 @@ class ControlPlane:
             raise ClusterError(self.failure.result())
         self._joining.result()
         await self._monitor.report()
-        self._tasks.spawn(self._monitor.run_probes())
+        self._tasks.spawn(self._monitor.run_database_probes())
+        self._tasks.spawn(self._monitor.run_store_probes())
+        self._tasks.spawn(self._monitor.run_cache_probes())
         self._tasks.spawn(self._monitor.run_peer_probes())
         self._tasks.spawn(self._monitor.run_reports())
 
