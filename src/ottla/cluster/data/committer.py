@@ -170,20 +170,21 @@ class Committer:
         """Objects come first in a commit, because the inline records may continue their partitions."""
         while await self._commit_wanted.wait():
             await self._wait_for_burst()
-            uploaded = self._take_uploaded()
+            flushes = self._take_uploaded()
             self._commit_wanted.clear()
             batches, self._undecided_batches = self._undecided_batches, 0
-            if chosen := self._choose_inline():
-                flushes, started_at = [*uploaded, self._take(chosen)], self._loop.time()
-                await self._writer.append([flush.row for flush in flushes])
-                seconds = self._loop.time() - started_at
+            if inline := self._choose_inline():
+                flushes.append(self._take(inline))
+            if not flushes:
+                continue
+            started_at = self._loop.time()
+            await self._writer.append([flush.row for flush in flushes])
+            seconds = self._loop.time() - started_at
+            in_flight = batches + self._undecided_batches
+            self._complete(*flushes)
+            if inline:
                 self.budget.note_commit(seconds)
-                in_flight = batches + self._undecided_batches
-                self._complete(*flushes)
                 await self._wait_for_refill(in_flight, min(seconds / 2, MAX_REFILL_SECONDS))
-            elif uploaded:
-                await self._writer.append([flush.row for flush in uploaded])
-                self._complete(*uploaded)
 
     # ---- inline
 
