@@ -107,3 +107,17 @@ def test_retries_are_bounded_by_time_and_the_consumer_stays_usable() -> None:
             assert await values(consumer, 1) == [b"a"]
 
     cluster.run(work)
+
+
+def test_an_unexpected_exception_while_a_fetch_is_planned_is_raised_by_the_poll(monkeypatch) -> None:
+    cluster = filled(brokers=1)
+    monkeypatch.setattr("ottla.client.cluster.Cluster.leader_epoch_of", lambda *_: 1 // 0)
+
+    async def work() -> None:
+        async with a_consumer("earliest") as consumer:
+            await consumer.assign([T0])
+            consumer.seek(T0, 0)  # so that no lookup meets the exception first
+            with pytest.raises(ZeroDivisionError):
+                await consumer.next_record(10_000)
+
+    cluster.run(work)

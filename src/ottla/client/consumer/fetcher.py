@@ -87,22 +87,17 @@ class PartitionFetch:
     @property
     def is_current(self) -> bool:
         """False if the partition has moved on, by a seek or through another broker. The response must be ignored."""
-        state, position = self.state, self.position
-        return (
-            state.discard_count == self.discard_count
-            and state.fetch_offset == position.offset
-            and state.leader_epoch == position.leader_epoch
-        )
+        return self._is_undisturbed and self.state.fetch_offset == self.position.offset
 
     @property
     def has_only_advanced(self) -> bool:
         """True if the partition has moved on only by fetching, so that its broker and its epoch need no new check."""
-        state, position = self.state, self.position
-        return (
-            state.discard_count == self.discard_count
-            and state.topic_id == position.topic_id
-            and state.leader_epoch == position.leader_epoch
-        )
+        return self._is_undisturbed and self.state.topic_id == self.position.topic_id
+
+    @property
+    def _is_undisturbed(self) -> bool:
+        """Whether the partition has had neither a seek nor a new leader epoch since this fetch was planned."""
+        return self.state.discard_count == self.discard_count and self.state.leader_epoch == self.position.leader_epoch
 
     @property
     def lacks_high_watermark(self) -> bool:
@@ -204,6 +199,12 @@ class Fetcher:
         self._is_kicked = False
         if self._is_closed or self._buffer.has_ended:
             return
+        try:
+            self._start_due_requests()
+        except Exception as error:  # the event loop would only log it, and polls would wait for ever
+            self._buffer.fail(error)
+
+    def _start_due_requests(self) -> None:
         now = self._loop_guard.now()
         self._check_basis()
         self._awaits_drain = False
@@ -432,7 +433,7 @@ class Fetcher:
 
     def _is_session_rejected(self, session: FetchSessionHandler, response: FetchResponse) -> bool:
         """Update the session. Return True if the broker rejected it and a full fetch is needed."""
-        error = error_for_code(response.error_code) if response.error_code else None
+        error = error_for_code(response.error_code)
         if error is None:
             session.accept(response.session_id)
             return False
@@ -481,7 +482,7 @@ class Fetcher:
 
     def _handle_partition(self, attempt: PartitionFetch, row: PartitionData, response: FetchResponse) -> None:
         state = attempt.state
-        error = error_for_code(row.error_code) if row.error_code else None
+        error = error_for_code(row.error_code)
         replica = row.preferred_read_replica
         is_replica_unknown = replica >= 0 and replica not in self._cluster.brokers
         if error is None and is_replica_unknown:

@@ -103,7 +103,7 @@ class Poller:
         has_time = True
         while True:
             group = self.group
-            if group is not None and not self.is_closed and not group.try_poll():
+            if group is not None and not self.is_closed:
                 await group.at_poll()
             if self.is_closed:
                 if ends_on_close:

@@ -82,6 +82,8 @@ class QueueingProducer(Producer):
 
     async def catch_up(self, topic: str | None = None) -> None:
         """Wait until the records that were enqueued so far, for one topic or all, are in batches or have failed."""
+        if not (self.inbox.records or self._backlogs or self._requests):
+            return
         self._drain()
         for record in [backlog[-1][0] for name, backlog in self._backlogs.items() if topic in (None, name)]:
             await self.delivery_of(record)
@@ -113,12 +115,10 @@ class QueueingProducer(Producer):
         self, topic: str, value: Any, key: Any, partition: int | None, headers: HeadersLike, timestamp_ms: int | None
     ) -> RecordMetadata:
         """Like `send_and_wait`, but behind the records that were enqueued for the topic."""
-        if self.inbox.records or self._backlogs:
-            await self.catch_up(topic)
-        delivery = await self.send(
+        await self.catch_up(topic)
+        return await self.send_and_wait(
             topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
         )
-        return await delivery
 
     async def flush(self) -> None:
         self.send_buffered()

@@ -324,7 +324,7 @@ class Sender:
                 batch, UnknownServerError(f"{batch.queue.partition}: missing from the Produce response")
             )
             return
-        error = error_for_code(row.error_code, row.error_message) if row.error_code else None
+        error = error_for_code(row.error_code, row.error_message)
         if error is None:
             batch.log_append_time_ms = row.log_append_time_ms
             self._completion.succeed(batch, row.base_offset)
