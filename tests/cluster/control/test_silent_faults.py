@@ -1,7 +1,10 @@
 """Faults that raise no error: links that lose all packets or the large ones, services that hang, and wrong clocks."""
 
 import asyncio
+import logging
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -13,7 +16,7 @@ from ottla.cluster.database import AWAITED_SECONDS
 from ottla.cluster.database_store import DatabaseStore
 from ottla.cluster.errors import StoreError
 from ottla.cluster.tools.health import read_health
-from ottla.health import ProblemKind
+from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from tests.cluster.control.harness import LARGE, clustered, until_reported
 from tests.cluster.proxy import Proxy
@@ -132,10 +135,20 @@ async def test_a_broker_that_loses_large_packets_of_the_database_yields(
 ):
     faulty, healthy = await nodes.start_all(2)
     await healthy.wire.create("t", partitions=2)
+    many_problems = Problem(ProblemKind.COMPACTION, "broker", "\0 too much for a packet; " * 400)
+    for node in (faulty, healthy):
+        node.broker.health.report(many_problems, logging.getLogger(__name__))
+        await node.control._monitor.report()
     probe = faulty.control._monitor._other_session.probe
     limits = nodes.cleanup.enter_context(pytest.MonkeyPatch.context())
     limits.setattr(faulty.control._monitor._other_session, "probe", lambda size, *_: probe(size, 0.2))
     faulty.proxy.lose_large_packets(getattr(faulty.proxy, direction))
+
+    async def knows_its_successor():
+        await faulty.control._monitor.report()
+        return faulty.control._monitor._has_successor
+
+    await until(knows_its_successor)
     await stays_out_until_repaired(nodes, faulty, healthy, faulty.proxy, "16 KiB with the database", limits)
 
 
@@ -150,7 +163,7 @@ async def test_a_probe_that_hangs_does_not_delay_the_verdict_of_another(
     await healthy.wire.create("t", partitions=2)
     has_begun = asyncio.Event()
 
-    async def hang():
+    async def hang(*_):
         has_begun.set()
         await asyncio.Future()
 
@@ -158,6 +171,19 @@ async def test_a_probe_that_hangs_does_not_delay_the_verdict_of_another(
     await has_begun.wait()
     monkeypatch.setattr(faulty.control._monitor, failing, AsyncMock(return_value="it is broken"))
     await until(lambda: len(healthy.led("t")) == 2)
+
+
+@clustered
+async def test_the_cache_is_probed_while_the_shared_threads_hang(nodes, database_store, frequent_checks, monkeypatch):
+    """A folder store on a share that does not respond occupies them."""
+    node, released, probed = await nodes.start(1), threading.Event(), threading.Event()
+    loop = asyncio.get_running_loop()
+    loop.set_default_executor(ThreadPoolExecutor(1))
+    nodes.cleanup.callback(released.set)
+    hanging = loop.run_in_executor(None, released.wait)
+    monkeypatch.setattr(node.control._monitor, "_probe_cache", probed.set)
+    await until(probed.is_set)
+    assert not hanging.done()
 
 
 @clustered

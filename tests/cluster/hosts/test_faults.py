@@ -1,5 +1,6 @@
 """Single faults that only separate hosts can show, because the kernel must not know of them."""
 
+import asyncio
 import os
 import time
 from contextlib import ExitStack, closing
@@ -10,6 +11,7 @@ from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from tests.cluster.hosts.network import LARGE
 from tests.cluster.hosts.site import bootstrap, running_site
 from tests.support.polling import wait_until
+from tests.support.wire import broker_at
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(600)]
 STALLED = "select true from pg_stat_activity where wait_event = 'ClientWrite'"
@@ -85,3 +87,20 @@ def test_a_broker_whose_link_loses_large_packets_stays_out_until_it_is_repaired(
                 time.sleep(1)
             assert any(problem.startswith("broker 1: ") for problem in site.health()["problems"])
         wait_until(lambda: site.is_ready("b1") and not site.health()["problems"])
+
+
+def test_a_broker_that_cannot_download_new_metadata_gives_up_its_partitions(tmp_path):
+    """This is the slowest case: each probe of the database waits for a read of the metadata on the same connection."""
+
+    async def create_large_topic():
+        async with broker_at(bootstrap(["b2"])) as wire:
+            await wire.create("large", partitions=50)
+
+    with running_site(tmp_path, store="database") as site:
+        fill_and_restart(site, **{"auto.leader.rebalance.enable": "false"})
+        site.start("b2")
+        with reader_of("b1", "b2") as reader, site.network.dropping(["db1"], ["b1"], LARGE):
+            reader.assign([TopicPartition("t", 0, 0)])  # so that the store's probes hang too
+            asyncio.run(create_large_topic())
+            wait_until(lambda: site.health()["brokers"][0]["state"] == "offline", "b1 to step aside", seconds=60)
+            assert not reader.poll(60).error()

@@ -16,12 +16,13 @@ import math
 import time
 from collections import Counter
 from collections.abc import Callable
+from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import AsyncExitStack, closing, suppress
 from typing import Final, Protocol
 
 from ottla.cluster.control.access_settings import access_settings, disagreements
 from ottla.cluster.control.leases import QUERY_SECONDS
-from ottla.cluster.control.reports import Report, publish_report, read_reports, withdraw_report
+from ottla.cluster.control.reports import Report, can_another_lead, publish_report, read_reports, withdraw_report
 from ottla.cluster.database import DatabaseSession
 from ottla.cluster.errors import ClusterError, DatabaseError, DatabaseFull, ServiceError, StoreError, StoreFull
 from ottla.cluster.services import Services, restore_marker
@@ -172,9 +173,14 @@ class Monitor:
                 self._note(ProblemKind.STORE, await self._store_fault())
 
     async def run_cache_probes(self) -> None:
-        while True:
-            await asyncio.sleep(self._interval)
-            self._note(ProblemKind.CACHE, await self._cache_fault())
+        """Use a thread of their own: a hung disk would fill the shared pool, and a hung folder store can fill it."""
+        thread = ThreadPoolExecutor(1, "ottla-cache-probe")
+        try:
+            while True:
+                await asyncio.sleep(self._interval)
+                self._note(ProblemKind.CACHE, await self._cache_fault(thread))
+        finally:
+            thread.shutdown(wait=False)
 
     async def run_peer_probes(self) -> None:
         """Warn of peers that miss two probes in a row. It is no outage, because the fault may be the peer's."""
@@ -234,10 +240,10 @@ class Monitor:
             await restore_marker(self._services, self._session)
             self._marker_rounds = 0
 
-    async def _cache_fault(self) -> str | None:
+    async def _cache_fault(self, thread: Executor) -> str | None:
         try:
             async with asyncio.timeout(PROBE_SECONDS * self._stretch):
-                await asyncio.to_thread(self._probe_cache)
+                await asyncio.get_running_loop().run_in_executor(thread, self._probe_cache)
         except OSError as error:
             return f"cannot write to the cache: {str(error) or 'timed out'}"
         return None
@@ -285,15 +291,11 @@ class Monitor:
         self._database_failure = failure
         if failure is None or failure is not previous:  # otherwise a slow retry is still running
             self._note(ProblemKind.DATABASE, None if failure is None else str(failure))
-        warnings = [
-            one.message for one in self._health.problems() if not one.is_outage and one.kind != ProblemKind.CLOCK
-        ]
         can_lead = not self._member.problems() and not self._faults
-        problems = self._health.outages() + warnings[:MAX_LISTED]
         address = self._services.store.address
         report = Report(
             can_lead,
-            problems,
+            self._problems_to_report(),
             self._access_settings,
             self._factors,
             address,
@@ -310,13 +312,31 @@ class Monitor:
                 published_at = await publish_report(connection, self._node_id, report, valid_seconds)
             self._report_seconds = time.monotonic() - started_at
             self._check_clock(sent_at - published_at, time.time() - published_at)
-            peers = await self.read_peers()
+            async with self._session.use(QUERY_SECONDS) as connection:
+                self._has_successor = await can_another_lead(connection, self._node_id)
         except DatabaseError:
             self._has_successor, self._outdone_since = False, None
             return
-        self._has_successor = any(peer.can_lead for peer in peers.values())
         self._rounds_alone = 0 if self._has_successor else self._rounds_alone + 1
         self._update_outdone()
+        if not self._may_lose_large_packets:
+            with suppress(DatabaseError):
+                self._compare_access_settings(await self.read_peers())
+
+    @property
+    def _may_lose_large_packets(self) -> bool:
+        """Only a broker that can still report steps aside, so its reports must then make do with small packets."""
+        return (ProblemKind.DATABASE, "probe") in self._faults
+
+    def _problems_to_report(self) -> list[str]:
+        problems = self._health.problems()
+        if self._may_lose_large_packets:
+            cause = [one.message for one in problems if (one.kind, one.subject) == (ProblemKind.DATABASE, "probe")]
+            return cause or self._health.outages()[:1]
+        warnings = [one.message for one in problems if not one.is_outage and one.kind != ProblemKind.CLOCK]
+        return self._health.outages() + warnings[:MAX_LISTED]
+
+    def _compare_access_settings(self, peers: dict[int, Report]) -> None:
         if differences := "; ".join(disagreements(self._access_settings, peers)):
             self._health.report(Problem(ProblemKind.ACCESS, "broker", differences), _log)
         else:

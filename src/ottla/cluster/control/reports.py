@@ -57,3 +57,11 @@ async def read_reports(connection: Connection) -> dict[int, Report]:
     """Return the reports of the running brokers by node id, without any fields that a later release has added."""
     rows = await connection.fetch("select node_id, content from report where expires_at > now() order by node_id")
     return {node_id: Report._make(map(json.loads(content).get, Report._fields)) for node_id, content in rows}
+
+
+async def can_another_lead(connection: Connection, node_id: int) -> bool:
+    """Return whether another broker reports that it can lead. Unlike the reports, the result always fits a packet."""
+    # This searches the text, because PostgreSQL refuses JSON in which a problem quotes a NUL character.
+    query = """select exists (
+        select from report where node_id <> $1 and expires_at > now() and strpos(content, '"can_lead": true') > 0)"""
+    return bool(await connection.fetchval(query, node_id))
