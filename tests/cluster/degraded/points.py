@@ -17,6 +17,8 @@ class Point(NamedTuple):
     database_bandwidth: int | None = None
     store_bandwidth: int | None = None
     client_bandwidth: int | None = None
+    has_healthy_peers: bool = False
+    """Only the first broker uses the slow links to the database and the store, so another could take over."""
 
 
 POINTS = {
@@ -33,5 +35,8 @@ POINTS = {
     **{f"database-link-{kb}kB": Point(database_bandwidth=kb * 1000, seconds=60) for kb in (1000, 200, 90)},
     "database-link-90kB-s3": Point("s3", database_bandwidth=90_000),
     **{f"store-link-{kb}kB": Point("s3", store_bandwidth=kb * 1000, seconds=60) for kb in (1000, 200, 90)},
+    "one-database-link-90kB": Point(database_bandwidth=90_000, seconds=60, has_healthy_peers=True),
+    "one-store-link-90kB": Point("s3", store_bandwidth=90_000, seconds=60, has_healthy_peers=True),
+    "one-store-link-5000ms": Point("s3", store_seconds=5, has_healthy_peers=True),
     "client-link-90kB": Point(client_bandwidth=90_000, seconds=60),
 }

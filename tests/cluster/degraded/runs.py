@@ -80,18 +80,19 @@ class Site:
         self.database_link = cleanup.enter_context(SlowLink(postgres.port))
         self.store_link = cleanup.enter_context(SlowLink(seaweedfs.port if seaweedfs else 0))
         self.client_links = [cleanup.enter_context(SlowLink(0)) for _ in range(point.brokers)]
-        services = {
-            "ottla.cluster.database": self.database_link.route(self.url),
-            "ottla.cluster.store": self.store_link.route(seaweedfs.create_store()) if seaweedfs else "database",
-            "ottla.cluster.lease.ms": point.lease_ms,
-        }
+        store = seaweedfs.create_store() if seaweedfs else "database"
         addresses = [f"127.0.0.1:{link.port}" for link in self.client_links]
-        self.cluster = Cluster(
-            folder,
-            services,
-            node_ids=range(point.brokers),
-            settings_of=lambda node_id: [f"advertised.listeners=PLAINTEXT://{addresses[node_id]}"],
-        )
+
+        def settings_of(node_id):
+            is_direct = point.has_healthy_peers and node_id > 0
+            return [
+                f"advertised.listeners=PLAINTEXT://{addresses[node_id]}",
+                f"ottla.cluster.database={self.url if is_direct else self.database_link.route(self.url)}",
+                f"ottla.cluster.store={store if is_direct else self.store_link.route(store)}",
+            ]
+
+        services = {"ottla.cluster.lease.ms": point.lease_ms}
+        self.cluster = Cluster(folder, services, node_ids=range(point.brokers), settings_of=settings_of)
         for link, node in zip(self.client_links, self.cluster.nodes, strict=True):
             link.target_port = int(node.address.rpartition(":")[2])
         self.cluster.start()
