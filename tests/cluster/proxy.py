@@ -15,6 +15,7 @@ class Proxy:
     def __init__(self, target_port):
         self.target_port = target_port
         self.is_down, self._rejection = False, b""
+        self.largest_packet_bytes = 8000
         self.requests, self.responses = threading.Event(), threading.Event()
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port = self._listener.getsockname()[1]
@@ -49,7 +50,7 @@ class Proxy:
         self._silent = set(self._sockets)
 
     def lose_large_packets(self, direction):
-        """Until `restore`, a connection goes silent once it has much to send in `requests` or `responses`."""
+        """Until `restore`, a connection goes silent at its first large packet in `requests` or `responses`."""
         self._narrow = direction
 
     def restore(self):
@@ -82,7 +83,7 @@ class Proxy:
             target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := source.recv(1 << 18):
                 is_open.wait()
-                if is_open is self._narrow and len(data) > 8000:
+                if is_open is self._narrow and len(data) > self.largest_packet_bytes:
                     self._silent.add(source)
                 if source not in self._silent:
                     target.sendall(data)

@@ -150,7 +150,7 @@ def test_a_probe_of_the_cache_never_swallows_a_cancellation(turns):
         asyncio.get_running_loop().run_in_executor = lambda *_: asyncio.wrap_future(finished)
         monitor = Monitor.__new__(Monitor)
         monitor._probe_cache, monitor._stretch = None, 1
-        probing = asyncio.create_task(monitor._cache_fault(None))
+        probing = asyncio.create_task(monitor._cache_fault())
         for _ in range(turns):
             await asyncio.sleep(0)
         was_running = probing.cancel()

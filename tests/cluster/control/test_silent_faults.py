@@ -2,9 +2,7 @@
 
 import asyncio
 import logging
-import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -23,6 +21,7 @@ from tests.cluster.proxy import Proxy
 from tests.support.polling import until
 
 STORE = "ottla.cluster.store"
+AUTHORIZER_CLASS = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 
 
 def hangs(node, seconds=AWAITED_SECONDS):
@@ -173,17 +172,27 @@ async def test_a_probe_that_hangs_does_not_delay_the_verdict_of_another(
     await until(lambda: len(healthy.led("t")) == 2)
 
 
+@pytest.mark.parametrize("direction", ["requests", "responses"])
 @clustered
-async def test_the_cache_is_probed_while_the_shared_threads_hang(nodes, database_store, frequent_checks, monkeypatch):
-    """A folder store on a share that does not respond occupies them."""
-    node, released, probed = await nodes.start(1), threading.Event(), threading.Event()
-    loop = asyncio.get_running_loop()
-    loop.set_default_executor(ThreadPoolExecutor(1))
-    nodes.cleanup.callback(released.set)
-    hanging = loop.run_in_executor(None, released.wait)
-    monkeypatch.setattr(node.control._monitor, "_probe_cache", probed.set)
-    await until(probed.is_set)
-    assert not hanging.done()
+async def test_reports_keep_their_connection_while_large_packets_are_lost(
+    nodes, database_store, frequent_checks, direction
+):
+    """A new one might not open, because a TLS handshake needs large packets."""
+    users = ";".join(f"User:CN=service-{number},OU=platform,O=example" for number in range(40))
+    settings = {"authorizer.class.name": AUTHORIZER_CLASS, "super.users": f"User:ANONYMOUS;{users}"}
+    faulty, _ = await nodes.start_all(2, settings)
+    monitor = faulty.control._monitor
+    faulty.broker.health.report(Problem(ProblemKind.COMPACTION, "broker", "x" * 2000), logging.getLogger(__name__))
+    faulty.proxy.largest_packet_bytes = 1150
+    faulty.proxy.lose_large_packets(getattr(faulty.proxy, direction))
+    await until(lambda: any("16 KiB" in problem for problem in faulty.server.readiness_problems()))
+    await monitor.report()
+    process_id = monitor._session.process_id
+    await monitor.report()
+    assert monitor._has_successor and monitor._session.process_id == process_id
+    cause, hint = (one for one in (await nodes.tool(read_health)).problems if one.startswith("broker 1: "))
+    assert "16 KiB with the database" in cause and "further problems" in hint
+    faulty.proxy.restore()
 
 
 @clustered

@@ -16,11 +16,10 @@ import math
 import time
 from collections import Counter
 from collections.abc import Callable
-from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import AsyncExitStack, closing, suppress
 from typing import Final, Protocol
 
-from ottla.cluster.control.access_settings import access_settings, disagreements
+from ottla.cluster.control.access_settings import AUTHORIZER, access_settings, disagreements
 from ottla.cluster.control.leases import QUERY_SECONDS
 from ottla.cluster.control.reports import Report, can_another_lead, publish_report, read_reports, withdraw_report
 from ottla.cluster.database import DatabaseSession
@@ -48,6 +47,8 @@ MIN_FAILURES: Final = 3
 """In a row, before partitions move. Two are common in a store that refuses some requests of every broker."""
 REPORT_ROUNDS: Final = 4
 """The intervals after which the report of a crashed broker expires."""
+BRIEF_PROBLEM_CHARACTERS: Final = 400
+"""With one problem of this length, a report fits a packet."""
 DATA_CONNECTIONS: Final = 3
 """For commits, loads and maintenance."""
 ABSENCE_FACTOR: Final = 4
@@ -92,8 +93,8 @@ class _Pause:
 class Monitor:
     """Keep all methods whose names begin with `run_` running.
 
-    `session` takes reports and claims. `other_session` takes the probes of the database, which must not delay them.
-    `probe_cache` runs on a thread and raises `OSError`.
+    `session` takes reports and claims. `other_session` takes all that needs large packets, which must not delay them
+    or break their connection. `probe_cache` runs on a thread and raises `OSError`.
     """
 
     def __init__(
@@ -144,7 +145,7 @@ class Monitor:
 
     async def read_peers(self) -> dict[int, Report]:
         """Raises `DatabaseError`."""
-        async with self._session.use(QUERY_SECONDS) as connection:
+        async with self._other_session.use(QUERY_SECONDS) as connection:
             return {node: report for node, report in (await read_reports(connection)).items() if node != self._node_id}
 
     async def sign_off(self, *, trusts_database: bool) -> None:
@@ -163,7 +164,11 @@ class Monitor:
     async def run_database_probes(self) -> None:
         while True:
             await asyncio.sleep(self._interval)
-            self._note(ProblemKind.DATABASE, await self._database_fault(), "probe")
+            fault = await self._database_fault()
+            self._note(ProblemKind.DATABASE, fault, "probe")
+            if fault is None:  # the reports of a few brokers exceed a packet too
+                with suppress(DatabaseError):
+                    self.compare_access_settings(await self.read_peers())
 
     async def run_store_probes(self) -> None:
         """Raises `NotOwner`."""
@@ -173,14 +178,9 @@ class Monitor:
                 self._note(ProblemKind.STORE, await self._store_fault())
 
     async def run_cache_probes(self) -> None:
-        """Use a thread of their own: a hung disk would fill the shared pool, and a hung folder store can fill it."""
-        thread = ThreadPoolExecutor(1, "ottla-cache-probe")
-        try:
-            while True:
-                await asyncio.sleep(self._interval)
-                self._note(ProblemKind.CACHE, await self._cache_fault(thread))
-        finally:
-            thread.shutdown(wait=False)
+        while True:
+            await asyncio.sleep(self._interval)
+            self._note(ProblemKind.CACHE, await self._cache_fault())
 
     async def run_peer_probes(self) -> None:
         """Warn of peers that miss two probes in a row. It is no outage, because the fault may be the peer's."""
@@ -240,10 +240,10 @@ class Monitor:
             await restore_marker(self._services, self._session)
             self._marker_rounds = 0
 
-    async def _cache_fault(self, thread: Executor) -> str | None:
+    async def _cache_fault(self) -> str | None:
         try:
             async with asyncio.timeout(PROBE_SECONDS * self._stretch):
-                await asyncio.get_running_loop().run_in_executor(thread, self._probe_cache)
+                await asyncio.to_thread(self._probe_cache)
         except OSError as error:
             return f"cannot write to the cache: {str(error) or 'timed out'}"
         return None
@@ -286,22 +286,12 @@ class Monitor:
             await self.report()
 
     async def report(self) -> None:
-        """Publish this broker's state and read that of its peers, if the database is available."""
+        """Publish this broker's state and ask whether a peer can lead, if the database is available."""
         previous, failure = self._database_failure, self._services.database.lasting_failure()
         self._database_failure = failure
         if failure is None or failure is not previous:  # otherwise a slow retry is still running
             self._note(ProblemKind.DATABASE, None if failure is None else str(failure))
-        can_lead = not self._member.problems() and not self._faults
-        address = self._services.store.address
-        report = Report(
-            can_lead,
-            self._problems_to_report(),
-            self._access_settings,
-            self._factors,
-            address,
-            self._member.cap_bytes,
-            self._clock_warning,
-        )
+        report = self._new_report()
         self._has_reported = True
         # A report shows only when it has committed, and must last until the next one has.
         valid_seconds = self._interval * REPORT_ROUNDS + 2 * self._report_seconds
@@ -319,24 +309,32 @@ class Monitor:
             return
         self._rounds_alone = 0 if self._has_successor else self._rounds_alone + 1
         self._update_outdone()
-        if not self._may_lose_large_packets:
-            with suppress(DatabaseError):
-                self._compare_access_settings(await self.read_peers())
 
-    @property
-    def _may_lose_large_packets(self) -> bool:
-        """Only a broker that can still report steps aside, so its reports must then make do with small packets."""
-        return (ProblemKind.DATABASE, "probe") in self._faults
+    def _new_report(self) -> Report:
+        problems, settings = self._problems_to_report(), self._access_settings
+        if (ProblemKind.DATABASE, "probe") in self._faults:
+            # Only a broker that can still report steps aside, and its link may now lose all that exceeds a packet.
+            problems, settings = _shortened(problems), {AUTHORIZER: settings[AUTHORIZER]}
+        return Report(
+            can_lead=not self._member.problems() and not self._faults,
+            problems=problems,
+            access_settings=settings,
+            replication_factors=self._factors,
+            store_address=self._services.store.address,
+            cap_bytes=self._member.cap_bytes,
+            clock_warning=self._clock_warning,
+        )
 
     def _problems_to_report(self) -> list[str]:
+        """A failed probe of the database comes first, because it is the likely cause of the others."""
         problems = self._health.problems()
-        if self._may_lose_large_packets:
-            cause = [one.message for one in problems if (one.kind, one.subject) == (ProblemKind.DATABASE, "probe")]
-            return cause or self._health.outages()[:1]
+        causes = [one.message for one in problems if (one.kind, one.subject) == (ProblemKind.DATABASE, "probe")]
+        outages = [message for message in self._health.outages() if message not in causes]
         warnings = [one.message for one in problems if not one.is_outage and one.kind != ProblemKind.CLOCK]
-        return self._health.outages() + warnings[:MAX_LISTED]
+        return causes + outages + warnings[:MAX_LISTED]
 
-    def _compare_access_settings(self, peers: dict[int, Report]) -> None:
+    def compare_access_settings(self, peers: dict[int, Report]) -> None:
+        """Warn for as long as a peer authorizes differently."""
         if differences := "; ".join(disagreements(self._access_settings, peers)):
             self._health.report(Problem(ProblemKind.ACCESS, "broker", differences), _log)
         else:
@@ -404,3 +402,9 @@ class Monitor:
             _log.warning("not joining the cluster yet: %s", error)
             return False
         return True
+
+
+def _shortened(problems: list[str]) -> list[str]:
+    """Keep the beginning of the first problem, and say where the others are."""
+    first = [problem[:BRIEF_PROBLEM_CHARACTERS] for problem in problems[:1]]
+    return [*first, "its log names further problems"] if len(problems) > 1 else first

@@ -151,7 +151,9 @@ class ControlPlane:
     async def open(self) -> None:
         """Check that this broker may join, and load the metadata. Raises `ClusterError` or `MetadataRefused`."""
         check_active(self._services.state)
-        check_matches_peers(self._config, await self._monitor.read_peers())
+        peers = await self._monitor.read_peers()
+        check_matches_peers(self._config, peers)
+        self._monitor.compare_access_settings(peers)
         await rule_out_stale_promotion(self._services, self._session)
         await rule_out_copy(self._services, self._session)
         await rule_out_store_copy(self._services, self._session, trusts_address=True)
