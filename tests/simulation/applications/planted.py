@@ -9,23 +9,23 @@ FINISHED_LIST = "client/consumer/finished_list.py"
 PLANTED_IN_CLIENT = {
     # Membership
     "no_heartbeats_in_a_rebalance": Planted(
-        CLASSIC, "if identity is not None:", "if identity is not None and not self._must_rejoin.is_set():", 196
+        CLASSIC, "if identity is not None:", "if identity is not None and not self._must_rejoin.is_set():", 96
     ),
     "stalled_member_returns_its_buffer": Planted(
         MEMBERSHIP,
         "            if is_overdue:\n",
         "            if is_overdue:\n                self._gate.is_wanted = False\n",
-        19,
+        3,
     ),
     "stalled_member_commits_as_a_non_member": Planted(
-        MEMBERSHIP, "self.removal = removal", "self._assigner.identity = MemberIdentity()", 19
+        MEMBERSHIP, "self.removal = removal", "self._assigner.identity = MemberIdentity()", 3
     ),
     # Positions and commits
     "exit_commits_unfinished_work": Planted(
         CONSUMER,
         "self._poller.unread_unfinished(error)",
         "self._poller.unread_unfinished(None if type(error) is SystemExit else error)",
-        18,
+        2,
     ),
     "signal_handler_commits_unfinished_work": Planted(
         "client/consumer/unfinished.py", "if task is asyncio.current_task():", "if True:", 39
@@ -45,14 +45,14 @@ PLANTED_IN_CLIENT = {
         "                await self._assigner.revoke(revoked)\n",
         6,
     ),
-    "commit_omits_unchanged_positions": Planted(COMMITS, "elif not only_changed:", "elif False:", 6),
+    "commit_omits_unchanged_positions": Planted(COMMITS, "elif not only_changed:", "elif False:", 5),
     # `process`
     "process_commits_its_position": Planted(PROCESSING, "if lowest_unfinished is None:", "if True:", 9),
     "process_keeps_its_read_ahead": Planted(PROCESSING, "state.rewind(offset)", "state.rewind(state.position)", 9),
-    "process_ignores_its_lease": Planted("client/group/lease.py", "not self.is_needed or", "True or", 11),
-    "process_commits_no_finished_list": Planted(PROCESSING, "offset), runs)", "offset), [])", 153),
-    "process_skips_one_record_too_many": Planted(FINISHED_LIST, "runs[0].end <= offset", "runs[0].end < offset", 94),
-    "process_ignores_keys": Planted("client/consumer/schedule.py", "record.key if by_key else lane", "lane", 9),
+    "process_ignores_its_lease": Planted("client/group/lease.py", "not self.is_needed or", "True or", 12),
+    "process_commits_no_finished_list": Planted(PROCESSING, "offset), runs)", "offset), [])", 44),
+    "process_skips_one_record_too_many": Planted(FINISHED_LIST, "runs[0].end <= offset", "runs[0].end < offset", 44),
+    "process_ignores_keys": Planted("client/consumer/schedule.py", "record.key if by_key else lane", "lane", 52),
     "revocation_waits_for_no_handler": Planted(
         GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 37
     ),
@@ -65,7 +65,7 @@ PLANTED_IN_CLIENT = {
     ),
     # Several brokers
     "seek_forgets_the_epochs": Planted(
-        "client/consumer/subscription.py", "or not 0 <= offset <= self.fetch_offset:", "or True:", 492
+        "client/consumer/subscription.py", "or not 0 <= offset <= self.fetch_offset:", "or True:", 18
     ),
     "plain_commit_has_no_epoch": Planted(COMMITS, "len(info.replicas) < 2", "True", 6),
     # The producer and the share consumer
@@ -75,5 +75,5 @@ PLANTED_IN_CLIENT = {
     "failed_job_is_accepted": Planted(
         "client/share/consumer.py", "outcome = AcknowledgeType.RELEASE", "outcome = AcknowledgeType.ACCEPT", 24
     ),
-    "lock_is_not_renewed": Planted("client/share/locks.py", ">= lock.seconds / 3", ">= lock.seconds * 3", 42),
+    "lock_is_not_renewed": Planted("client/share/locks.py", ">= lock.seconds / 3", ">= lock.seconds * 3", 59),
 }

@@ -111,7 +111,7 @@ class Processor(Application, RebalanceListener):
         self._handlers = {}
         """For the task of each running handler: its tenure, its lane, and its log and offset."""
         self._last_handler = None
-        self._is_closing = False
+        self._is_closing = self._next_handler_hangs = False
         self._started_at = self._stalled_until = self.loop.now
         group.members.append(self)
 
@@ -197,6 +197,17 @@ class Processor(Application, RebalanceListener):
         with suppress(KafkaError):
             await self.consumer.close()
 
+    def can_finish_out_of_order(self):
+        return self.options["concurrency"] > 1 and self.options["order"] != "partition"
+
+    async def close_with_a_gap(self):
+        """Let later records finish while one hangs, and then leave. The next owner must skip exactly those."""
+        self._next_handler_hangs = True
+        await asyncio.sleep(SESSION_SECONDS)
+        if self.is_alive:
+            self.call_soon(lambda: self.loop.spawn(self._close()))
+        await asyncio.sleep(self.options["drain_timeout_ms"] / 1000 + SESSION_SECONDS)
+
     async def cut_off_with_backlog(self):
         """Let records pile up behind stalled handlers, which return after another member has taken over."""
         self._stalled_until = self.loop.now + 4 * SESSION_SECONDS
@@ -233,6 +244,8 @@ class Processor(Application, RebalanceListener):
         seconds = self.random.choice((0, 0, 0.001, 0.3, 1))
         if self.misbehaves(0.08):
             seconds = self.random.choice((3, SESSION_SECONDS + 4, MAX_POLL_SECONDS + 15))
+        if self._next_handler_hangs:
+            seconds, self._next_handler_hangs = MAX_POLL_SECONDS + 45, False
         if seconds := max(seconds, self._stalled_until - self.loop.now):
             await asyncio.sleep(seconds)
         if self.misbehaves(0.005):

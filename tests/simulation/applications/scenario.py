@@ -53,6 +53,8 @@ class Scenario:
             self.operator.start()
             interruptions = world.loop.spawn(self._interrupt())
             await asyncio.sleep(self.random.choice((10, 30) if self.cluster else (10, 60, 120)))
+            if owner := self._choose_processor(Processor.can_finish_out_of_order):
+                await owner.close_with_a_gap()
             if self.cluster or world.chance(0.7):
                 await self._storm(self.random.uniform(20, 60 if self.cluster else 80))
                 await asyncio.sleep(self.random.choice((0, 20)))
@@ -108,13 +110,17 @@ class Scenario:
             await asyncio.sleep(self.random.uniform(0, 50))
             self.random.choice(self.writers + self.readers * 2).interrupt()
 
+    def _choose_processor(self, is_suitable=lambda _: True):
+        """Return an application of `process` that owns partitions, or None."""
+        members = self.groups[0].members if self.kind == "workshop" else []
+        owners = [one for one in members if one.is_alive and one.tenures and is_suitable(one)]
+        return self.random.choice(owners) if owners else None
+
     async def _storm(self, seconds):
         world, stage = self.world, self.stage
         stage.disturbed_until = math.inf
-        if self.kind == "workshop" and (
-            owners := [one for one in self.groups[0].members if one.is_alive and one.tenures]
-        ):
-            await self.random.choice(owners).cut_off_with_backlog()
+        if owner := self._choose_processor():
+            await owner.cut_off_with_backlog()
         disturbing = [world.loop.spawn(self._disturb_network())]
         disturbing += [world.loop.spawn(self.cluster.disturb())] if self.cluster else []
         # The real broker's faults affect all nodes at once, and would hide those of single nodes.
