@@ -188,7 +188,8 @@ class Chaos:
     def restore_drill(self):
         self._wait_for(lambda health: any(one.state == "live" for one in health.brokers), "a running production")
         drill = self._services | {DATABASE: self._primary.copy_database(self._services[DATABASE])}
-        status, message = refused(command(self._folder / "drill", *map("=".join, drill.items())))
+        arguments = command(self._folder / "drill", *map("=".join, drill.items()))
+        status, message = refused(arguments, seconds=WAIT_SECONDS)  # it may wait 20 s for the next claim alone
         assert status == 1 and "outdated copy" in message
 
     def check_liveness(self):

@@ -146,13 +146,13 @@ def started(directory, *settings, listen="127.0.0.1:0", **options):
     return serving(command(directory, *settings, listen=listen), **options)
 
 
-def refused(arguments, environment=None) -> tuple[int, str]:
+def refused(arguments, environment=None, *, seconds=SECONDS) -> tuple[int, str]:
     """Run a broker that must not start; return its exit status and standard error."""
     done = subprocess.run(
         arguments,
         capture_output=True,
         text=True,
-        timeout=SECONDS,
+        timeout=seconds,
         check=False,
         env={**os.environ, **(environment or {})},
     )
