@@ -76,10 +76,14 @@ class Observer:
                 self._note(f"{host} has been ready for {UNTRUTH_SECONDS} s without serving a write")
 
     def _watch_health(self):
+        """Time counts from the last reported problem, because one fault may follow another and needs time to show."""
+        excused_at = 0
         while not self._should_stop.wait(HEALTH_PAUSE_SECONDS):
             started_at = time.time()
-            if not self._site.health()["problems"] and min(self._written_at) < started_at - UNTRUTH_SECONDS:
-                self._note(f"health passes, although a partition has taken no write for {UNTRUTH_SECONDS} s")
+            if self._site.health()["problems"]:
+                excused_at = started_at
+            elif started_at - max(excused_at, min(self._written_at)) > UNTRUTH_SECONDS:
+                self._note(f"health has passed for {UNTRUTH_SECONDS} s, in which a partition has taken no write")
 
     def _note(self, untruth):
         self.untruths.append(f"{time.strftime('%X')} {untruth}")
