@@ -48,7 +48,7 @@ MIN_FAILURES: Final = 3
 REPORT_ROUNDS: Final = 4
 """The intervals after which the report of a crashed broker expires."""
 BRIEF_PROBLEM_CHARACTERS: Final = 400
-"""With one problem of this length, a report fits a packet."""
+"""With one problem of this many ASCII characters, a report fits a packet."""
 DATA_CONNECTIONS: Final = 3
 """For commits, loads and maintenance."""
 ABSENCE_FACTOR: Final = 4
@@ -93,8 +93,8 @@ class _Pause:
 class Monitor:
     """Keep all methods whose names begin with `run_` running.
 
-    `session` takes reports and claims. `other_session` takes all that needs large packets, which must not delay them
-    or break their connection. `probe_cache` runs on a thread and raises `OSError`.
+    `session` takes reports and claims. `other_session` takes the probes of the database and reads the peers' reports,
+    which need large packets and could break the first connection. `probe_cache` runs on a thread and raises `OSError`.
     """
 
     def __init__(
