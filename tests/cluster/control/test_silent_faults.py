@@ -191,7 +191,7 @@ async def test_reports_keep_their_connection_while_large_packets_are_lost(
     await monitor.report()
     assert monitor._has_successor and monitor._session.process_id == process_id
     cause, hint = (one for one in (await nodes.tool(read_health)).problems if one.startswith("broker 1: "))
-    assert "16 KiB with the database" in cause and "further problems" in hint
+    assert "16 KiB with the database" in cause and hint == "broker 1: more in the broker's log"
     faulty.proxy.restore()
 
 

@@ -53,6 +53,8 @@ DATA_CONNECTIONS: Final = 3
 """For commits, loads and maintenance."""
 ABSENCE_FACTOR: Final = 4
 MAX_ABSENCE_ROUNDS: Final = 120
+PROBE_SUBJECT: Final = "probe"
+"""Tells a failed probe of the database from failures of real work, whose subject is the broker."""
 
 _log = logging.getLogger(__name__)
 
@@ -165,7 +167,7 @@ class Monitor:
         while True:
             await asyncio.sleep(self._interval)
             fault = await self._database_fault()
-            self._note(ProblemKind.DATABASE, fault, "probe")
+            self._note(ProblemKind.DATABASE, fault, PROBE_SUBJECT)
             if fault is None:  # the reports of a few brokers exceed a packet too
                 with suppress(DatabaseError):
                     self.compare_access_settings(await self.read_peers())
@@ -312,7 +314,7 @@ class Monitor:
 
     def _new_report(self) -> Report:
         problems, settings = self._problems_to_report(), self._access_settings
-        if (ProblemKind.DATABASE, "probe") in self._faults:
+        if (ProblemKind.DATABASE, PROBE_SUBJECT) in self._faults:
             # Only a broker that can still report steps aside, and its link may now lose all that exceeds a packet.
             problems, settings = _shortened(problems), {AUTHORIZER: settings[AUTHORIZER]}
         return Report(
@@ -328,7 +330,7 @@ class Monitor:
     def _problems_to_report(self) -> list[str]:
         """A failed probe of the database comes first, because it is the likely cause of the others."""
         problems = self._health.problems()
-        causes = [one.message for one in problems if (one.kind, one.subject) == (ProblemKind.DATABASE, "probe")]
+        causes = [one.message for one in problems if one.kind == ProblemKind.DATABASE and one.subject == PROBE_SUBJECT]
         outages = [message for message in self._health.outages() if message not in causes]
         warnings = [one.message for one in problems if not one.is_outage and one.kind != ProblemKind.CLOCK]
         return causes + outages + warnings[:MAX_LISTED]
@@ -407,4 +409,4 @@ class Monitor:
 def _shortened(problems: list[str]) -> list[str]:
     """Keep the beginning of the first problem, and say where the others are."""
     first = [problem[:BRIEF_PROBLEM_CHARACTERS] for problem in problems[:1]]
-    return [*first, "its log names further problems"] if len(problems) > 1 else first
+    return [*first, "more in the broker's log"] if len(problems) > 1 else first
