@@ -48,10 +48,7 @@ def test_the_cluster_survives_a_fault_at_each_message(sweep, operation, fault):
         ("commit", "pause", APPEND, "Sync"),
         ("commit", "synchronous standby", APPEND, "Sync"),
         ("direct", "cut after", "commit", "Query"),
-        ("direct", "refuse", UPLOAD, "Bind"),
         ("pack", "cut after", "commit", "Query"),
-        ("seal", "pause", "insert into segment", "Bind"),
-        ("seal", "lagging standby", "begin", "Query"),
         ("compact", "refuse", "insert into segment", "Bind"),
         ("retention", "pause", "begin", "Query"),
         ("collection", "cut before", "delete from garbage", "Sync"),
@@ -158,8 +155,8 @@ def collect_live_segments(patch):
 COLLECTION = "collection", "cut after", Point("select object_key from garbage", "Sync", 1)
 PLANTED = {
     commit_although_fenced: ("seal", "pause", Point("begin", "Query", 1), {"after_pause": 60}, ZOMBIE),
-    keep_stalled_sessions: ("seal", "pause", Point("insert into segment", "Bind", 1), {"patience": 6}, "took over"),
-    fence_late: ("seal", "pause", Point("begin", "Query", 1), {"patience": 6}, "took over"),
+    keep_stalled_sessions: ("seal", "pause", Point("insert into segment", "Bind", 1), {}, "took over"),
+    fence_late: ("seal", "pause", Point("begin", "Query", 1), {}, "took over"),
     overtake_uploads: ("commit", "pause", Point(UPLOAD, "Execute", 1), {"before_pause": 8}, DATA_LOSS),
     resend_under_a_new_number: ("commit", "cut after", Point(APPEND, "Sync", 1), {}, DATA_LOSS),
     trust_uploads: ("seal", "lagging standby", Point("begin", "Query", 1), {}, DATA_LOSS),
@@ -168,6 +165,13 @@ PLANTED = {
     collect_live_rows: (*COLLECTION, {}, DATA_LOSS),
     collect_live_segments: (*COLLECTION, {}, DATA_LOSS),
 }
+
+
+@pytest.mark.parametrize("plant", PLANTED)
+def test_the_cluster_survives_the_case_that_would_expose(sweep, plant):
+    """CI runs these with nothing planted, and so catches each fault that the next test shows them to catch."""
+    operation, fault, point, timing, _ = PLANTED[plant]
+    assert strikes(sweep, operation, fault, point, **timing)
 
 
 @pytest.mark.soak
