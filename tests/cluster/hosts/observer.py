@@ -76,14 +76,17 @@ class Observer:
                 self._note(f"{host} has been ready for {UNTRUTH_SECONDS} s without serving a write")
 
     def _watch_health(self):
-        """Time counts from the last reported problem, because one fault may follow another and needs time to show."""
-        excused_at = 0
+        """One pass is excused in each stall, because a fault may begin as another ends and needs time to show."""
+        excused_stall = None
         while not self._should_stop.wait(HEALTH_PAUSE_SECONDS):
             started_at = time.time()
-            if self._site.health()["problems"]:
-                excused_at = started_at
-            elif started_at - max(excused_at, min(self._written_at)) > UNTRUTH_SECONDS:
-                self._note(f"health has passed for {UNTRUTH_SECONDS} s, in which a partition has taken no write")
+            problems = self._site.health()["problems"]
+            stalled_since = min(self._written_at)
+            if problems or started_at - stalled_since <= UNTRUTH_SECONDS:
+                continue
+            if stalled_since == excused_stall:
+                self._note(f"health passes again, although a partition has taken no write for {UNTRUTH_SECONDS} s")
+            excused_stall = stalled_since
 
     def _note(self, untruth):
         self.untruths.append(f"{time.strftime('%X')} {untruth}")
