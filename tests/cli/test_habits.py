@@ -39,6 +39,8 @@ def test_other_names_for_the_ends_are_accepted(ottla):
         ("consume t --from-beginning", "use --from start"),
         ("consume --topic t", "as an argument"),
         ("consume t --max-messages=1", "use --count N"),
+        ("export t --format csv", "ends with .csv"),
+        ("topics alter t --partitions 4", "use ottla topics grow"),
     ],
 )
 def test_another_tools_spelling_is_answered_with_ours(ottla, line, hint):
@@ -48,3 +50,4 @@ def test_another_tools_spelling_is_answered_with_ours(ottla, line, hint):
 
 def test_only_options_that_the_command_has_are_suggested(ottla):
     assert "--from start" not in ottla("topics", "list", "--from-beginning").err
+    assert "grow" not in ottla("topics", "list", "--partitions", "4").err

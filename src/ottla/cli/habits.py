@@ -37,6 +37,12 @@ SPELLINGS: Final = {
 }
 """Each of our spellings, and those that it replaces. They are named in an error, since only one is to be learnt."""
 
+OTHER_WAYS: Final = {
+    ("export", "a FILE name that ends with .csv or .parquet"): ("--csv", "--parquet", "--format"),
+    ("topics alter", "ottla topics grow NAME PARTITIONS"): ("--partitions",),
+}
+"""A command with its remedy for options that no option of ours replaces."""
+
 _WITH_VALUE: Final = ("-b", "--bootstrap", "-X", "-F", "--config", "--command-config", "--profile", "--registry")
 _WITHOUT_VALUE: Final = ("-v", "--verbose", "--use-bootstrap-address", "--json", "--strict", "--no-strict")
 
@@ -46,6 +52,14 @@ def our_spelling(word: str, known: Collection[str]) -> str | None:
     if word in ("--topic", "-t") and not {"topic", "topics", "name", "names"}.isdisjoint(known):  # its arguments
         return "the name alone, as an argument"
     return next((ours for ours, others in SPELLINGS.items() if word in others and ours.split()[0] in known), None)
+
+
+def option_remedy(command_path: str, option: str, known: Collection[str]) -> str | None:
+    """Return what to use instead of an option that a command, such as `ottla topics alter`, does not have."""
+    for (command, remedy), options in OTHER_WAYS.items():
+        if option in options and command_path.endswith(f" {command}"):
+            return remedy
+    return our_spelling(option, known)
 
 
 def similar_command(word: str, known: Collection[str]) -> str | None:

@@ -12,7 +12,7 @@ import click
 
 from ottla.cli.common.process import raise_on_interrupt
 from ottla.cli.common.signals import INTERRUPTED
-from ottla.cli.habits import common_option_length, our_spelling, similar_command
+from ottla.cli.habits import common_option_length, option_remedy, similar_command
 
 PROGRAM: Final = "ottla"
 COMPLETE_VARIABLE: Final = "_OTTLA_COMPLETE"
@@ -38,7 +38,7 @@ COMMANDS: Final = {
     "produce": Entry("ottla.cli.commands.produce.command", "produce", "Send lines, files or JSON to a topic."),
     "consume": Entry("ottla.cli.commands.consume.command", "consume", "Read records from topics."),
     "sql": Entry("ottla.cli.commands.sql", "sql", "Query topics with SQL."),
-    "export": Entry("ottla.cli.commands.export", "export", "Write a topic to a Parquet file."),
+    "export": Entry("ottla.cli.commands.export", "export", "Write a topic to a CSV or Parquet file."),
     "schemas": Entry(
         "ottla.cli.commands.schemas", "schemas", "List, show, register, check, compare and delete schemas."
     ),
@@ -186,7 +186,7 @@ def _one_line(error: click.ClickException, words: Sequence[str]) -> str:
     message = error.format_message()
     if context is not None and isinstance(error, click.NoSuchOption):
         known = [name for parameter in context.command.params for name in parameter.opts]
-        if ours := our_spelling(error.option_name, known):
+        if ours := option_remedy(context.command_path, error.option_name, known):
             message = f"no such option {error.option_name}; use {ours}"
     text = " ".join(hide_stray_secrets(message, words, options).split()).rstrip(".")
     if context is None:
