@@ -181,7 +181,7 @@ class LocalEngine:
         if not self._is_read_only:
             if self._is_restored:
                 self._keep_expired_records()
-            if self._metadata_log.was_cut or loaded.is_behind(known) or self._is_restored:
+            if self._metadata_log.was_truncated_by_repair or loaded.is_behind(known) or self._is_restored:
                 self._skip_lost_ids(known)
             store_retention(self._filesystem, self._metadata_log.directory.path, self._config)
             self._log.metadata_progress = self._find_durable_progress
@@ -406,7 +406,7 @@ class LocalEngine:
         skip_lost_ids(self._metadata, known.next_producer_id, age_ms)
         with suppress(OSError):  # as on a full disk; the next startup skips more ids
             self._metadata.snapshot()  # makes the records durable, and keeps them from a later cut
-            self._metadata_log.forget_cut()
+            self._metadata_log.forget_truncation()
             if self._is_restored:
                 forget_restore(self._filesystem, [directory.path for directory in self._log.all_directories])
             for directory in self._log.all_directories:  # now, because the operator may restore another copy next

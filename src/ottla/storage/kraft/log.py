@@ -187,12 +187,12 @@ class MetadataLog:
         )
 
     @property
-    def was_cut(self) -> bool:
-        """True if a repair has discarded records since the last `forget_cut`."""
+    def was_truncated_by_repair(self) -> bool:
+        """True if a repair has discarded records since the last `forget_truncation`."""
         return self._filesystem.exists(f"{self._path}/{CUT_MARKER}")
 
-    def forget_cut(self) -> None:
-        """Needs no sync, because handling a cut twice is harmless. Raises `OSError`."""
+    def forget_truncation(self) -> None:
+        """Needs no sync, because handling a truncation twice is harmless. Raises `OSError`."""
         self._filesystem.remove(f"{self._path}/{CUT_MARKER}")
 
     @property
