@@ -76,17 +76,18 @@ class Observer:
                 self._note(f"{host} has been ready for {UNTRUTH_SECONDS} s without serving a write")
 
     def _watch_health(self):
-        """One pass is excused in each stall, because a fault may begin as another ends and needs time to show."""
-        excused_stall = None
+        """A stall that was reported is excused one pass, because a fault that follows another needs time to show."""
+        reported_at, excused_stall = 0, None
         while not self._should_stop.wait(HEALTH_PAUSE_SECONDS):
             started_at = time.time()
             problems = self._site.health()["problems"]
             stalled_since = min(self._written_at)
-            if problems or started_at - stalled_since <= UNTRUTH_SECONDS:
-                continue
-            if stalled_since == excused_stall:
-                self._note(f"health passes again, although a partition has taken no write for {UNTRUTH_SECONDS} s")
-            excused_stall = stalled_since
+            if problems:
+                reported_at = started_at
+            elif started_at - stalled_since > UNTRUTH_SECONDS:
+                if reported_at < stalled_since or stalled_since == excused_stall:
+                    self._note(f"health passes, although a partition has taken no write for {UNTRUTH_SECONDS} s")
+                excused_stall = stalled_since
 
     def _note(self, untruth):
         self.untruths.append(f"{time.strftime('%X')} {untruth}")
