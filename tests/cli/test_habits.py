@@ -41,6 +41,7 @@ def test_other_names_for_the_ends_are_accepted(ottla):
         ("consume t --max-messages=1", "use --count N"),
         ("export t --format csv", "ends with .csv"),
         ("topics alter t --partitions 4", "use ottla topics grow"),
+        ("topics grow t --partitions 4", "NAME PARTITIONS"),
     ],
 )
 def test_another_tools_spelling_is_answered_with_ours(ottla, line, hint):

@@ -40,6 +40,7 @@ SPELLINGS: Final = {
 OTHER_WAYS: Final = {
     ("export", "a FILE name that ends with .csv or .parquet"): ("--csv", "--parquet", "--format"),
     ("topics alter", "ottla topics grow NAME PARTITIONS"): ("--partitions",),
+    ("topics grow", "ottla topics grow NAME PARTITIONS"): ("--partitions",),
 }
 """A command with its remedy for options that no option of ours replaces."""
 
