@@ -57,6 +57,7 @@ async def test_close_commits_what_was_read_or_sought(scene, protocol):
     await scene.fill(5)
     consumer = await scene.member()
     await read(consumer, 2)
+    await consumer.pause(scene.second)  # a fetch would find the offset out of range, and reset it
     await consumer.seek(scene.second, 300)
     await consumer.close()
     assert (await scene.committed(), await scene.committed(scene.second)) == (2, 300)
