@@ -56,7 +56,7 @@ async def end_stalled_sessions(connection: Connection, stretch: float = 1.0) -> 
 
 @asynccontextmanager
 async def ending_stalled_sessions(database: Database) -> AsyncIterator[None]:
-    """Keep a block from waiting for stalled sessions, where no lease keeper runs.
+    """Keep a block from waiting for stalled sessions, where no lease keeper is free to end them.
 
     Sessions are ended only while a lock is awaited, because the block's own may be receiving a large result slowly.
     """

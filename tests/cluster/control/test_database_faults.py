@@ -1,6 +1,7 @@
 """Brokers, `health` and `ready` when the database is full, is read-only or has lost commits."""
 
 import asyncio
+from uuid import uuid4
 
 import asyncpg
 import pytest
@@ -111,12 +112,12 @@ async def test_health_names_an_unreachable_peer_port(nodes):
     await until(lambda: not reporter.broker.health.problems())
 
 
-async def pause_in_a_metadata_change(nodes, monkeypatch):
+async def pause_in_a_metadata_change(nodes, monkeypatch, table="cluster"):
     monkeypatch.setattr("ottla.cluster.stalled_sessions.STALL_SECONDS", 0.2)
     monkeypatch.setattr("ottla.cluster.stalled_sessions.POLL_SECONDS", 0.1)
     paused = await Database(nodes.services["ottla.cluster.database"]).connect()
     nodes.cleanup.callback(paused.terminate)
-    await paused.execute("begin; select from cluster for update")
+    await paused.execute(f"begin; select from {table} for update")
     await paused.prepare("select 1")
 
 
@@ -128,6 +129,20 @@ async def test_a_paused_broker_cannot_block_a_command(nodes, monkeypatch):
 
     await nodes.stop(await nodes.start(1))
     assert await nodes.tool(fence)
+
+
+@pytest.mark.parametrize("table", ["lease", "cluster"])
+@clustered
+async def test_a_paused_broker_cannot_keep_another_from_changing_its_lease(nodes, monkeypatch, table):
+    """The keeper's loop is stopped. It could not help, because the statement that waits has its session."""
+    node = await nodes.start(1)
+    node.control._tasks.cancel_running()
+    await pause_in_a_metadata_change(nodes, monkeypatch, table)
+    keeper, lease_id = node.control._keeper, uuid4()
+    await keeper.release()
+    await keeper.acquire(lease_id, node.control._peer)
+    assert await nodes.sql("select id from ottla.lease where not fenced") == str(lease_id)
+    await nodes.crash(node)
 
 
 @clustered

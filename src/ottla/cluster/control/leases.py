@@ -22,7 +22,7 @@ from ottla.cluster.control.peer_identity import PeerIdentity
 from ottla.cluster.database import Connection, DatabaseSession
 from ottla.cluster.errors import DatabaseError
 from ottla.cluster.ownership import RENEW_EVERY
-from ottla.cluster.stalled_sessions import end_stalled_sessions
+from ottla.cluster.stalled_sessions import end_stalled_sessions, ending_stalled_sessions
 
 # Fractions of the lease timeout.
 WATCH_EVERY: Final = 0.05
@@ -95,13 +95,16 @@ class LeaseKeeper:
     async def acquire(self, lease_id: UUID, peer: PeerIdentity) -> None:
         """Create a lease and start renewing it. Raises `DatabaseError`."""
         sent_at = time.monotonic()
-        async with self._session.use() as connection:
-            await connection.execute(
-                "insert into lease (id, node_id, timeout_ms, peer) values ($1, $2, $3, $4)",
-                *(lease_id, self._view.node_id, self._timeout_ms, peer.to_json()),
-            )
-        self._lease_id = lease_id
-        self._note_own_renewal(0, sent_at)
+        # The insert waits for the cluster's row, which a paused broker may have locked. `run` cannot end that broker's
+        # session meanwhile, because it waits for this one.
+        async with ending_stalled_sessions(self._session.database):
+            async with self._session.use() as connection:
+                await connection.execute(
+                    "insert into lease (id, node_id, timeout_ms, peer) values ($1, $2, $3, $4)",
+                    *(lease_id, self._view.node_id, self._timeout_ms, peer.to_json()),
+                )
+            self._lease_id = lease_id
+            self._note_own_renewal(0, sent_at)
         self.watch_now()
 
     async def release(self) -> None:
@@ -110,8 +113,10 @@ class LeaseKeeper:
         Only this broker knows how many commits were confirmed to it, so this is the last chance to notice a loss.
         """
         self._released_id, self._lease_id = self._lease_id or self._released_id, None
-        if self._released_id is not None:
-            confirmed = self._holder.confirmed_seq
+        if self._released_id is None:
+            return
+        confirmed = self._holder.confirmed_seq
+        async with ending_stalled_sessions(self._session.database):  # as in `acquire`, for a lock on the lease's row
             async with self._session.use(QUERY_SECONDS) as connection:
                 fence = "update lease set fenced = true where id = $1 returning seq"
                 seq = await connection.fetchval(fence, self._released_id)
@@ -127,7 +132,7 @@ class LeaseKeeper:
             self._is_due.clear()
             if self._lease_id is not None:
                 await self._keep(self._lease_id)
-            else:  # a stalled session may keep this broker from releasing its lease or acquiring the next
+            else:  # a stalled session may keep this broker from joining
                 with suppress(DatabaseError):
                     async with self._session.use(QUERY_SECONDS) as connection:
                         await end_stalled_sessions(connection, self._session.database.stretch)
