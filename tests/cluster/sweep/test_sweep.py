@@ -56,6 +56,7 @@ def test_the_cluster_survives_a_fault_at_each_message(sweep, operation, fault):
         ("renewal", "pause", "update lease set beat = beat +", "Sync"),
         ("handover", "cut after", "commit", "Query"),
         ("takeover", "refuse", "commit", "Query"),
+        ("takeover", "pause", "update cluster set metadata_end = $", "Sync"),
         ("startup", "pause", "update cluster set metadata_end = $", "Sync"),
     ],
 )
