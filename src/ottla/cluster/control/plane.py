@@ -53,6 +53,7 @@ from ottla.health import Health
 HANDOVER_SECONDS: Final = 10.0
 """How long a stopping broker tries to hand over. Its remaining partitions then fail over."""
 LEAVE_SECONDS: Final = 2.0
+"""For each step of leaving. A release of the lease takes a second more if the database is silent."""
 HALT_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 1.0
 ASK_PEERS_SECONDS: Final = 0.5
