@@ -68,12 +68,12 @@ $(RUNTIME): requirements-schemas.lock
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "ottla needs Python 3.11 or newer; set PYTHON=..." >&2; exit 1; }
 	@echo "ottla: installing the runtime dependencies into $(VENV)"
 	@test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
-	@$(PIP) install -q --require-hashes -r $<
+	@$(PIP) install -q --no-deps --require-hashes -r $<
 	@touch $@
 
 $(DEPENDENCIES): requirements-dev.lock $(RUNTIME)
 	@echo "ottla: installing the development tools into $(VENV)"
-	@$(PIP) install -q --require-hashes -r $<
+	@$(PIP) install -q --no-deps --require-hashes -r $<
 	@touch $@
 
 # An isolated build, as with `pip install`. Unchanged libraries are reused from build/.

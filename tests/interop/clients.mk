@@ -37,7 +37,7 @@ $(FRANZ_REGISTRY): $(wildcard tests/interop/clients/go/registry/* tests/interop/
 
 # Quix Streams requires an older confluent-kafka, so it gets its own environment.
 $(QUIX): tests/interop/clients/quix/requirements.txt
-	@$(PYTHON) -m venv $(@D) && $(@D)/bin/pip --disable-pip-version-check install -q --no-compile -r $< && touch $@
+	@$(PYTHON) -m venv $(@D) && $(@D)/bin/pip --disable-pip-version-check install -q --no-compile --no-deps -r $< && touch $@
 
 $(LESSON): $(wildcard tests/interop/clients/lesson/*)
 	@mkdir -p $(@D) && cd tests/interop/clients/lesson && go build -o $(CURDIR)/$@ .
