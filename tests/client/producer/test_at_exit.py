@@ -30,6 +30,21 @@ from ottla.client import sync
 sync.shared_loop()
 """
 
+# Handlers run in reverse order, so this one comes after the first flush and before the report of unclosed producers.
+BEFORE_THE_REPORT = f"""
+import atexit, sys
+from ottla.client import Producer
+atexit.register(lambda: producer.enqueue("t", "late"))
+{PRODUCER}
+"""
+
+CREATED_BEFORE_THE_REPORT = f"""
+import atexit, sys
+from ottla.client import Producer
+atexit.register(exec, {PRODUCER + 'producer.enqueue("t", "late")'!r}, globals())
+import ottla.client.sync.producer
+"""
+
 WORKER_FINALIZER = f"""
 import multiprocessing.util, sys
 import ottla.client.sync
@@ -48,6 +63,43 @@ atexit.register(lambda: producer.enqueue("t", bytes(5000)))
 {PRODUCER}
 """
 
+# A closed handler does not open its file again in this mode, so the file has only what came before `logging.shutdown`.
+UNANSWERED = f"""
+import logging, sys
+logging.basicConfig(filename=sys.argv[2], filemode="w", format="%(message)s")
+{PRODUCER}
+from ottla.client.producer import producer as module
+module.CLEANUP_SECONDS = 0.1
+producer.enqueue("t", "early")
+"""
+
+UNANSWERED_LATE = f"""
+import atexit, sys
+from ottla.client.producer import producer as module
+module.CLEANUP_SECONDS = 0.1
+atexit.register(lambda: producer.enqueue("t", "late"))
+{PRODUCER}
+"""
+
+DURING_THE_LAST_FLUSH = f"""
+import atexit, sys
+atexit.register(lambda: producer.enqueue("t", "late").add_done_callback(lambda _: producer.enqueue("t", "too late")))
+{PRODUCER}
+"""
+
+INTERRUPTED = f"""
+import _thread, atexit, signal, sys
+signal.signal(signal.SIGINT, signal.default_int_handler)
+atexit.register(lambda: sys.argv[2] == "last" and producer.enqueue("t", "late"))
+{PRODUCER}
+flush = producer._target.flush
+producer._target.flush = lambda: (_thread.interrupt_main(), flush())[1]
+if sys.argv[2] == "first":
+    producer.enqueue("t", "early")
+"""
+
+LOSS = "a producer was not closed, so 1 record may not have been delivered\n"
+
 FINALIZER = f"""
 import sys
 {PRODUCER}
@@ -64,8 +116,8 @@ def run(ottla_broker):
     """Runs a program. Returns the values in the topic, and what the program has printed."""
     ottla_broker.create_topic("t", configs={"max.message.bytes": "2000"})
 
-    def run(program):
-        command = [sys.executable, "-W", "ignore", "-c", program, ottla_broker.address]
+    def run(program, *arguments):
+        command = [sys.executable, "-W", "ignore", "-c", program, ottla_broker.address, *arguments]
         done = subprocess.run(command, capture_output=True, text=True, timeout=100, check=True)
         return [record.value for record in ottla_broker.records("t")], done.stderr
 
@@ -79,6 +131,13 @@ def test_a_record_of_a_late_exit_handler_is_delivered(run, program):
     assert "delivered" not in messages
 
 
+@pytest.mark.parametrize(
+    "program", [BEFORE_THE_REPORT, CREATED_BEFORE_THE_REPORT], ids=["old producer", "new producer"]
+)
+def test_a_record_that_the_last_flush_delivers_is_not_reported_as_lost(run, program):
+    assert run(program) == ([b"late"], "")
+
+
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 def test_enqueue_waits_only_after_the_last_flush_of_a_worker(run):
     assert run(WORKER_FINALIZER) == ([b"early", b"late"], "")
@@ -88,6 +147,29 @@ def test_a_late_record_that_fails_is_logged(run):
     values, messages = run(REJECTED)
     assert values == []
     assert "t-0" in messages
+
+
+def test_what_the_first_flush_gives_up_on_is_reported_while_logging_works(run, ottla_broker, tmp_path):
+    ottla_broker.faults.delay("Produce", 1000)
+    run(UNANSWERED, tmp_path / "log")
+    assert (tmp_path / "log").read_text() == LOSS
+
+
+def test_what_the_last_flush_gives_up_on_is_reported(run, ottla_broker):
+    ottla_broker.faults.delay("Produce", 1000)
+    assert run(UNANSWERED_LATE)[1] == LOSS
+
+
+def test_a_record_that_comes_too_late_for_the_last_flush_is_reported(run):
+    assert run(DURING_THE_LAST_FLUSH) == ([b"late"], LOSS)
+
+
+@pytest.mark.parametrize("flush", ["first", "last"])
+def test_ctrl_c_during_a_flush_does_not_suppress_the_report(run, ottla_broker, flush):
+    ottla_broker.faults.delay("Produce", 1000)
+    _, messages = run(INTERRUPTED, flush)
+    assert "KeyboardInterrupt" in messages
+    assert messages.count(LOSS) == 1
 
 
 def test_enqueue_raises_once_the_interpreter_has_stopped_the_thread(run):

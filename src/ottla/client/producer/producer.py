@@ -298,14 +298,19 @@ class Producer(Generic[SentKeyT, SentValueT]):
         """
         return isinstance(error, asyncio.CancelledError | KeyboardInterrupt | RetriableError)
 
-    async def _within_cleanup_time(self, flushing: Awaitable[None]) -> None:
-        """Await a flush for as long as it makes progress, and log its error, because no caller could handle it."""
+    async def _within_cleanup_time(self, flushing: Awaitable[None]) -> bool:
+        """Await a flush for as long as it makes progress, and return whether it has finished.
+
+        Its error is logged, because no caller could handle it.
+        """
         try:
-            with suppress(TimeoutError):
-                async with self._cluster.limits.patience(CLEANUP_SECONDS, self._cluster.progress):
-                    await flushing
+            async with self._cluster.limits.patience(CLEANUP_SECONDS, self._cluster.progress):
+                await flushing
+        except TimeoutError:
+            return False
         except KafkaError as error:
             _log.warning("not all records were delivered: %s", error)
+        return True
 
     def __del__(self) -> None:
         self._report_unclosed()
@@ -315,11 +320,15 @@ class Producer(Generic[SentKeyT, SentValueT]):
         pid, self._pid = getattr(self, "_pid", 0), 0
         if pid and pid == os.getpid():
             self._failures.log_unnoticed()
-            if count := self._pending_count():
+            if count := self._stranded_count():
                 _log.warning("a producer was not closed, so %s may not have been delivered", records_text(count))
 
     def _pending_count(self) -> int:
         return self._accumulator.pending_count
+
+    def _stranded_count(self) -> int:
+        """Return the number of pending records that no flush is expected to deliver."""
+        return self._pending_count()
 
     # ---- records
 

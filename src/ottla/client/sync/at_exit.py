@@ -31,15 +31,17 @@ class ExitFlush:
         unflushed = [producer for producer in list(self.producers) if producer.may_need_flush]
 
         async def flush() -> None:
-            await asyncio.gather(*(producer.flush_at_exit() for producer in unflushed))
+            await asyncio.gather(*(producer.flush_at_exit(is_last=self.is_over) for producer in unflushed))
 
         if unflushed:
             shared_loop().run(flush())
 
     def flush_last(self) -> None:
         self.is_over = True
-        self.flush()
-        report_unclosed_producers()
+        try:
+            self.flush()
+        finally:
+            report_unclosed_producers()
 
     def forget_parent(self) -> None:
         """Start afresh in a forked child."""
