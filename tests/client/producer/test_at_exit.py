@@ -30,6 +30,22 @@ from ottla.client import sync
 sync.shared_loop()
 """
 
+# In these two, the main thread still counts as alive after the exit handlers (under gevent, from Python 3.13 on).
+UNDER_GEVENT = f"""
+from gevent import monkey
+monkey.patch_all()
+import atexit, sys
+atexit.register(lambda: producer.enqueue("t", "late"))
+{PRODUCER}
+"""
+
+INTERRUPTED_WAIT_FOR_THREADS = f"""
+import atexit, signal, sys, threading
+atexit.register(lambda: producer.enqueue("t", "late"))
+{PRODUCER}
+threading._register_atexit(signal.default_int_handler, signal.SIGINT, None)  # as `ThreadPoolExecutor` waits
+"""
+
 # Handlers run in reverse order, so this one comes after the first flush and before the report of unclosed producers.
 BEFORE_THE_REPORT = f"""
 import atexit, sys
@@ -70,6 +86,7 @@ logging.basicConfig(filename=sys.argv[2], filemode="w", format="%(message)s")
 {PRODUCER}
 from ottla.client.producer import producer as module
 module.CLEANUP_SECONDS = 0.1
+producer.partitions_of("t")
 producer.enqueue("t", "early")
 """
 
@@ -79,6 +96,7 @@ from ottla.client.producer import producer as module
 module.CLEANUP_SECONDS = 0.1
 atexit.register(lambda: producer.enqueue("t", "late"))
 {PRODUCER}
+producer.partitions_of("t")
 """
 
 DURING_THE_LAST_FLUSH = f"""
@@ -92,6 +110,7 @@ import _thread, atexit, signal, sys
 signal.signal(signal.SIGINT, signal.default_int_handler)
 atexit.register(lambda: sys.argv[2] == "last" and producer.enqueue("t", "late"))
 {PRODUCER}
+producer.partitions_of("t")
 flush = producer._target.flush
 producer._target.flush = lambda: (_thread.interrupt_main(), flush())[1]
 if sys.argv[2] == "first":
@@ -124,7 +143,11 @@ def run(ottla_broker):
     return run
 
 
-@pytest.mark.parametrize("program", [LOGGING_SHUTDOWN, DROPPED_BY_A_HANDLER], ids=["logging", "dropped producer"])
+@pytest.mark.parametrize(
+    "program",
+    [LOGGING_SHUTDOWN, DROPPED_BY_A_HANDLER, UNDER_GEVENT, INTERRUPTED_WAIT_FOR_THREADS],
+    ids=["logging", "dropped producer", "gevent", "Ctrl-C"],
+)
 def test_a_record_of_a_late_exit_handler_is_delivered(run, program):
     values, messages = run(program)
     assert values == [b"late"]

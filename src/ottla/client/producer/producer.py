@@ -207,6 +207,8 @@ class Producer(Generic[SentKeyT, SentValueT]):
 
         It is 0 once the producer is closed or the report has been made.
         """
+        self._expects_exit_flush = False
+        """Whether a flush at exit is expected to deliver the pending records. Only a blocking producer has one."""
         _producers.add(self)
         at_worker_exit(report_unclosed_producers)
 
@@ -299,9 +301,9 @@ class Producer(Generic[SentKeyT, SentValueT]):
         return isinstance(error, asyncio.CancelledError | KeyboardInterrupt | RetriableError)
 
     async def _within_cleanup_time(self, flushing: Awaitable[None]) -> bool:
-        """Await a flush for as long as it makes progress, and return whether it has finished.
+        """Await a flush for as long as it makes progress, and return False if it timed out.
 
-        Its error is logged, because no caller could handle it.
+        A delivery error is logged, because no caller could handle it.
         """
         try:
             async with self._cluster.limits.patience(CLEANUP_SECONDS, self._cluster.progress):
@@ -315,20 +317,20 @@ class Producer(Generic[SentKeyT, SentValueT]):
     def __del__(self) -> None:
         self._report_unclosed()
 
-    def _report_unclosed(self) -> None:
+    def _report_unclosed(self, *, is_final: bool = True) -> None:
         """Log what is lost because the producer was dropped, or the process ends, without `close`."""
-        pid, self._pid = getattr(self, "_pid", 0), 0
-        if pid and pid == os.getpid():
-            self._failures.log_unnoticed()
-            if count := self._stranded_count():
-                _log.warning("a producer was not closed, so %s may not have been delivered", records_text(count))
+        pid = getattr(self, "_pid", 0)
+        if not pid or pid != os.getpid():
+            return
+        self._failures.log_unnoticed()
+        if self._expects_exit_flush and not is_final:
+            return
+        self._pid = 0
+        if count := self._pending_count():
+            _log.warning("a producer was not closed, so %s may not have been delivered", records_text(count))
 
     def _pending_count(self) -> int:
         return self._accumulator.pending_count
-
-    def _stranded_count(self) -> int:
-        """Return the number of pending records that no flush is expected to deliver."""
-        return self._pending_count()
 
     # ---- records
 
@@ -615,11 +617,17 @@ class Producer(Generic[SentKeyT, SentValueT]):
             self._failures.add(batch)
 
 
-@atexit.register
-def report_unclosed_producers() -> None:
-    """Log the records that open producers lose because the process ends."""
+def report_unclosed_producers(*, is_final: bool = True) -> None:
+    """Log the records that open producers lose because the process ends.
+
+    The first report comes between the two flushes of the blocking producers. Another thread or exit handler may have
+    added records since the first flush. They are not lost yet, so they are left to the last flush and the final report.
+    """
     for producer in list(_producers):
-        producer._report_unclosed()
+        producer._report_unclosed(is_final=is_final)
+
+
+atexit.register(report_unclosed_producers, is_final=False)
 
 
 @asynccontextmanager

@@ -41,7 +41,6 @@ class QueueingProducer(Producer):
         self.transactions = self._transactions
         self._accepted_at_exit = 0
         self._expects_exit_flush = self._transactions is None
-        """Whether a flush at exit is still to come, and no earlier one has left records behind."""
         self._backlogs: dict[str, Backlog] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._requests: deque[tuple[OutgoingRecord, Callable[[Delivery], object]]] = deque()
@@ -98,21 +97,19 @@ class QueueingProducer(Producer):
         """
         return self._transactions is None and not self._cluster.is_closed and not self.inbox.is_inherited()
 
-    async def flush_at_exit(self, *, is_last: bool) -> None:
+    async def flush_at_exit(self) -> None:
         """Deliver what an application has enqueued but not flushed. `report_unclosed_producers` logs what remains.
 
         A repeated call waits only if there are new records, so an unreachable cluster does not delay the exit twice.
         """
         pending_count = self._pending_count()
         accepted_count = self.delivered_count + self.failed_count + pending_count
-        self._expects_exit_flush = False  # it stays so if Ctrl-C ends the wait
-        has_finished = True
         if accepted_count > self._accepted_at_exit:
             self._accepted_at_exit = accepted_count
             self._pid = os.getpid()  # an earlier report did not cover the new records
             if pending_count:
-                has_finished = await self._within_cleanup_time(self.flush())
-        self._expects_exit_flush = has_finished and not is_last
+                self._expects_exit_flush = False  # remains False if Ctrl-C interrupts the flush
+                self._expects_exit_flush = await self._within_cleanup_time(self.flush())
 
     # ---- calls that follow enqueued records
 
@@ -169,13 +166,6 @@ class QueueingProducer(Producer):
 
     def _pending_count(self) -> int:
         return super()._pending_count() + len(self.inbox.records) + sum(map(len, self._backlogs.values()))
-
-    def _stranded_count(self) -> int:
-        """Leave out the records that the last flush will take.
-
-        The first report comes between the two flushes. By then another thread or exit handler may have added records.
-        """
-        return 0 if self._expects_exit_flush else self._pending_count()
 
     # ---- from the inbox to a batch
 

@@ -31,7 +31,7 @@ class ExitFlush:
         unflushed = [producer for producer in list(self.producers) if producer.may_need_flush]
 
         async def flush() -> None:
-            await asyncio.gather(*(producer.flush_at_exit(is_last=self.is_over) for producer in unflushed))
+            await asyncio.gather(*(producer.flush_at_exit() for producer in unflushed))
 
         if unflushed:
             shared_loop().run(flush())
@@ -57,11 +57,18 @@ class _Handler:
     late to be called, as when an exit handler imports this module.
     """
 
+    def __init__(self) -> None:
+        self._exiting_pid = 0
+
     def __call__(self) -> None:
+        self._exiting_pid = os.getpid()
         exit_flush.flush()
 
     def __del__(self) -> None:
-        if not threading.main_thread().is_alive():  # `multiprocessing` also releases handlers, when a worker starts
+        # `multiprocessing` also releases handlers, when a worker starts. The main thread's state alone cannot tell that
+        # from an exit: it still counts as alive under gevent, and after Ctrl-C in the wait for a thread pool.
+        was_called = self._exiting_pid == os.getpid()
+        if was_called or not threading.main_thread().is_alive():
             exit_flush.flush_last()
 
 
