@@ -30,7 +30,7 @@ from ottla.client import sync
 sync.shared_loop()
 """
 
-# In these two, the main thread still counts as alive after the exit handlers (under gevent, from Python 3.13 on).
+# In these three, the main thread still counts as alive after the exit handlers (under gevent, from Python 3.13 on).
 UNDER_GEVENT = f"""
 from gevent import monkey
 monkey.patch_all()
@@ -44,6 +44,12 @@ import atexit, signal, sys, threading
 atexit.register(lambda: producer.enqueue("t", "late"))
 {PRODUCER}
 threading._register_atexit(signal.default_int_handler, signal.SIGINT, None)  # as `ThreadPoolExecutor` waits
+"""
+
+IMPORTED_BY_A_HANDLER = f"""
+import atexit, signal, sys, threading
+atexit.register(exec, {PRODUCER + 'producer.enqueue("t", "late")'!r}, globals())
+threading._register_atexit(signal.default_int_handler, signal.SIGINT, None)
 """
 
 # Handlers run in reverse order, so this one comes after the first flush and before the report of unclosed producers.
@@ -145,8 +151,8 @@ def run(ottla_broker):
 
 @pytest.mark.parametrize(
     "program",
-    [LOGGING_SHUTDOWN, DROPPED_BY_A_HANDLER, UNDER_GEVENT, INTERRUPTED_WAIT_FOR_THREADS],
-    ids=["logging", "dropped producer", "gevent", "Ctrl-C"],
+    [LOGGING_SHUTDOWN, DROPPED_BY_A_HANDLER, UNDER_GEVENT, INTERRUPTED_WAIT_FOR_THREADS, IMPORTED_BY_A_HANDLER],
+    ids=["logging", "dropped producer", "gevent", "Ctrl-C", "late import"],
 )
 def test_a_record_of_a_late_exit_handler_is_delivered(run, program):
     values, messages = run(program)

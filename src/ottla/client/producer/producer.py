@@ -208,7 +208,10 @@ class Producer(Generic[SentKeyT, SentValueT]):
         It is 0 once the producer is closed or the report has been made.
         """
         self._expects_exit_flush = False
-        """Whether a flush at exit is expected to deliver the pending records. Only a blocking producer has one."""
+        """Whether a flush at exit is expected to deliver the pending records.
+
+        Only a blocking producer without transactions has such a flush. A timeout or Ctrl-C during it clears this.
+        """
         _producers.add(self)
         at_worker_exit(report_unclosed_producers)
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import atexit
 import os
-import threading
 from typing import Final
 from weakref import WeakSet
 
@@ -55,20 +54,21 @@ class _Handler:
     `atexit` has no way to run a handler after all others. But CPython drops its references to the handlers once all
     have run, while the background loop's daemon thread is still alive. It also drops a handler that was registered too
     late to be called, as when an exit handler imports this module.
+
+    The state of the main thread cannot tell whether the process is exiting. It still counts as alive under gevent from
+    Python 3.13 on, and after Ctrl-C in the wait for a thread pool.
     """
 
     def __init__(self) -> None:
-        self._exiting_pid = 0
+        self._pid = os.getpid()
+        """The process that has registered or called this handler."""
 
     def __call__(self) -> None:
-        self._exiting_pid = os.getpid()
+        self._pid = os.getpid()
         exit_flush.flush()
 
     def __del__(self) -> None:
-        # `multiprocessing` also releases handlers, when a worker starts. The main thread's state alone cannot tell that
-        # from an exit: it still counts as alive under gevent, and after Ctrl-C in the wait for a thread pool.
-        was_called = self._exiting_pid == os.getpid()
-        if was_called or not threading.main_thread().is_alive():
+        if self._pid == os.getpid():  # a worker of `multiprocessing` drops its parent's handlers when it starts
             exit_flush.flush_last()
 
 
