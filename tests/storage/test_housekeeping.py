@@ -185,6 +185,24 @@ def test_a_read_result_stays_valid_after_retention(tmp_path: Path) -> None:
     assert len(take_bytes(found)) > 40_000
 
 
+@pytest.mark.parametrize("removal", ["deleted", "replaced"])
+def test_a_trim_is_stored_although_another_log_is_removed_meanwhile(tmp_path: Path, removal: str) -> None:
+    other = TopicPartition("other", 0)
+    kept = keep(tmp_path, LogConfig())
+    kept.manager.create(other, OTHER_ID, LogConfig())
+    fill(kept, 5)
+    kept.offload.run_all()
+
+    kept.manager.delete_records(TP, 3)
+    if removal == "deleted":
+        kept.manager.delete(other)
+    else:
+        kept.manager.create(other, TopicId(bytes(15) + b"\x09"), LogConfig())
+    kept.offload.run_all()
+
+    assert (tmp_path / "log-start-offset-checkpoint").read_text() == "0\n1\nt 0 3\n"
+
+
 def test_checkpoints_are_written_when_something_has_changed(tmp_path: Path) -> None:
     kept = keep(tmp_path, LogConfig(flush_messages=1))
     fill(kept, 3)

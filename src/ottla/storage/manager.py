@@ -345,6 +345,10 @@ class LogManager:
         for log_format in self.formats.loaded():
             log_format.discard(partition)
         target = self._registry.remove_and_rename(partition, suffix, self.loader.sync_metadata)
+        if self._checkpointer.is_running:
+            # That round now skips this directory, because its offsets may include the removed log. Without another
+            # round, a trim of any other log would not be stored until the next interval.
+            self.loader.after_metadata_flush(self._checkpointer.write_soon)
         self._maintenance.forget(partition)
         self.health.forget(partition)
         return target

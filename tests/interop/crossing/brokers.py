@@ -91,3 +91,8 @@ def is_cleaned(folder: Path, *partitions: str) -> bool:
             cleaned[f"{topic}-{partition}"] = int(offset)
     active = {name: max(int(log.stem) for log in folder.glob(f"*/{name}/*.log")) for name in partitions}
     return all(cleaned.get(name) == base_offset for name, base_offset in active.items())
+
+
+def stored_start_offsets(folder: Path) -> list[str]:
+    """Return the rows of the log start offset checkpoints: topic, partition and offset."""
+    return [row for path in folder.glob("*/log-start-offset-checkpoint") for row in path.read_text().splitlines()[2:]]

@@ -11,7 +11,15 @@ from typing import TypeVar
 import pytest
 
 from tests.interop.brokers import BrokerProcess
-from tests.interop.crossing.brokers import CLEANS, DOES_NOT_CLEAN, CrossedKafka, CrossedOttla, copy, is_cleaned
+from tests.interop.crossing.brokers import (
+    CLEANS,
+    DOES_NOT_CLEAN,
+    CrossedKafka,
+    CrossedOttla,
+    copy,
+    is_cleaned,
+    stored_start_offsets,
+)
 from tests.interop.crossing.seen import Seen, count_offsets, count_records, differences, look
 from tests.interop.crossing.work import (
     KEYS,
@@ -122,6 +130,8 @@ def test_kafka_goes_on_where_ottla_was_killed(tmp_path: Path, start: Start[Broke
     use(ottla)
     work_on(ottla, tmp_path)
     left = look_at(ottla)
+    # A trim is stored after its response. The limit is below the checkpoint interval, which would store it anyway.
+    wait_until(lambda: "several 0 12" in stored_start_offsets(tmp_path), "the trim is stored", seconds=30)
     ottla.kill()
     assert list(tmp_path.glob("*/ottla-journal"))
 

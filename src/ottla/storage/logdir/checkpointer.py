@@ -33,7 +33,7 @@ class Checkpoint(NamedTuple):
 class Checkpointer:
     """Keeps the checkpoint files of all directories up to date."""
 
-    __slots__ = ("_background", "_collect", "_is_requested", "_is_running", "_retries", "_written")
+    __slots__ = ("_background", "_collect", "_is_requested", "_retries", "_written", "is_running")
 
     def __init__(
         self, collect: Callable[[], Sequence[Checkpoint]], background: BackgroundTasks, retries: Retries
@@ -42,17 +42,17 @@ class Checkpointer:
         self._retries = retries
         self._background = background
         self._written: dict[tuple[str, str], Checkpoint] = {}
-        self._is_running = False
+        self.is_running = False
         self._is_requested = False
 
     def write_soon(self) -> None:
         """Write changed checkpoints on a thread. A call during a round triggers another round."""
-        if self._is_running:
+        if self.is_running:
             self._is_requested = True
             return
         changed = self._changed()
         if changed:
-            self._is_running = True
+            self.is_running = True
             self._background.submit(partial(_write_all, changed), partial(self._finish, changed))
 
     def write_now(self) -> None:
@@ -69,7 +69,7 @@ class Checkpointer:
             self._written[one.directory.path, one.name] = one
 
     def _finish(self, changed: Sequence[Checkpoint], error: BaseException | None) -> None:
-        self._is_running = False
+        self.is_running = False
         if error is None:
             self._mark_written(changed)
             self._retries.health.resolve(ProblemKind.CHECKPOINT, "offsets")
