@@ -346,8 +346,9 @@ class LogManager:
             log_format.discard(partition)
         target = self._registry.remove_and_rename(partition, suffix, self.loader.sync_metadata)
         if self._checkpointer.is_running:
-            # That round now skips this directory, because its offsets may include the removed log. Without another
-            # round, a trim of any other log would not be stored until the next interval.
+            # The running round may now skip this directory, because its offsets can include the removed log. Without
+            # another round, a trim of any other log would not be stored until the next interval. That round waits for
+            # the metadata, because until then a crash restores the removed log, which needs its rows.
             self.loader.after_metadata_flush(self._checkpointer.write_soon)
         self._maintenance.forget(partition)
         self.health.forget(partition)

@@ -130,7 +130,7 @@ def test_kafka_goes_on_where_ottla_was_killed(tmp_path: Path, start: Start[Broke
     use(ottla)
     work_on(ottla, tmp_path)
     left = look_at(ottla)
-    # A trim is stored after its response. The limit is below the checkpoint interval, which would store it anyway.
+    # A trim is stored after its response.
     wait_until(lambda: "several 0 12" in stored_start_offsets(tmp_path), "the trim is stored", seconds=30)
     ottla.kill()
     assert list(tmp_path.glob("*/ottla-journal"))

@@ -56,7 +56,8 @@ class _Handler:
     late to be called, as when an exit handler imports this module.
 
     The state of the main thread cannot tell whether the process is exiting. It still counts as alive under gevent from
-    Python 3.13 on, and after Ctrl-C in the wait for a thread pool.
+    Python 3.13 on, and after Ctrl-C in the wait for a thread pool. So a process that drops its own handlers early,
+    with `atexit._clear`, also counts as exiting. That makes `enqueue` slow, but loses nothing.
     """
 
     def __init__(self) -> None:
@@ -64,7 +65,7 @@ class _Handler:
         """The process that has registered or called this handler."""
 
     def __call__(self) -> None:
-        self._pid = os.getpid()
+        self._pid = os.getpid()  # a child of `os.fork` inherits the handler
         exit_flush.flush()
 
     def __del__(self) -> None:
