@@ -16,9 +16,9 @@ from tests.interop.crossing.brokers import (
     DOES_NOT_CLEAN,
     CrossedKafka,
     CrossedOttla,
+    checkpointed,
     copy,
     is_cleaned,
-    stored_start_offsets,
 )
 from tests.interop.crossing.seen import Seen, count_offsets, count_records, differences, look
 from tests.interop.crossing.work import (
@@ -131,7 +131,11 @@ def test_kafka_goes_on_where_ottla_was_killed(tmp_path: Path, start: Start[Broke
     work_on(ottla, tmp_path)
     left = look_at(ottla)
     # A trim is stored after its response.
-    wait_until(lambda: "several 0 12" in stored_start_offsets(tmp_path), "the trim is stored", seconds=30)
+    wait_until(
+        lambda: checkpointed(tmp_path, "log-start-offset-checkpoint").get("several-0") == 12,
+        "the trim is stored",
+        seconds=30,
+    )
     ottla.kill()
     assert list(tmp_path.glob("*/ottla-journal"))
 
