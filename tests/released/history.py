@@ -5,6 +5,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 COMMITS = {  # newest first
+    "0.8.0": "6c1a3e8b00773cb1a2a5accc2610345fdb85c7f3",
     "0.7.0": "5720947fa108614ad13062ea86815d16b9cb2873",
     "0.6.0": "37dabeb2ddc0bd1aea475f70ac5b71b93745b2d8",
     "0.5.0": "99678d02623108ea6481de04c2518492a2277123",
