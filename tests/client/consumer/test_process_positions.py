@@ -1,6 +1,7 @@
 """While `Consumer.process` runs, no position that the application gets or commits passes an unfinished record."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
@@ -99,7 +100,7 @@ async def test_a_commit_for_a_partition_that_was_given_up_is_held_back_too(scrip
 
 @pytest.mark.parametrize("resume", [True, False], ids=["auto-commit", "own offsets"])
 @staged
-async def test_a_handlers_commit_follows_with_its_text_once_the_record_is_finished(script, resume):
+async def test_a_handler_commits_its_own_record_with_its_text(script, resume):
     async def handle(record):
         await consumer.commit({T0: OffsetAndMetadata(record.offset + 1, metadata=f"after {record.offset}")})
         seen.append(await stored())
@@ -109,7 +110,65 @@ async def test_a_handlers_commit_follows_with_its_text_once_the_record_is_finish
     async with member() as consumer:
         await (consumer.subscribe("t") if resume else consumer.assign([T0], resume=False))
         await consumer.process(handle, until_end=True)
-    assert [*seen, await stored()] == [(0, ""), (1, "after 0"), (2, "after 1"), (3, "after 2")]
+    assert [*seen, await stored()] == [(1, "after 0"), (2, "after 1"), (3, "after 2"), (3, "after 2")]
+
+
+@staged
+async def test_a_handlers_commit_follows_with_its_text_once_the_earlier_records_are_finished(script):
+    async def handle(record):
+        if record.offset == 0:
+            await asyncio.sleep(3)
+        else:
+            await consumer.commit({T0: OffsetAndMetadata(2, metadata="after 1")})
+            seen.append(await stored())
+
+    await fill(script, distinct(2))
+    consumer, seen = member(), []
+    await process(consumer, handle, concurrency=2)
+    assert [*seen, await stored()] == [(0, ""), (2, "after 1")]
+
+
+@pytest.mark.parametrize("ending", ["raises", "is abandoned"])
+@pytest.mark.parametrize("way", ["directly", "committed", "aborted"])
+@staged
+async def test_process_never_takes_back_a_handlers_commit(script, way, ending):
+    async def handle(record):
+        if record.offset == 1:
+            return
+        if way == "directly":
+            await consumer.commit({T0: 1})
+        else:
+            await producer.begin_transaction()
+            await producer.send_offsets_to_transaction({T0: 1}, "g")
+            await asyncio.sleep(2)  # automatic commits are due meanwhile
+            await (producer.commit_transaction() if way == "committed" else producer.abort_transaction())
+        for _ in range(3):
+            seen.extend(await committed())
+            await asyncio.sleep(1)
+        if ending == "raises":
+            raise LookupError
+        await consumer.close()
+        await asyncio.sleep(FOREVER)
+
+    await fill(script, distinct(2))
+    consumer, seen = script.consumer("eager", auto_commit_interval_ms=300), []
+    async with transactional(script) as producer:
+        with suppress(LookupError):
+            await process(consumer, handle, concurrency=2, drain_timeout_ms=0)
+    assert {*seen, *await committed()} == {0 if way == "aborted" else 1}
+    assert await left_over() == ([0] if way == "aborted" else [])
+
+
+@staged
+async def test_a_handler_is_warned_once_that_the_position_excludes_its_record(script):
+    async def handle(record):
+        seen.append(await consumer.position(T0))
+
+    await fill(script, distinct(3))
+    consumer, seen = member(), []
+    await process(consumer, handle)
+    assert seen == [0, 1, 2]
+    assert ["record.offset + 1" in warning for warning in script.warnings] == [True]
 
 
 @staged

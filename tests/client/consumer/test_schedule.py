@@ -89,18 +89,15 @@ def test_a_handler_that_ends_late_counts_unless_it_was_abandoned(is_abandoned, o
     assert partition.progress() == (offset, [])
 
 
-def test_a_transaction_may_include_only_the_oldest_record_and_only_while_it_runs():
+def test_only_the_oldest_record_is_the_first_running_one_and_only_while_it_runs():
     partition = Partition()
     other = Partition(partition.schedule, 1)
     partition.read(5, 6)
     other.read(5)
 
-    def allowed():
-        return [end for end in range(10) if partition.schedule.is_last_unfinished_below(partition.window, end)]
-
-    assert allowed() == [6]
+    assert partition.schedule.first_running(partition.window) is partition.jobs[5]
     partition.schedule.end(partition.jobs[5], is_finished=False)
-    assert allowed() == []
+    assert partition.schedule.first_running(partition.window) is None
 
 
 @pytest.mark.parametrize("limit", ["max_records", "max_bytes"])

@@ -47,6 +47,8 @@ class Workshop:
         self.members = []
         self.finished = defaultdict(set)
         """The offsets whose handlers have returned on a member that owned the partition."""
+        self.claimed = defaultdict(set)
+        """The offsets that their own handlers have tried to commit."""
         self.requested = defaultdict(int)
         """The highest offset that any member has tried to commit."""
         self.workers = defaultdict(list)
@@ -253,11 +255,19 @@ class Processor(Application, RebalanceListener):
         partition = TopicPartition(record.topic, record.partition)
         self.checked(self._check_status, partition, record.offset)
         if self.misbehaves(0.5 if self._commits_offsets else 0.03):
+            if self._commits_offsets:
+                self._claim(*self._handlers[asyncio.current_task()])
             with suppress(KafkaError):
                 await self.consumer.commit({partition: record.offset + 1} if self._commits_offsets else None)
         if isinstance(self.options["on_error"], DeadLetters) and self.misbehaves(0.4):
             raise BadRecord
         self.maybe_fail(0.04)
+
+    def _claim(self, tenure, lane, place):
+        """A handler may commit its own record, unless an earlier one is unfinished."""
+        log, offset = place
+        if not any(other == log and one < offset for other, one in tenure.unfinished.values()):
+            self.group.claimed[log].add(offset)
 
     def _check_status(self, partition, offset):
         """The position stops before a running handler's record, and only a fault explains a failing request."""
@@ -265,7 +275,8 @@ class Processor(Application, RebalanceListener):
         if tenure is not self.tenures.get(partition) or partition not in self.consumer.assignment:
             return
         position = self.consumer.known_position(partition)
-        require(position is None or position <= offset, "position past unfinished work", self, partition, position)
+        highest = offset + any(offset in one for one in self.group.claimed.values())  # committed by an earlier attempt
+        require(position is None or position <= highest, "position past unfinished work", self, partition, position)
         problems = self.consumer.status().problems
         is_explained = self.stage.was_disturbed(self.loop.now) or FICKLE in self.group.topics
         require(is_explained or problems.keys().isdisjoint(("fetch", "commit")), "false alarm", self, problems)
@@ -350,7 +361,8 @@ class Processor(Application, RebalanceListener):
         is_silent = not any("commit failed" in warning for warning in self.warnings)
         for log, offset in tenure.sent.items() if is_silent and not self.cancellations else ():
             is_current = log in self.stage.logs(only_writable=True) and not self.stage.was_disturbed(self._started_at)
-            require((log, offset) not in tenure.finished or not is_current, "uncommitted work", self, log, offset)
+            is_final = (log, offset) not in tenure.finished or offset - 1 in self.group.claimed[log]
+            require(is_final or not is_current, "uncommitted work", self, log, offset)
             if is_current:
                 places = [place for place in tenure.finished if place[0] == log]
                 self.group.finished_at_revocation |= dict.fromkeys(places, self.loop.now)
@@ -378,7 +390,8 @@ class Processor(Application, RebalanceListener):
         self.trace("commits", log[1], offset)
         group = self.group
         started = {one for tenure in self.tenures.values() for other, one in tenure.unfinished.values() if other == log}
-        unfinished = [one for one in started - group.finished[log] if group.requested[log] <= one < offset]
+        passable = group.finished[log] | group.claimed[log]
+        unfinished = [one for one in started - passable if group.requested[log] <= one < offset]
         cancelled = {one for tenure in self.tenures.values() for other, one in tenure.cancelled if other == log}
         if cancelled.intersection(unfinished):  # they cannot be repeated once they are trimmed
             (topic,) = (one for one in self.stage.topics if one.topic_id == log[0])
@@ -386,7 +399,7 @@ class Processor(Application, RebalanceListener):
             unfinished = [one for one in unfinished if one >= trimmed_to or one not in cancelled]
         require(not unfinished, "commit past unfinished work", self, log, offset, unfinished)
         is_divergent = any(DIVERGENCE in warning for one in group.members for warning in one.warnings)
-        for passed in sorted(set(range(group.requested[log], offset)) - group.finished[log]):
+        for passed in sorted(set(range(group.requested[log], offset)) - passable):
             gap = Gap(self, self.loop.now, log, range(passed, passed + 1), False, True, is_divergent=is_divergent)
             self.stage.gaps.append(gap)
         group.requested[log] = max(offset, group.requested[log])

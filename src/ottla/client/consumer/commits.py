@@ -3,8 +3,9 @@
 Auto-commit runs when the application polls, which implies that it has processed the earlier records: periodically,
 before a revocation, and on close. Commits are sent one at a time, so that a retried one never overwrites a later one.
 
-While `process` runs, an offset that the application passes is *held back* to the first unfinished record. Handlers end
-in any order, so one that commits the offset after its own record would otherwise pass a slower one.
+While `process` runs, an offset that the application passes is *held back* to the limit of `commit_limit.py`. A handler
+that commits its own record *claims* it. No commit names that record again while the claim is open or once it is stored,
+because the record would be repeated after a crash: a second mail, or a second copy of a transaction's output.
 """
 
 from __future__ import annotations
@@ -12,10 +13,12 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple, Protocol
 from weakref import WeakSet
 
 from ottla.client.consumer import finished_list
+from ottla.client.consumer.commit_limit import CommitFacts, commit_limit
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.gate import PollGate
@@ -25,6 +28,7 @@ from ottla.client.group.offsets import (
     GroupMetadataWithEpochs,
     MemberIdentity,
     OffsetAndMetadata,
+    OnEnd,
     commit_offsets,
     topic_id_of,
 )
@@ -86,8 +90,11 @@ class HandlerProgress(Protocol):
     def finished_offset(self, state: PartitionState) -> int:
         """Return only that offset."""
 
-    def is_finishing(self, state: PartitionState, offset: int) -> bool:
-        """Return whether only the running handler of the record just before `offset` keeps it from being committed."""
+    def list_at(self, state: PartitionState, offset: int) -> str:
+        """Return the metadata for a commit of the offset after the first unfinished record."""
+
+    def first_running(self, state: PartitionState, *, only_own: bool) -> int:
+        """Return the offset of the first unfinished record if it is running, and otherwise `NO_OFFSET`."""
 
     async def drain(self, partitions: Sequence[TopicPartition], max_seconds: float) -> None:
         """End the work on partitions that are being revoked."""
@@ -245,51 +252,53 @@ class Commits:
 
     # ---- holding back the application's offsets
 
-    def _limit(self, partition: TopicPartition) -> int | None:
-        """Return the highest offset that the application may commit, or None if `process` sets no limit."""
-        state, event = self._subscription.states.get(partition), self._member.notifying.get(partition)
+    def _facts(self, partition: TopicPartition, *, only_own: bool = True) -> CommitFacts:
+        state = self._subscription.states.get(partition)
         abandoned_by = next((ended for ended in self._ended if ended.is_in_handler), None)
-        if abandoned_by is not None:
-            limit = abandoned_by.given_up.get(partition, NO_OFFSET)
-        elif event == "assigned":  # no record has been read yet, and the listener may choose where to start
-            limit = NO_OFFSET
-        elif self.progress is not None and state is not None:
-            limit = self.progress.finished_offset(state)
-        elif self.progress is not None:
-            limit = self.progress.given_up.get(partition, NO_OFFSET)
-        elif event == "revoked" and state is not None and state.position == state.processed_to:
-            limit = state.position  # closing ends `process` first, and calls the listener only then
-        else:
-            limit = NO_OFFSET
-        return None if limit == NO_OFFSET else limit
+        progress = abandoned_by or self.progress
+        own_record = finished = NO_OFFSET
+        if progress is not None and abandoned_by is None and state is not None:
+            own_record, finished = progress.first_running(state, only_own=only_own), progress.finished_offset(state)
+        return CommitFacts(
+            event=self._member.notifying.get(partition),
+            is_processing=self.progress is not None,
+            is_abandoned=abandoned_by is not None,
+            is_assigned=state is not None,
+            own_record=own_record,
+            finished=finished,
+            given_up=NO_OFFSET if progress is None else progress.given_up.get(partition, NO_OFFSET),
+            ended_at=state.position if state is not None and state.position == state.processed_to else NO_OFFSET,
+        )
 
     def _hold_back(self, partition: TopicPartition, wanted: OffsetAndMetadata) -> OffsetAndMetadata:
         """Return what to commit now for an offset of the application. A later automatic commit makes up the rest."""
-        state, limit = self._subscription.states.get(partition), self._limit(partition)
-        if limit is None:
+        state, facts = self._subscription.states.get(partition), self._facts(partition)
+        if (limit := commit_limit(facts)) == NO_OFFSET:
             return wanted
         is_too_far = wanted.offset > limit
         if state is None:
             return OffsetAndMetadata(limit) if is_too_far else wanted
-        would_erase_list = wanted.offset == limit and not wanted.metadata
-        allowed = wanted
-        if is_too_far or would_erase_list:
-            allowed = self._positions([partition], only_changed=False).get(partition, OffsetAndMetadata(limit))
         state.held_commit = wanted if is_too_far and self.progress is not None else None
-        return allowed
+        would_erase_list = wanted.offset == limit and not wanted.metadata
+        if not is_too_far and not would_erase_list:
+            return wanted
+        if self.progress is not None and facts.own_record != NO_OFFSET:
+            metadata = self.progress.list_at(state, limit)
+            return OffsetAndMetadata(limit, metadata=metadata if len(metadata) < self._refused_length else "")
+        return self._positions([partition], only_changed=False).get(partition, OffsetAndMetadata(limit))
 
-    def _hold_back_in_transaction(self, offsets: Committed) -> Committed:
+    async def _hold_back_in_transaction(self, offsets: Committed, on_end: OnEnd) -> Committed:
         """Lower the offsets that would pass an unfinished record.
 
-        A handler's transaction may include its own record, if all earlier ones are finished. The record's output is
-        then committed together with its offset, and holding that back would write the output twice after a crash.
+        A handler may leave its transaction to another task or thread. So whoever sends exactly the offset after the
+        first unfinished record, while that is running, counts as its handler.
         """
         allowed = dict(offsets)
         for partition, wanted in offsets.items():
-            state, limit = self._subscription.states.get(partition), self._limit(partition)
-            if limit is None or wanted.offset <= limit:
-                continue
-            if state is not None and self.progress is not None and self.progress.is_finishing(state, wanted.offset):
+            facts = self._facts(partition, only_own=False)
+            if wanted.offset != facts.own_record + 1:
+                facts = self._facts(partition)
+            if (limit := commit_limit(facts)) == NO_OFFSET or wanted.offset <= limit:
                 continue
             allowed[partition] = OffsetAndMetadata(limit)
             if not self._has_warned_of_transaction:
@@ -301,7 +310,45 @@ class Commits:
                     partition,
                     wanted.offset,
                 )
-        return allowed
+        sent = self._without_claimed(allowed)
+        if claims := self._claim(sent, only_own=False):
+            on_end(partial(self._end_claims, claims))
+            if asyncio.get_running_loop() is self._cluster.loop_guard.loop:  # a blocking producer has another
+                await self.wait_for_earlier()
+        return sent
+
+    def _without_claimed(self, offsets: Committed) -> Committed:
+        states = self._subscription.states
+        if self.progress is None:
+            return offsets
+        return {key: one for key, one in offsets.items() if key not in states or not states[key].is_claimed(one.offset)}
+
+    def _claim(self, offsets: Committed, *, only_own: bool) -> dict[PartitionState, OffsetAndMetadata]:
+        """Claim the running records that these offsets pass, and return those offsets."""
+        claims = {}
+        for partition, offset in offsets.items():
+            own_record = self._facts(partition, only_own=only_own).own_record
+            if own_record != NO_OFFSET and offset.offset > own_record:
+                state = self._subscription.states[partition]
+                state.claimed_record = own_record
+                claims[state] = offset
+        return claims
+
+    def _end_claims(self, claims: Mapping[PartitionState, OffsetAndMetadata], is_committed: bool) -> None:
+        for state, offset in claims.items():
+            if not state.is_claimed(offset.offset - 1):  # a seek or a later claim has replaced it
+                continue
+            if is_committed:
+                state.committed_record = state.claimed_record
+                self._stored[state.partition] = offset
+            else:
+                state.claimed_record = NO_OFFSET
+
+    async def wait_for_earlier(self) -> None:
+        """Wait for the commits that are under way, which could otherwise overwrite the offsets of a transaction."""
+        self._calls += 1
+        async with self._commit_lock:
+            pass
 
     def _automatic(self, partitions: Sequence[TopicPartition]) -> Committed:
         """Return what an automatic commit sends: the changed positions, or with auto-commit off the held offsets."""
@@ -312,7 +359,8 @@ class Commits:
         return self._allowed(held)
 
     def _allowed(self, offsets: Committed) -> Committed:
-        return {key: self._with_epoch(key, self._hold_back(key, wanted)) for key, wanted in offsets.items()}
+        allowed = {key: self._with_epoch(key, self._hold_back(key, wanted)) for key, wanted in offsets.items()}
+        return self._without_claimed(allowed)
 
     # ---- committing
 
@@ -320,8 +368,15 @@ class Commits:
         """Commit these offsets, or all positions. Raises the first partition error."""
         if offsets is None:
             await self._commit_now(self._positions(list(self._subscription.states), only_changed=False))
-        else:
-            await self._commit_now(self._allowed(offsets))
+            return
+        allowed = self._allowed(offsets)
+        claims = self._claim(allowed, only_own=True)
+        try:
+            await self._commit_now(allowed)
+        finally:
+            for state, offset in claims.items():  # an error may have been another partition's
+                stored = self._stored.get(state.partition)
+                self._end_claims({state: offset}, stored is not None and stored.offset == offset.offset)
 
     async def _commit_now(self, offsets: Committed) -> None:
         self._cluster.check_open()
@@ -493,6 +548,8 @@ class Commits:
             if not state.has_position or self._is_replaced(state):
                 continue
             offset, metadata = self._to_commit(state)
+            if state.is_claimed(offset):
+                continue
             leader_epoch = state.epochs.before(offset) if offset != state.bare_offset else -1
             held = state.held_commit
             if held is not None and held.offset == offset and held.metadata:

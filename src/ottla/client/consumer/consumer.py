@@ -330,7 +330,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
 
         Args:
             offsets: The next offset to read for each partition; by default the current positions. During `process`,
-                an offset that would pass an unfinished record is held back until that record is finished.
+                an offset that would pass an unfinished record is held back until that record is finished. A handler
+                may commit its own record once all earlier ones are finished.
 
         Raises:
             KafkaError: The coordinator rejected an offset.
@@ -526,7 +527,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
 
     def _reported_position(self, state: PartitionState) -> int:
         """Programs store the position to resume from it, so it must not include what `process` has only read ahead."""
-        return state.position if self._processing is None else self._processing.finished_offset(state)
+        return state.position if self._processing is None else self._processing.position(state)
 
     @hot_path
     def known_position(self, partition: TopicPartition) -> int | None:

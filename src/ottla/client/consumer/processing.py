@@ -34,7 +34,7 @@ from ottla.client.logs import client_logger
 from ottla.client.outage import Outage
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.errors import CorruptMessage, KafkaError
-from ottla.model import TopicPartition
+from ottla.model import NO_OFFSET, TopicPartition
 
 if TYPE_CHECKING:
     from ottla.client.consumer.dead_letter_writer import DeadLetterWriter
@@ -129,6 +129,7 @@ class Processing:
         self._is_unconfirmed = False
         self._unsaved: list[PartitionState] = []
         """The partitions whose starting positions must be committed before further records are read."""
+        self._has_warned_of_position = False
         self._is_notified = False
         self._progress = asyncio.Event()
         self._stopping = asyncio.Event()
@@ -490,12 +491,23 @@ class Processing:
         window = self._windows.get(state)
         return _finished_offset(state, None if window is None else self._schedule.lowest_unfinished(window))
 
-    def is_finishing(self, state: PartitionState, offset: int) -> bool:
-        """Return whether only the running handler of the record just before `offset` keeps it from being committed."""
+    def list_at(self, state: PartitionState, offset: int) -> str:
+        """Return the text of `to_commit` for the offset after the first unfinished record."""
+        window = self._windows[state]
+        runs = self._schedule.progress(window, state.position)[1] if window.discard_count == state.discard_count else []
+        place = self._place(state, offset)
+        return finished_list.encode(place, runs)
+
+    def first_running(self, state: PartitionState, *, only_own: bool) -> int:
+        """Return the offset of the first unfinished record if it is running, and otherwise `NO_OFFSET`.
+
+        With `only_own`, the caller must be its handler.
+        """
         window = self._windows.get(state)
-        return (
-            window is not None and not window.is_abandoned and self._schedule.is_last_unfinished_below(window, offset)
-        )
+        job = None if window is None or window.is_abandoned else self._schedule.first_running(window)
+        if job is None or (only_own and job is not self._workers.job_of_caller):
+            return NO_OFFSET
+        return job.record.offset if job.record.offset < state.position else NO_OFFSET  # not after a truncation
 
     async def drain(self, partitions: Iterable[TopicPartition], max_seconds: float) -> None:
         """Start no further record of partitions that are being revoked, and wait for their running handlers."""
@@ -531,6 +543,22 @@ class Processing:
     @property
     def is_in_handler(self) -> bool:
         return self._workers.is_caller
+
+    def position(self, state: PartitionState) -> int:
+        """Return the position for the application, which may store it to resume from it.
+
+        In a loop over records, and in a handler of release 0.7.0, the position lies beyond the record in hand.
+        """
+        position, job = self.finished_offset(state), self._workers.job_of_caller
+        is_before_own = job is not None and job.window.partition == state.partition and position <= job.record.offset
+        if is_before_own and not self._has_warned_of_position:
+            self._has_warned_of_position = True
+            _log.warning(
+                "in a handler, the position of %s is that of the first unfinished record, so it does not include the "
+                "handler's own; for the offset after that record, use record.offset + 1",
+                state.partition,
+            )
+        return position
 
     def pending(self, state: PartitionState) -> tuple[int, float]:
         """Return the number of a partition's unfinished records, and the seconds since the oldest was read."""
@@ -575,6 +603,8 @@ def _finished_offset(state: PartitionState, lowest_unfinished: int | None) -> in
     """Return the offset below which all of a partition's records are finished."""
     if lowest_unfinished is None:
         return state.position
+    if lowest_unfinished == state.committed_record:  # by its own handler, which `process` never takes back
+        lowest_unfinished += 1
     if not state.has_position:  # an offset reset is under way
         return lowest_unfinished
     return min(lowest_unfinished, state.position)  # a truncation may move the position back under running handlers

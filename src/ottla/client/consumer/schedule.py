@@ -233,11 +233,11 @@ class Schedule:
             return jobs[0].record.offset
         return min((job.record.offset for job in jobs if not job.is_finished), default=None)
 
-    def is_last_unfinished_below(self, window: JobWindow, offset: int) -> bool:
-        """Return whether the record just before `offset` is running, and all earlier ones are finished."""
+    def first_running(self, window: JobWindow) -> Job | None:
+        """Return the lowest unfinished record, if it is running."""
         with self._lock:
-            is_running = any(job.window is window and job.record.offset == offset - 1 for job in self.running)
-            return is_running and self._lowest_unfinished(window) == offset - 1
+            offset = self._lowest_unfinished(window)
+            return next((job for job in self.running if job.window is window and job.record.offset == offset), None)
 
     def oldest(self, window: JobWindow) -> Job | None:
         with self._lock:

@@ -31,7 +31,9 @@ class PartitionState:
     __slots__ = (
         "bare_offset",
         "buffered_bytes",
+        "claimed_record",
         "commit_outage",
+        "committed_record",
         "discard_count",
         "drained_offset",
         "empty_fetches",
@@ -88,6 +90,10 @@ class PartitionState:
         """An offset, and the text of `finished_list.py` that lists the finished records after it. A seek voids it."""
         self.held_commit: OffsetAndMetadata | None = None
         """What the application last asked to commit, if `process` had not finished the records below it."""
+        self.claimed_record = NO_OFFSET
+        """The offset of the last record that its own handler has begun to commit, unless that has failed."""
+        self.committed_record = NO_OFFSET
+        """The same, once the group has stored the commit."""
         self.processed_to = NO_OFFSET
         """The position at which the last call of `process` has ended."""
         self.discard_count = 0
@@ -132,6 +138,7 @@ class PartitionState:
         self.bare_offset = offset if leader_epoch < 0 else NO_OFFSET
         self.reset_timestamp_ms = None
         self.held_commit = None
+        self.claimed_record = NO_OFFSET
         self.seek_count += 1
         self.rewind(offset)
 
@@ -140,6 +147,7 @@ class PartitionState:
         self.position = self.fetch_offset = self.drained_offset = offset
         self.epochs.forget_from(offset)
         self.finished_list = NO_FINISHED_LIST
+        self.committed_record = NO_OFFSET
         self.discard_count += 1
         self.buffered_bytes = 0
         self.failures = self.empty_fetches = 0
@@ -153,6 +161,10 @@ class PartitionState:
     @property
     def has_position(self) -> bool:
         return self.position != NO_OFFSET
+
+    def is_claimed(self, offset: int) -> bool:
+        """Return whether a commit of this offset would take back that of a handler."""
+        return offset != NO_OFFSET and offset == self.claimed_record
 
     def finished_list_at(self, offset: int) -> str:
         """Return the metadata for a commit of this offset."""

@@ -30,6 +30,8 @@ CLEANUP_SECONDS: Final = 5.0
 """How long the end of `process` waits for handlers that it has cancelled."""
 _WORKERS: Final[ContextVar[Workers | None]] = ContextVar("workers", default=None)
 """Set in handlers. The tasks that they create inherit it, as do their calls of a blocking client."""
+_JOB: Final[ContextVar[Job | None]] = ContextVar("job", default=None)
+"""The handler's record, which is inherited in the same way."""
 _NOT_RUN: Final = (CoroutineType, GeneratorType, AsyncGeneratorType)
 """A function that returns one of these has not run its body."""
 
@@ -55,12 +57,18 @@ class Workers(ABC):
         """Lets a worker schedule a callback on the loop."""
         self._context = copy_context()
         self._context.run(_WORKERS.set, self)
+        self._context.run(_JOB.set, None)
         self._awake = 0
 
     @property
     def is_caller(self) -> bool:
         """Whether the caller is one of the handlers."""
         return _WORKERS.get() is self
+
+    @property
+    def job_of_caller(self) -> Job | None:
+        """The record of the handler that is calling, if one is."""
+        return _JOB.get() if self.is_caller else None
 
     def dispatch(self) -> None:
         """Wake as many workers as there are records to run."""
@@ -89,6 +97,7 @@ class Workers(ABC):
         """Give cancelled handlers some time to clean up."""
 
     def _call(self, job: Job) -> object:
+        _JOB.set(job)
         functions = job.intake.deserializers
         return self._handler(job.record if functions is None else deserialized(job.record, *functions, is_poll=False))
 
@@ -140,7 +149,7 @@ class TaskWorkers(Workers):
         self._tasks: dict[asyncio.Task[Any], Job | None] = {}
         """Each worker and its latest record."""
         self._yield_at = 0.0
-        self._variables = list(self._context.items())
+        self._variables = [(variable, value) for variable, value in self._context.items() if variable is not _JOB]
 
     def _wake_one(self) -> None:
         context = self._context.copy()
@@ -168,7 +177,7 @@ class TaskWorkers(Workers):
         for variable, value in self._variables:  # comparing the contexts would call the values' `__eq__`
             if context.get(variable) is not value:
                 return True
-        return len(context) != len(self._variables)
+        return len(context) != len(self._context)
 
     async def _pace(self) -> None:
         """Let heartbeats run, even if handlers never wait. All workers share one time slice per loop iteration."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
 from types import MappingProxyType
@@ -73,13 +73,19 @@ class GroupMetadata(NamedTuple):
     member: MemberIdentity = NON_MEMBER
 
 
+OnEnd = Callable[[Callable[[bool], None]], None]
+"""Takes a function to call when the open transaction has ended, with whether it has committed."""
+
+
 class GroupMetadataWithEpochs(GroupMetadata):
     """Lets a transaction treat offsets as the consumer's own commit would: hold them back, and add leader epochs.
 
     It is a subclass so that the tuple keeps its two fields. A copy, or a pickled one, does neither.
     """
 
-    hold_back: Callable[[Mapping[TopicPartition, OffsetAndMetadata]], Mapping[TopicPartition, OffsetAndMetadata]]
+    hold_back: Callable[
+        [Mapping[TopicPartition, OffsetAndMetadata], OnEnd], Awaitable[Mapping[TopicPartition, OffsetAndMetadata]]
+    ]
     with_epoch: Callable[[TopicPartition, OffsetAndMetadata], OffsetAndMetadata]
     cluster_id: str | None
     """The epochs mean nothing in another cluster."""

@@ -124,6 +124,8 @@ class TransactionManager:
         self._is_commit_requested = False
         self._active_sends = 0
         self._send_ended = asyncio.Event()
+        self._on_end: list[Callable[[bool], None]] = []
+        """Each is told whether the open transaction has committed, once that is known."""
 
     # ---- state
 
@@ -334,11 +336,13 @@ class TransactionManager:
 
     async def _send_offsets(self, offsets: Mapping[TopicPartition, OffsetAndMetadata], group: GroupMetadata) -> None:
         if isinstance(group, GroupMetadataWithEpochs):
-            offsets = group.hold_back(offsets)
+            offsets = await group.hold_back(offsets, self._on_end.append)
             if group.cluster_id == self._link.cluster.cluster_id:
                 offsets = {partition: group.with_epoch(partition, offset) for partition, offset in offsets.items()}
         elif (own := HANDLER_GROUP.get()) is not None and own.group_id == group.group_id:
-            offsets = own.hold_back(offsets)
+            offsets = await own.hold_back(offsets, self._on_end.append)
+        if not offsets:
+            return
         self._is_started = True
         try:
             if not self._uses_kip_890:
@@ -436,6 +440,7 @@ class TransactionManager:
             self.fail(error, is_fatal=isinstance(error, InvalidProducerEpoch))
         if error is not None:
             raise error
+        self._announce_end(is_committed=True)
         self._reset()
 
     async def abort(self, discard: Discard) -> None:
@@ -445,6 +450,7 @@ class TransactionManager:
 
     async def _abort(self, discard: Discard) -> None:
         self.state = TransactionPhase.ABORTING
+        self._announce_end(is_committed=False)
         await discard(TransactionAborted())
         if self._adding is not None:
             await asyncio.wait([self._adding])
@@ -470,6 +476,10 @@ class TransactionManager:
         raise_error(response.error_code)
         if response.producer_id != NO_PRODUCER_ID:
             self._set_epoch(response.producer_id, response.producer_epoch)
+
+    def _announce_end(self, *, is_committed: bool) -> None:
+        while self._on_end:
+            self._on_end.pop()(is_committed)
 
     def _reset(self) -> None:
         self.state, self.error, self._is_started, self._is_orphaned = TransactionPhase.READY, None, False, False
