@@ -6,15 +6,35 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any, Generic, TypeVar, get_args, get_origin
 
 import pytest
 
-from ottla.client import Consumer, ConsumerRecord, Deserializer, Producer, Serializer, ShareConsumer, ShareRecord, sync
+from ottla import client
+from ottla.client import (
+    Consumer,
+    ConsumerRecord,
+    Deserializer,
+    Producer,
+    Serializer,
+    ShareConsumer,
+    ShareRecord,
+    registry,
+    serializers,
+    sync,
+)
 from tests.support.packages import installed
 from tests.support.pages import ROOT, left_to
 
 SHOP = ROOT / "examples/fastapi_shop"
 PROGRAM = Path(__file__).parent / "typed" / "inferred.py"
+T = TypeVar("T")
+GENERIC_CLASSES = [
+    value
+    for module in (client, sync, registry, serializers)
+    for name in getattr(module, "__all__", ("PreparedSerializer", "PreparedDeserializer"))
+    if isinstance(value := getattr(module, name), type) and getattr(value, "__parameters__", ())
+]
 
 
 def check_with(*command, **environment):
@@ -69,3 +89,28 @@ def test_a_client_with_type_parameters_still_checks_its_arguments():
         TypeError, match="value_serializer has type str; expected a function or an instance of Prepared"
     ):
         Producer[str, int]("localhost:9092", value_serializer="json")
+
+
+@pytest.mark.parametrize("base", GENERIC_CLASSES, ids=lambda base: f"{base.__module__}.{base.__name__}")
+def test_a_subclass_may_name_generic_before_or_after_its_base(base):
+    class Before(Generic[T], base):
+        pass
+
+    class After(base, Generic[T]):
+        pass
+
+    for subclass in (Before, After):
+        assert subclass.__parameters__ == (T,)
+        assert (get_origin(subclass[int]), get_args(subclass[int])) == (subclass, (int,))
+
+
+@pytest.mark.parametrize("base", [Producer, Consumer, sync.Producer, sync.LazyProducer, sync.Consumer])
+def test_type_arguments_work_as_for_a_subclass_of_generic(base):
+    class Keyed(base[str, T]):
+        pass
+
+    assert get_args(base[str]) == (str, Any)
+    assert Keyed.__parameters__ == (T,)
+    assert get_args(Keyed[int]) == (int,)
+    with pytest.raises(TypeError, match="Too many"):
+        Keyed[int, int]

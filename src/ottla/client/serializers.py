@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any, Generic, NoReturn
+from typing import Any, NoReturn
 
+from ottla.client.generics import Generic
 from ottla.client.type_variables import ReadT, SentT
 from ottla.records.record import Headers
 

@@ -17,7 +17,7 @@ from enum import Enum
 from functools import cache, partial, wraps
 from numbers import Number, Real
 from types import FunctionType, MethodDescriptorType, NoneType, SimpleNamespace, UnionType
-from typing import Annotated, Any, Final, Generic, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 
 from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
 from ottla.protocol.primitives import EncodeError
@@ -176,7 +176,7 @@ def _converter(annotation: Any) -> Converter:
         return partial(_union, [_converter(part) for part in parts if part is not NoneType], NoneType in parts)
     if origin is Callable:
         return check_callback if parts[1] is object else _function
-    if origin is type or Generic in origin.__mro__:  # type parameters are left to type checkers
+    if origin is type or hasattr(origin, "__parameters__"):  # type parameters are left to type checkers
         return _class_converter(origin)
     if issubclass(origin, Mapping):
         return partial(_mapping, _converter(parts[0]), _converter(parts[1]))

@@ -17,7 +17,7 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Literal, Self, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, overload
 
 from ottla.client.arguments import (
     Partitions,
@@ -41,6 +41,7 @@ from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
 from ottla.client.consumer.subscription import NO_FINISHED_LIST, PartitionState, Subscription
 from ottla.client.deserializing import Preparations, plain_deserializers
 from ottla.client.errors import ClientClosed
+from ottla.client.generics import Generic
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, topic_id_of, with_metadata
 from ottla.client.list_offsets import OffsetAndTimestamp, require_offsets

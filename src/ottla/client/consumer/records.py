@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Generic, NamedTuple
 
+from ottla.client.generics import generic_tuple
 from ottla.client.serializers import Deserializer
 from ottla.client.type_variables import ReadKeyT, ReadValueT
 from ottla.model import TopicPartition
@@ -15,6 +16,7 @@ new_tuple: Final = tuple.__new__
 """Bypasses a named tuple's constructor, which is a Python function and takes twice as long."""
 
 
+@generic_tuple
 class ConsumerRecord(NamedTuple, Generic[ReadKeyT, ReadValueT]):
     """One record; `key` and `value` are bytes or None unless the consumer has deserializers.
 

@@ -17,12 +17,13 @@ from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from types import MappingProxyType, TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, cast
+from typing import TYPE_CHECKING, Any, Final, Self, cast
 from weakref import WeakSet
 
 from ottla.client.arguments import HeadersLike
 from ottla.client.cluster import Cluster, ClusterSettings
 from ottla.client.errors import BufferFull, ClientClosed
+from ottla.client.generics import Generic
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
 from ottla.client.logs import client_logger
 from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS, Partitioner

@@ -15,12 +15,13 @@ import asyncio
 import math
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import Final, Generic, Self
+from typing import Final, Self
 
 from ottla.client.arguments import Topics, poll_timeout_ms, subscribed_topics
 from ottla.client.cluster import Cluster, ClusterSettings
 from ottla.client.deserializing import Deserializers, Preparations, plain_deserializers
 from ottla.client.errors import ClientClosed, LockLost, NotAssigned
+from ottla.client.generics import Generic
 from ottla.client.logs import client_logger
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.share.member import ShareGroupMember

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Generic, NamedTuple, cast
 
 from ottla.client.deserializing import Deserializers
+from ottla.client.generics import generic_tuple
 from ottla.client.serializers import Deserializer
 from ottla.client.type_variables import ReadKeyT, ReadValueT
 from ottla.errors import KafkaError
@@ -14,6 +15,7 @@ from ottla.records.reading import RecordReader, split_readable
 from ottla.records.record import Headers
 
 
+@generic_tuple
 class ShareRecord(NamedTuple, Generic[ReadKeyT, ReadValueT]):
     """A `ConsumerRecord` with its `delivery_count`, which is 1 on the first attempt."""
 

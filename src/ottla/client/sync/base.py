@@ -9,8 +9,9 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from functools import partial, wraps
 from types import TracebackType
-from typing import Any, Concatenate, Final, Generic, NoReturn, ParamSpec, Self, TypeVar, overload
+from typing import Any, Concatenate, Final, NoReturn, ParamSpec, Self, TypeVar, overload
 
+from ottla.client.generics import Generic
 from ottla.client.logs import client_logger
 from ottla.client.loop_thread import LoopThread
 from ottla.client.validation import hot_path

@@ -8,11 +8,12 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from types import TracebackType
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, TypeVar
 
 from ottla.client.arguments import HeadersLike, as_headers, poll_timeout_ms
 from ottla.client.cluster import ClusterSettings
 from ottla.client.errors import ClientClosed
+from ottla.client.generics import Generic
 from ottla.client.loop_thread import LoopThread, shared_loop
 from ottla.client.partitioner import Partitioner
 from ottla.client.producer import producer as async_producer
