@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from ottla.client.cluster import ClusterSettings
     from ottla.client.connection_settings import ConnectionSettings
     from ottla.client.consumer.consumer import Consumer
-    from ottla.client.consumer.dead_letters import DeadLetters
+    from ottla.client.consumer.dead_letters import DeadLetters, ReplayResult
     from ottla.client.consumer.failures import FailedRecord, Retry, Skip
     from ottla.client.consumer.fetch_settings import FetchSettings
     from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
@@ -65,6 +65,7 @@ __all__ = [
     "ProducerSettings",
     "RebalanceListener",
     "RecordMetadata",
+    "ReplayResult",
     "Retry",
     "Serializer",
     "ShareConsumer",
@@ -103,6 +104,7 @@ _MODULES: Final = {
     "ProducerSettings": "producer.producer",
     "RebalanceListener": "group.membership",
     "RecordMetadata": "producer.delivery",
+    "ReplayResult": "consumer.dead_letters",
     "Retry": "consumer.failures",
     "Serializer": "serializers",
     "ShareConsumer": "share.consumer",

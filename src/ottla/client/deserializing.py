@@ -57,6 +57,10 @@ class Preparations:
                 return None
         return Deserializers(*found)
 
+    def renew(self, key: bytes | None, value: bytes | None, headers: Headers) -> Deserializers | None:
+        """Like `for_record`, for a record that was taken earlier. It starts no preparation beside a running one."""
+        return self.for_record(key, value, headers, prepares=self._task is None or self._task.done())
+
     def cancel(self) -> None:
         """Stop a preparation, because the consumer is closing."""
         if self._task is not None:

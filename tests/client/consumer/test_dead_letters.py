@@ -283,6 +283,138 @@ async def test_a_replay_leaves_the_records_that_are_still_bad_where_they_are(scr
     assert "dead-0@1 is still bad" in script.warnings[0]
 
 
+@staged
+async def test_a_replay_by_subscription_starts_at_the_beginning_and_warns_of_another_groups_letter(script):
+    await fill(script, distinct(1))
+    await process(member(), Handler(errors={0: BadOrder()}), on_error=POLICY)
+    script.warnings.clear()
+    for group, warnings in [("g", []), ("mail", [True])]:
+        handler = Handler()
+        async with Consumer(PLAIN_ADDRESS, group=group) as consumer:
+            await consumer.subscribe("dead")
+            await consumer.process(handler, on_error=POLICY, until_end=True)
+        assert (handler.finished, ["belongs to group 'g'" in one for one in script.warnings]) == ([0], warnings)
+
+
+@staged
+async def test_services_that_read_each_others_letters_come_to_rest(script):
+    groups = ["a", "b", "c"]
+    await write(script, b"not JSON")
+    for group in groups:
+        await script.fill(f"{group}.dead", 0)
+    counts = []
+    for group in groups * 3:
+        options = {"auto_offset_reset": "earliest", "value_deserializer": json.loads, "clock": script.loop}
+        async with Consumer(PLAIN_ADDRESS, group=group, **options) as consumer:
+            await consumer.subscribe(pattern=r"t|.*\.dead")
+            await consumer.process(Handler(), on_error=DeadLetters(f"{group}.dead"), until_end=True)
+            counts.append(consumer.status().dead_letters)
+    assert counts == [1, 2, 3, 2, 1, 0, 0, 0, 0]
+
+
+@staged
+async def test_a_record_that_only_carries_the_headers_of_a_letter_is_stored(script):
+    await write(script, b"", headers={"ottla.dead.origin": "other-0@1", "ottla.dead.forwarded.to": "dead"})
+    await process(member(), Handler(errors={0: BadOrder()}), on_error=POLICY)
+    assert len(await dead_letters()) == 1
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+@staged
+async def test_a_missing_topic_holds_back_only_the_keys_of_bad_records(script, is_deleted):
+    await fill(script, distinct(200))
+    consumer = member(cluster=ClusterSettings(allow_auto_create_topics=False))
+    handler = Handler(seconds={1: 5}, errors=dict.fromkeys(range(0, 200, 2), BadOrder()), default=0)
+    if is_deleted:
+        await script.fill("dead", 0)
+    async with Admin(PLAIN_ADDRESS) as admin, processing(consumer, handler, on_error=POLICY):
+        if is_deleted:
+            await admin.delete_topics(["dead"])
+        await asyncio.sleep(20)
+        assert len(handler.finished) == 100
+        await admin.create_topic("dead")
+        await asyncio.sleep(150)
+        stored = {letter.key for letter in await dead_letters()}
+        assert (await committed(), len(stored)) == ([200], 100 - is_deleted)
+
+
+@staged
+async def test_a_long_run_of_dead_letters_is_a_problem_until_a_record_passes(script):
+    async with member(value_deserializer=int) as consumer, Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
+        await script.fill("t", 0)
+        await consumer.subscribe("t")
+        found = []
+        for values in ([b"bad"] * 19, [b"bad"], [b"1", b"bad"]):
+            for value in values:
+                await producer.send_and_wait("t", value)
+            await consumer.process(Handler(), on_error=POLICY, until_end=True)
+            found.append(consumer.status().problems)
+    assert found == [{}, {"dead_letters": "the last 20 records became dead letters, last with ValueError"}, {}]
+
+
+@staged
+async def test_undecodable_records_can_be_retried_until_the_registry_knows_their_schema(script):
+    def refuse(data):
+        raise Bug
+
+    class Forgetful(PreparedDeserializer):
+        """Like `RegistryDeserializer`, it remembers for 30 s that a schema is unknown."""
+
+        function, until, is_known = None, 0, False
+
+        def prepared(self, data, headers, *, is_key):
+            return self.function if self.function is int or script.loop.now < self.until else None
+
+        async def prepare(self, data, headers, *, is_key):
+            self.function, self.until = int if self.is_known else refuse, script.loop.now + 30
+
+    await fill(script, distinct(3))
+    deserializer, handler = Forgetful(), Handler(errors={2: BadOrder()})
+    consumer = member(value_deserializer=deserializer)
+    async with processing(consumer, handler, on_error=DeadLetters("dead", bad=BadOrder, retry_undecodable=True)):
+        await asyncio.sleep(100)
+        assert (list(consumer.status().problems), consumer.status().dead_letters) == (["handler"], 0)
+        deserializer.is_known = True
+        await asyncio.sleep(100)
+        assert (sorted(handler.finished), await committed(), consumer.status().dead_letters) == ([0, 1], [3], 1)
+
+
+def after(cause, error):
+    error.__context__ = cause
+    return error
+
+
+@pytest.mark.parametrize(
+    ("error", "until_end", "seconds"),
+    [
+        (AttributeError(), True, 160),
+        (ExceptionGroup("", [KeyError(), TimeoutError()]), True, 160),
+        (AttributeError(), False, None),
+        (after(ConnectionRefusedError(), KeyError()), True, None),
+        (json.JSONDecodeError("a proxy's error page", "", 0), True, None),
+        (RuntimeError("the database is down"), True, None),
+    ],
+    ids=repr,
+)
+@staged
+async def test_only_a_bug_ends_a_run_with_until_end_and_an_earlier_outage_does_not_count(
+    script, caplog, error, until_end, seconds
+):
+    def handle(record):
+        times.append(script.loop.now)
+        raise ConnectionError if times[-1] - times[0] < 100 else error
+
+    caplog.set_level("ERROR", "ottla.client.consumer.dead_letter_writer")  # the simulation fails at a logged bug
+    await write(script, b"")
+    times = []
+    async with processing(member(), handle, on_error=POLICY, until_end=until_end) as task:
+        await asyncio.sleep(500)
+        assert task.done() == (seconds is not None)
+        if seconds is not None:
+            assert (task.exception(), seconds <= times[-1] - times[0] < seconds + 31) == (error, True)
+            assert await committed() in ([], [0])
+
+
 def test_a_wrong_policy_is_refused_at_once():
     assert DeadLetters("dead", bad=[KeyError, BadOrder]).bad == (KeyError, BadOrder)
     for bad in (BadOrder(), "BadOrder", (BadOrder, int), KeyboardInterrupt):

@@ -101,6 +101,19 @@ def test_dead_letters_are_stored_from_the_handlers_threads(address, topic, consu
         assert [record.value for record in dead.records(until_end=True)] == [b"0", b"1000"]
 
 
+def test_dead_letters_are_replayed_on_the_handlers_threads(topic, consumer):
+    def unrun(record):
+        yield
+
+    policy, seen = DeadLetters(f"{topic}.dead", bad=ZeroDivisionError), []
+    consumer.process(lambda it: 1 / (it.value % 500), on_error=policy, until_end=True)
+    with pytest.raises(TypeError, match="without `yield`"):
+        consumer.replay(unrun, policy)
+    assert consumer.replay(lambda it: 1 / it.value, policy, concurrency=4) == (3, 1)
+    assert consumer.replay(lambda it: seen.append((it.topic, it.value)), policy) == (1, 0)
+    assert seen == [(topic, 0)]
+
+
 def test_a_context_variable_does_not_reach_the_next_record(consumer):
     variable, seen = contextvars.ContextVar("variable", default=None), set()
 

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from ottla.client import Consumer, TopicPartition, sync
+from ottla.client import Consumer, DeadLetters, TopicPartition, sync
 from ottla.client.consumer.signals import stop_signals
 from ottla.testing.cluster import broker_in_thread
 from tests.support.polling import until, wait_until
@@ -93,6 +93,30 @@ def test_a_signal_closes_the_blocking_consumer_after_its_running_handler(address
         consumer.subscribe(topic)
         consumer.process(handle, stop_on_signal=True)
         assert outcome(address, topic) == (4, 0)
+
+
+@pytest.mark.parametrize(("number", "count"), [(signal.SIGTERM, 0), (signal.SIGINT, 10)])
+def test_sigterm_also_stops_later_calls_while_ctrl_c_does_not(address, topic, number, count):
+    seen = []
+    for group, handle in [("first", lambda _: signal.raise_signal(number)), ("second", seen.append)]:
+        with sync.Consumer(address, group=f"{topic}-{group}", auto_offset_reset="earliest") as consumer:
+            consumer.subscribe(topic)
+            consumer.process(handle, stop_on_signal=True, until_end=True)
+    assert len(seen) == count
+
+
+def test_a_signal_stops_a_replay_after_its_running_handler(address, topic):
+    def handle(record):
+        signal.raise_signal(signal.SIGTERM)
+        wait_until(lambda: consumer._target._replay._is_stopping)
+
+    policy = DeadLetters(f"{topic}.dead", bad=ZeroDivisionError)
+    with sync.Consumer(address, auto_offset_reset="earliest") as consumer:
+        consumer.assign_topics(topic)
+        consumer.process(lambda _: 1 / 0, on_error=policy, until_end=True)
+        assert consumer.replay(handle, policy, stop_on_signal=True) == (1, 0)
+    with sync.Consumer(address) as consumer:
+        assert consumer.replay(lambda _: None, policy) == (9, 0)
 
 
 def test_a_second_ctrl_c_does_not_wait_for_the_handler_whose_later_commit_is_held_back(address, topic):

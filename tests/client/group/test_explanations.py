@@ -57,6 +57,17 @@ async def test_a_pattern_draws_a_warning_only_if_it_narrowly_misses_a_topic(scri
     assert ["not even 'orders-eu'" in warning for warning in script.warnings] == ([True] if is_mistake else [])
 
 
+@pytest.mark.parametrize("protocol", ["eager", "consumer"])
+@staged
+async def test_a_pattern_that_matches_only_inside_a_name_draws_no_warning(script, protocol):
+    for topic in ("orders", "shop.orders.eu", "backorders.eu"):
+        await script.fill(topic, 1)
+    async with script.consumer(protocol) as consumer:
+        await consumer.subscribe(pattern=r"orders\..*")
+        await consumer.next_record(10_000)
+    assert script.warnings == []
+
+
 @staged
 async def test_a_share_consumer_names_a_topic_that_does_not_exist(script):
     await script.fill("orders", 1)

@@ -28,13 +28,13 @@ from ottla.client.arguments import (
     warn_of_doubtful_time,
 )
 from ottla.client.cluster import Cluster, ClusterSettings
-from ottla.client.consumer.dead_letters import DeadLetters
+from ottla.client.consumer.dead_letters import DeadLetters, ReplayResult
 from ottla.client.consumer.failures import FailedRecord
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetch_settings import FetchSettings
 from ottla.client.consumer.fetcher import Fetcher
-from ottla.client.consumer.health import find_problems, is_unreadable
+from ottla.client.consumer.health import LetterTally, find_problems, is_unreadable
 from ottla.client.consumer.poller import Poller, check_position
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
 from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
@@ -58,6 +58,8 @@ if TYPE_CHECKING:
     from ottla.client.consumer.dead_letter_writer import DeadLetterWriter
     from ottla.client.consumer.group_consumer import GroupConsumer
     from ottla.client.consumer.processing import Processing, ProcessOptions
+    from ottla.client.consumer.replay import Replay
+    from ottla.client.producer.producer import Producer, ProducerSettings
 
 
 @checked_arguments
@@ -106,6 +108,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         self._reset = OffsetReset(fetching.auto_offset_reset, (clock or SystemClock()).wall_ms)
         self._buffer = FetchBuffer()
         self._fetcher = Fetcher(self._cluster, self._subscription, fetching, self._reset, self._buffer, on_retry)
+        self._given_deserializers = key_deserializer, value_deserializer
         self._deserializers = plain = plain_deserializers(key_deserializer, value_deserializer)
         preparations = None if plain else Preparations(key_deserializer, value_deserializer, self._buffer.wake)
         key, value = plain or (None, None)
@@ -125,7 +128,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         self._processing: Processing | None = None
         self._process_error: tuple[str, object] | None = None
         """The type of the error that has ended `process`, and the last reader then. A later poll sets another."""
-        self._dead_letter_count = 0
+        self._replay: Replay | None = None
+        self._letters = LetterTally()
         self._deferred_close: asyncio.Task[None] | None = None
 
     # ---- lifecycle
@@ -141,7 +145,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
     async def close(self) -> None:
         """Auto-commit if enabled, leave the group and disconnect.
 
-        A running `process` first stops gracefully. In a handler, this only requests that and returns at once.
+        A running `process` or `replay` first stops gracefully. In a handler, this requests that and returns at once.
 
         A poll's last record or batch is committed only if the task that read it closes the consumer, is not
         handling an exception, and has not left its last loop over it early. Otherwise it is read again, with a warning.
@@ -154,7 +158,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         await self._close()
 
     async def _close(self) -> None:
-        is_in_handler = self._processing is not None and self._processing.is_in_handler
+        is_in_handler = any(call is not None and call.is_in_handler for call in (self._processing, self._replay))
         if is_in_handler or (self._group is not None and self._group.is_in_listener):  # closing waits for the caller
             self._close_soon()
             return
@@ -169,6 +173,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         self._deferred_close = self._deferred_close or asyncio.create_task(self._shut_down())
 
     def _stop_reading(self) -> None:
+        if self._replay is not None:
+            self._replay.request_stop()
         if self._processing is None:
             self._poller.close()
         else:
@@ -698,14 +704,14 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             membership, contact = "none", since(self._fetcher.responded_at)
         else:
             membership, contact = group.standing, group.lease.seconds_since_renewal
-        return ConsumerStatus(membership, contact, committed, partitions, self._problems(now), self._dead_letter_count)
+        return ConsumerStatus(membership, contact, committed, partitions, self._problems(now), self._letters.total)
 
     def _problems(self, now: float) -> dict[str, str]:
         if self._process_error is not None and self._process_error[1] is self._poller.reader:
             return {"stopped": f"`process` has ended with {self._process_error[0]}"}
         if self._poller.is_closed:
             return {"stopped": "the consumer is closed"}
-        return find_problems(self._subscription, self._group, self._processing, now)
+        return find_problems(self._subscription, self._group, self._processing, self._letters, now)
 
     # ---- records
 
@@ -743,7 +749,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             drain_timeout_ms: How long a revocation, an error or `close` waits for running handlers before it cancels
                 them. A revocation waits at most half of `max_poll_interval_ms`.
             stop_on_signal: SIGTERM and SIGINT close the consumer, and this call returns. The earlier signal handlers
-                are then restored. A second SIGINT goes to the earlier handler.
+                are then restored. A second SIGINT goes to the earlier handler. After a SIGTERM, later calls with this
+                option stop at once.
 
         Raises:
             Exception: The first error of a handler, a deserializer, `on_error` or the listener. No record starts after
@@ -763,15 +770,72 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         if error is not None:
             raise error
 
+    async def replay(
+        self,
+        handler: Callable[[ConsumerRecord[ReadKeyT, ReadValueT]], Any],
+        dead_letters: DeadLetters,
+        *,
+        concurrency: int = 1,
+        order: str = "key",
+        max_pending_records: int = 10_000,
+        drain_timeout_ms: float = 30_000,
+        stop_on_signal: bool = False,
+    ) -> ReplayResult:
+        """Call a handler for each dead letter of this consumer's group that no replay has finished, and return.
+
+        A finished letter gets a receipt in the dead-letter topic, and one that is still bad stays for the next replay.
+        This neither joins the group nor commits, so the workers may run. Run only one replay of a group at a time.
+
+        Args:
+            handler: As for `process`. Its record has the topic, partition, offset and timestamp of the one that failed.
+            dead_letters: The workers' `on_error`. Other failures are retried as by `process` with `until_end`.
+            concurrency: As for `process`.
+            order: As for `process`, within the partitions of the dead-letter topic.
+            max_pending_records: As for `process`.
+            drain_timeout_ms: As for `process`.
+            stop_on_signal: As for `process`.
+
+        Returns:
+            How many letters are finished now, and how many are still bad.
+
+        Raises:
+            Exception: The handler has kept failing with an error that shows a bug.
+            KafkaError: The topic cannot be read, or a receipt cannot be stored.
+            RuntimeError: `replay` is already running on this consumer.
+        """
+        from ottla.client.consumer.processing import ProcessOptions  # imported lazily, to keep startup fast
+
+        options = ProcessOptions(handler, concurrency, order, True, dead_letters, max_pending_records, drain_timeout_ms)
+        with closing_on_signal(self, asyncio.get_running_loop()) if stop_on_signal else nullcontext():
+            outcome = await run_replay(self, options)
+        if isinstance(outcome, BaseException):
+            raise outcome
+        return outcome
+
     def _open_dead_letters(self, policy: DeadLetters) -> DeadLetterWriter:
         from ottla.client.consumer.dead_letter_writer import DeadLetterWriter  # imported lazily, with the producer
+
+        return DeadLetterWriter(policy, self._new_producer, self._group_id, self._letters)
+
+    @property
+    def _group_id(self) -> str | None:
+        return None if self._group_settings is None else self._group_settings.group_id
+
+    def _new_producer(self, *, settings: ProducerSettings) -> Producer:
         from ottla.client.producer.producer import Producer
 
-        def count() -> None:
-            self._dead_letter_count += 1
+        return Producer(self._bootstrap, settings=settings, cluster=self._cluster.settings, clock=self._clock)
 
-        new_producer = partial(Producer, self._bootstrap, cluster=self._cluster.settings, clock=self._clock)
-        return DeadLetterWriter(policy, new_producer, None if self._group is None else self._group.group_id, count)
+    def _new_reader(self, isolation_level: IsolationLevel) -> Consumer:
+        """Return a consumer like this one that has no group, creates no topic, and starts at the beginning."""
+        return Consumer(
+            self._bootstrap,
+            settings=_with_overrides(self._settings, "earliest", isolation_level),
+            key_deserializer=self._given_deserializers[0],
+            value_deserializer=self._given_deserializers[1],
+            cluster=replace(self._cluster.settings, allow_auto_create_topics=False),
+            clock=self._clock,
+        )
 
     @hot_path
     async def next_batch(
@@ -907,6 +971,8 @@ async def run_process(consumer: Consumer, options: ProcessOptions) -> BaseExcept
         deserializers=consumer._deserializers,
         max_bytes=consumer._settings.max_buffered_bytes,
         open_dead_letters=consumer._open_dead_letters,
+        letters=consumer._letters,
+        api_timeout_ms=consumer._cluster.api_timeout_ms,
     )
     consumer._process_error = None
     try:
@@ -920,10 +986,41 @@ async def run_process(consumer: Consumer, options: ProcessOptions) -> BaseExcept
     return error
 
 
+async def run_replay(consumer: Consumer, options: ProcessOptions) -> ReplayResult | BaseException:
+    """Run `replay` for either consumer. Like `run_process`, it returns a handler's error."""
+    from ottla.client.consumer.replay import Replay
+
+    consumer._cluster.check_loop()
+    if consumer._poller.is_closed:
+        return ReplayResult(0, 0)
+    if consumer._replay is not None:
+        raise RuntimeError("`replay` is already running on this consumer; raise its concurrency instead")
+    replay = consumer._replay = Replay(options, consumer._group_id, consumer._new_reader, consumer._new_producer)
+    try:
+        error = await replay.run()
+    finally:
+        consumer._replay = None
+    if consumer._deferred_close is not None:
+        await asyncio.shield(consumer._deferred_close)
+    return replay.result if error is None else error
+
+
 async def stop_process(consumer: Consumer) -> None:
-    """Stop `process` gracefully, if it is running."""
+    """Stop `process` and `replay` gracefully, if they are running."""
     if consumer._processing is not None:
         await consumer._processing.stop()
+    if consumer._replay is not None:
+        await consumer._replay.stop()
+
+
+def close_soon(consumer: Consumer) -> None:
+    """Start no further record, and close the consumer in the background."""
+    consumer._close_soon()
+
+
+def processing_of(consumer: Consumer) -> Processing | None:
+    """Return the running call of `process`."""
+    return consumer._processing
 
 
 def closing_on_signal(consumer: Consumer, loop: asyncio.AbstractEventLoop) -> AbstractContextManager[None]:

@@ -7,25 +7,26 @@ import math
 import random
 import sys
 import traceback
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, Protocol
 
+from ottla.client.consumer import letter_format
 from ottla.client.consumer.dead_letters import DeadLetters, ErrorTypes
 from ottla.client.consumer.failures import FailedRecord, Retry, Skip
-from ottla.client.consumer.outside_failures import causes, is_outside_failure
+from ottla.client.consumer.health import LetterTally
+from ottla.client.consumer.outside_failures import causes, is_bug, is_outside_failure
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.errors import ClientClosed
+from ottla.client.group.membership import race
 from ottla.client.logs import client_logger
 from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.client.retry import Backoff
 from ottla.config.values import INT32_MAX
-from ottla.errors import KafkaError, MessageTooLarge, RecordListTooLarge
+from ottla.errors import KafkaError, MessageTooLarge, RecordListTooLarge, UnknownTopicOrPartition
 from ottla.records.record import Headers
 
 _log = client_logger(__name__)
 
-HEADER_PREFIX: Final = "ottla.dead."
 MAX_ERROR_CHARACTERS: Final = 1000
 """An error may quote the whole record, which would double its size."""
 RETRY_BACKOFF: Final = Backoff(initial_ms=100, maximum_ms=30_000)
@@ -45,15 +46,20 @@ class ProducerFactory(Protocol):
 
 
 class DeadLetterWriter:
-    """Connects at the first bad record. `on_stored` is called for each record that the topic has acknowledged."""
+    """Connects at the first bad record. `tally` counts the records that the topic has acknowledged."""
 
     def __init__(
-        self, policy: DeadLetters, new_producer: ProducerFactory, group_id: str | None, on_stored: Callable[[], object]
+        self, policy: DeadLetters, new_producer: ProducerFactory, group_id: str | None, tally: LetterTally
     ) -> None:
+        self.bug_seconds = math.inf
+        """How long a record is retried while its errors show a bug."""
         self._policy = policy
         self._new_producer = new_producer
         self._group_id = group_id
-        self._on_stored = on_stored
+        self._tally = tally
+        self._bugs_since: dict[str, float] = {}
+        """For the place of each such record, the loop time of the first of those errors."""
+        self._is_topic_missing = False
         self._loop = asyncio.get_running_loop()
         self._producers: dict[ProducerSettings, Producer] = {}
         self._warned_at: dict[tuple[str, type], float] = {}
@@ -61,27 +67,51 @@ class DeadLetterWriter:
         self._earlier_errors = {id(error): error for error in causes(sys.exception())}
         """If the program runs in an `except ImportError:` block, Python makes that error the context of all others."""
 
-    async def decide(self, failed: FailedRecord) -> Retry | Skip:
+    def admits(self, record: ConsumerRecord) -> bool:
+        """Return whether the handler gets a record, and warn if that is another group's letter in our topic."""
+        if record.topic == self._policy.topic:
+            group_id = letter_format.header_text(record, letter_format.GROUP)
+            if group_id not in (None, self._group_id):
+                message = "dead letter %s is handled, although it belongs to group %r; `replay` would leave it out"
+                self._warn(None, message, letter_format.place_of(record), group_id)
+        return letter_format.is_no_receipt(record)
+
+    async def decide(self, failed: FailedRecord) -> Retry | Skip | None:
         """The `on_error` of the asyncio consumer."""
-        topic, origin, reason = self._policy.topic, _origin_of(failed.record), _describe(failed.error)
+        record, topic = failed.record, self._policy.topic
+        origin, reason = letter_format.place_of(record), _describe(failed.error)
         if not self._is_bad(failed):
-            self._warn(failed.error, "record %s has failed and is retried: %r", origin, reason, has_traceback=True)
-            return _retry(failed)
-        if failed.record.topic == topic:  # storing it again would make this consumer read it for ever
-            self._warn(failed.error, "dead letter %s is still bad, and is skipped: %r", origin, reason)
+            return self._retry_or_give_up(failed, origin, reason)
+        if record.topic == topic or letter_format.is_forwarded_letter(record):
+            # Storing it again would make this consumer, or two that read each other's letters, go on for ever.
+            self._warn(failed.error, "dead letter %s is still bad, and stays where it is: %r", origin, reason)
             return Skip()
         try:
-            await self._store(failed.record, self._headers(failed.record, reason))
+            await self._store(record, letter_format.letter_headers(record, topic, self._group_id, reason))
         except KafkaError as error:
             is_large = isinstance(error, MessageTooLarge | RecordListTooLarge)
             remedy = "; raise that topic's max.message.bytes" if is_large else ""
             self._warn(error, "cannot store bad record %s in %s, so it is retried: %s%s", origin, topic, error, remedy)
             return _retry(failed)
-        self._on_stored()
+        self._tally.add(failed.error)
         self._warn(failed.error, "bad record %s is stored in %s: %r", origin, topic, reason)
         return Skip()
 
-    def decide_on_thread(self, failed: FailedRecord) -> Retry | Skip:
+    def _retry_or_give_up(self, failed: FailedRecord, origin: str, reason: str) -> Retry | None:
+        """Give up once every attempt for `bug_seconds` has shown a bug. Any other error starts that time again."""
+        now = self._loop.time()
+        since = self._bugs_since.pop(origin, now)
+        seconds_left = math.inf
+        if math.isfinite(self.bug_seconds) and self._shows_bug(failed.error):
+            self._bugs_since[origin] = since
+            seconds_left = since + self.bug_seconds - now
+        if seconds_left <= 0:
+            failed.error.add_note(f"retried for {now - since:.0f} s; no outage causes this error, so the run ends")
+            return None
+        self._warn(failed.error, "record %s has failed and is retried: %r", origin, reason, has_traceback=True)
+        return Retry(math.ceil(1000 * min(self.delay_seconds(failed.attempts), seconds_left)))
+
+    def decide_on_thread(self, failed: FailedRecord) -> Retry | Skip | None:
         """The `on_error` of the blocking consumer. No signal interrupts its threads, so they may wait for a future."""
         return asyncio.run_coroutine_threadsafe(self.decide(failed), self._loop).result()
 
@@ -98,21 +128,19 @@ class DeadLetterWriter:
     def _is_bad(self, failed: FailedRecord) -> bool:
         """Return whether the record itself is at fault."""
         is_from_deserializer = getattr(failed.error, "consumer_record", None) is failed.record
-        if not is_from_deserializer:
+        is_retried = self._policy.retry_undecodable and failed.record.topic != self._policy.topic
+        if not is_from_deserializer or is_retried:
             return _consists_of(failed.error, self._policy.bad)
-        errors = [error for error in causes(failed.error) if id(error) not in self._earlier_errors]
-        return not any(map(is_outside_failure, errors))
+        return not any(map(is_outside_failure, self._causes(failed.error)))
 
-    def _headers(self, record: ConsumerRecord, reason: str) -> Headers:
-        """A replayed record that fails again has the headers of its first failure, which are replaced."""
-        own = [(name, value) for name, value in record.headers if not name.startswith(HEADER_PREFIX)]
-        facts = {"origin": _origin_of(record), "timestamp": record.timestamp_ms, "group": self._group_id}
-        added = [
-            (HEADER_PREFIX + name, str(value).encode(errors="backslashreplace"))
-            for name, value in (*facts.items(), ("error", reason))
-            if value is not None
-        ]
-        return (*own, *added)
+    def _shows_bug(self, error: BaseException) -> bool:
+        """An error that follows from another kind, such as a refused connection, may pass with that."""
+        if isinstance(error, BaseExceptionGroup):
+            return any(map(self._shows_bug, error.exceptions))
+        return all(map(is_bug, self._causes(error)))
+
+    def _causes(self, error: BaseException) -> list[BaseException]:
+        return [one for one in causes(error) if id(one) not in self._earlier_errors]
 
     async def _store(self, record: ConsumerRecord, headers: Headers) -> None:
         try:
@@ -126,9 +154,29 @@ class DeadLetterWriter:
             raise ClientClosed
         if settings not in self._producers:
             self._producers[settings] = self._new_producer(settings=settings)
-        await self._producers[settings].send_and_wait(self._policy.topic, record.value, key=record.key, headers=headers)
+        producer, topic = self._producers[settings], self._policy.topic
+        if self._is_topic_missing:  # each attempt would occupy a handler's place for `max_block_ms`
+            await producer.partitions_of(topic, patience_ms=0)
+            self._is_topic_missing = False
+        try:
+            sending = producer.send_and_wait(topic, record.value, key=record.key, headers=headers)
+            await race(sending, self._raise_once_deleted(producer))
+        except UnknownTopicOrPartition:
+            self._is_topic_missing = True
+            raise
 
-    def _warn(self, error: Exception, message: str, *arguments: object, has_traceback: bool = False) -> None:
+    async def _raise_once_deleted(self, producer: Producer) -> None:
+        """A producer that has known the topic would wait for it during the whole `delivery_timeout_ms`."""
+        while True:
+            await asyncio.sleep(PLAIN.max_block_ms / 1000)
+            try:
+                await producer.partitions_of(self._policy.topic, patience_ms=0)
+            except UnknownTopicOrPartition:
+                raise
+            except KafkaError:  # an outage is left to the send
+                continue
+
+    def _warn(self, error: Exception | None, message: str, *arguments: object, has_traceback: bool = False) -> None:
         kind, now = (message, type(error)), self._loop.time()
         if not self._is_closed and now - self._warned_at.get(kind, -math.inf) >= QUIET_SECONDS:
             self._warned_at[kind] = now
@@ -144,10 +192,6 @@ def _consists_of(error: BaseException, types: ErrorTypes) -> bool:
 
 def _retry(failed: FailedRecord) -> Retry:
     return Retry(round(1000 * DeadLetterWriter.delay_seconds(failed.attempts)))
-
-
-def _origin_of(record: ConsumerRecord) -> str:
-    return f"{record.topic}-{record.partition}@{record.offset}"
 
 
 def _describe(error: Exception) -> str:

@@ -7,7 +7,7 @@ use up the attempts of every record, and move a whole topic.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 from ottla.client.arguments import subscribed_topics
 from ottla.client.validation import check_fields, wrong_type
@@ -30,16 +30,32 @@ class DeadLetters:
     topic has acknowledged its key, value and headers. The headers `ottla.dead.origin`, `ottla.dead.timestamp`,
     `ottla.dead.group` and `ottla.dead.error` are added.
 
-    Any other failure, also one to store the record, is retried for ever. The delay doubles from 0.1 s to 30 s.
+    Any other failure, also one to store the record, is retried for ever. The delay doubles from 0.1 s to 30 s. With
+    `until_end`, an error that shows a bug, such as `AttributeError`, is raised after `api_timeout_ms`.
 
     Attributes:
         topic: The dead-letter topic, which is written with the consumer's addresses and connection settings.
         bad: The exceptions by which the handler says that no later attempt can succeed.
+        retry_undecodable: Retry a record that a deserializer rejects, unless the error is one of `bad`. A registry that
+            has lost its schemas then holds the records back, and so does a record that nobody can decode.
     """
 
     topic: str
     bad: Annotated[ErrorTypes, _error_types] = ()
+    retry_undecodable: bool = False
 
     def __post_init__(self) -> None:
         check_fields(self)
         subscribed_topics([self.topic])  # refuses an illegal name now, and not at the first bad record
+
+
+class ReplayResult(NamedTuple):
+    """What `Consumer.replay` has done. After a stop, the letters that it has not reached are not counted.
+
+    Attributes:
+        finished: How many letters it has handled.
+        unfinished: How many it has tried and left for the next replay, because they are still bad.
+    """
+
+    finished: int
+    unfinished: int

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
 
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.outage import Outage
@@ -13,9 +14,31 @@ if TYPE_CHECKING:
     from ottla.client.consumer.group_consumer import GroupConsumer
     from ottla.client.consumer.processing import Processing
 
+LONG_RUN: Final = 20
+"""This many dead letters in a row suggest that the fault is the worker's or the registry's, and not the records'."""
+
+
+@dataclass(slots=True)
+class LetterTally:
+    """The dead letters that one consumer has stored, in all its calls of `process`."""
+
+    total: int = 0
+    run: int = 0
+    """Those since a handler last returned."""
+    last_error: str = ""
+
+    def add(self, error: Exception) -> None:
+        self.total += 1
+        self.run += 1
+        self.last_error = type(error).__name__  # its text may quote the record
+
 
 def find_problems(
-    subscription: Subscription, group: GroupConsumer | None, processing: Processing | None, now: float
+    subscription: Subscription,
+    group: GroupConsumer | None,
+    processing: Processing | None,
+    letters: LetterTally,
+    now: float,
 ) -> dict[str, str]:
     """Return a sentence for each kind of problem that a consumer has. `now` is the loop time."""
     states = subscription.states.values()
@@ -29,6 +52,8 @@ def find_problems(
     if processing is not None:
         found["registry"] = processing.describe_registry_outage()
         found["handler"] = processing.describe_failing_record()
+    if letters.run >= LONG_RUN:
+        found["dead_letters"] = f"the last {letters.run} records became dead letters, last with {letters.last_error}"
     if not states and (group is None or not group.is_subscribed):
         found["stopped"] = "the consumer has no subscription and no assignment"
     return {kind: sentence for kind, sentence in found.items() if sentence is not None}

@@ -1,6 +1,7 @@
-"""Tells a deserializer that lacks a service, file or module from one that has rejected its record. No I/O.
+"""Tells outages from rejected records and from bugs, by the errors that they cause. No I/O.
 
-The first would fail for any record, so `DeadLetters` must retry it. Otherwise an outage would move a whole topic.
+A deserializer that lacks a service, file or module would fail for any record, so `DeadLetters` must retry it. Otherwise
+an outage would move a whole topic.
 """
 
 from __future__ import annotations
@@ -16,6 +17,19 @@ HTTP_PACKAGES: Final = frozenset({"aiohttp", "http", "httpcore", "httpx", "httpx
 """Their errors need not come from an `OSError`, as when a proxy closes the connection without a response."""
 REJECTIONS: Final = (HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND, HTTPStatus.UNPROCESSABLE_ENTITY)
 """With these a service objects to the data, or to something that the data names."""
+BUGS: Final = (
+    ArithmeticError,
+    AssertionError,
+    AttributeError,
+    ImportError,
+    LookupError,
+    NameError,
+    NotImplementedError,
+    RecursionError,
+    SyntaxError,
+    TypeError,
+    ValueError,
+)
 
 
 def causes(error: BaseException | None) -> Iterator[BaseException]:
@@ -40,6 +54,14 @@ def is_outside_failure(error: BaseException) -> bool:
     if isinstance(error, OSError):  # gzip and bz2 also raise it for bad data, but without a number
         return error.errno is not None or isinstance(error, ConnectionError | TimeoutError)
     return isinstance(error, ImportError) or (isinstance(error, KafkaError) and error.retriable)
+
+
+def is_bug(error: BaseException) -> bool:
+    """Return whether this error, apart from its causes, is one by which Python itself reports a faulty program.
+
+    A library's subclass does not count: an outage can cause a `JSONDecodeError`, which is a `ValueError`.
+    """
+    return isinstance(error, BUGS) and type(error).__module__ == "builtins"
 
 
 def _http_status(error: BaseException) -> int | None:

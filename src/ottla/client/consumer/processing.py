@@ -22,6 +22,8 @@ from ottla.client.consumer.dead_letters import DeadLetters
 from ottla.client.consumer.failures import FailedRecord
 from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetcher import Fetcher
+from ottla.client.consumer.health import LetterTally
+from ottla.client.consumer.letter_format import is_no_receipt
 from ottla.client.consumer.poller import Poller
 from ottla.client.consumer.records import ConsumerRecord, new_tuple
 from ottla.client.consumer.schedule import ORDERS, Intake, Job, JobWindow, Schedule
@@ -66,6 +68,8 @@ class ProcessOptions(NamedTuple):
     max_pending_records: int
     drain_timeout_ms: float
     uses_threads: bool = False
+    admits: Callable[[ConsumerRecord], bool] | None = None
+    """For `replay`, which raw records the handler gets."""
 
     def check(self) -> None:
         if self.order not in ORDERS:
@@ -89,6 +93,8 @@ class Processing:
         deserializers: Deserializers | None,
         max_bytes: int,
         open_dead_letters: Callable[[DeadLetters], DeadLetterWriter],
+        letters: LetterTally,
+        api_timeout_ms: int,
     ) -> None:
         options.check()
         self._options = options
@@ -104,15 +110,23 @@ class Processing:
             options.order, options.concurrency, options.max_pending_records, max_bytes, self._notify, is_owner
         )
         on_error = options.on_error
+        admits: Callable[[ConsumerRecord], bool] = is_no_receipt
+        self._replayed_topic: str | None = None
         self._dead_letters: DeadLetterWriter | None = None
         if isinstance(on_error, DeadLetters):
             self._dead_letters = writer = open_dead_letters(on_error)
+            if options.until_end:
+                writer.bug_seconds, self._replayed_topic = api_timeout_ms / 1000, on_error.topic
+            admits = writer.admits
             on_error = writer.decide_on_thread if options.uses_threads else writer.decide
+        admits = options.admits or admits
         workers = ThreadWorkers if options.uses_threads else TaskWorkers
         context = copy_context()
         if poller.group is not None:
             context.run(HANDLER_GROUP.set, poller.group.commits.metadata())
-        self._workers = context.run(workers, self._schedule, options.handler, on_error, self._fail)
+        self._workers = context.run(
+            workers, self._schedule, options.handler, on_error, self._fail, admits, self._renew, letters
+        )
         self._windows: dict[PartitionState, JobWindow] = {}
         self.held: set[PartitionState] = set()
         """The partitions that are paused because their windows are full, and not by the application."""
@@ -143,6 +157,7 @@ class Processing:
         if self._options.until_end:
             self._backlog = poller.open_backlog(consumer, is_busy=self._is_busy)
         if group is not None:
+            group.replayed_topic = self._replayed_topic
             group.commits.follow(self)
             group.lease.watch(self._workers.dispatch)
         reader = poller.sole_reader = self._loop.create_task(self._read())
@@ -165,6 +180,7 @@ class Processing:
         finally:
             poller.sole_reader = None
             if group is not None:
+                group.replayed_topic = None
                 group.commits.follow(None)
                 group.lease.watch(None)
             self._ended.set()
@@ -329,6 +345,14 @@ class Processing:
             collector.park(state)
             self._fetcher.on_drained()
         return True
+
+    def _renew(self, job: Job) -> None:
+        """Before a retry, choose the record's deserializers again. The registry may have got its schema since."""
+        preparations, record = self._poller.preparations, job.record
+        if preparations is None or not job.window.is_open:
+            return
+        if (functions := preparations.renew(record.key, record.value, record.headers)) is not None:
+            job.intake = job.intake._replace(deserializers=functions)
 
     def _find_unsaved(self, upcoming: PartitionState | None) -> bool:
         """Look for starting positions to commit, unless the partition with the next record has saved its own."""
@@ -559,6 +583,10 @@ class Processing:
                 state.partition,
             )
         return position
+
+    @property
+    def is_stopping(self) -> bool:
+        return self._stopping.is_set()
 
     def pending(self, state: PartitionState) -> tuple[int, float]:
         """Return the number of a partition's unfinished records, and the seconds since the oldest was read."""

@@ -3,6 +3,9 @@
 The calls share one handler. If each installed its own, a signal would stop only the last of two consumers, and the
 first to end would restore the default action under the other.
 
+A SIGTERM tells the program to end, and is sent only once. So it also stops every later call, or a program that replays
+and then serves would serve until it is killed. Installing another handler for it is a fresh start.
+
 `loop.add_signal_handler` is not used, because it cannot restore an earlier handler and Windows lacks it.
 """
 
@@ -24,6 +27,8 @@ class _StopSignals:
         self._stops: list[Callable[[], object]] = []
         self._earlier_handlers: dict[int, Any] = {}
         self._received: set[int] = set()
+        self._terminated_under: object = None
+        """After a SIGTERM, the application's handler that it has not reached."""
 
     @contextmanager
     def calling(self, stop: Callable[[], object]) -> Iterator[None]:
@@ -37,7 +42,7 @@ class _StopSignals:
         try:
             if not self._earlier_handlers:
                 self._install()
-            if self._received:  # the other consumers are already stopping
+            if self._received:  # the other consumers are already stopping, or have stopped
                 stop()
             yield
         finally:
@@ -51,6 +56,10 @@ class _StopSignals:
             earlier = signal.getsignal(number)
             self._earlier_handlers[number] = signal.SIG_DFL if earlier is None else earlier  # None: set by C code
             signal.signal(number, self._handle)
+        if self._earlier_handlers[signal.SIGTERM] is self._terminated_under:
+            self._received.add(signal.SIGTERM)
+        else:
+            self._terminated_under = None
 
     def restore(self) -> None:
         """Put the earlier handlers back, except where the application has installed another since."""
@@ -61,6 +70,11 @@ class _StopSignals:
         self._stops.clear()
         self._received.clear()
 
+    def reset(self) -> None:
+        """Also forget a SIGTERM, which was not meant for a forked child."""
+        self.restore()
+        self._terminated_under = None
+
     def _handle(self, number: int, frame: FrameType | None) -> None:
         """A second Ctrl-C goes to the earlier handler, which ends the wait for the running handlers.
 
@@ -68,6 +82,8 @@ class _StopSignals:
         """
         is_second_interrupt = number == signal.SIGINT and number in self._received
         self._received.add(number)
+        if number == signal.SIGTERM:
+            self._terminated_under = self._earlier_handlers.get(number)
         for stop in self._stops:
             stop()
         if is_second_interrupt and callable(earlier := self._earlier_handlers.get(number)):
@@ -77,4 +93,4 @@ class _StopSignals:
 stop_signals: Final = _StopSignals()
 
 if hasattr(os, "register_at_fork"):  # or the workers of a handler's process pool would ignore SIGTERM
-    os.register_at_fork(after_in_child=stop_signals.restore)
+    os.register_at_fork(after_in_child=stop_signals.reset)

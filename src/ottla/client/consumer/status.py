@@ -8,7 +8,7 @@ from typing import Final
 
 from ottla.model import TopicPartition
 
-PROBLEM_KINDS: Final = ("stopped", "membership", "fetch", "commit", "registry", "handler")
+PROBLEM_KINDS: Final = ("stopped", "membership", "fetch", "commit", "registry", "handler", "dead_letters")
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,8 +39,8 @@ class ConsumerStatus:
             no progress does not commit.
         partitions: The assigned partitions.
         problems: What keeps the consumer from doing its job, as a sentence for each kind: it is "stopped", lacks its
-            "membership", or keeps failing in a "fetch", a "commit", the schema "registry" or a "handler". A slow
-            handler or broker is no problem.
+            "membership", or keeps failing in a "fetch", a "commit", the schema "registry" or a "handler", or has
+            stored a long run of "dead_letters". A slow handler or broker is no problem.
         dead_letters: How many records `DeadLetters` has stored for this consumer.
     """
 

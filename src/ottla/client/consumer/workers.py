@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from ottla.client.consumer import poller
 from ottla.client.consumer.failures import FailedRecord, Retry, Skip
+from ottla.client.consumer.health import LetterTally
 from ottla.client.consumer.records import ConsumerRecord, deserialized
 from ottla.client.consumer.schedule import Job, Schedule
 from ottla.client.logs import client_logger
@@ -32,12 +33,15 @@ _WORKERS: Final[ContextVar[Workers | None]] = ContextVar("workers", default=None
 """Set in handlers. The tasks that they create inherit it, as do their calls of a blocking client."""
 _JOB: Final[ContextVar[Job | None]] = ContextVar("job", default=None)
 """The handler's record, which is inherited in the same way."""
-_NOT_RUN: Final = (CoroutineType, GeneratorType, AsyncGeneratorType)
+NOT_RUN: Final = (CoroutineType, GeneratorType, AsyncGeneratorType)
 """A function that returns one of these has not run its body."""
 
 
 class Workers(ABC):
-    """Calls `handler` for the schedule's ready records. `fail`, on any thread, gets each error that ends the work."""
+    """Calls `handler` for the schedule's ready records. `fail`, on any thread, gets each error that ends the work.
+
+    A raw record that `admits` refuses is finished without a handler. `before_retry` runs on the loop.
+    """
 
     can_interrupt: bool
 
@@ -47,11 +51,17 @@ class Workers(ABC):
         handler: Callable[[ConsumerRecord], Any],
         on_error: Callable[[FailedRecord], Any] | None,
         fail: Callable[[BaseException], None],
+        admits: Callable[[ConsumerRecord], bool],
+        before_retry: Callable[[Job], None],
+        letters: LetterTally,
     ) -> None:
         self._schedule = schedule
         self._handler = handler
         self._on_error = on_error
         self._fail = fail
+        self._admits = admits
+        self._before_retry = before_retry
+        self._letters = letters
         self._loop = asyncio.get_running_loop()
         self.post = self._loop.call_soon if self.can_interrupt else self._loop.call_soon_threadsafe
         """Lets a worker schedule a callback on the loop."""
@@ -98,6 +108,8 @@ class Workers(ABC):
 
     def _call(self, job: Job) -> object:
         _JOB.set(job)
+        if not self._admits(job.record):
+            return None
         functions = job.intake.deserializers
         return self._handler(job.record if functions is None else deserialized(job.record, *functions, is_poll=False))
 
@@ -133,6 +145,7 @@ class Workers(ABC):
         self._end_failed(job, error)
 
     def _retry(self, job: Job) -> None:
+        self._before_retry(job)
         self._schedule.retry(job)
         self.dispatch()
 
@@ -209,9 +222,10 @@ class TaskWorkers(Workers):
         else:
             if task.cancelling() and self._is_owner_cancelled():  # the handler has swallowed its cancellation
                 self._schedule.end(job, is_finished=False)
-            elif isinstance(result, _NOT_RUN):
+            elif isinstance(result, NOT_RUN):
                 self._end_unrun(job, result)
             else:
+                self._letters.run = 0
                 self._schedule.end(job, is_finished=True)
 
     def _is_owner_cancelled(self) -> bool:
@@ -280,9 +294,10 @@ class ThreadWorkers(Workers):
         except BaseException as error:
             self._end_failed(job, error)
         else:
-            if result is not None and (isinstance(result, _NOT_RUN) or inspect.isawaitable(result)):
+            if result is not None and (isinstance(result, NOT_RUN) or inspect.isawaitable(result)):
                 self._end_unrun(job, result)
             else:
+                self._letters.run = 0
                 self._schedule.end(job, is_finished=True)
 
     def interrupt(self, jobs: Collection[Job]) -> None:

@@ -36,18 +36,19 @@ def log_unmatched_pattern(pattern: str, names: Sequence[str], *, is_re2: bool) -
     """Log a pattern that matches none of the cluster's topics.
 
     A program may well subscribe before its topics exist, so that alone is no warning. But it is one if the pattern
-    would match as other clients or a shell read it: librdkafka and kafka-python take "^orders" for "orders-eu".
+    would match as other clients or a shell read it: librdkafka and kafka-python take "^orders" for "orders-eu". They
+    match from the start of a name too, so "orders-.*" is no near miss of "old-orders-eu".
     """
     from ottla.regexes.translation import InvalidPattern  # few programs subscribe to a pattern
 
     try:
         matches_whole = _matcher(pattern, is_re2=is_re2, is_whole=True)
-        matches_part = _matcher(pattern, is_re2=is_re2, is_whole=False)
+        matches_start = _matcher(pattern, is_re2=is_re2, is_whole=False)
     except InvalidPattern:  # the broker decides, and its refusal says why
         return
     if any(map(matches_whole, names)):
         return
-    near_misses = [name for name in names if matches_part(name) or fnmatchcase(name, pattern)]
+    near_misses = [name for name in names if matches_start(name) or fnmatchcase(name, pattern)]
     if near_misses:
         _log.warning(
             "the subscribed pattern %r matches no topic, not even %r; it is a regular expression for the whole name, "
@@ -63,6 +64,8 @@ def _matcher(pattern: str, *, is_re2: bool, is_whole: bool) -> Callable[[str], o
     if is_re2:
         from ottla.regexes.engines import compile_regex
 
-        return compile_regex(pattern, PATTERN_MEMORY_BYTES, is_whole=is_whole).matches
+        return compile_regex(
+            pattern if is_whole else f"^(?:{pattern})", PATTERN_MEMORY_BYTES, is_whole=is_whole
+        ).matches
     compiled = re.compile(pattern)
-    return compiled.fullmatch if is_whole else compiled.search
+    return compiled.fullmatch if is_whole else compiled.match

@@ -1,0 +1,80 @@
+"""The records of a dead-letter topic: letters, and the receipts that `Consumer.replay` adds. No I/O.
+
+Later releases must read both, so the names of the headers and the bytes that `letter_id` hashes never change.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from typing import Final
+
+from ottla.client.consumer.records import ConsumerRecord
+from ottla.records.record import Headers
+
+HEADER_PREFIX: Final = "ottla.dead."
+ORIGIN: Final = HEADER_PREFIX + "origin"
+TIMESTAMP: Final = HEADER_PREFIX + "timestamp"
+GROUP: Final = HEADER_PREFIX + "group"
+ERROR: Final = HEADER_PREFIX + "error"
+FORWARDED_TO: Final = HEADER_PREFIX + "forwarded.to"
+"""Only on the letter of a record that was a letter already. It names the topic in which the new letter is stored."""
+REPLAYED: Final = HEADER_PREFIX + "replayed"
+"""The first header of a receipt, with the `letter_id` of the letter that is finished."""
+
+_ORIGIN_FORM: Final = re.compile(r"(.+)-([0-9]{1,10})@([0-9]{1,19})")
+_TIMESTAMP_FORM: Final = re.compile(r"-?[0-9]{1,19}")
+
+
+def place_of(record: ConsumerRecord) -> str:
+    return f"{record.topic}-{record.partition}@{record.offset}"
+
+
+def header_text(record: ConsumerRecord, name: str) -> str | None:
+    value = dict(record.headers).get(name)
+    return None if value is None else value.decode(errors="backslashreplace")
+
+
+def is_letter(record: ConsumerRecord) -> bool:
+    return header_text(record, ORIGIN) is not None
+
+
+def is_forwarded_letter(record: ConsumerRecord) -> bool:
+    """Return whether this is the letter of a letter, where it was stored. A copy in another topic is not."""
+    return header_text(record, FORWARDED_TO) == record.topic
+
+
+def letter_headers(record: ConsumerRecord, topic: str, group_id: str | None, reason: str) -> Headers:
+    """Return the headers of a record's letter in `topic`. Those of an earlier failure are replaced."""
+    own = [(name, value) for name, value in record.headers if not name.startswith(HEADER_PREFIX)]
+    facts = {ORIGIN: place_of(record), TIMESTAMP: str(record.timestamp_ms), GROUP: group_id, ERROR: reason}
+    if is_letter(record):
+        facts[FORWARDED_TO] = topic
+    added = [(name, text.encode(errors="backslashreplace")) for name, text in facts.items() if text is not None]
+    return (*own, *added)
+
+
+def as_original(letter: ConsumerRecord) -> ConsumerRecord:
+    """Give a letter the topic, partition, offset and timestamp of the record that failed, as far as it names them."""
+    if origin := _ORIGIN_FORM.fullmatch(header_text(letter, ORIGIN) or ""):
+        letter = letter._replace(topic=origin[1], partition=int(origin[2]), offset=int(origin[3]))
+    if timestamp := _TIMESTAMP_FORM.fullmatch(header_text(letter, TIMESTAMP) or ""):
+        letter = letter._replace(timestamp_ms=int(timestamp[0]))
+    return letter
+
+
+def letter_id(letter: ConsumerRecord) -> bytes:
+    """Identify a raw letter by its group and the record that failed.
+
+    Its own offset would not do: a crash can store a record twice, and a copy of the topic may have other offsets.
+    The origin alone would not do either, since a recreated source topic uses its offsets again.
+    """
+    headers, digest = dict(letter.headers), hashlib.sha256()
+    for part in (headers.get(GROUP), headers.get(ORIGIN), headers.get(TIMESTAMP), letter.key, letter.value):
+        digest.update(b"-" if part is None else b"%d:%b" % (len(part), part))
+    return digest.hexdigest()[:32].encode()
+
+
+def is_no_receipt(record: ConsumerRecord) -> bool:
+    """Return whether a handler may get this record."""
+    return not record.headers or record.headers[0][0] != REPLAYED

@@ -1,0 +1,180 @@
+"""One call of `Consumer.replay`: handles the group's dead letters that have no receipt, and adds a receipt for each.
+
+A committed offset could not say that one letter is still bad while later ones are finished, and it expires after a
+week. A receipt follows its letter in the same partition, so retention never deletes it first.
+
+The topic is read twice, by consumers that have no group and so disturb no worker. The first collects the receipts. It
+reads uncommitted records, or an open transaction would hide the receipts behind it, and their letters would be handled
+again. The second runs `process` on the committed letters.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable
+from typing import Final
+
+from ottla.client.consumer import letter_format
+from ottla.client.consumer.consumer import Consumer, close_soon, processing_of, run_process
+from ottla.client.consumer.dead_letters import DeadLetters, ReplayResult
+from ottla.client.consumer.processing import ProcessOptions
+from ottla.client.consumer.records import ConsumerRecord
+from ottla.client.consumer.workers import NOT_RUN
+from ottla.client.errors import ClientClosed
+from ottla.client.logs import client_logger
+from ottla.client.producer.producer import Producer, ProducerSettings
+from ottla.errors import KafkaError, UnknownTopicOrPartition
+from ottla.model import IsolationLevel, TopicPartition
+
+_log = client_logger(__name__)
+
+RECEIPT_SETTINGS: Final = ProducerSettings(linger_ms=0)
+Place = tuple[int, int]
+"""A letter's partition and offset."""
+
+
+class Replay:
+    """`new_reader` makes a consumer without a group that starts at the beginning, with the caller's deserializers."""
+
+    def __init__(
+        self,
+        options: ProcessOptions,
+        group_id: str | None,
+        new_reader: Callable[[IsolationLevel], Consumer],
+        new_producer: Callable[..., Producer],
+    ) -> None:
+        options.check()
+        assert isinstance(options.on_error, DeadLetters)
+        self._options = options
+        self._topic = options.on_error.topic
+        self._group_id = group_id
+        self._receipt_reader = new_reader(IsolationLevel.READ_UNCOMMITTED)
+        self._letter_reader = new_reader(IsolationLevel.READ_COMMITTED)
+        self._producer = new_producer(settings=RECEIPT_SETTINGS)
+        self._loop = asyncio.get_running_loop()
+        self._owner = asyncio.current_task()
+        self._receipts: set[bytes | None] = set()
+        self._claims: dict[bytes, Place] = {}
+        """For the id of each letter that this replay handles, the copy that it has met first."""
+        self._unfinished: dict[Place, bytes] = {}
+        """The id of each of those that has no receipt yet."""
+        self._has_other_groups = False
+        self._stranger: str | None = None
+        """The place of a record that is neither a letter nor a receipt."""
+        self._receipt_error: KafkaError | None = None
+        self._is_stopping = False
+        self._ended = asyncio.Event()
+
+    @property
+    def result(self) -> ReplayResult:
+        return ReplayResult(len(self._claims) - len(self._unfinished), len(self._unfinished))
+
+    @property
+    def is_in_handler(self) -> bool:
+        processing = processing_of(self._letter_reader)
+        return processing is not None and processing.is_in_handler
+
+    def request_stop(self) -> None:
+        """Start no further letter."""
+        if not self._is_stopping:
+            self._is_stopping = True
+            close_soon(self._receipt_reader)
+            close_soon(self._letter_reader)
+
+    async def stop(self) -> None:
+        """Wait until the running handlers have ended and have their receipts. Cancelling this abandons them."""
+        self.request_stop()
+        if (processing := processing_of(self._letter_reader)) is not None:
+            await processing.stop()
+        await self._ended.wait()
+
+    async def run(self) -> BaseException | None:
+        """Replay until the end, a stop or an error. Returns a handler's error, for the caller to raise."""
+        try:
+            async with self._producer, self._letter_reader, self._receipt_reader:
+                return await self._replay()
+        except ClientClosed:
+            if not self._is_stopping:
+                raise
+            return None
+        finally:
+            self._is_stopping = True
+            self._ended.set()
+
+    async def _replay(self) -> BaseException | None:
+        try:
+            partitions = await self._receipt_reader.partitions_of(self._topic)
+        except UnknownTopicOrPartition:  # it may be created with the first letter
+            _log.warning("there is nothing to replay, because the topic %r does not exist", self._topic)
+            return None
+        await self._read_receipts(partitions)
+        await self._letter_reader.assign(partitions)
+        handler = self._handle_on_thread if self._options.uses_threads else self._handle
+        error = await run_process(self._letter_reader, self._options._replace(handler=handler, admits=self._admits))
+        if self._stranger is not None:
+            _log.warning("the replay leaves out records that `DeadLetters` has not written, such as %s", self._stranger)
+        if self._group_id is None and self._has_other_groups and not self._claims:
+            _log.warning("the replay leaves out the letters of groups; give the consumer the workers' group")
+        return error or self._receipt_error
+
+    async def _read_receipts(self, partitions: list[TopicPartition]) -> None:
+        """A stop cuts this short, but it also closes the reader of the letters."""
+        await self._receipt_reader.assign(partitions)
+        async for batch in self._receipt_reader.batches(join_batches=True, until_end=True):
+            self._receipts.update(dict(record.headers).get(letter_format.REPLAYED) for record in batch.records)
+        await self._receipt_reader.close()
+
+    # ---- called by workers, which may be threads
+
+    def _admits(self, record: ConsumerRecord) -> bool:
+        """Return whether a raw record is a letter that this replay must handle."""
+        if not letter_format.is_letter(record):
+            if letter_format.is_no_receipt(record):
+                self._stranger = letter_format.place_of(record)
+            return False
+        if letter_format.header_text(record, letter_format.GROUP) != self._group_id:
+            self._has_other_groups = True
+            return False
+        letter_id, place = letter_format.letter_id(record), (record.partition, record.offset)
+        if letter_id in self._receipts or self._claims.setdefault(letter_id, place) != place:
+            return False
+        self._unfinished[place] = letter_id
+        return True
+
+    async def _handle(self, letter: ConsumerRecord) -> object:
+        result = self._options.handler(letter_format.as_original(letter))
+        if inspect.isawaitable(result):
+            result = await result
+        if not isinstance(result, NOT_RUN) and not self._is_handler_cancelled():
+            await self._store_receipt(letter)
+        return result
+
+    def _is_handler_cancelled(self) -> bool:
+        """As in `process`, a handler that swallows its cancellation has not finished."""
+        task, processing = asyncio.current_task(), processing_of(self._letter_reader)
+        is_ending = processing is None or processing.is_stopping or bool(self._owner and self._owner.cancelling())
+        return is_ending and task is not None and task.cancelling() > 0
+
+    def _handle_on_thread(self, letter: ConsumerRecord) -> object:
+        result = self._options.handler(letter_format.as_original(letter))
+        if not isinstance(result, NOT_RUN) and not inspect.isawaitable(result):
+            asyncio.run_coroutine_threadsafe(self._store_receipt(letter), self._loop).result()
+        return result
+
+    async def _store_receipt(self, letter: ConsumerRecord) -> None:
+        """A failure ends the replay. Raising it here would retry the handler, whose work is done."""
+        place = letter.partition, letter.offset
+        letter_id = self._unfinished[place]
+        headers = [(letter_format.REPLAYED, letter_id)]
+        try:  # a compacted topic needs a key, and would drop a record without a value
+            await self._producer.send_and_wait(self._topic, b"", key=letter_id, partition=place[0], headers=headers)
+        except KafkaError as error:
+            error.add_note(
+                f"while storing the receipt of dead letter {letter_format.place_of(letter)}; its handler has "
+                "finished, but the next replay may run it again"
+            )
+            self._receipt_error = self._receipt_error or error
+            self.request_stop()
+        else:
+            del self._unfinished[place]

@@ -1,0 +1,220 @@
+"""`Consumer.replay`, on simulated time. `test_process_threads.py` has the blocking consumer."""
+
+import asyncio
+
+import pytest
+
+from ottla.client import Admin, Consumer, DeadLetters, Producer, ProducerSettings
+from ottla.client.admin.configs import ConfigResource
+from ottla.errors import MessageTooLarge
+from tests.client.consumer.processing import T0, Handler, committed, distinct, fill, process, processing
+from tests.simulation.applications.network import PLAIN_ADDRESS
+from tests.simulation.applications.process import Bug
+from tests.simulation.applications.scripted import staged
+
+
+class BadOrder(Exception):
+    pass
+
+
+POLICY = DeadLetters("dead", bad=BadOrder)
+
+
+def member(group="g", **options):
+    return Consumer(PLAIN_ADDRESS, group=group, clock=asyncio.get_running_loop(), **options)
+
+
+def refuse(record):
+    raise BadOrder
+
+
+async def reject(script, count, groups=("g",)):
+    """Make a letter of each of `count` records, for each group."""
+    await fill(script, distinct(count))
+    await script.fill("dead", 0)
+    for group in groups:
+        await process(member(group, auto_offset_reset="earliest"), refuse, on_error=POLICY)
+    script.warnings.clear()
+
+
+async def replay(handler, group="g", **options):
+    async with member(group) as consumer:
+        return await consumer.replay(handler, POLICY, **options)
+
+
+async def replayed(group="g"):
+    handler = Handler()
+    await replay(handler, group)
+    return handler.finished
+
+
+def letter_headers(offset, timestamp=5):
+    """As release 0.8.0 wrote them."""
+    facts = {"origin": f"t-0@{offset}", "timestamp": str(timestamp), "group": "g", "error": "BadOrder"}
+    return {f"ottla.dead.{name}": text for name, text in facts.items()}
+
+
+@staged
+async def test_each_letter_of_the_group_is_handled_until_it_has_passed_once(script):
+    await reject(script, 3, groups=("mail", "g"))
+    handler = Handler(errors={1: BadOrder()})
+    assert (await replay(handler), handler.started) == ((2, 1), [0, 1, 2])
+    assert ["dead-0@4 is still bad" in warning for warning in script.warnings] == [True]
+    assert [await replayed(), await replayed(), await replayed("mail")] == [[1], [], [0, 1, 2]]
+    assert (script.sockets, await committed()) == ([], [3])  # no offset in the dead-letter topic
+
+
+@staged
+async def test_the_handler_gets_the_record_that_failed_and_one_that_cannot_be_decoded_stays(script):
+    async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
+        await producer.send("dead", b"tea", headers=letter_headers(6))
+        await producer.send("dead", b"12", key=b"k", headers=letter_headers(7))
+        await producer.send("dead", None, headers={**letter_headers(8, "soon"), "ottla.dead.origin": b"\xff"})
+    records = []
+    async with member(key_deserializer=bytes.decode, value_deserializer=int) as consumer:
+        assert await consumer.replay(records.append, DeadLetters("dead", retry_undecodable=True)) == (2, 1)
+    assert records[0][:6] == ("t", 0, 7, 5, "k", 12)
+    assert (records[1].topic, records[1].offset, records[1].value) == ("dead", 2, None)
+
+
+@staged
+async def test_a_record_that_was_stored_twice_is_handled_once_but_a_reused_offset_is_another_record(script):
+    await script.fill("dead", 0, partitions=2)
+    async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
+        for partition, timestamp in [(0, 5), (1, 5), (0, 5), (0, 6)]:
+            await producer.send("dead", b"tea", partition=partition, headers=letter_headers(1, timestamp))
+    assert [await replayed(), await replayed()] == [[1, 1], []]
+
+
+@staged
+async def test_aborted_letters_are_left_out_and_an_open_transaction_hides_no_receipt(script):
+    await reject(script, 1)
+    settings = ProducerSettings(transactional_id="stage")
+    async with Producer(PLAIN_ADDRESS, settings=settings, clock=script.loop) as stage:
+        for offset, end in [(1, stage.abort_transaction), (2, stage.commit_transaction)]:
+            await stage.begin_transaction()
+            await stage.send_and_wait("dead", b"", headers=letter_headers(offset))
+            assert await replayed() == ([0] if offset == 1 else [])
+            assert await replayed() == []
+            await end()
+            await asyncio.sleep(1)
+    assert await replayed() == [2]
+
+
+@staged
+async def test_a_replay_runs_beside_a_worker_and_leaves_later_letters_to_the_next(script):
+    async def handle(record):
+        await script.append("t", 1)
+        await asyncio.sleep(5)
+
+    await reject(script, 2)
+    worker = member()
+    async with processing(worker, refuse, on_error=POLICY):
+        assert (await worker.replay(handle, POLICY), worker.assignment) == ((2, 0), [T0])
+        assert await replayed() == [2, 3]
+
+
+@staged
+async def test_an_outage_is_outlasted_and_a_bug_is_raised(script, caplog):
+    caplog.set_level("ERROR", "ottla.client.consumer.dead_letter_writer")  # the simulation fails at a logged bug
+
+    def handle(record):
+        if record.offset == 1:
+            raise AttributeError("vaule")
+        if script.loop.now < recovery:
+            raise Bug
+
+    await reject(script, 2)
+    recovery = script.loop.now + 300
+    with pytest.raises(AttributeError):
+        await replay(handle, order="partition")
+    assert await replayed() == [1]
+
+
+@staged
+async def test_a_receipt_that_is_refused_ends_the_replay_without_running_the_handler_again(script):
+    await reject(script, 3)
+    async with Admin(PLAIN_ADDRESS) as admin:
+        await admin.alter_configs({ConfigResource.topic("dead"): {"max.message.bytes": "70"}})
+    handler = Handler()
+    with pytest.raises(MessageTooLarge, match="receipt of dead letter dead-0@0"):
+        await replay(handler)
+    assert handler.started == [0]
+
+
+@pytest.mark.parametrize("closer", ["handler", "task"])
+@staged
+async def test_closing_the_consumer_finishes_the_running_letter_and_no_other(script, closer):
+    async def handle(record):
+        closing.append(asyncio.create_task(consumer.close()) if closer == "task" else await consumer.close())
+        await asyncio.sleep(1)
+
+    await reject(script, 3)
+    consumer, closing = member(), []
+    assert await consumer.replay(handle, POLICY) == (1, 0)
+    assert (script.sockets, await replayed()) == ([], [1, 2])
+
+
+@staged
+async def test_a_stop_at_any_moment_repeats_no_letter(script):
+    await reject(script, 2)
+    handler = Handler(default=0.001)
+    for number in range(25):
+        consumer = member()
+        task = asyncio.create_task(consumer.replay(handler, POLICY))
+        await asyncio.sleep(number**2 / 5000)
+        await consumer.close()
+        await task
+    assert (handler.started, script.sockets, script.warnings) == ([0, 1], [], [])
+
+
+@staged
+async def test_a_cancelled_handler_gets_no_receipt_even_if_it_returns(script):
+    async def handle(record):
+        task.cancel()
+        await asyncio.gather(asyncio.sleep(5), return_exceptions=True)
+
+    async def swallow(record):
+        try:
+            await handle(record)
+        except asyncio.CancelledError:
+            return
+
+    await reject(script, 1)
+    task = asyncio.create_task(replay(swallow))
+    await asyncio.wait([task])
+    assert (task.cancelled(), script.sockets, await replayed()) == (True, [], [0])
+
+
+@staged
+async def test_a_handler_whose_body_has_not_run_gets_no_receipt(script):
+    def handle(record):
+        yield
+
+    await reject(script, 1)
+    with pytest.raises(TypeError, match="without `yield`"):
+        await replay(handle)
+    assert await replayed() == [0]
+
+
+@staged
+async def test_process_gives_no_receipt_to_a_handler(script):
+    await reject(script, 2)
+    await replayed()
+    for group, on_error in [("audit", None), ("g", POLICY)]:
+        handler = Handler()
+        async with member(group, auto_offset_reset="earliest", value_deserializer=int) as consumer:
+            await consumer.subscribe("dead")
+            await consumer.process(handler, on_error=on_error, until_end=True)
+        assert (handler.finished, script.warnings) == ([0, 1], [])
+
+
+@staged
+async def test_a_replay_says_why_it_has_found_nothing(script):
+    assert await replayed() == []
+    await script.fill("dead", 1)
+    async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
+        await producer.send("dead", b"", headers=letter_headers(0))
+    assert await replayed(group=None) == []
+    missing, stranger, no_group = script.warnings
+    assert ("does not exist" in missing, "dead-0@0" in stranger, "workers' group" in no_group) == (True, True, True)
