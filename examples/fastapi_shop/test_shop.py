@@ -37,7 +37,7 @@ def test_a_bad_order_does_not_hold_up_the_next(
     place(ottla_broker, "unicorn", "tea")
     ship_all(ottla_broker)
     assert "item='tea'" in capsys.readouterr().out
-    (dead,) = ottla_broker.records("orders.dead")
+    (dead,) = ottla_broker.records("shipping.dead")
     assert b"unicorn" in dead.value
     assert sum(ottla_broker.lag("shipping").values()) == 0
 

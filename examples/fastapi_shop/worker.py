@@ -11,6 +11,9 @@ class UnknownItem(Exception):
     """No later attempt can ship this order."""
 
 
+DEAD_LETTERS = DeadLetters("shipping.dead", bad=UnknownItem)
+
+
 async def ship(record: ConsumerRecord[bytes, Order]) -> None:
     order = record.value
     if order.item not in ("coffee", "tea"):
@@ -24,10 +27,9 @@ def create_consumer(bootstrap: str, registry_url: str) -> Consumer[bytes, Order]
 
 
 async def work(consumer: Consumer[bytes, Order], *, until_end: bool = False) -> None:
-    dead_letters = DeadLetters("orders.dead", bad=UnknownItem)
     async with consumer:
         await consumer.subscribe("orders")
-        await consumer.process(ship, concurrency=16, on_error=dead_letters, stop_on_signal=True, until_end=until_end)
+        await consumer.process(ship, concurrency=16, on_error=DEAD_LETTERS, stop_on_signal=True, until_end=until_end)
 
 
 if __name__ == "__main__":
