@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import socket
+import subprocess
 import sys
 from base64 import b64encode
 
@@ -88,6 +89,35 @@ def test_a_silent_registry_costs_one_request_timeout_for_each_attempt(blocking):
                     registry.subjects()
             else:
                 asyncio.run(RegistryClient(url, settings=settings).subjects())
+
+
+FORKING_SERVER = """
+import _thread, os, sys
+from ottla.client import sync
+from ottla.client.registry import RegistryDeserializer, RegistrySerializer
+
+def start_no_thread(*arguments):
+    os._exit(3)
+
+start_thread, _thread.start_new_thread = _thread.start_new_thread, start_no_thread
+RegistrySerializer(sync.RegistryClient(sys.argv[1]))
+RegistryDeserializer(sync.RegistryClient(sys.argv[1]))
+sync.RegistryClient(sys.argv[1]).close()
+registry = sync.RegistryClient(sys.argv[1])
+_thread.start_new_thread = start_thread
+if hasattr(os, "fork") and os.fork():
+    os.wait()
+else:
+    print(registry.subjects())
+"""
+
+
+def test_a_blocking_client_starts_no_thread_before_its_first_request():
+    """A thread that is importing a module at a fork leaves the child with half of it, as under `gunicorn --preload`."""
+    with scripted_registry({"/subjects": (200, ["a"])}) as server:
+        command = [sys.executable, "-c", FORKING_SERVER, server.url]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "['a']\n", "")
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs a second loopback address")

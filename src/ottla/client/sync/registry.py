@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ottla.client.loop_thread import shared_loop
+from ottla.client.loop_thread import LoopThread, shared_loop
 from ottla.client.registry import client as async_client
 from ottla.client.registry.settings import RegistrySettings
 from ottla.client.sync.base import Client, blocking
@@ -13,16 +13,26 @@ from ottla.client.validation import checked_arguments
 class RegistryClient(Client[async_client.RegistryClient]):
     """A blocking `ottla.client.registry.RegistryClient`, which documents the arguments.
 
-    Serializers take either form. The asyncio client starts no thread, so prefer it at import in a server that forks.
+    Serializers take either form. It opens nothing and starts no thread before its first request, so a server may
+    create it at import and then fork.
 
     Raises:
         ValueError: A URL is invalid.
     """
 
+    _opened_on: LoopThread | None = None
+
     def __init__(self, url: str, *, settings: RegistrySettings | None = None) -> None:
-        self._loop = shared_loop()
         self._target = async_client.RegistryClient(url, settings=settings)
-        self._loop.run(self._target.__aenter__())
+
+    @property
+    def _loop(self) -> LoopThread:  # type: ignore[override]
+        """This process's loop. The first process to use the client keeps connections, and others open their own."""
+        loop = shared_loop()
+        if self._opened_on is None and not loop.is_current:
+            loop.run(self._target.__aenter__())
+            self._opened_on = loop
+        return loop
 
     clear_cache = blocking(async_client.RegistryClient.clear_cache)
     subjects = blocking(async_client.RegistryClient.subjects)
@@ -45,5 +55,9 @@ class RegistryClient(Client[async_client.RegistryClient]):
 
     def close(self) -> None:
         """Close the client's connections."""
-        if self._loop.is_alive:
-            self._loop.run(self._target.close())
+        if self._opened_on is not None and self._opened_on.is_alive:
+            self._opened_on.run(self._target.close())
+
+    def __del__(self) -> None:
+        if self._opened_on is not None and self._opened_on.is_alive:
+            super().__del__()
