@@ -79,6 +79,10 @@ class ParsedSchema(ABC):
         The result holds Python's own types, or with `as_json` only what `json.dumps` accepts.
         """
 
+    def decode_named(self, payload: bytes) -> Any:
+        """Like `decode`, but each Avro record or Protobuf message is a dict whose attribute `name` has its type."""
+        return self.decode(payload)
+
     @abstractmethod
     def encode(self, value: Any, *, from_json: bool = False, message: str | None = None) -> bytes:
         """Invert `decode`. `message` selects a Protobuf message other than the first. Raises `InvalidValue`."""

@@ -1,10 +1,10 @@
 """Input for type checkers, which never runs. Exactly the lines that end in `# wrong` have an error."""
 
 import json
-from typing import Any, assert_type
+from typing import Annotated, Any, Literal, assert_type
 
 from google.protobuf.timestamp_pb2 import Timestamp
-from pydantic import BaseModel
+from pydantic import BaseModel, Field
 
 from ottla.client import Consumer, ConsumerRecord, Producer, ShareConsumer, ShareRecord, sync
 from ottla.client.registry import RegistryClient, RegistryDeserializer, RegistrySerializer, Schema
@@ -116,6 +116,29 @@ def use_registry(registry: RegistryClient, order: Order) -> None:
     for record in sync.Consumer("", value_deserializer=RegistryDeserializer(registry, into=Order)):
         assert_type(record.value, Order)
         print(record.value.quantiy)  # wrong
+
+
+class Paid(BaseModel):
+    kind: Literal["paid"] = "paid"
+
+
+class Refunded(BaseModel):
+    kind: Literal["refunded"] = "refunded"
+
+
+Event = Annotated[Paid | Refunded, Field(discriminator="kind")]
+
+
+def use_unions(registry: RegistryClient, order: Order) -> None:
+    plain = sync.Producer("", value_serializer=RegistrySerializer(registry, Paid | Refunded))
+    plain.send("ledger", Refunded())
+    plain.send("ledger", order)  # wrong
+    tagged = sync.Producer("", value_serializer=RegistrySerializer(registry, Event))
+    tagged.send("ledger", Refunded())
+    tagged.send("ledger", order)  # wrong
+    assert_type(RegistryDeserializer(registry, into=Paid | Refunded), RegistryDeserializer[Paid | Refunded])
+    for record in sync.Consumer("", value_deserializer=RegistryDeserializer(registry, into=Event)):
+        assert_type(record.value, Paid | Refunded)
 
 
 def use_blocking_registry(registry: sync.RegistryClient) -> None:

@@ -7,19 +7,26 @@ registered schema is derived from the model, and describes what Pydantic writes:
 from __future__ import annotations
 
 import codecs
+import dataclasses
 import json
 import math
-from collections.abc import Iterator, Mapping
-from datetime import date, time, timedelta
-from decimal import Decimal
-from enum import Enum
+import operator
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import reduce
+from itertools import combinations
 from typing import Any, Final
 
-from pydantic import VERSION, BaseModel, ValidationError
+from pydantic import VERSION, BaseModel, RootModel, TypeAdapter
 from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
-from pydantic_core import PydanticSerializationError, core_schema, to_json, to_jsonable_python
+from pydantic_core import PydanticSerializationError, core_schema, to_json
 
 from ottla.client.registry.model import Schema
+from ottla.client.registry.model_choice import ModelValidator
+from ottla.client.registry.model_places import Outline, is_custom, parts_of
+from ottla.client.registry.model_records import RecordMaker
+from ottla.client.registry.model_types import models_of
+from ottla.doubts import doubt
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue, ParsedSchema, SchemaType
 
@@ -53,9 +60,7 @@ class _ClosedSchemas(GenerateJsonSchema):
 
     def ser_schema(self, schema: Any) -> JsonSchemaValue | None:
         """Allow any value where a serializer does not declare its output. Pydantic would assume the field's type."""
-        function = schema.get("function")
-        is_custom = function is not None and not (getattr(function, "__module__", None) or "").startswith("pydantic.")
-        if schema["type"] == "any" or (is_custom and "return_schema" not in schema):
+        if schema["type"] == "any" or (is_custom(schema.get("function")) and "return_schema" not in schema):
             return {}
         return super().ser_schema(schema)
 
@@ -69,57 +74,115 @@ def _closed(schema: JsonSchemaValue) -> JsonSchemaValue:
     return schema
 
 
+class _UnionsAsAnyOf(_ClosedSchemas):
+    """Generates the same schema whether or not a union names its discriminator.
+
+    Pydantic then writes `oneOf` in place of `anyOf`, which a registry refuses as a change although no record differs.
+    """
+
+    def tagged_union_schema(self, schema: core_schema.TaggedUnionSchema) -> JsonSchemaValue:
+        return self.union_schema(core_schema.union_schema(list(schema["choices"].values())))
+
+
 class ModelWriter:
-    """Encodes the instances of one model. Its methods raise `InvalidValue`.
+    """Encodes the instances of a model, or of a union of models. Its methods raise `InvalidValue`.
 
     Attributes:
-        schema: The JSON Schema that is derived from the model.
+        schemas: The spellings of the JSON Schema that is derived from the model, the preferred one first.
         may_break_schema: Whether even a valid instance may not match it, so that `with_schema` must check each one.
     """
 
-    def __init__(self, model: type[BaseModel]) -> None:
-        _make_ready(model)
-        document = model.model_json_schema(mode="serialization", schema_generator=_ClosedSchemas)
-        document.setdefault("title", model.__name__)  # a recursive model is only a `$ref`
-        self.schema = Schema(json.dumps(document), SchemaType.JSON)
-        self._model = model
-        self._serializer = model.__pydantic_serializer__
-        parts = list(_parts(model.__pydantic_core_schema__))
-        self.may_break_schema = any(map(_may_break_schema, parts))
-        self._may_hold_floats = any(part["type"] in ("float", "any") for part in parts)
-        self._round_trip = any(map(_needs_round_trip, parts))
+    def __init__(self, annotation: Any) -> None:
+        models = models_of(annotation)
+        self._label, self._outline, self._validator = _analysed(annotation)
+        self._members = {model: _MemberWriter(model, self._outline) for model in models}
+        self.schemas = [Schema(text, SchemaType.JSON) for text in dict.fromkeys(_schema_texts(models))]
+        self.may_break_schema = any(member.may_break_schema for member in self._members.values())
+        self._validate = models[0].model_validate if annotation is models[0] else None  # it may be overridden
+        self._reads_back = len(models) > 1 and not self._outline.root.is_tagged
 
-    def as_json(self, value: Any) -> bytes:
-        """Return the payload for `schema`."""
-        instance = value if type(value) is self._model else self._converted(value)
-        try:
-            payload = self._serializer.to_json(instance, by_alias=True, round_trip=self._round_trip, warnings="error")
-        except PydanticSerializationError as error:
-            raise InvalidValue(f"the value is not a valid {self._model.__name__}: {error}") from error
-        if self._may_hold_floats and b"null" in payload:
-            self._refuse_non_finite(instance)
+    def as_json(self, value: Any, title: str | None = None) -> bytes:
+        """Return the payload for one of `schemas`, or for a schema with this title."""
+        member = self._members.get(type(value))
+        if member is None:
+            member, value = self.member_of(value)
+        payload = member.as_json(value)
+        if self._reads_back:
+            self._check_readable(member, payload, title)
         return payload
 
     def with_schema(self, kind: SchemaType, schema: ParsedSchema, message: str | None, value: Any) -> bytes:
         """Return the payload for any schema, which checks it."""
+        member, instance = self.member_of(value)
         if kind is SchemaType.JSON:
-            return schema.encode(json.loads(self.as_json(value)))
-        instance = value if type(value) is self._model else self._converted(value)
-        fields = self._serializer.to_python(instance, by_alias=True, round_trip=self._round_trip, warnings=False)
-        return schema.encode(_plain(fields), message=message)
+            return schema.encode(json.loads(self.as_json(instance, getattr(schema, "title", None))))
+        return schema.encode(member.as_record(instance), message=message)
 
-    def _converted(self, value: Any) -> BaseModel:
-        """Accept a dict, or an instance of a subclass whose fields would all be written."""
-        model = self._model
-        if isinstance(value, model) and (added := type(value).model_fields.keys() - model.model_fields.keys()):
+    def member_of(self, value: Any) -> tuple[_MemberWriter, BaseModel]:
+        """Accept an instance, a dict, or an instance of a subclass whose fields would all be written."""
+        if type(value) in self._members:
+            return self._members[type(value)], value
+        if (model := self._model_of(value)) and (added := type(value).model_fields.keys() - model.model_fields.keys()):
             raise InvalidValue(
                 f"a {type(value).__name__} has fields that the schema of {model.__name__} lacks: "
                 f"{', '.join(sorted(added))}; convert it, or give the serializer that model"
             )
+        instance = self._validator.from_python(value, self._validate)
+        if (model := self._model_of(instance)) is None:
+            raise InvalidValue(f"a validator has returned a {type(instance).__name__}; expected a {self._label}")
+        return self._members[model], instance
+
+    def _model_of(self, value: object) -> type[BaseModel] | None:
+        return next((cls for cls in type(value).__mro__ if cls in self._members), None)
+
+    def _check_readable(self, member: _MemberWriter, payload: bytes, title: str | None) -> None:
+        """JSON does not name its model, so without a tag only the fields can tell a reader which one it is."""
+        with suppress(InvalidValue):
+            if self._model_of(self._validator.from_json(payload, title)) is member.model:
+                return
+        raise InvalidValue(
+            f"in JSON, this {member.model.__name__} would not be read back as one from {self._label}; give each model "
+            'a Literal field that tells it apart, or a subject of its own with strategy="topic_record"'
+        )
+
+    def warn_of_twins(self) -> None:
+        """Warn of a field whose models look the same in JSON. It is no error, since a reader may not need the model."""
+        for place in self._outline.unions:
+            is_checked = place is self._outline.root and self._reads_back
+            if not (is_checked or place.is_guarded or place.is_ordered or place.has_discriminator):
+                for first, second in combinations([model.cls for model in place.models], 2):
+                    if _field_types(first) == _field_types(second):
+                        doubt(
+                            f"in a {self._label}, JSON cannot tell a {first.__name__} from a {second.__name__}, so "
+                            "`into` refuses both; give each model a Literal field that tells it apart"
+                        )
+
+
+class _MemberWriter:
+    """Encodes the instances of one class."""
+
+    def __init__(self, model: type[BaseModel], outline: Outline) -> None:
+        self.model = model
+        self._serializer = model.__pydantic_serializer__
+        self._root = outline.root
+        self._records = RecordMaker(model, outline)
+        parts = list(parts_of(model.__pydantic_core_schema__))
+        self.may_break_schema = any(map(_may_break_schema, parts))
+        self._may_hold_floats = any(part["type"] in ("float", "any") for part in parts)
+        self._round_trip = any(map(_needs_round_trip, parts))
+
+    def as_json(self, instance: BaseModel) -> bytes:
         try:
-            return model.model_validate(value, by_alias=True, by_name=True)
-        except ValidationError as error:
-            raise _invalid(model, error) from error
+            payload = self._serializer.to_json(instance, by_alias=True, round_trip=self._round_trip, warnings="error")
+        except PydanticSerializationError as error:
+            raise InvalidValue(f"the value is not a valid {self.model.__name__}: {error}") from error
+        if self._may_hold_floats and b"null" in payload:
+            self._refuse_non_finite(instance)
+        return payload
+
+    def as_record(self, instance: BaseModel) -> Any:
+        fields = self._serializer.to_python(instance, by_alias=True, round_trip=self._round_trip, warnings=False)
+        return self._records.convert(fields, instance, self._root)
 
     def _refuse_non_finite(self, instance: BaseModel) -> None:
         """JSON has no NaN or infinity. Pydantic writes null instead, which changes the value or breaks the schema."""
@@ -128,32 +191,59 @@ class ModelWriter:
         if b"NaN" not in with_constants and b"Infinity" not in with_constants:  # much faster than the search below
             return
         for path in _non_finite_paths(fields):
-            raise Mismatch("JSON has no form for NaN or infinity", path).public(self._model.__name__)
+            raise Mismatch("JSON has no form for NaN or infinity", path).public(self.model.__name__)
 
 
 class ModelReader:
-    """Makes instances of one model from records. Its methods raise `InvalidValue`."""
+    """Makes instances of a model, or of a union of models, from records. Its methods raise `InvalidValue`."""
 
-    def __init__(self, model: type[BaseModel]) -> None:
-        _make_ready(model)
-        _check_aliases(model)
-        _check_bytes(model)
-        self._model = model
-        self._validator = model.__pydantic_validator__
+    def __init__(self, annotation: Any) -> None:
+        _, _, self._validator = _analysed(annotation)
+        for model in models_of(annotation):
+            _check_aliases(model)
+            _check_bytes(model)
 
-    def from_json(self, payload: bytes) -> Any:
-        """Read the payload of a JSON Schema."""
-        try:
-            return self._validator.validate_json(payload.removeprefix(codecs.BOM_UTF8), by_alias=True, by_name=True)
-        except ValidationError as error:
-            raise _invalid(self._model, error) from error
+    def from_json(self, title: str | None, payload: bytes) -> Any:
+        """Read the payload of a JSON Schema with this title."""
+        return self._validator.from_json(payload.removeprefix(codecs.BOM_UTF8), title)
 
     def with_schema(self, schema: ParsedSchema, payload: bytes) -> Any:
         """Read the payload of an Avro or Protobuf schema."""
-        try:
-            return self._validator.validate_python(schema.decode(payload), by_alias=True, by_name=True)
-        except ValidationError as error:
-            raise _invalid(self._model, error) from error
+        decode = schema.decode_named if self._validator.has_unions else schema.decode
+        return self._validator.from_python(decode(payload))
+
+
+def _analysed(annotation: Any) -> tuple[str, Outline, ModelValidator]:
+    """Return the name, the outline and the validator of a model or union."""
+    models = models_of(annotation)
+    for model in models:
+        _make_ready(model)
+        if len(models) > 1 and issubclass(model, RootModel):
+            raise TypeError(
+                f"{model.__name__} is a RootModel, which cannot be part of a union; list its models instead"
+            )
+    label = " | ".join(model.__name__ for model in models)
+    adapter: TypeAdapter[Any] = TypeAdapter(annotation)
+    outline = Outline(adapter.core_schema)
+    return label, outline, ModelValidator(label, outline, adapter.validator)
+
+
+def _schema_texts(models: Sequence[type[BaseModel]]) -> Iterator[str]:
+    """Subjects have either spelling of a discriminator, and no registry lets `anyOf` become `oneOf`."""
+    for generator in (_ClosedSchemas, _UnionsAsAnyOf):
+        if len(models) > 1:
+            union: TypeAdapter[Any] = TypeAdapter(reduce(operator.or_, models))
+            document = union.json_schema(mode="serialization", schema_generator=generator)
+        else:
+            document = models[0].model_json_schema(mode="serialization", schema_generator=generator)
+            document.setdefault("title", models[0].__name__)  # a recursive model is only a `$ref`
+        yield json.dumps(document)
+
+
+def _field_types(model: Any) -> dict[str, object]:
+    if issubclass(model, BaseModel):
+        return {field.alias or name: (field.annotation, field.metadata) for name, field in model.model_fields.items()}
+    return {field.name: (field.type, []) for field in dataclasses.fields(model)}
 
 
 def _make_ready(model: type[BaseModel]) -> None:
@@ -180,32 +270,6 @@ def _needs_round_trip(part: Mapping[str, Any]) -> bool:
     if part["type"] == "model":
         return bool(part["cls"].model_computed_fields) and part["cls"].model_config.get("extra") in ("forbid", "allow")
     return bool(part["type"] == "json")
-
-
-def _plain(value: Any) -> Any:
-    """Convert what Pydantic dumps to the types that Avro and Protobuf take. Their logical types also take text."""
-    match value:
-        case Enum():
-            return _plain(value.value)
-        case None | str() | int() | float() | bytes() | date() | time() | timedelta():
-            return value
-        case dict():
-            return {_plain(key): _plain(item) for key, item in value.items()}
-        case list() | tuple() | set() | frozenset():
-            return [_plain(item) for item in value]
-        case Decimal():
-            return f"{value:f}"
-    try:
-        return to_jsonable_python(value)  # such as a UUID or a URL
-    except PydanticSerializationError:
-        return value  # the schema refuses it, and names its place
-
-
-def _invalid(model: type[BaseModel], error: ValidationError) -> InvalidValue:
-    """Describe the first fault. Pydantic's own message quotes the input, which may be large or secret."""
-    first = error.errors(include_url=False, include_context=False, include_input=False)[0]
-    others = f" (and {error.error_count() - 1} more)" if error.error_count() > 1 else ""
-    return Mismatch(first["msg"] + others, first["loc"]).public(model.__name__)
 
 
 def _non_finite_paths(value: object, path: tuple[str | int, ...] = ()) -> Iterator[tuple[str | int, ...]]:
@@ -235,7 +299,7 @@ def _check_aliases(model: type[BaseModel]) -> None:
 
 def _check_bytes(model: type[BaseModel]) -> None:
     """Refuse a model that would silently take the Base64 or hex text of its own bytes for the bytes themselves."""
-    for part in _parts(model.__pydantic_core_schema__):
+    for part in parts_of(model.__pydantic_core_schema__):
         config = part.get("config", {})
         written, read = config.get("ser_json_bytes", "utf8"), config.get("val_json_bytes", "utf8")
         if written not in ("utf8", read):
@@ -246,23 +310,8 @@ def _check_bytes(model: type[BaseModel]) -> None:
 
 def _fields(model: type[BaseModel]) -> Iterator[tuple[str, Mapping[str, Any]]]:
     """Yield the name and core schema of each field, also of nested models, dataclasses and typed dicts."""
-    for part in _parts(model.__pydantic_core_schema__):
+    for part in parts_of(model.__pydantic_core_schema__):
         if part["type"] in ("model-fields", "typed-dict"):
             yield from part["fields"].items()
         elif part["type"] == "dataclass-field":
             yield part["name"], part
-
-
-def _parts(schema: object) -> Iterator[Mapping[str, Any]]:
-    """Yield a core schema and all those in it."""
-    if isinstance(schema, list | tuple):
-        for item in schema:
-            yield from _parts(item)
-    elif isinstance(schema, dict):
-        is_schema = isinstance(schema.get("type"), str)  # as opposed to a dict of fields
-        if is_schema:
-            yield schema
-        for key, item in schema.items():
-            is_users_data = is_schema and key in ("default", "metadata")
-            if not is_users_data:
-                yield from _parts(item)

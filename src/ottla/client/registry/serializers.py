@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol, cast
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol, cast, overload
 
 from typing_extensions import TypeVar
 
@@ -15,6 +16,7 @@ from ottla.client.registry.client import RegistryClient, context_of, context_pre
 from ottla.client.registry.decoder import NO_SCHEMA_ID, named_schema
 from ottla.client.registry.errors import RegistryError
 from ottla.client.registry.model import Schema
+from ottla.client.registry.model_types import ModelType, models_of
 from ottla.client.serializers import Deserializer, PreparedDeserializer, PreparedSerializer
 from ottla.client.threads import in_thread
 from ottla.client.type_variables import ReadT
@@ -72,6 +74,18 @@ class Encoding:
         return frame(self.schema_id, self.encode(value))
 
 
+@dataclass(frozen=True, slots=True)
+class _EncodingByModel(Encoding):
+    """The encodings of a union whose models have a subject each. The inherited fields are those of the first."""
+
+    writer: ModelWriter
+    encodings: Mapping[type, Encoding]
+
+    def __call__(self, value: Any) -> bytes:
+        member, instance = self.writer.member_of(value)
+        return self.encodings[member.model](instance)
+
+
 @checked_arguments
 class RegistrySerializer(PreparedSerializer[ModelT]):
     """A producer's `key_serializer` or `value_serializer`. It needs the registry only for a topic's first record.
@@ -81,26 +95,55 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
 
     Args:
         registry: The registry's client, in either form.
-        schema: The schema to write. A Pydantic model stands for a closed JSON Schema, to which later versions can add
-            optional fields. The imports of a generated Protobuf class become subjects named by their files.
-            None uses a version that the subject already has.
+        schema: The schema to write. A Pydantic model, or a union of models, stands for a closed JSON Schema, to which
+            later versions can add optional fields. The imports of a generated Protobuf class become subjects named by
+            their files. None uses a version that the subject already has.
         subject: The subject. By default `strategy` names it.
-        strategy: "topic", "record" or "topic_record". The last two need `schema`, for the record's name.
+        strategy: "topic", "record" or "topic_record". The last two need `schema`, for the record's name. They give each
+            model of a union its own subject.
         auto_register: Register `schema` if the subject lacks it. If False, it is only looked up.
         version: Write with this version of the subject: a number, or "latest", the default without `schema`.
             A Pydantic model is then written in that version's format, which may be Avro or Protobuf.
         normalize: Register or look up the schema's normal form.
-        message: The name of a Protobuf message other than the first.
+        message: The name of a Protobuf message other than the first, or than the one that is named like the model.
         from_json: Values are as `json.loads` returns them, with text for dates, decimals and bytes.
 
     Raises:
         ValueError: The strategy needs a schema.
     """
 
+    @overload
     def __init__(
         self,
         registry: RegistryClient | BlockingRegistryClient,
         schema: Schema | type[ModelT] | type[_Message] | None = None,
+        *,
+        subject: str | None = None,
+        strategy: SubjectStrategy = SubjectStrategy.TOPIC,
+        auto_register: bool = True,
+        version: int | str | None = None,
+        normalize: bool = False,
+        message: str | None = None,
+        from_json: bool = False,
+    ) -> None: ...
+    @overload
+    def __init__(
+        self,
+        registry: RegistryClient | BlockingRegistryClient,
+        schema: ModelType[ModelT],
+        *,
+        subject: str | None = None,
+        strategy: SubjectStrategy = SubjectStrategy.TOPIC,
+        auto_register: bool = True,
+        version: int | str | None = None,
+        normalize: bool = False,
+        message: str | None = None,
+        from_json: bool = False,
+    ) -> None: ...
+    def __init__(
+        self,
+        registry: RegistryClient | BlockingRegistryClient,
+        schema: Schema | type[ModelT] | type[_Message] | ModelType[ModelT] | None = None,
         *,
         subject: str | None = None,
         strategy: SubjectStrategy = SubjectStrategy.TOPIC,
@@ -114,15 +157,24 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
             raise ValueError(f"strategy={strategy.value!r} needs a schema, and cannot be combined with a subject")
         if isinstance(version, str) and version != "latest":
             raise ValueError(f"version is {version!r}; expected an integer or 'latest'")
-        self._writer = _model_writer(schema) if _is_model(schema) else None
+        models = models_of(schema)
+        self._writer = _model_writer(schema) if models else None
+        self._by_model: dict[type, RegistrySerializer] = {}
+        if len(models) > 1 and strategy is not SubjectStrategy.TOPIC:
+            options: dict[str, Any] = {"auto_register": auto_register, "version": version, "normalize": normalize}
+            self._by_model = {
+                model: RegistrySerializer(registry, model, strategy=strategy, message=message, **options)
+                for model in models
+            }
         if self._writer is not None:
-            schema = self._writer.schema
-        elif isinstance(schema, type):
-            if (name := getattr(getattr(schema, "DESCRIPTOR", None), "full_name", None)) is None:
+            schema = self._writer.schemas[0]
+        elif schema is not None and not isinstance(schema, Schema):
+            name = getattr(getattr(schema, "DESCRIPTOR", None), "full_name", None)
+            if name is None or not isinstance(schema, type):
                 raise wrong_type("schema", schema, "a Schema, a Pydantic model or a generated Protobuf class")
             message = f".{name}"
         self._registry = _asyncio_form(registry)
-        self._schema: Schema | type | None = schema
+        self._schema = cast("Schema | type | None", schema)
         self._subject = subject
         self._strategy = strategy
         self._auto_register = auto_register
@@ -146,6 +198,10 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
             RegistryError: The registry is unreachable, refuses the schema or does not have it.
             InvalidSchema: The schema is malformed, or has no name for the strategy.
         """
+        if self._writer is not None and self._by_model:
+            encodings = {model: await each.prepare(topic, is_key=is_key) for model, each in self._by_model.items()}
+            first = next(iter(encodings.values()))
+            return _EncodingByModel(first.subject, first.schema_id, first.schema, first.encode, self._writer, encodings)
         subject = self._subject or await self._subject_for(topic, is_key)
         return await self._encodings.load(subject, partial(self._load, subject))
 
@@ -167,12 +223,25 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
         else:
             if isinstance(schema, type):
                 schema = await self._with_imports(await in_thread(_source_of, schema), context_of(subject), {})
-            schema_id = await self._id_of(subject, schema)
+            schema, schema_id = await self._accepted_spelling(subject, schema)
             if self._normalize:  # the stored form may order Protobuf's messages differently
                 schema = await registry.schema(schema_id, subject=subject)
         return Encoding(subject, schema_id, schema, await self._encoder(subject, schema))
 
+    async def _accepted_spelling(self, subject: str, schema: Schema) -> tuple[Schema, int]:
+        """Return the schema with its id. If a model's is refused, the subject may take its other spelling."""
+        *preferred, last = [schema] if self._writer is None else self._writer.schemas
+        for spelling in preferred:
+            try:
+                return spelling, await self._id_of(subject, spelling)
+            except RegistryError as error:
+                if error.status != HTTPStatus.CONFLICT and not error.is_not_found:
+                    raise
+        return last, await self._id_of(subject, last)
+
     async def _encoder(self, subject: str, schema: Schema) -> Callable[[Any], bytes]:
+        if self._writer is not None and schema.type is SchemaType.JSON:
+            self._writer.warn_of_twins()
         if self._writer is not None and self._version is None and not self._writer.may_break_schema:
             return self._writer.as_json
         parsed = await self._registry.parse(schema, subject=subject)
@@ -201,11 +270,6 @@ def _asyncio_form(registry: Any) -> RegistryClient:
     return target if isinstance(target, RegistryClient) else cast("RegistryClient", registry)
 
 
-def _is_model(kind: object) -> bool:
-    """Return whether `kind` is a model class of Pydantic 2, without importing Pydantic."""
-    return isinstance(kind, type) and hasattr(kind, "model_json_schema")
-
-
 def _model_writer(model: Any) -> ModelWriter:
     from ottla.client.registry.pydantic_models import ModelWriter
 
@@ -213,8 +277,8 @@ def _model_writer(model: Any) -> ModelWriter:
 
 
 def _model_reader(model: Any) -> ModelReader:
-    if not _is_model(model):
-        raise wrong_type("into", model, "a Pydantic model class")
+    if not models_of(model):
+        raise wrong_type("into", model, "a Pydantic model class or a union of such classes")
     from ottla.client.registry.pydantic_models import ModelReader
 
     return ModelReader(model)
@@ -243,7 +307,8 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
 
     Args:
         registry: The registry's client, in either form.
-        into: A Pydantic model to return, whichever format a record has. By default, records become dicts.
+        into: A Pydantic model to return, whichever format a record has. By default, records become dicts. In a union,
+            the model is chosen by its discriminator or by the name of the record's schema; otherwise one must fit best.
         context: The registry's context to which numeric ids belong.
         as_json: Return only what `json.dumps` accepts, with text for dates, decimals and bytes.
         clock: The time source for asking again about a missing schema, after 30 seconds.
@@ -253,11 +318,33 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
         ValueError: `into` is combined with `as_json`, or would misread its own records.
     """
 
+    @overload
     def __init__(
         self,
         registry: RegistryClient | BlockingRegistryClient,
         *,
         into: type[ReadT] | None = None,
+        context: str | None = None,
+        as_json: bool = False,
+        clock: Clock | None = None,
+        prefixed_bytes: bool = False,
+    ) -> None: ...
+    @overload
+    def __init__(
+        self,
+        registry: RegistryClient | BlockingRegistryClient,
+        *,
+        into: ModelType[ReadT],
+        context: str | None = None,
+        as_json: bool = False,
+        clock: Clock | None = None,
+        prefixed_bytes: bool = False,
+    ) -> None: ...
+    def __init__(
+        self,
+        registry: RegistryClient | BlockingRegistryClient,
+        *,
+        into: type[ReadT] | ModelType[ReadT] | None = None,
         context: str | None = None,
         as_json: bool = False,
         clock: Clock | None = None,
@@ -313,7 +400,7 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
         if self._reader is None:
             decode = partial(parsed.decode, as_json=self._as_json)
         elif kind is SchemaType.JSON:
-            decode = self._reader.from_json
+            decode = partial(self._reader.from_json, getattr(parsed, "title", None))
         else:
             decode = partial(self._reader.with_schema, parsed)
         if self._prefixed_bytes:

@@ -13,11 +13,12 @@ from avro.io import BinaryDecoder
 from ottla.schemas.avro.encoder import AvroEncoder
 from ottla.schemas.avro.logical import logical_type, read_logical
 from ottla.schemas.avro.scalars import Output, label
-from ottla.schemas.avro.unions import RECORDS, BranchRecord
+from ottla.schemas.avro.unions import RECORDS
 from ottla.schemas.floats import json_float, shortest_float
 from ottla.schemas.limits import MAX_EXPANSION, MAX_VALUE_DEPTH
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue
+from ottla.schemas.named import branch_record
 
 _VALUES_PER_BYTE: Final = 4
 _TRIALS_PER_BYTE: Final = 32
@@ -32,9 +33,9 @@ _PRIMITIVES: Final[dict[str, Callable[[BinaryDecoder], Any]]] = {
 }
 
 
-def decode(root: Any, payload: bytes, encoder: AvroEncoder, *, as_json: bool) -> Any:
+def decode(root: Any, payload: bytes, encoder: AvroEncoder, *, as_json: bool, names_records: bool = False) -> Any:
     """Return the value that is all of `payload`, so that `encoder` writes it back. Raises `InvalidValue`."""
-    decoder = _Decoder(payload, encoder, as_json)
+    decoder = _Decoder(payload, encoder, as_json, names_records)
     try:
         value = decoder.value(root, 0, None)
         if extra := decoder.bytes_remaining():
@@ -45,12 +46,13 @@ def decode(root: Any, payload: bytes, encoder: AvroEncoder, *, as_json: bool) ->
 
 
 class _Decoder(BinaryDecoder):
-    def __init__(self, payload: bytes, encoder: AvroEncoder, as_json: bool) -> None:
+    def __init__(self, payload: bytes, encoder: AvroEncoder, as_json: bool, names_records: bool) -> None:
         super().__init__(BytesIO(payload))
         self._encoder = encoder
         self._trials = Output()
         self._trials_left = _TRIALS_PER_BYTE * (MAX_EXPANSION + len(payload))
         self._as_json = as_json
+        self._names_records = names_records
         self._allowance = MAX_EXPANSION + _VALUES_PER_BYTE * len(payload)  # nulls and records take no bytes
 
     def value(self, type_: Any, depth: int, step: str | int | None) -> Any:
@@ -61,7 +63,8 @@ class _Decoder(BinaryDecoder):
                 return None if branch.type == "null" else self._marked(type_, branch, self.value(branch, depth, None))
             if type_.type in RECORDS:
                 self._admit(len(type_.fields), depth)
-                return {field.name: self.value(field.type, depth + 1, field.name) for field in type_.fields}
+                fields = {field.name: self.value(field.type, depth + 1, field.name) for field in type_.fields}
+                return branch_record(label(type_), fields) if self._names_records else fields
             if type_.type == "array":
                 return [self.value(type_.items, depth + 1, index) for index, _ in enumerate(self._entries(depth))]
             if type_.type == "map":
@@ -83,10 +86,8 @@ class _Decoder(BinaryDecoder):
         """Name a value's branch where the plain value would not select it."""
         union = self._encoder.union(type_)
         if not self._as_json:
-            if branch.type in RECORDS and union.has_several_objects:
-                value = BranchRecord(value)
-                value.name = label(branch)
-            return value
+            is_needed = branch.type in RECORDS and union.has_several_objects
+            return branch_record(label(branch), value) if is_needed else value
         self._trials_left -= len(type_.schemas)
         with suppress(InvalidValue, RecursionError):  # past a limit, a needless name does no harm
             if self._trials_left > 0 and union.selects(self._trials, value, branch):

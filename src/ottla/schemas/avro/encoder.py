@@ -14,6 +14,7 @@ from ottla.schemas.json_text import shortened, shown
 from ottla.schemas.limits import MAX_EXPANSION, MAX_VALUE_BYTES, MAX_VALUE_DEPTH
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue
+from ottla.schemas.named import ModelRecord
 
 _STRING: Final = make_avsc_object("string")
 _DEFAULT_CREDIT: Final = 8  # a large value may omit many fields with small defaults
@@ -71,8 +72,11 @@ class AvroEncoder:
 
         def write(out: Output, value: Any, depth: int) -> None:
             nonlocal plan
-            if type(value) is not dict and not isinstance(value, Mapping):
-                raise expected(record, value)
+            if type(value) is not dict:
+                if not isinstance(value, Mapping):
+                    raise expected(record, value)
+                if isinstance(value, ModelRecord):
+                    value.check_type(record.fullname)
             if depth >= MAX_VALUE_DEPTH:
                 raise InvalidValue(_TOO_DEEP)
             if is_closed and not names.issuperset(value):

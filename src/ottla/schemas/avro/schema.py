@@ -38,6 +38,11 @@ class AvroSchema(ParsedSchema):
             payload = long_bytes(len(payload)) + payload
         return decode(self.root, payload, self._json if as_json else self._python, as_json=as_json)
 
+    def decode_named(self, payload: bytes) -> Any:
+        if self._is_bare:
+            return self.decode(payload)
+        return decode(self.root, payload, self._python, as_json=False, names_records=True)
+
     def encode(self, value: Any, *, from_json: bool = False, message: str | None = None) -> bytes:
         payload = (self._json if from_json else self._python).encode(self.root, value)
         return self.without_length(payload) if self._is_bare else payload

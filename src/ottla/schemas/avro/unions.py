@@ -3,6 +3,8 @@
 A plain value takes the first branch that holds it, among those that would change it least. JSON may instead name the
 branch, as in `{"Deleted": {"id": 7}}`, and gets a warning where a plain value could mean two things. A branch
 that has to guess at a value, as a timestamp does with 86400000, takes it only if no other branch holds it.
+
+A model's instance takes the branch with its name, or else with its tag. Failing that, exactly one branch must hold it.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ from ottla.schemas.avro.logical import TRUNCATED
 from ottla.schemas.avro.scalars import Output, ValueForm, Writer, WrongType, expected, label, long_bytes
 from ottla.schemas.json_text import Number, exact, shortened
 from ottla.schemas.mismatch import Mismatch
+from ottla.schemas.named import BranchRecord, ModelRecord
 from ottla.times import IMPLAUSIBLE
 
 RECORDS: Final = ("record", "error")
@@ -32,12 +35,6 @@ _EXACT: Final[dict[type, tuple[str, ...]]] = {
     list: ("array",),
     dict: (*RECORDS, "map"),
 }
-
-
-class BranchRecord(dict[str, Any]):
-    """A decoded record that remembers its type's full name, so that it is encoded as the same branch again."""
-
-    name = ""
 
 
 class _Branch(NamedTuple):
@@ -76,6 +73,7 @@ class Union:
         for branch in self._branches:
             self._by_name.setdefault(branch.type.props.get("name", branch.type.type), []).append(branch)
         self._by_name |= {label(branch.type): [branch] for branch in self._branches}
+        self._records = {label(branch.type): branch for branch in self._branches if branch.fields is not None}
         self._ranked: dict[type, Sequence[_Branch]] = {}
         self.has_several_objects = sum(each.type in _EXACT[dict] for each in type_.schemas) > 1
 
@@ -131,6 +129,8 @@ class Union:
 
     def _named(self, value: Any) -> tuple[Sequence[_Branch], Any]:
         """Return the branches that a value may be naming, and its content in that case."""
+        if isinstance(value, ModelRecord):
+            return self._meant_by(value), value
         name, content = None, value
         if self._form is ValueForm.JSON and isinstance(value, dict) and len(value) == 1:
             ((name, content),) = value.items()
@@ -139,6 +139,11 @@ class Union:
         elif isinstance(value, BranchRecord):
             name = value.name
         return self._by_name.get(name, ()) if isinstance(name, str) else (), content
+
+    def _meant_by(self, model: ModelRecord) -> list[_Branch]:
+        """Return the records that have a model's name, or else its tag."""
+        named = [self._records[name] for name in model.namesakes(self._records)]
+        return named or [branch for branch in self._records.values() if _has_tag_of(branch, model)]
 
     def _choose(self, out: Output, value: Any, depth: int) -> _Interpretation:
         """Raises `Mismatch` if the value fits no branch."""
@@ -158,6 +163,8 @@ class Union:
         return outcome
 
     def _examine(self, out: Output, value: Any, depth: int) -> _Interpretation | Mismatch:
+        if isinstance(value, ModelRecord):
+            return self._examine_model(out, value, depth)
         errors: list[Mismatch] = []
         plain: list[_Interpretation] = []
         named: list[_Interpretation] = []
@@ -176,14 +183,35 @@ class Union:
             return named[0]  # there is no other way to write that, whereas the plain reading can be named
         if len(readings := plain + named or guesses) > 1:
             return _first_of(readings)
-        if readings:
-            return readings[0]
+        return readings[0] if readings else self._refusal(value, errors)
+
+    def _examine_model(self, out: Output, model: ModelRecord, depth: int) -> _Interpretation | Mismatch:
+        errors: list[Mismatch] = []
+        branches = self._meant_by(model) or self._candidates(model)
+        fits = [reading for branch in branches if (reading := _attempt(out, branch, False, model, depth, errors))]
+        fits = [reading for reading in fits if reading.branch.fields == model.keys()] or fits  # needing no default
+        if len(fits) > 1:
+            return model.ambiguity(label(reading.branch.type) for reading in fits)
+        return fits[0] if fits else self._refusal(model, errors)
+
+    def _refusal(self, value: Any, errors: Sequence[Mismatch]) -> Mismatch:
         telling = [error for error in errors if error.path or not isinstance(error, WrongType)]
         return max(telling, key=lambda error: len(error.path)) if telling else expected(self._type, value)
 
 
 def _field_names(type_: Any) -> frozenset[str] | None:
     return frozenset(field.name for field in type_.fields) if type_.type in RECORDS else None
+
+
+def _has_tag_of(branch: _Branch, model: ModelRecord) -> bool:
+    """Return whether a model's tag is a record's name in any case, or the default of its field."""
+    fields = branch.type.fields_dict
+    return any(
+        str(model[tag]).lower() == branch.type.name.lower()
+        or (tag in fields and fields[tag].has_default and fields[tag].default == model[tag])
+        for tag in model.tags
+        if tag in model
+    )
 
 
 def _conversion(branch: Any, unchanged: tuple[str, ...]) -> int:

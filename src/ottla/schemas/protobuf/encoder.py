@@ -19,6 +19,7 @@ from ottla.doubts import Doubts
 from ottla.schemas.iso_times import parse_iso
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue
+from ottla.schemas.named import ModelRecord
 from ottla.schemas.protobuf.scalars import is_repeated, scalar_converter, unexpected
 from ottla.schemas.protobuf.values import (
     CONVERSION_ERRORS,
@@ -110,8 +111,11 @@ class ProtobufEncoder:
         def convert(values: Any, depth: int) -> dict[str, Any]:
             if depth > MAX_MESSAGE_DEPTH:
                 raise InvalidValue(f"the value is nested more than {MAX_MESSAGE_DEPTH} deep")
-            if type(values) is not dict and not isinstance(values, Mapping):
-                raise unexpected(f"an object with the fields of {descriptor.full_name}", values)
+            if type(values) is not dict:
+                if not isinstance(values, Mapping):
+                    raise unexpected(f"an object with the fields of {descriptor.full_name}", values)
+                if isinstance(values, ModelRecord):
+                    values.check_type(descriptor.full_name)
             if not fields:
                 fields.update(self._fields(descriptor))
             arguments = {}

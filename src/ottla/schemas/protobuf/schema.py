@@ -13,6 +13,7 @@ from google.protobuf.message import DecodeError, EncodeError, Message
 
 from ottla.schemas.limits import MAX_SCHEMA_BYTES
 from ottla.schemas.model import Incompatibility, InvalidSchema, InvalidValue, ParsedSchema, SchemaType, Source
+from ottla.schemas.named import ModelRecord
 from ottla.schemas.protobuf.built_in import built_in_texts
 from ottla.schemas.protobuf.checker import incompatibilities
 from ottla.schemas.protobuf.compiler import compile_source
@@ -70,12 +71,19 @@ class ProtobufSchema(ParsedSchema):
 
     def decode(self, payload: bytes, *, as_json: bool = False) -> Any:
         """Decode message indexes and the message that they name into a dict. Raises `InvalidValue`."""
+        return self._decode(payload, as_json=as_json, names_records=False)
+
+    def decode_named(self, payload: bytes) -> Any:
+        """See `ParsedSchema.decode_named`."""
+        return self._decode(payload, as_json=False, names_records=True)
+
+    def _decode(self, payload: bytes, *, as_json: bool, names_records: bool) -> Any:
         indexes, data = read_indexes(bytes(payload))
         name = self._names.get(indexes)
         if name is None:
             raise InvalidValue(f"the schema has no message with the indexes {list(indexes)}")
         try:
-            return read_message(self._message_class(name).FromString(data), as_json)
+            return read_message(self._message_class(name).FromString(data), as_json, names_records=names_records)
         except (DecodeError, ValueError, RecursionError) as error:
             raise InvalidValue(f"the record is not a valid {name}: {error}") from None
 
@@ -84,6 +92,8 @@ class ProtobufSchema(ParsedSchema):
 
         `message` is a message's name, with or without the package. A generated message selects its own.
         """
+        if message is None and isinstance(value, ModelRecord):
+            return self._encode_model(value)
         generated = type(value) if isinstance(value, Message) else None
         name, kind = self._targets.get((generated, message)) or self._target(generated, message)
         content: Any = value if generated else (self._json if from_json else self._python).build(kind.DESCRIPTOR, value)
@@ -95,6 +105,24 @@ class ProtobufSchema(ParsedSchema):
                 raise InvalidValue(f"{name} lacks required fields: {', '.join(missing)}") from None
             raise InvalidValue(f"the value is nested too deeply, or is not this schema's {name}: {error}") from None
         return self._prefixes[name] + data
+
+    def _encode_model(self, model: ModelRecord) -> bytes:
+        """Write the message with a model's name. Without one, a model in a union must fit exactly one message."""
+        names = self.message_names(nested=False)
+        candidates = model.namesakes(names) or (names if model.rivals else []) or [self._select(None)]
+        payloads, errors = {}, []
+        for name in candidates:
+            try:
+                payloads[name] = self.encode(model, message=f".{name}")
+            except InvalidValue as error:
+                errors.append(error)
+        complete = [name for name in payloads if len(self.descriptor(f".{name}").fields) == len(model)]
+        fits = complete or list(payloads)
+        if len(fits) > 1:
+            raise model.ambiguity(fits).public()
+        if not fits:
+            raise errors[0]
+        return payloads[fits[0]]
 
     def _target(self, generated: type[Message] | None, message: str | None) -> tuple[str, type[Message]]:
         """Find the message to write, and remember it."""

@@ -15,6 +15,7 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import DecodeError, Message
 
 from ottla.schemas.model import InvalidValue
+from ottla.schemas.named import branch_record
 from ottla.schemas.protobuf.scalars import is_repeated, read_scalar
 
 MAX_FIELDS: Final = 2_000_000
@@ -30,13 +31,14 @@ WELL_KNOWN: Final = frozenset({_ANY, DURATION, STRUCT, TIMESTAMP, _FIELD_MASK})
 CONVERSION_ERRORS: Final = (json_format.Error, DecodeError, ValueError, TypeError, OverflowError, RecursionError)
 
 
-def read_message(message: Message, as_json: bool) -> Any:
+def read_message(message: Message, as_json: bool, *, names_records: bool = False) -> Any:
     """Return a message's fields by name. Unset ones are left out, unless they cannot be told from their default."""
-    return _Reader(as_json).message(message)
+    return _Reader(as_json, names_records).message(message)
 
 
 class _Reader:
-    def __init__(self, as_json: bool) -> None:
+    def __init__(self, as_json: bool, names_records: bool) -> None:
+        self._names_records = names_records
         self._as_json = as_json
         self._fields = 0
 
@@ -63,7 +65,7 @@ class _Reader:
             for field, content in kind.ListFields(message):
                 if field.is_extension:
                     result[sys.intern(f"[{field.full_name}]")] = self._field(field, content)
-        return result
+        return branch_record(descriptor.full_name, result) if self._names_records else result
 
     def _well_known(self, message: Any) -> Any:
         file = message.DESCRIPTOR.file

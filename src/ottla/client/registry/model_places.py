@@ -1,0 +1,282 @@
+"""Which models may stand at each place in a value, as read from Pydantic's core schema.
+
+The core schema has generics, forward references and aliases resolved, which annotations do not.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from enum import Enum
+from functools import cached_property
+from typing import Any, Final, NamedTuple
+
+from pydantic_core import SchemaValidator, core_schema
+
+Part = Mapping[str, Any]
+"""A core schema, or one of those in it."""
+
+_EARLY_VALIDATORS: Final = ("function-before", "function-wrap")
+_INNER_KEYS: Final = {"json-or-python": "json_schema", "lax-or-strict": "lax_schema", "call": "arguments_schema"}
+
+
+class _Option(NamedTuple):
+    """A type that is allowed at a place. `choice` is `part` with its validators."""
+
+    part: Part
+    choice: Part
+    is_guarded: bool
+
+
+class ModelField(NamedTuple):
+    """`keys` are the names under which a record may have the field. It is written under the first."""
+
+    attribute: str
+    keys: tuple[str, ...]
+    schema: Part
+
+
+class Place:
+    """The root of a value, a field, or the items of a collection.
+
+    Attributes:
+        models: The models and dataclasses that may stand here.
+        has_discriminator: Whether a declared discriminator chooses among them.
+        is_guarded: Whether one of the program's validators runs first, and so may choose among them.
+        is_ordered: Whether the program has asked for the first that fits.
+    """
+
+    def __init__(self, outline: Outline, schemas: Iterable[tuple[Part, bool]]) -> None:
+        self._outline = outline
+        self._unions: list[Part] = []
+        self.is_guarded = False
+        self._options: list[_Option] = []
+        for schema, is_guarded in schemas:
+            self.is_guarded |= is_guarded
+            self._options += self._flattened(schema, schema, is_guarded, ())
+        classes = {option.part["cls"]: option for option in self._of_type("model", "dataclass")}
+        self.models = [Model(outline, option) for option in classes.values()]
+        self._by_class = {model.cls: model for model in self.models}
+        self.has_discriminator = bool(self._unions) and all(each["type"] == "tagged-union" for each in self._unions)
+        self.is_ordered = any(each.get("mode") == "left_to_right" for each in self._unions)
+        self._validators: dict[tuple[Model, ...], SchemaValidator] = {}
+
+    def _flattened(self, part: Part, choice: Part, is_guarded: bool, above: tuple[int, ...]) -> Iterator[_Option]:
+        if id(part) in above:  # an alias that contains itself
+            return
+        kind, above = part["type"], (*above, id(part))
+        if kind in ("union", "tagged-union"):
+            self._unions.append(part)
+            self.is_guarded |= is_guarded
+            for each in part["choices"].values() if kind == "tagged-union" else part["choices"]:
+                inner = each[0] if isinstance(each, tuple) else each  # with a label
+                yield from self._flattened(inner, inner, is_guarded, above)
+        elif kind == "definition-ref":
+            yield from self._flattened(self._outline.definitions[part["schema_ref"]], choice, is_guarded, above)
+        elif kind == "chain":
+            for step in part["steps"]:
+                yield from self._flattened(step, step, is_guarded, above)
+                is_guarded |= step["type"] == "function-plain" and is_custom(step["function"]["function"])
+        elif kind == "dataclass" or (kind == "model" and not part.get("root_model")):
+            yield _Option(part, choice, is_guarded)
+        elif (inner := part.get(_INNER_KEYS.get(kind, "schema"))) is not None:
+            choice = choice if kind.startswith("function-") else inner
+            yield from self._flattened(inner, choice, is_guarded or _runs_first(part), above)
+        else:
+            yield _Option(part, choice, is_guarded)
+
+    def _of_type(self, *kinds: str) -> list[_Option]:
+        return [option for option in self._options if option.part["type"] in kinds]
+
+    @cached_property
+    def has_typed_dict(self) -> bool:
+        return bool(self._of_type("typed-dict"))
+
+    @cached_property
+    def tags(self) -> list[str]:
+        """The fields that are a `Literal` in each of several models, whether or not one is named as discriminator."""
+        if len(self.models) < 2:
+            return []
+        return [name for name in self.models[0].literals if all(name in model.literals for model in self.models)]
+
+    @cached_property
+    def is_tagged(self) -> bool:
+        """Whether the tags tell any two of the models apart."""
+        return all(
+            any(all(value not in other.literals[tag] for value in model.literals[tag]) for tag in self.tags)
+            for index, model in enumerate(self.models)
+            for other in self.models[:index]
+        )
+
+    def model_of(self, instance: object) -> Model | None:
+        """Return the model of an instance's class, or of its nearest base class."""
+        return next((self._by_class[cls] for cls in type(instance).__mro__ if cls in self._by_class), None)
+
+    def validator(self, *models: Model) -> SchemaValidator:
+        """Return the validator for a union of some of the models, in this order."""
+        if models not in self._validators:
+            choices: list[Any] = [model.schema for model in models]
+            definitions: list[Any] = list(self._outline.definitions.values())
+            schema = core_schema.definitions_schema(core_schema.union_schema(choices), definitions)
+            self._validators[models] = SchemaValidator(schema)
+        return self._validators[models]
+
+    def item(self, index: int) -> Place:
+        """Return the place of a collection's item."""
+        return self._items[min(index, len(self._items) - 1)]
+
+    @cached_property
+    def _items(self) -> list[Place]:
+        """A place for each position of the longest tuple. The last one also stands for all later items."""
+        rows = [(schemas, option.is_guarded) for option in self._options if (schemas := _item_schemas(option.part))]
+        return [
+            self._outline.place([(schemas[min(index, len(schemas) - 1)], is_guarded) for schemas, is_guarded in rows])
+            for index in range(max((len(schemas) for schemas, _ in rows), default=1))
+        ]
+
+    def entry(self, key: object) -> Place:
+        """Return the place of a value in a dict or typed dict."""
+        return self._entries.get(key) or self._entries[None]
+
+    @cached_property
+    def _entries(self) -> dict[object, Place]:
+        values = [
+            (each.part["values_schema"], each.is_guarded) for each in self._options if "values_schema" in each.part
+        ]
+        schemas: dict[object, list[tuple[Part, bool]]] = {None: []}
+        for part, _, is_guarded in self._of_type("typed-dict"):
+            for field in _fields(part):
+                for key in field.keys:
+                    schemas.setdefault(key, []).append((field.schema, is_guarded))
+        return {key: self._outline.place([*own, *values]) for key, own in schemas.items()}
+
+    def inner_places(self) -> Iterator[Place]:
+        """Yield the places directly below this one."""
+        yield from self._items
+        yield from self._entries.values()
+        for model in self.models:
+            yield from model.places.values()
+
+
+class Model:
+    """A model or dataclass at one place.
+
+    Attributes:
+        schema: Its core schema, with its validators.
+        fields: Its fields, under each of their keys.
+    """
+
+    def __init__(self, outline: Outline, option: _Option) -> None:
+        part, self.schema, self._is_guarded = option
+        self._outline = outline
+        self.cls: type = part["cls"]
+        self.names = names_of(self.cls)
+        while "schema" in part:
+            self._is_guarded |= _runs_first(part)
+            part = part["schema"]
+        self.fields = {key: field for field in _fields(part) for key in field.keys}
+        self._computed = {each.get("alias") or each["property_name"] for each in part.get("computed_fields", ())}
+
+    @cached_property
+    def places(self) -> dict[str, Place]:
+        """The place of each field, under each of its keys."""
+        return {key: self._outline.place([(field.schema, self._is_guarded)]) for key, field in self.fields.items()}
+
+    @cached_property
+    def literals(self) -> dict[str, list[Any]]:
+        """The values that each `Literal` field allows, under each of its keys."""
+        return {
+            key: [_stored(value) for option in place._options for value in option.part["expected"]]
+            for key, place in self.places.items()
+            if place._options and place._options == place._of_type("literal")
+        }
+
+    def allows_tag(self, key: str, value: object) -> bool:
+        return _stored(value) in self.literals[key]
+
+    def has_exactly(self, keys: Iterable[str]) -> bool:
+        """Return whether a record has all of the model's fields, and no others."""
+        given = {
+            self.fields[key].attribute if key in self.fields else None for key in keys if key not in self._computed
+        }
+        return given == {field.attribute for field in self.fields.values()}
+
+
+class Outline:
+    """All places of one core schema. They are made on demand and shared, because a model may contain itself."""
+
+    def __init__(self, schema: Part) -> None:
+        holders = [part for part in parts_of(schema) if part["type"] == "definitions"]
+        self.definitions: dict[str, Part] = {each["ref"]: each for part in holders for each in part["definitions"]}
+        self._places: dict[tuple[tuple[int, bool], ...], Place] = {}
+        self.root = self.place([(schema, False)])
+        self.nowhere = self.place([])
+        """The place of a value about which the schema says nothing."""
+
+    def place(self, schemas: Sequence[tuple[Part, bool]]) -> Place:
+        """Return the place that allows all of these schemas. Each comes with whether a validator runs before it."""
+        distinct = {(id(schema), is_guarded): (schema, is_guarded) for schema, is_guarded in schemas}
+        key = tuple(sorted(distinct))
+        return self._places.get(key) or self._places.setdefault(key, Place(self, distinct.values()))
+
+    @cached_property
+    def unions(self) -> list[Place]:
+        """The places that allow several models."""
+        seen, pending = {self.root: None}, [self.root]
+        while pending:
+            for place in pending.pop().inner_places():
+                if place not in seen:
+                    seen[place] = None
+                    pending.append(place)
+        return [place for place in seen if len(place.models) > 1]
+
+
+def names_of(cls: type) -> tuple[str, ...]:
+    """Return a model's title, if it has one, and the name of its class."""
+    config = getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", {})
+    title = config.get("title")
+    is_inherited = any(title == getattr(base, "model_config", {}).get("title") for base in cls.__bases__)
+    return (cls.__name__,) if not title or is_inherited else (title, cls.__name__)
+
+
+def parts_of(schema: object) -> Iterator[Part]:
+    """Yield a core schema and all those in it."""
+    if isinstance(schema, list | tuple):
+        for item in schema:
+            yield from parts_of(item)
+    elif isinstance(schema, dict):
+        is_schema = isinstance(schema.get("type"), str)  # as opposed to a dict of fields
+        if is_schema:
+            yield schema
+        for key, item in schema.items():
+            is_users_data = is_schema and key in ("default", "metadata")
+            if not is_users_data:
+                yield from parts_of(item)
+
+
+def is_custom(function: object) -> bool:
+    """Return whether a validator or serializer is the program's. Pydantic uses functions for its own types too."""
+    return function is not None and not (getattr(function, "__module__", None) or "").startswith("pydantic.")
+
+
+def _runs_first(part: Part) -> bool:
+    return part["type"] in _EARLY_VALIDATORS and is_custom(part["function"]["function"])
+
+
+def _item_schemas(part: Part) -> list[Part]:
+    if part["type"] in ("arguments", "named-tuple"):  # a named tuple, depending on Pydantic's version
+        return [field["schema"] for field in part.get("arguments_schema") or part.get("fields", ())]
+    schemas = part.get("items_schema", [])
+    return schemas if isinstance(schemas, list) else [schemas]
+
+
+def _fields(part: Part) -> Iterator[ModelField]:
+    fields = part.get("fields", ())
+    for name, field in fields.items() if isinstance(fields, dict) else [(each["name"], each) for each in fields]:
+        alias = field.get("validation_alias")  # a name, a path, or a list of paths
+        paths = [[alias]] if isinstance(alias, str) else [alias, *alias] if alias else []
+        aliases = [path[0] for path in paths if isinstance(path, list) and len(path) == 1 and isinstance(path[0], str)]
+        yield ModelField(name, (field.get("serialization_alias") or name, name, *aliases), field["schema"])
+
+
+def _stored(value: object) -> object:
+    return value.value if isinstance(value, Enum) else value

@@ -1,0 +1,106 @@
+"""Converts a model's instance to the values that Avro and Protobuf take.
+
+What Pydantic dumps no longer says which class each dict came from. So the dump is walked beside the instance, and
+each model's dict becomes a `ModelRecord`, by whose names the encoder finds its branch.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import is_dataclass
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from typing import Any, Final
+
+from pydantic import BaseModel, RootModel
+from pydantic_core import PydanticSerializationError, to_jsonable_python
+
+from ottla.client.registry.model_places import Model, Outline, Place, is_custom, names_of, parts_of
+from ottla.schemas.named import ModelRecord
+
+MAX_EXPONENT: Final = 1000
+"""A decimal with a larger one keeps it, because `1E+700000000` has 700 MB of digits. No Avro decimal is that long."""
+
+
+class RecordMaker:
+    """Converts the instances of one model."""
+
+    def __init__(self, model: type[BaseModel], outline: Outline) -> None:
+        self._nowhere = outline.nowhere
+        serializers = [
+            part["serialization"] for part in parts_of(model.__pydantic_core_schema__) if "serialization" in part
+        ]
+        self._may_reorder = any(is_custom(each.get("function")) for each in serializers)
+        self._templates: dict[tuple[Place, type], tuple[Model | None, dict[str, Any]]] = {}
+
+    def convert(self, dumped: Any, source: Any, place: Place) -> Any:
+        """Convert the dump of `source`, which is None if it is unknown. Logical types also take text."""
+        match dumped:
+            case Enum():
+                return self.convert(dumped.value, None, place)
+            case None | str() | int() | float() | bytes() | date() | time() | timedelta():
+                return dumped
+            case dict():
+                return self._object(dumped, _without_root(source), place)
+            case list() | tuple() | set() | frozenset() | deque():
+                pairs = zip(dumped, self._sources(dumped, _without_root(source)), strict=True)
+                return [self.convert(item, origin, place.item(index)) for index, (item, origin) in enumerate(pairs)]
+            case Decimal():
+                is_short = dumped.is_finite() and abs(int(dumped.as_tuple().exponent)) <= MAX_EXPONENT
+                return f"{dumped:f}" if is_short else str(dumped)
+        try:
+            return to_jsonable_python(dumped)  # such as a UUID or a URL
+        except PydanticSerializationError:
+            return dumped  # the schema refuses it, and names its place
+
+    def _sources(self, dumped: Any, source: Any) -> list[Any]:
+        """Return what each item is the dump of. A custom serializer may have sorted or filtered them."""
+        if not isinstance(source, list | tuple | deque) or len(source) != len(dumped):
+            return [None] * len(dumped)
+        if self._may_reorder:
+            pairs = zip(dumped, source, strict=True)
+            if any(
+                isinstance(origin, BaseModel) and origin.model_dump(by_alias=True) != item for item, origin in pairs
+            ):
+                return [None] * len(dumped)
+        return list(source)
+
+    def _object(self, dumped: dict[Any, Any], source: Any, place: Place) -> dict[Any, Any]:
+        if isinstance(source, BaseModel) or is_dataclass(source):
+            return self._record(dumped, source, place)
+        entries = source if isinstance(source, dict) else {}
+        converted = {
+            self.convert(key, None, self._nowhere): self.convert(item, entries.get(key), place.entry(key))
+            for key, item in dumped.items()
+        }
+        is_nameless_model = place.has_typed_dict or (source is None and bool(place.models))
+        return ModelRecord(converted) if is_nameless_model else converted
+
+    def _record(self, dumped: dict[Any, Any], source: Any, place: Place) -> ModelRecord:
+        key = place, type(source)
+        model, attributes = self._templates.get(key) or self._templates.setdefault(key, _template(source, place))
+        record = ModelRecord()
+        vars(record).update(attributes)
+        for name, item in dumped.items():
+            if model is not None and name in model.fields:
+                origin, inner = getattr(source, model.fields[name].attribute, None), model.places[name]
+            else:  # an extra or computed field, or one of a subclass
+                origin, inner = getattr(source, str(name), None), self._nowhere
+            record[name] = self.convert(item, origin, inner)
+        return record
+
+
+def _template(instance: object, place: Place) -> tuple[Model | None, dict[str, Any]]:
+    """Return the model of an instance, and the attributes of its `ModelRecord`."""
+    model = place.model_of(instance)
+    own = names_of(type(instance))
+    rivals = {name for other in place.models if other is not model for name in other.names}.difference(own)
+    names = own if model is None else (*own, *model.names)
+    return model, {"names": names, "rivals": rivals, "tags": place.tags}
+
+
+def _without_root(value: Any) -> Any:
+    while isinstance(value, RootModel):
+        value = value.root
+    return value

@@ -1,0 +1,39 @@
+"""Recognises a Pydantic model, or a union of models, without importing Pydantic."""
+
+from __future__ import annotations
+
+from types import NoneType, UnionType
+from typing import TYPE_CHECKING, Annotated, Any, TypeVar, Union, get_args, get_origin
+
+from ottla.client.validation import wrong_type
+
+
+def models_of(annotation: Any) -> list[Any]:
+    """Return the model classes that an annotation allows, or none if it allows anything but models and None."""
+    members = [member for member in dict.fromkeys(_members(annotation)) if member is not NoneType]
+    return members if all(hasattr(member, "model_json_schema") for member in members) else []
+
+
+def _members(annotation: Any) -> list[type]:
+    origin = get_origin(annotation)
+    if origin is Annotated:
+        return _members(get_args(annotation)[0])
+    if origin in (Union, UnionType):
+        return [member for part in get_args(annotation) for member in _members(part)]
+    if type(annotation).__name__ == "TypeAliasType":  # `type Event = Paid | Refunded`
+        return _members(annotation.__value__)
+    return [annotation if isinstance(annotation, type) else object]
+
+
+def _check(name: str, value: object) -> object:
+    if not models_of(value):
+        raise wrong_type(name, value, "a Pydantic model class or a union of such classes")
+    return value
+
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm as ModelType
+else:
+    ModelType = Annotated[TypeVar("T"), _check]
+
+__all__ = ["ModelType", "models_of"]

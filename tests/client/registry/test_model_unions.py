@@ -1,0 +1,440 @@
+"""Topics and fields with several kinds of event. A model is chosen by name or tag, and never for being the first."""
+
+import asyncio
+import dataclasses
+import io
+import json
+from collections.abc import Sequence
+from datetime import date
+from decimal import Decimal
+from enum import StrEnum
+from typing import Annotated, Generic, Literal, NamedTuple, TypeVar
+
+import fastavro
+import jsonschema
+import pytest
+from pydantic import (
+    BaseModel,
+    Discriminator,
+    Field,
+    RootModel,
+    Tag,
+    ValidationError,
+    create_model,
+    field_serializer,
+    model_validator,
+)
+from typing_extensions import TypeAliasType, TypedDict
+
+from ottla.client import sync
+from ottla.client.registry import (
+    InvalidValue,
+    RegistryClient,
+    RegistryDeserializer,
+    RegistryError,
+    RegistrySerializer,
+    Schema,
+)
+from ottla.testing import EmbeddedBroker
+from tests.support.memory import allocated_by
+
+T = TypeVar("T")
+
+
+class Paid(BaseModel):
+    cents: int = Field(gt=0)
+
+
+class Refunded(BaseModel):
+    cents: int
+
+
+class Charge(BaseModel):
+    kind: Literal["paid"] = "paid"
+    cents: int
+
+
+class Repayment(BaseModel):
+    kind: Literal["refunded"] = "refunded"
+    cents: int
+
+
+class Card(BaseModel):
+    cents: int
+    digits: str | None = None
+
+
+class Cash(BaseModel):
+    cents: int
+
+
+Tagged = Annotated[Charge | Repayment, Field(discriminator="kind")]
+CENTS = {"name": "cents", "type": "long"}
+KIND = {"name": "kind", "type": "string"}
+DIGITS = {"name": "digits", "type": ["null", "string"], "default": None}
+
+
+def avro(name, *fields):
+    return {"type": "record", "name": name, "namespace": "shop", "fields": list(fields)}
+
+
+def avro_entry(kind):
+    return avro("Entry", {"name": "event", "type": kind})
+
+
+def entry(annotation):
+    return create_model("Entry", event=(annotation, ...))
+
+
+BRANCHES = [avro("Paid", CENTS), avro("Refunded", CENTS)]
+
+
+class Topic:
+    """Encodes and decodes the values of one topic."""
+
+    def __init__(self, url, name):
+        self.registry, self.name = RegistryClient(url), name
+
+    def encoding(self, schema, **options):
+        return asyncio.run(RegistrySerializer(self.registry, schema, **options).prepare(self.name))
+
+    def with_avro(self, schema, model=None):
+        """Register a schema, and return the encoding of a model or of plain values."""
+        plain = self.encoding(Schema(json.dumps(schema)))
+        return plain if model is None else self.encoding(model, version="latest")
+
+    def read(self, model, data):
+        deserializer = RegistryDeserializer(self.registry, into=model)
+        asyncio.run(deserializer.prepare(data))
+        return deserializer.prepared(data)(data)
+
+
+@pytest.fixture(scope="module")
+def broker():
+    with EmbeddedBroker() as started:
+        yield started
+
+
+@pytest.fixture
+def topic(broker, request):
+    return Topic(broker.registry_url, request.node.name)
+
+
+def stored(schema, data):
+    """Return a record as another library reads it, with the name of each branch."""
+    return fastavro.schemaless_reader(io.BytesIO(data[5:]), schema, return_record_name=True)
+
+
+# ---- Avro
+
+
+class Box(BaseModel, Generic[T]):
+    content: T = Field(alias="Content")
+
+
+@dataclasses.dataclass
+class Parcel:
+    content: Paid | Refunded
+
+
+class Letter(TypedDict):
+    content: Paid | Refunded
+
+
+class Single(NamedTuple):
+    content: Paid | Refunded
+
+
+ARRAY = {"type": "array", "items": BRANCHES}
+HOLDER = avro("Holder", {"name": "content", "type": BRANCHES})
+PAID, REFUNDED = Paid(cents=5), Refunded(cents=5)
+PLACES = {
+    "field": (Paid | Refunded, BRANCHES, REFUNDED),
+    "optional": (Paid | Refunded | None, ["null", *BRANCHES], REFUNDED),
+    "only branch": (Paid | Refunded | None, ["null", BRANCHES[1]], REFUNDED),
+    "in order": (Annotated[Paid | Refunded, Field(union_mode="left_to_right")], BRANCHES, REFUNDED),
+    "alias": (TypeAliasType("Event", Paid | Refunded), BRANCHES, REFUNDED),
+    "list": (list[Paid | Refunded], ARRAY, [REFUNDED, PAID]),
+    "sequence": (Sequence[Paid | Refunded], ARRAY, [PAID, REFUNDED]),
+    "either list": (list[Paid] | list[Refunded], ARRAY, [REFUNDED]),
+    "tuple": (tuple[Paid, Paid | Refunded], ARRAY, (PAID, REFUNDED)),
+    "named tuple": (Single, ARRAY, Single(REFUNDED)),
+    "dict": (dict[str, Paid | Refunded], {"type": "map", "values": BRANCHES}, {"a": REFUNDED}),
+    "root model": (RootModel[Paid | Refunded], BRANCHES, RootModel[Paid | Refunded](REFUNDED)),
+    "dataclass": (Parcel, HOLDER, Parcel(REFUNDED)),
+    "typed dict": (Letter, HOLDER, {"content": REFUNDED}),
+    "generic": (
+        Box[Paid | Refunded],
+        avro("Box", {"name": "Content", "type": BRANCHES}),
+        Box[Paid | Refunded](Content=REFUNDED),
+    ),
+}
+
+
+@pytest.mark.parametrize("place", PLACES)
+def test_a_model_is_written_and_read_as_the_branch_with_its_name(topic, place):
+    annotation, kind, event = PLACES[place]
+    model, schema = entry(annotation), avro_entry(kind)
+    data = topic.with_avro(schema, model)(model(event=event))
+    assert "shop.Refunded" in str(stored(schema, data))
+    assert topic.read(model, data) == model(event=event)
+
+
+class Subclassed(Paid):
+    pass
+
+
+class Titled(BaseModel, title="shop.Refunded"):
+    cents: int
+
+
+@dataclasses.dataclass
+class Plain:
+    cents: int
+
+
+def with_default(tag):
+    return KIND | {"default": tag}
+
+
+def with_symbol(tag):
+    return {"name": "kind", "type": {"type": "enum", "name": tag, "symbols": [tag]}}
+
+
+@pytest.mark.parametrize(
+    ("union", "first", "second", "event"),
+    [
+        (Paid | Refunded, *BRANCHES, REFUNDED),
+        (Card | Cash, avro("Card", CENTS, DIGITS), avro("Cash", CENTS), Cash(cents=5)),
+        (Paid | Subclassed, BRANCHES[0], avro("Subclassed", CENTS), Subclassed(cents=5)),
+        (Paid | Titled, *BRANCHES, Titled(cents=5)),
+        (Tagged, avro("Charge", KIND, CENTS), avro("Repayment", KIND, CENTS), Repayment(cents=5)),
+        (Tagged, avro("Paid", KIND, CENTS), avro("Refunded", KIND, CENTS), Repayment(cents=5)),
+        (
+            Tagged,
+            avro("A", with_default("paid"), CENTS),
+            avro("B", with_default("refunded"), CENTS),
+            Repayment(cents=5),
+        ),
+        (Tagged, avro("A", with_symbol("paid"), CENTS), avro("B", with_symbol("refunded"), CENTS), Repayment(cents=5)),
+        (Card | Cash, avro("A", CENTS, DIGITS), avro("B", CENTS), Cash(cents=5)),
+    ],
+    ids=["name", "fewer fields", "subclass", "title", "name and tag", "tag as name", "default", "enum", "exact fields"],
+)
+def test_a_union_of_models_is_written_with_a_union_of_records(topic, union, first, second, event):
+    data = topic.with_avro([first, second], union)(event)
+    assert stored([first, second], data)[0] == f"shop.{second['name']}"
+    assert topic.read(union, data) == event
+
+
+@pytest.mark.parametrize(
+    ("annotation", "kind", "event", "message"),
+    [
+        (Paid | Refunded, [avro("A", CENTS), avro("B", CENTS)], REFUNDED, "event: a Refunded fits shop.A and shop.B"),
+        (Plain, BRANCHES, Plain(5), "a Plain fits shop.Paid and shop.Refunded"),
+        (TypedDict("Cents", {"cents": int}), BRANCHES, {"cents": 5}, "a value fits"),
+        (Paid | Refunded, ["null", BRANCHES[0]], REFUNDED, "Refunded cannot be stored as shop.Paid"),
+        (Paid | Refunded, BRANCHES[0], REFUNDED, "Refunded cannot be stored as shop.Paid"),
+        (Refunded, [avro("Other", CENTS), avro("Refunded", CENTS, KIND)], REFUNDED, "kind: the field is missing"),
+        (Paid | Refunded, BRANCHES, {"cents": 5}, "fits Paid and Refunded equally"),
+    ],
+)
+def test_a_model_without_a_branch_of_its_own_is_refused(topic, annotation, kind, event, message):
+    with pytest.raises(InvalidValue, match=message):
+        topic.with_avro(avro_entry(kind), entry(annotation))({"event": event})
+
+
+def test_names_are_not_taken_from_a_list_that_a_serializer_has_sorted(topic):
+    class Sorted(BaseModel):
+        event: list[Paid | Refunded]
+
+        @field_serializer("event")
+        def by_amount(self, events):
+            return sorted(events, key=lambda event: event.cents)
+
+    encode = topic.with_avro(avro_entry(ARRAY), Sorted)
+    in_order = Sorted(event=[Refunded(cents=1), PAID])
+    assert topic.read(Sorted, encode(in_order)) == in_order
+    with pytest.raises(InvalidValue, match="fits"):
+        encode(Sorted(event=[PAID, Refunded(cents=1)]))
+
+
+def test_a_record_that_its_namesake_rejects_is_not_read_as_another_model(topic):
+    data = topic.with_avro(avro_entry(BRANCHES))({"event": ("Paid", {"cents": 0})})
+    with pytest.raises(InvalidValue, match="greater than 0") as raised:
+        topic.read(entry(Paid | Refunded), data)
+    assert raised.value.path == ("event", "cents")
+    assert isinstance(raised.value.__cause__, ValidationError)
+
+
+def test_a_record_with_an_unknown_name_must_fit_one_model(topic):
+    encode = topic.with_avro(avro("Voucher", CENTS, {"name": "code", "type": "string"}))
+    assert topic.read(Paid | Refunded, encode({"cents": 0, "code": "a"})) == Refunded(cents=0)
+    for union in (Paid | Refunded, Card | Cash):
+        with pytest.raises(InvalidValue, match="equally"):
+            topic.read(union, encode({"cents": 5, "code": "a"}))
+
+
+@pytest.mark.parametrize("union", [Charge | Repayment, Tagged], ids=["plain", "discriminator"])
+def test_a_tag_outweighs_the_name_and_a_name_stands_in_for_the_tag(topic, union):
+    """Earlier releases stored each tagged model as the first branch."""
+    encode = topic.with_avro([avro("Charge", KIND, CENTS), avro("Repayment", CENTS)])
+    assert topic.read(union, encode(("Charge", {"kind": "refunded", "cents": 5}))) == Repayment(cents=5)
+    assert topic.read(union, encode(("Repayment", {"cents": 5}))) == Repayment(cents=5)
+
+
+class Choosing(BaseModel):
+    is_refund: bool
+    event: Paid | Refunded
+
+    @model_validator(mode="before")
+    @classmethod
+    def choose(cls, data):
+        return data | {"event": (Refunded if data["is_refund"] else Paid)(**data["event"])}
+
+
+def test_a_validator_that_chooses_the_model_still_gets_a_dict(topic, caplog):
+    value = Choosing(is_refund=True, event={"cents": 5})
+    assert topic.read(Choosing, topic.encoding(Choosing)(value)) == value
+    topic.name += "-avro"
+    schema = avro("Entry", {"name": "is_refund", "type": "boolean"}, {"name": "event", "type": BRANCHES})
+    assert topic.read(Choosing, topic.with_avro(schema, Choosing)(value)) == value
+    as_first_branch = topic.with_avro(schema)({"is_refund": True, "event": ("Paid", {"cents": 5})})
+    assert topic.read(Choosing, as_first_branch) == value
+    assert not caplog.messages
+
+
+@pytest.mark.parametrize("text", ["1E+50000000", "1E-50000000"])
+def test_a_decimal_beyond_the_precision_is_refused_without_its_digits(topic, text):
+    model = entry(Decimal)
+    encode = topic.with_avro(avro_entry({"type": "bytes", "logicalType": "decimal", "precision": 9}), model)
+
+    def refuse():
+        with pytest.raises(InvalidValue, match="does not fit a decimal of precision 9"):
+            encode(model(event=text))
+
+    assert allocated_by(refuse).peak_bytes < 5_000_000
+    assert encode(model(event="0E-50000000")) == encode(model(event=0))
+
+
+# ---- Protobuf
+
+
+def test_a_model_is_written_and_read_as_the_message_with_its_name(topic):
+    text = 'syntax = "proto3"; package shop; message Paid { int64 cents = 1; } message Refunded { int64 cents = 1; }'
+    expected = topic.encoding(Schema(text, "PROTOBUF"), message="Refunded")({"cents": 5})
+    for model in (Refunded, Paid | Refunded):
+        assert topic.encoding(model, version="latest")(REFUNDED) == expected
+    assert topic.read(Paid | Refunded, expected) == REFUNDED
+    with pytest.raises(InvalidValue, match=r"a Cash fits shop\.Paid and shop\.Refunded"):
+        topic.encoding(Card | Cash, version="latest")(Cash(cents=5))
+    with pytest.raises(InvalidValue, match="names another model"):
+        topic.encoding(Paid | Refunded, version="latest", message="Paid")(REFUNDED)
+
+
+# ---- JSON
+
+
+class Kind(StrEnum):
+    DUE = "due"
+    LATE = "late"
+
+
+class Due(BaseModel, strict=True):
+    kind: Literal[Kind.DUE] = Field(Kind.DUE, alias="type")
+    day: date
+
+
+class Late(BaseModel, strict=True):
+    kind: Literal[Kind.LATE] = Field(Kind.LATE, alias="type")
+    day: date
+
+
+def tag_of(value):
+    return value["kind"] if isinstance(value, dict) else value.kind
+
+
+BY_FUNCTION = Annotated[Annotated[Charge, Tag("paid")] | Annotated[Repayment, Tag("refunded")], Discriminator(tag_of)]
+TAGGED_EVENTS = [Charge(cents=5), Repayment(cents=5)]
+
+
+@pytest.mark.parametrize(
+    ("union", "events"),
+    [
+        (Tagged, TAGGED_EVENTS),
+        (Charge | Repayment | None, TAGGED_EVENTS),
+        (TypeAliasType("Event", Tagged), TAGGED_EVENTS),
+        (BY_FUNCTION, TAGGED_EVENTS),
+        (Due | Late, [Due(day=date(2026, 5, 14)), Late(day=date(2026, 5, 14))]),
+        (Card | Cash, [Card(cents=5), Cash(cents=5)]),
+    ],
+    ids=["discriminator", "plain", "alias", "function", "enum", "fields"],
+)
+def test_a_union_shares_one_json_schema(topic, union, events):
+    for model, values in ((union, events), (nested := entry(union), [nested(event=event) for event in events])):
+        topic.name += "+"
+        encode = topic.encoding(model)
+        for value in values:
+            jsonschema.validate(json.loads(encode(value)[5:]), json.loads(encode.schema.text))
+            assert topic.read(model, encode(value)) == value
+
+
+def test_a_dict_is_validated_with_the_union(topic):
+    encode = topic.encoding(Charge | Repayment)
+    assert encode({"kind": "refunded", "cents": "5"}) == encode(Repayment(cents=5))
+    for wrong in ({"cents": 5}, {"kind": "lost", "cents": 5}, PAID):
+        with pytest.raises(InvalidValue):
+            encode(wrong)
+
+
+def test_models_that_look_the_same_in_json_are_refused(topic, caplog):
+    with pytest.raises(InvalidValue, match=r"would not be read back.*topic_record"):
+        topic.encoding(Paid | Refunded)(REFUNDED)
+    topic.name += "-nested"
+    model = entry(Cash | Refunded)
+    data = topic.encoding(model)(model(event=REFUNDED))
+    assert ["cannot tell a Cash from a Refunded" in message for message in caplog.messages] == [True]
+    with pytest.raises(InvalidValue, match=r"Entry\.event: the value fits Cash and Refunded equally"):
+        topic.read(model, data)
+
+
+def test_a_record_strategy_gives_each_model_a_subject_whose_title_chooses_it(broker):
+    registry, union = sync.RegistryClient(broker.registry_url), Paid | Refunded
+    serializer = RegistrySerializer(registry, union, strategy="topic_record")
+    with registry, sync.Producer(broker.address, value_serializer=serializer) as producer:
+        producer.send_many("ledger", [REFUNDED, PAID])
+        assert registry.subjects(prefix="ledger") == ["ledger-Paid", "ledger-Refunded"]
+    deserializer = RegistryDeserializer(registry, into=union)
+    with sync.Consumer(broker.address, value_deserializer=deserializer, auto_offset_reset="earliest") as consumer:
+        consumer.assign_topics("ledger")
+        assert [record.value for record in consumer.records(until_end=True)] == [REFUNDED, PAID]
+
+
+@pytest.mark.parametrize("named", [Tagged, BY_FUNCTION], ids=["field", "function"])
+@pytest.mark.parametrize("model_of", [lambda union: union, entry, lambda union: entry(list[union] | None)])
+def test_naming_the_discriminator_keeps_the_schemas_id(topic, model_of, named):
+    before = topic.encoding(model_of(Charge | Repayment)).schema_id
+    for auto_register in (False, True):
+        assert topic.encoding(model_of(named), auto_register=auto_register).schema_id == before
+
+
+def test_a_subject_that_began_with_a_discriminator_keeps_its_spelling(topic):
+    assert '"oneOf"' in topic.encoding(entry(Tagged)).schema.text
+
+
+def test_a_union_may_gain_a_model_but_not_lose_one(topic):
+    old = topic.encoding(Charge)(Charge(cents=5))
+    topic.encoding(Tagged)
+    topic.encoding(Tagged | Due)
+    assert topic.read(Tagged | Due, old) == Charge(cents=5)
+    with pytest.raises(RegistryError, match="incompatible"):
+        topic.encoding(Charge | Due)
+
+
+@pytest.mark.parametrize("wrong", [Paid | int, list[Paid], Annotated[int, "cents"], Paid | RootModel[int]], ids=str)
+def test_a_union_holds_only_models(wrong):
+    registry = RegistryClient("http://localhost:8081")
+    with pytest.raises(TypeError):
+        RegistrySerializer(registry, wrong)
+    with pytest.raises(TypeError):
+        RegistryDeserializer(registry, into=wrong)
