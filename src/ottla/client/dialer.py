@@ -52,6 +52,7 @@ async def open_connection(
     async with _connecting(address, settings):
         target_host, target_port = (host, port) if settings.resolve is None else await settings.resolve(host, port)
         found = [ip for name in hosts_to_try(target_host) for ip in await ip_addresses_of(name, target_port)]
+        context = await _tls_context(settings)
 
     def note_failure(ip: str) -> None:
         failures[ip] = loop.time()
@@ -64,8 +65,8 @@ async def open_connection(
                     lambda: Connection(address, settings),
                     ip,
                     target_port,
-                    ssl=settings.ssl,
-                    server_hostname=host if settings.ssl is not None else None,
+                    ssl=context,
+                    server_hostname=host if context is not None else None,
                 )
             await _greet(connection, settings, identity)
         except ConnectionLost as error:
@@ -79,6 +80,14 @@ async def open_connection(
             connection.on_timeout = partial(note_failure, ip)
             return connection
     raise errors[0]
+
+
+async def _tls_context(settings: ConnectionSettings) -> tls.SSLContext | None:
+    if settings.ssl is None:
+        return None
+    from ottla.client.security.renewal import load_current_context  # imported lazily, to keep startup fast
+
+    return await load_current_context(settings.ssl)
 
 
 def _is_unreachable(cause: BaseException | None) -> bool:

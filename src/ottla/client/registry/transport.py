@@ -23,6 +23,7 @@ from ottla.client.logs import client_logger
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.registry.settings import RegistryEndpoint, RegistrySettings, is_header_text
 from ottla.client.retry import Backoff
+from ottla.client.security.renewal import load_current_context
 from ottla.client.threads import in_thread, ip_addresses_of
 from ottla.clock import real_monotonic
 
@@ -51,6 +52,16 @@ class _Network(httpcore.AnyIOBackend):
         self._silent_at[self._last_used] = real_monotonic()
 
     async def connect_tcp(self, host: str, port: int, *_: Any, **options: Any) -> httpcore.AsyncNetworkStream:
+        stream: Any = await self._connect(host, port, options)
+        start_tls = stream.start_tls
+
+        async def start_current_tls(ssl_context: ssl.SSLContext, **tls_options: Any) -> Any:
+            return await start_tls(await load_current_context(ssl_context), **tls_options)
+
+        stream.start_tls = start_current_tls  # httpx keeps one context for good, but the certificate may be renewed
+        return cast(httpcore.AsyncNetworkStream, stream)
+
+    async def _connect(self, host: str, port: int, options: dict[str, Any]) -> httpcore.AsyncNetworkStream:
         addresses = await ip_addresses_of(host, port)
         *others, last = sorted(addresses, key=lambda address: self._silent_at.get(address, 0.0))
         for address in others:

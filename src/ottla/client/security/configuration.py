@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from ottla.client.connection_settings import ConnectionSettings
+from ottla.client.security.renewal import renewable_context
 from ottla.client.security.sasl import SaslOAuthBearer, SaslPlain, SaslScram
 from ottla.config.values import ConfigError
 from ottla.security.sasl import jaas
@@ -21,15 +22,15 @@ def apply_security(settings: ConnectionSettings, properties: Mapping[str, str]) 
     if protocol.startswith("SASL") and settings.authenticate is None:
         settings = replace(settings, authenticate=_mechanism(properties))
     if protocol.endswith("SSL") and (settings.ssl is None or any("ssl." in name for name in properties)):
-        settings = replace(settings, ssl=_tls_context(dict(properties)))
+        settings = replace(settings, ssl=renewable_context(_tls_context, properties))
     return settings
 
 
-def _tls_context(properties: dict[str, str]) -> ssl.SSLContext:
+def _tls_context(properties: Mapping[str, str]) -> ssl.SSLContext:
     from ottla.security.tls.contexts import client_context
 
     if properties.get("ssl.truststore.location") == "probe":  # librdkafka's name for the system's CAs
-        del properties["ssl.truststore.location"]
+        properties = {name: text for name, text in properties.items() if name != "ssl.truststore.location"}
     context = client_context(properties)
     if crl_path := properties.get("ssl.crl.location"):
         try:

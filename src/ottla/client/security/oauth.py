@@ -16,6 +16,7 @@ from urllib.parse import quote_plus, urlencode, urlsplit
 from urllib.request import Request, url2pathname, urlopen
 
 from ottla._version import __version__
+from ottla.client.security.renewal import current_context, renewable_context
 from ottla.client.security.tokens import TokenCache, expiry_of
 from ottla.config.files import read_text
 from ottla.config.values import ConfigError
@@ -70,15 +71,16 @@ class _ClientCredentials:
         if any(name.startswith("ssl.") for name in options):
             from ottla.security.tls.contexts import client_context
 
-            self._tls = client_context(options)
+            self._tls = renewable_context(client_context, options)
 
     def __call__(self) -> tuple[str, float]:
         """Return a new token and its expiry. Raises `OSError` if a retry may succeed, otherwise `ValueError`."""
         now = time.time()
         request = Request(self._url, self._body, HEADERS)
         request.add_unredirected_header("Authorization", self._authorization)
+        context = None if self._tls is None else current_context(self._tls)
         try:
-            with urlopen(request, timeout=TIMEOUT_SECONDS, context=self._tls) as response:
+            with urlopen(request, timeout=TIMEOUT_SECONDS, context=context) as response:
                 body = response.read(MAX_RESPONSE_BYTES)
         except HTTPError as error:
             with error:
