@@ -32,6 +32,10 @@ def client_logger(name: str) -> logging.Logger:
     return logger
 
 
+def records_text(count: int) -> str:
+    return "1 record" if count == 1 else f"{count} records"
+
+
 def relay_logs(start_thread: Callable[[Callable[[], object]], object]) -> None:
     """From now on, run the handlers of whatever the calling thread logs on new threads from `start_thread`."""
     _local.start_thread, _local.awaited = start_thread, threading.Lock()

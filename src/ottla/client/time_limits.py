@@ -147,6 +147,14 @@ class TimeLimits:
                 raise
             raise OutOfPatience from None
 
+    def describe_obstacle(self, last_error: KafkaError | None) -> str:
+        """Say why a call has not ended yet. `last_error` is that of its latest attempt."""
+        if self._pool.throttled_until() > asyncio.get_running_loop().time():
+            return "a quota throttles this client"
+        if last_error is not None:
+            return f"last error: {last_error}"
+        return f"no response yet from {self._pool.awaited_addresses()}"
+
     def watch(
         self, connection: Connection, held_seconds: float, report: Callable[[ConnectionLost], None]
     ) -> Countdown | None:

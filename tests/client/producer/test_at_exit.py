@@ -123,7 +123,43 @@ if sys.argv[2] == "first":
     producer.enqueue("t", "early")
 """
 
-LOSS = "a producer was not closed, so 1 record may not have been delivered\n"
+IN_AN_OUTAGE = """
+import asyncio, sys
+from ottla.client import Producer, ProducerSettings, sync
+from ottla.client.producer import producer as module
+from ottla.testing import EmbeddedBroker
+
+async def send(broker):
+    global producer
+    producer = Producer(broker.address)
+    await producer.send_and_wait("t", "first")
+    broker.stop()
+    await producer.send("t", "second")
+    while producer._last_error() is None:
+        await asyncio.sleep(0.01)
+
+with EmbeddedBroker() as broker:
+    print(broker.address, file=sys.stderr)
+    if sys.argv[2] == "asyncio":
+        asyncio.run(send(broker))
+    else:
+        module.CLEANUP_SECONDS = 0.5
+        producer = sync.LazyProducer(broker.address)
+        producer.send("t", "first")
+        broker.stop()
+        producer.enqueue("t", "second")
+"""
+
+OPEN_TRANSACTION = """
+import sys
+from ottla.client import ProducerSettings, sync
+producer = sync.Producer(sys.argv[1], settings=ProducerSettings(linger_ms=50_000, transactional_id="id"))
+producer.begin_transaction()
+producer.enqueue("t", "uncommitted")
+"""
+
+LOSS = ", so 1 record may not have been delivered\n"
+TIMED_OUT = "the flush at exit timed out (no response yet from {})" + LOSS
 
 FINALIZER = f"""
 import sys
@@ -181,16 +217,30 @@ def test_a_late_record_that_fails_is_logged(run):
 def test_what_the_first_flush_gives_up_on_is_reported_while_logging_works(run, ottla_broker, tmp_path):
     ottla_broker.faults.delay("Produce", 1000)
     run(UNANSWERED, tmp_path / "log")
-    assert (tmp_path / "log").read_text() == LOSS
+    assert (tmp_path / "log").read_text() == TIMED_OUT.format(ottla_broker.address)
 
 
 def test_what_the_last_flush_gives_up_on_is_reported(run, ottla_broker):
     ottla_broker.faults.delay("Produce", 1000)
-    assert run(UNANSWERED_LATE)[1] == LOSS
+    assert run(UNANSWERED_LATE)[1] == TIMED_OUT.format(ottla_broker.address)
+
+
+@pytest.mark.parametrize(
+    ("client", "cause"), [("blocking", "the flush at exit timed out"), ("asyncio", "a producer was not closed")]
+)
+def test_the_report_of_a_loss_in_an_outage_names_the_broker(run, client, cause):
+    address, *messages = run(IN_AN_OUTAGE, client)[1].splitlines(keepends=True)
+    (report,) = [line for line in messages if line.endswith(LOSS)]
+    assert report.startswith(f"{cause} (")
+    assert address.strip() in report
+
+
+def test_the_records_of_an_open_transaction_are_not_blamed_on_a_missing_close(run):
+    assert run(OPEN_TRANSACTION) == ([], "a transaction was not committed" + LOSS)
 
 
 def test_a_record_that_comes_too_late_for_the_last_flush_is_reported(run):
-    assert run(DURING_THE_LAST_FLUSH) == ([b"late"], LOSS)
+    assert run(DURING_THE_LAST_FLUSH) == ([b"late"], "`enqueue` was called too late for the last flush at exit" + LOSS)
 
 
 @pytest.mark.parametrize("flush", ["first", "last"])
@@ -199,6 +249,7 @@ def test_ctrl_c_during_a_flush_does_not_suppress_the_report(run, ottla_broker, f
     _, messages = run(INTERRUPTED, flush)
     assert "KeyboardInterrupt" in messages
     assert messages.count(LOSS) == 1
+    assert "the flush at exit was interrupted" + LOSS in messages
 
 
 def test_enqueue_raises_once_the_interpreter_has_stopped_the_thread(run):

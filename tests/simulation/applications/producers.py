@@ -81,7 +81,8 @@ class Writer(Application):
 
     def on_exit(self, error):
         """A loss at the exit must show in the exception or in the log."""
-        is_reported = isinstance(error, KafkaError) or getattr(error, "__notes__", None) or self.warnings
+        is_logged = any(not warning.startswith("waiting for") for warning in self.warnings)
+        is_reported = isinstance(error, KafkaError) or getattr(error, "__notes__", None) or is_logged
         if error is None or not (is_reported or self.cancellations > 1):
             confirm(self.unconfirmed)
 

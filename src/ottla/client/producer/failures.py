@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
-from ottla.client.logs import client_logger
+from ottla.client.logs import client_logger, records_text
 from ottla.client.producer.batching import ProducerBatch
 from ottla.errors import KafkaError
 
@@ -69,7 +69,3 @@ class Failures:
 def first_unreported(batches: Iterable[ProducerBatch]) -> KafkaError | None:
     """Return the first error of a record that nobody has awaited."""
     return next((error for batch in batches if (error := batch.unreported_error) is not None), None)
-
-
-def records_text(count: int) -> str:
-    return "1 record" if count == 1 else f"{count} records"

@@ -11,26 +11,25 @@ request dominates in Python.
 from __future__ import annotations
 
 import asyncio
-import atexit
-import os
+import sys
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from types import MappingProxyType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, cast
-from weakref import WeakSet
 
 from ottla.client.arguments import HeadersLike
+from ottla.client.at_exit import OpenProducer, exit_flush
 from ottla.client.cluster import Cluster, ClusterSettings
 from ottla.client.errors import BufferFull, ClientClosed
 from ottla.client.generics import Generic
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
-from ottla.client.logs import client_logger
+from ottla.client.logs import client_logger, records_text
 from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS, Partitioner
 from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
 from ottla.client.producer.batching import ProducerBatch
 from ottla.client.producer.delivery import Delivery, RecordMetadata, Written
-from ottla.client.producer.failures import MAX_FAILED_BATCHES, Failures, first_unreported, records_text  # noqa: F401
+from ottla.client.producer.failures import MAX_FAILED_BATCHES, Failures, first_unreported  # noqa: F401
 from ottla.client.producer.idempotence import Sequencing
 from ottla.client.producer.router import LAST_TIMESTAMP_MS, OutgoingRecord, RecordRouter, TopicQueues  # noqa: F401
 from ottla.client.producer.sender import Sender, SenderSettings
@@ -47,7 +46,7 @@ from ottla.client.validation import (
     conform,
     hot_path,
 )
-from ottla.client.worker_exit import at_worker_exit
+from ottla.client.wait_notice import WaitNotice
 from ottla.clock import Clock, SystemClock
 from ottla.errors import KafkaError, RequestTimedOut, RetriableError
 from ottla.model import TopicPartition
@@ -63,7 +62,6 @@ MIN_LOOKUP_SECONDS: Final = 5.0
 ACKS: Final = {"all": -1, "-1": -1, "0": 0, "1": 1, -1: -1, 0: 0, 1: 1}
 
 _log = client_logger(__name__)
-_producers: WeakSet[Producer] = WeakSet()
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,18 +201,15 @@ class Producer(Generic[SentKeyT, SentValueT]):
         self._cluster.idle_topics = self._router.idle_topics
         self._is_simple = is_plain and self._transactions is None
         self._failures = Failures()
-        self._pid = os.getpid()
-        """The process that must report a missing `close`, so that a forked child does not repeat the report.
-
-        It is 0 once the producer is closed or the report has been made.
-        """
-        self._expects_exit_flush = False
-        """Whether a flush at exit is expected to deliver the pending records.
-
-        Only a blocking producer without transactions has such a flush. A timeout or Ctrl-C during it clears this.
-        """
-        _producers.add(self)
-        at_worker_exit(report_unclosed_producers)
+        self._wait_notice = WaitNotice(self._describe_wait)
+        self._at_exit = OpenProducer(
+            count_pending=self._pending_count,
+            count_settled=lambda: self.delivered_count + self.failed_count,
+            last_error=self._last_error,
+            log_failures=self._failures.log_unnoticed,
+            is_transactional=self._transactions is not None,
+        )
+        exit_flush.add(self._at_exit)
 
     # ---- lifecycle
 
@@ -266,12 +261,12 @@ class Producer(Generic[SentKeyT, SentValueT]):
         self._accumulator.refuse(ClientClosed())
         self._accumulator.close()
         try:
-            self._pid = 0
             await self._sender.close()
             if self._transactions is not None:
                 await self._transactions.close()
         finally:
             self._failures.log_unnoticed()
+            self._at_exit.is_closed = True  # only now, or an exit after Ctrl-C in `close` could overtake that log line
             await self._cluster.close()
 
     async def __aenter__(self) -> Self:
@@ -311,7 +306,8 @@ class Producer(Generic[SentKeyT, SentValueT]):
         """
         try:
             async with self._cluster.limits.patience(CLEANUP_SECONDS, self._cluster.progress):
-                await flushing
+                with self._wait_notice:
+                    await flushing
         except TimeoutError:
             return False
         except KafkaError as error:
@@ -319,19 +315,27 @@ class Producer(Generic[SentKeyT, SentValueT]):
         return True
 
     def __del__(self) -> None:
-        self._report_unclosed()
+        if (at_exit := getattr(self, "_at_exit", None)) is not None:  # unless the constructor has raised
+            at_exit.report(is_last=True)
 
-    def _report_unclosed(self, *, is_final: bool = True) -> None:
-        """Log what is lost because the producer was dropped, or the process ends, without `close`."""
-        pid = getattr(self, "_pid", 0)
-        if not pid or pid != os.getpid():
-            return
-        self._failures.log_unnoticed()
-        if self._expects_exit_flush and not is_final:
-            return
-        self._pid = 0
+    def _describe_wait(self) -> str:
         if count := self._pending_count():
-            _log.warning("a producer was not closed, so %s may not have been delivered", records_text(count))
+            awaited, risk = f"the delivery of {records_text(count)}", "lose records"
+        elif self._transactions is not None:
+            awaited, risk = "the end of the transaction", "leave it open until it times out"
+        else:
+            return "waiting for the producer's connections to close; press Ctrl-C to stop waiting"
+        return f"waiting for {awaited} ({self._obstacle()}); press Ctrl-C to stop waiting, which may {risk}"
+
+    def _obstacle(self) -> str:
+        return self._cluster.limits.describe_obstacle(self._last_error())
+
+    def _last_error(self) -> KafkaError | None:
+        """Return the error that holds up the oldest pending record, if there is one."""
+        if not (batches := self._accumulator.unsettled):
+            return None
+        queue = batches[0].queue
+        return self._cluster.topic_errors.get(queue.partition.topic) or self._sender.last_error or queue.last_error
 
     def _pending_count(self) -> int:
         return self._accumulator.pending_count
@@ -436,10 +440,11 @@ class Producer(Generic[SentKeyT, SentValueT]):
         self.send_buffered()
         error: KafkaError | None = None
         unsettled = list(self._accumulator.unsettled)
-        while unsettled:
-            await asyncio.wait([batch.done for batch in unsettled])
-            error = error or first_unreported(unsettled)  # a concurrent flush may have taken it
-            unsettled = [part for batch in unsettled for part in batch.parts]
+        with self._wait_notice.after(sys.exception()):
+            while unsettled:
+                await asyncio.wait([batch.done for batch in unsettled])
+                error = error or first_unreported(unsettled)  # a concurrent flush may have taken it
+                unsettled = [part for batch in unsettled for part in batch.parts]
         error = self._failures.take_error() or error
         if error is None and self._transactions is not None:
             error = self._transactions.error
@@ -550,7 +555,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
 
     async def _abort_quietly(self) -> None:
         """Abort if possible. Otherwise the next `begin_transaction` or the transaction timeout does it."""
-        with suppress(KafkaError, RuntimeError, TimeoutError):
+        with self._wait_notice.after(sys.exception()), suppress(KafkaError, RuntimeError, TimeoutError):
             async with self._cluster.limits.patience(CLEANUP_SECONDS, self._cluster.progress):
                 await self.abort_transaction()
 
@@ -621,19 +626,6 @@ class Producer(Generic[SentKeyT, SentValueT]):
             self._failures.add(batch)
 
 
-def report_unclosed_producers(*, is_final: bool = True) -> None:
-    """Log the records that open producers lose because the process ends.
-
-    The first report comes between the two flushes of the blocking producers. Another thread or exit handler may have
-    added records since the first flush. They are not lost yet, so they are left to the last flush and the final report.
-    """
-    for producer in list(_producers):
-        producer._report_unclosed(is_final=is_final)
-
-
-atexit.register(report_unclosed_producers, is_final=False)
-
-
 @asynccontextmanager
 async def _lookup_timeout(topic: str, patience_ms: float) -> AsyncIterator[None]:
     """Limit the wait for a broker that does not respond.
@@ -647,6 +639,11 @@ async def _lookup_timeout(topic: str, patience_ms: float) -> AsyncIterator[None]
             yield
     except TimeoutError:
         raise RequestTimedOut(f"topic {topic!r}: no metadata within {seconds:g} s; see max.block.ms") from None
+
+
+def wait_notice(producer: Producer) -> WaitNotice:
+    """Return the block that explains a long wait for this producer. For callers that have been interrupted."""
+    return producer._wait_notice
 
 
 def topic_serializers(producer: Producer) -> TopicSerializers | None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import os
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -39,12 +38,11 @@ class QueueingProducer(Producer):
         self.inbox = Inbox(self._router, self._accumulator, schedule)
         self.router = self._router
         self.transactions = self._transactions
-        self._accepted_at_exit = 0
-        self._expects_exit_flush = self._transactions is None
         self._backlogs: dict[str, Backlog] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._requests: deque[tuple[OutgoingRecord, Callable[[Delivery], object]]] = deque()
         self._watchers: dict[OutgoingRecord, list[Callable[[Delivery], object]]] = {}
+        self._at_exit.flush = self._flush_at_exit
 
     # ---- for application threads
 
@@ -88,28 +86,6 @@ class QueueingProducer(Producer):
         self._drain()
         for record in [backlog[-1][0] for name, backlog in self._backlogs.items() if topic in (None, name)]:
             await self.delivery_of(record)
-
-    @property
-    def may_need_flush(self) -> bool:
-        """Whether to call `flush_at_exit`. Any thread may ask.
-
-        This does not count the pending records, because another thread could miss one that the loop is just moving.
-        """
-        return self._transactions is None and not self._cluster.is_closed and not self.inbox.is_inherited()
-
-    async def flush_at_exit(self) -> None:
-        """Deliver what an application has enqueued but not flushed. `report_unclosed_producers` logs what remains.
-
-        A repeated call waits only if there are new records, so an unreachable cluster does not delay the exit twice.
-        """
-        pending_count = self._pending_count()
-        accepted_count = self.delivered_count + self.failed_count + pending_count
-        if accepted_count > self._accepted_at_exit:
-            self._accepted_at_exit = accepted_count
-            self._pid = os.getpid()  # an earlier report did not cover the new records
-            if pending_count:
-                self._expects_exit_flush = False  # remains False if Ctrl-C interrupts the flush
-                self._expects_exit_flush = await self._within_cleanup_time(self.flush())
 
     # ---- calls that follow enqueued records
 
@@ -163,6 +139,14 @@ class QueueingProducer(Producer):
     def _stops_at_once(self, error: BaseException) -> bool:
         """Always try to flush, because the callers of `enqueue` rely on it. A second Ctrl-C ends the wait."""
         return False
+
+    async def _flush_at_exit(self) -> str | None:
+        has_ended = await self._within_cleanup_time(self.flush())
+        return None if has_ended else self._obstacle()
+
+    def _last_error(self) -> KafkaError | None:
+        lookup_errors = filter(None, map(self._cluster.topic_errors.get, self._backlogs))
+        return super()._last_error() or next(lookup_errors, None)
 
     def _pending_count(self) -> int:
         return super()._pending_count() + len(self.inbox.records) + sum(map(len, self._backlogs.values()))

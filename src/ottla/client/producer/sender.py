@@ -99,6 +99,11 @@ class Sender:
         cluster.on_replaced = self._forget_cluster
         cluster.on_disconnected = self._on_disconnected
 
+    @property
+    def last_error(self) -> KafkaError | None:
+        """Why no request can be sent, if that is known."""
+        return self._readiness.last_error
+
     def wake(self) -> None:
         """Schedule a send pass."""
         if not self.is_woken and not self._is_closed:

@@ -17,6 +17,7 @@ use `enqueue` instead of `send` for throughput.
 
 from typing import TYPE_CHECKING
 
+from ottla.client import at_exit
 from ottla.client.loop_thread import LoopThread, shared_loop
 from ottla.client.sync.consumer import Consumer
 from ottla.client.sync.lazy import LazyProducer
@@ -41,3 +42,5 @@ __all__ = [
 ]
 
 __getattr__ = lazy_exports(__name__, {"Admin": "admin", "RegistryClient": "registry"})
+
+at_exit.exit_flush.register_first_flush()

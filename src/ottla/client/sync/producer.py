@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import operator
+import sys
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from types import TracebackType
 from typing import Any, Final, TypeVar
 
 from ottla.client.arguments import HeadersLike, as_headers, poll_timeout_ms
+from ottla.client.at_exit import exit_flush
 from ottla.client.cluster import ClusterSettings
 from ottla.client.errors import ClientClosed
 from ottla.client.generics import Generic
@@ -23,12 +25,10 @@ from ottla.client.producer.queueing import QueueingProducer
 from ottla.client.producer.router import OutgoingRecord
 from ottla.client.producer.serializing import Serialized
 from ottla.client.serializers import AnySerializer, CheckedSerializer, PreparedSerializer, Serializer, as_bytes, checked
-from ottla.client.sync.at_exit import exit_flush
 from ottla.client.sync.base import Client, blocking, opened, within
 from ottla.client.time_limits import CLEANUP_SECONDS
 from ottla.client.type_variables import SentKeyT, SentValueT
 from ottla.client.validation import check_callback, checked_arguments, conform, hot_path, wrong_type
-from ottla.client.worker_exit import at_worker_exit
 from ottla.clock import Clock
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
@@ -205,11 +205,8 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
         self._is_plain = key_serializer is None and value_serializer is None and partitioner is None
         self._is_simple = self._is_plain and self._target.transactions is None
         self._inbox = self._target.inbox
-        self._on_loop(exit_flush.producers.add, self._target)
-        at_worker_exit(exit_flush.flush_last)
 
     start = blocking(async_producer.Producer.start)
-    flush = blocking(async_producer.Producer.flush)
     send_buffered = blocking(async_producer.Producer.send_buffered)
     partitions_of = blocking(async_producer.Producer.partitions_of)
     begin_transaction = blocking(async_producer.Producer.begin_transaction)
@@ -362,10 +359,18 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
         self._loop.run(self._target.catch_up())
         return self._loop.run(work(self._target))
 
+    def flush(self) -> None:
+        """Send all buffered records now and wait for their results. See `ottla.client.Producer.flush`."""
+        self._wait_for(self._target.flush)
+
     def close(self) -> None:
         """Blocking form of `ottla.client.Producer.close`."""
         if self._loop.is_alive:
-            self._loop.run(self._target.close())
+            self._wait_for(self._target.close)
+
+    def _wait_for(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Run a call that explains a long wait if this thread is handling Ctrl-C, as in a `finally` block."""
+        self._loop.run(async_producer.wait_notice(self._target).around(work, sys.exception()))
 
     def abandon(self) -> None:
         """Blocking form of `ottla.client.Producer.abandon`."""

@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 from ottla.cli.common.options import MAX_TIMESTAMP_MS, cluster_settings
-from ottla.cli.common.output import Refused, say, warn
+from ottla.cli.common.output import SHUTDOWN_SECONDS, Refused, say, warn
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.errors import CommitOutcomeUnknown
 from ottla.client.partitioner import KEY_PLACEMENTS
-from ottla.client.producer.producer import Producer, ProducerSettings
+from ottla.client.producer.producer import Producer, ProducerSettings, wait_notice
 from ottla.clock import SystemClock
 from ottla.doubts import Doubt, doubt
 from ottla.errors import (
@@ -34,6 +34,8 @@ from ottla.records.record import Headers
 AUTO_CREATE_TIMEOUT_MS: Final = 900
 STALL_SECONDS: Final = 5.0
 """After a stop signal, flushing is abandoned when nothing was delivered for this long."""
+DRAIN_SECONDS: Final = SHUTDOWN_SECONDS - STALL_SECONDS
+"""It is also abandoned after this long, so that the command reports what is lost before it is forced to exit."""
 
 _ABORTED: Final = "the transaction was aborted and no record was committed"
 _MAX_BATCH_OVERHEAD_BYTES: Final = HEADER_BYTES + 32
@@ -256,9 +258,11 @@ class TopicSender:
 
         finishing = asyncio.create_task(finish())
         delivered = -1
-        while not finishing.done() and self.producer.delivered_count > delivered:
-            delivered = self.producer.delivered_count
-            await asyncio.wait([finishing], timeout=STALL_SECONDS)
+        with wait_notice(self.producer), suppress(TimeoutError):
+            async with asyncio.timeout(DRAIN_SECONDS):
+                while not finishing.done() and self.producer.delivered_count > delivered:
+                    delivered = self.producer.delivered_count
+                    await asyncio.wait([finishing], timeout=STALL_SECONDS)
         if not finishing.done():
             await self.producer.abandon()
         (error,) = await asyncio.gather(finishing, return_exceptions=True)

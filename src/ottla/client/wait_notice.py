@@ -1,0 +1,52 @@
+"""Tells the user what a stopping program is waiting for. After Ctrl-C, a silent wait looks like a hang."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, nullcontext
+from typing import Final, TypeVar
+
+from ottla.client.logs import client_logger
+from ottla.client.time_limits import Countdown
+
+T = TypeVar("T")
+
+NOTICE_SECONDS: Final = 3.0
+"""A shorter wait passes without a notice."""
+
+_log = client_logger(__name__)
+
+
+def is_interruption(error: BaseException | None) -> bool:
+    """Return whether `error` asks the program to stop. In `asyncio.run`, Ctrl-C arrives as a cancellation."""
+    return isinstance(error, KeyboardInterrupt | SystemExit | asyncio.CancelledError)
+
+
+class WaitNotice:
+    """A block on the event loop that logs `describe()` if it lasts long. Blocks that overlap share one notice."""
+
+    def __init__(self, describe: Callable[[], str]) -> None:
+        self._describe = describe
+        self._block_count = 0
+        self._countdown: Countdown
+
+    def __enter__(self) -> None:
+        if not self._block_count:
+            self._countdown = Countdown(NOTICE_SECONDS, lambda: -math.inf, lambda: _log.warning(self._describe()))
+        self._block_count += 1
+
+    def __exit__(self, *exception: object) -> None:
+        self._block_count -= 1
+        if not self._block_count:
+            self._countdown.cancel()
+
+    def after(self, error: BaseException | None) -> AbstractContextManager[None]:
+        """Return this block if `error`, which the caller is handling, is an interruption, and else a silent one."""
+        return self if is_interruption(error) else nullcontext()
+
+    async def around(self, work: Callable[[], Awaitable[T]], error: BaseException | None) -> T:
+        """Await `work` in the block `after(error)`. For blocking calls, whose exception the loop cannot see."""
+        with self.after(error):
+            return await work()
